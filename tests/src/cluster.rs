@@ -241,6 +241,27 @@ impl Cluster {
         wait::until("the control plane to answer", ANSWERS_WITHIN, || self.status())
     }
 
+    /// Addresses of the members of the first zone.
+    #[must_use]
+    pub fn members(&self) -> Vec<String> {
+        let status = self.must_status();
+        let members = status["members"].as_array().expect("a list of members").iter();
+        members.map(|member| member["address"].as_str().expect("an address").to_owned()).collect()
+    }
+
+    /// Restarts the nodes with stores of another capacity, and waits until the zone knows that and is whole.
+    pub fn set_capacity(&self, nodes: &[&str], bytes: u64, within: Duration) {
+        nodes.iter().for_each(|node| self.configure(node, "capacity_bytes", bytes));
+        for command in ["stop", "start"] {
+            self.must(&[&["dev", command], nodes].concat());
+        }
+        wait::until("the nodes to have their new capacity", within, || {
+            let has_it = |node: &Value| node["capacity_bytes"] == bytes;
+            self.status()?["nodes"].as_array()?.iter().all(has_it).then_some(())
+        });
+        self.wait_whole(within);
+    }
+
     /// Waits until every node is up and every chunk has all its replicas.
     pub fn wait_whole(&self, within: Duration) {
         wait::until("every chunk to be whole", within, || {

@@ -17,6 +17,7 @@
 pub mod binary;
 pub mod cgroup;
 pub mod cluster;
+pub mod load;
 pub mod nbd;
 pub mod needs;
 pub mod netns;

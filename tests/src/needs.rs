@@ -14,6 +14,8 @@ pub enum Need {
     Loop,
     /// A program in the search path.
     Tool(&'static str),
+    /// So many free bytes where temporary folders are.
+    Space(u64),
 }
 
 impl Need {
@@ -24,8 +26,16 @@ impl Need {
             Need::Fuse => missing_path("/dev/fuse"),
             Need::Loop => missing_path("/dev/loop-control"),
             Need::Tool(name) => (!has_tool(name)).then(|| format!("no {name} in the path")),
+            Need::Space(bytes) => missing_space(bytes),
         }
     }
+}
+
+fn missing_space(bytes: u64) -> Option<String> {
+    let folder = std::env::temp_dir();
+    let disk = nix::sys::statvfs::statvfs(&folder).expect("ask for free space");
+    (disk.blocks_available() * disk.fragment_size() < bytes)
+        .then(|| format!("{} has less than {} MiB free; set TMPDIR", folder.display(), bytes >> 20))
 }
 
 fn missing_path(path: &str) -> Option<String> {

@@ -33,6 +33,7 @@ mod networks;
 mod outages;
 mod pauses;
 mod readers;
+mod real_sizes;
 mod recorded;
 mod remirror;
 mod removed_node;

@@ -78,18 +78,9 @@ fn within() -> Duration {
 fn large_zone() -> Cluster {
     let cluster = Cluster::start_measured(&["--no-mount"]);
     for node in NODES {
-        cluster.configure(node, "capacity_bytes", CAPACITY_BYTES);
         cluster.configure(node, "readopt_window_seconds", READOPT_WINDOW_SECONDS);
     }
-    for command in ["stop", "start"] {
-        cluster.must(&[&["dev", command][..], &NODES].concat());
-    }
-    wait::until("the nodes to have room", within(), || {
-        let status = cluster.status()?;
-        let has_room = |node: &Value| node["capacity_bytes"] == CAPACITY_BYTES;
-        status["nodes"].as_array()?.iter().all(has_room).then_some(())
-    });
-    cluster.wait_whole(within());
+    cluster.set_capacity(&NODES, CAPACITY_BYTES, within());
     cluster
 }
 
@@ -115,13 +106,6 @@ fn create_idle(cluster: &Cluster, replicas: u64) {
         create(cluster, &format!("idle-{number}"), replicas.div_ceil(3));
     }
     cluster.wait_whole(within());
-}
-
-/// Where the members of the control plane are.
-fn members_of(cluster: &Cluster) -> Vec<String> {
-    let status = wait::until("the status", within(), || cluster.status());
-    let members = status["members"].as_array().unwrap().iter();
-    members.map(|member| member["address"].as_str().unwrap().to_owned()).collect()
 }
 
 /// Whether a chunk lacks a replica, or is not served. Volumes that are about to be deleted do not count.
@@ -426,7 +410,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     let cluster = large_zone();
     let replicas: u64 = sized(100, 100_000);
     create_idle(&cluster, replicas);
-    let members = members_of(&cluster);
+    let members = cluster.members();
     let restarts = NODES.iter().filter_map(|node| Some((node, restart(&cluster, &members, node)?)));
     let restarts: Vec<_> = restarts.take(2).collect();
     assert_eq!(restarts.len(), 2, "hardly any node led a chunk");
@@ -547,7 +531,7 @@ fn the_leader_stays_while_volumes_and_nodes_come_and_go_beside_very_many_chunks(
     let elections = Arc::new(Elections::watch(&cluster));
     let (chunks, others): (u64, u64) = (sized(100, 17_408), sized(20, 9_990));
     create(&cluster, "grown", chunks);
-    let members = members_of(&cluster);
+    let members = cluster.members();
     // At night nearly as many as a zone may have.
     run(async {
         let mut api = Api::new(&members);

@@ -1,26 +1,27 @@
 //! Full stores: a volume is filled to the last block that its zone has promised, and filled again; on full
 //! file systems everything goes on that needs no room.
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "a test ends by a panic and speaks"
+)]
 
 use std::fs;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
+use ashlar_tests::load::{self, Load, MIB};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::qemu_io::QemuIo;
-use ashlar_tests::wait;
+use ashlar_tests::{is_night, sized, wait};
 use serde_json::Value;
 
 /// Of a busy host; each takes a few seconds at most.
 const WITHIN: Duration = Duration::from_secs(60);
-
-/// Of the demo volume: each gets room with its first block.
-const PLACES: u64 = 1 << 10;
-
-/// Requests on their way at a time.
-const DEPTH: usize = 256;
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
@@ -55,46 +56,86 @@ fn stores(cluster: &Cluster) -> Option<Vec<(u64, u64)>> {
     Some(nodes.map(|node| (bytes(node, "capacity_bytes"), bytes(node, "used_bytes"))).collect())
 }
 
-/// One block to each place, `DEPTH` at a time.
-fn fill(cluster: &Cluster, mark: u8) {
-    for first in (0..PLACES).step_by(DEPTH) {
-        let places = first..first + DEPTH as u64;
-        let write = |place| format!("aio_write -q -P {mark} {place}M 4k");
-        finish(begin(cluster, places.map(write)));
-    }
+/// How a volume is filled.
+#[derive(Clone, Copy, Debug)]
+enum Fill {
+    /// Every block, a MiB at a time.
+    Sequential,
+    /// One block in each MiB, which takes as much room.
+    Strided,
 }
 
-#[test]
-fn a_volume_as_large_as_its_stores_is_filled_and_filled_again() {
-    if !needs::has_all("space", &[Need::Tool("qemu-io")]) {
+/// Fills a volume of so many MiB; each node is killed during a third of that. Returns the longest write.
+fn fill(
+    cluster: &Cluster,
+    load: &Load,
+    mibs: u64,
+    how: Fill,
+    depth: usize,
+    version: u8,
+) -> Duration {
+    let times = (0..).zip(NODES).map(|(third, node)| {
+        let (part, before) = (mibs * third / 3..mibs * (third + 1) / 3, load.written());
+        let half = (part.end - part.start) / 2;
+        thread::scope(|threads| {
+            let writer = threads.spawn(|| match how {
+                Fill::Sequential => load.write(load::whole(part), depth, version),
+                Fill::Strided => load.write(load::last_blocks(part), depth, version),
+            });
+            wait::until("half of the writes", WITHIN * sized(2, 30), || {
+                (load.written() >= before + half || writer.is_finished()).then_some(())
+            });
+            cluster.kill(node);
+            writer.join().unwrap()
+        })
+    });
+    times.max().unwrap()
+}
+
+/// Fills stores of so many MiB to their last block, in each way, and trims them in between.
+fn fill_again_and_again(mibs: u64) {
+    // Three stores, and a tenth more for their journals, maps and spare slots.
+    if !needs::has_all("space", &[Need::Space(mibs * MIB * 33 / 10)]) {
         return;
     }
-    let cluster = Cluster::start(&["--no-mount", "--nodes", "3", "--members", "1"]);
-    for (at, node) in NODES.iter().enumerate() {
-        cluster.configure(node, "capacity_bytes", PLACES << 20);
-        cluster.must(&["dev", "stop", node]);
-        cluster.must(&["dev", "start", node]);
-        // The zone may not have noticed yet that it ends.
-        wait::until("the node to have its new size", WITHIN, || {
-            (stores(&cluster)?.get(at)?.0 == PLACES << 20).then_some(())
-        });
-        cluster.wait_whole(WITHIN);
-    }
-    for mark in 1..3 {
-        fill(&cluster, mark);
+    let cluster = Cluster::start_measured(&["--no-mount", "--nodes", "3", "--members", "1"]);
+    cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
+    cluster.set_capacity(&NODES, mibs * MIB, WITHIN);
+    cluster.must(&["volume", "create", "full", "--size", &format!("{mibs}MiB"), "--wait"]);
+    let load = Load::attach(&cluster, "full");
+    let ways =
+        [(Fill::Strided, 256), (Fill::Sequential, 1), (Fill::Sequential, 256), (Fill::Strided, 1)];
+    for (version, (how, depth)) in (1..).zip(ways).take(if is_night() { ways.len() } else { 2 }) {
+        let began = Instant::now();
+        let longest = fill(&cluster, &load, mibs, how, depth, version);
+        let took = began.elapsed();
+        cluster.wait_whole(WITHIN * sized(1, 10));
         wait::until("every store to say that it is full, and nothing to wait", WITHIN, || {
             let is_full = stores(&cluster)?.iter().all(|(capacity, used)| capacity == used);
             let status = cluster.status()?;
             let is_said = status["full"]["store_percent"] == 100;
             (is_full && is_said && status["chunks"]["stuck"] == 0).then_some(())
         });
-        ask(&cluster, &format!("read -P {mark} {}M 4k", PLACES - 1));
+        load.assert_content();
         // Nobody writes, and still the room comes back.
-        ask(&cluster, &format!("discard 0 {PLACES}M"));
+        let began = Instant::now();
+        load.discard_all();
         wait::until("the trimmed room to be back", WITHIN, || {
             stores(&cluster)?.iter().all(|(_, used)| *used == 0).then_some(())
         });
+        eprintln!(
+            "{mibs} MiB, {how:?} at depth {depth}: filled in {took:.1?}, longest write {longest:.2?}, \
+             trimmed and empty after {:.2?}",
+            began.elapsed()
+        );
     }
+    load.assert_content();
+}
+
+#[test]
+fn a_volume_as_large_as_its_stores_is_filled_again_and_again_while_nodes_are_killed() {
+    let sizes = if is_night() { vec![512, 4 << 10, sized(0, 64 << 10)] } else { vec![128] };
+    sizes.into_iter().for_each(fill_again_and_again);
 }
 
 #[test]

@@ -1,0 +1,213 @@
+//! How long writes wait at the sizes that people bring: deep queues on slow links, a discard of terabytes, and a second
+//! failure while much is refilled. `space.rs` has full stores.
+//!
+//! Prints rates and times, and judges none of them but for hangs. What is judged is work and content.
+#![allow(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    clippy::print_stderr,
+    reason = "a test ends by a panic and speaks"
+)]
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::load::{self, BLOCK, Load, MIB};
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::netns::Netns;
+use ashlar_tests::{is_night, sized, wait};
+use serde_json::Value;
+
+/// Of a busy host.
+const WITHIN: Duration = Duration::from_secs(300);
+
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+const ZONE: [&str; 5] = ["--no-mount", "--nodes", "3", "--members", "1"];
+
+/// A write crosses the link to the primary, and from there to each secondary.
+const CROSSINGS: u64 = 3;
+
+fn create(cluster: &Cluster, volume: &str, mibs: u64) {
+    cluster.must(&["volume", "create", volume, "--size", &format!("{mibs}MiB"), "--wait"]);
+}
+
+/// Bytes that have passed the shaped link, with the headers of their packets.
+fn sent(netns: &Netns) -> u64 {
+    let queues = netns.run("tc", &["-s", "-j", "qdisc", "show", "dev", "lo"]);
+    serde_json::from_str::<Value>(&queues).unwrap()[0]["bytes"].as_u64().unwrap()
+}
+
+/// Writes whole MiB at a depth; returns the rate in MiB/s, and the bytes on the link for each one that is needed.
+fn bulk(cluster: &Cluster, depth: u32) -> (f64, f64) {
+    let (depth, seconds) = (depth.to_string(), sized(1, 10).to_string());
+    let load = ["bench", "bulk", "--overwrite", "--block", "1MiB", "--access", "sequential"];
+    let before = sent(cluster.netns());
+    let report = cluster
+        .must(&[&load[..], &["--depth", &depth, "--seconds", &seconds, "-o", "json"]].concat());
+    let report: Value = serde_json::from_str(&report).unwrap();
+    let needed = report["operations"].as_u64().unwrap() * MIB * CROSSINGS;
+    let used = sent(cluster.netns()) - before;
+    (report["mib_per_second"].as_f64().unwrap(), used as f64 / needed as f64)
+}
+
+#[test]
+fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
+    if !needs::has_all("real_sizes", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
+        return;
+    }
+    let cluster = Cluster::start_in(Some(Netns::new()), &ZONE);
+    create(&cluster, "bulk", 1 << 10);
+    let (rates, depths): (&[_], &[_]) = if is_night() {
+        (&["1gbit", "200mbit"], &[2, 16, 64, 128, 2])
+    } else {
+        (&["200mbit"], &[32])
+    };
+    // Attaching raises epochs, and `bench` does that each time: removals show by their events, or as refused.
+    let changes = |cluster: &Cluster| {
+        let log = fs::read_to_string(cluster.folder().join("log/member-1.log")).unwrap();
+        let events = cluster.must(&["events", "-o", "json"]);
+        (log.matches("refused proposals").count(), events.matches("replicas-missing").count())
+    };
+    cluster.wait_whole(WITHIN);
+    let before = changes(&cluster);
+    for rate in rates {
+        let shape = format!("qdisc replace dev lo root tbf rate {rate} burst 256kb latency 50ms");
+        drop(cluster.netns().run("tc", &shape.split(' ').collect::<Vec<_>>()));
+        for depth in depths {
+            let (speed, wire) = bulk(&cluster, *depth);
+            eprintln!("{rate}, depth {depth}: {speed:.1} MiB/s, {wire:.3} times the bytes needed");
+            // By day another test may stop the host for so long that a secondary is removed, and refilled.
+            assert!(wire <= if is_night() { 1.05 } else { 1.25 }, "{wire} times the bytes needed");
+        }
+    }
+    if is_night() {
+        assert_eq!(changes(&cluster), before, "a replica was proposed for removal");
+    }
+}
+
+/// Runs `faults` while blocks are written all over a volume of so many MiB; returns the longest write.
+fn while_writing(load: &Load, mibs: u64, depth: usize, faults: impl FnOnce()) -> Duration {
+    /// A prime, so that its multiples come to every block before they come to one again.
+    const STEP: u64 = 1_000_003;
+    let is_over = AtomicBool::new(false);
+    let blocks = (0..).map(|count| count * STEP % (mibs * MIB / BLOCK));
+    let blocks = blocks.take_while(|_| !is_over.load(Ordering::Relaxed));
+    let ranges = blocks.map(|block| block * BLOCK..(block + 1) * BLOCK);
+    let before = load.written();
+    thread::scope(|threads| {
+        let writer = threads.spawn(|| load.write(ranges, depth, 2));
+        let ending = SetWhenDropped(&is_over);
+        wait::until("the writer to write", WITHIN, || (load.written() > before).then_some(()));
+        faults();
+        drop(ending);
+        writer.join().unwrap()
+    })
+}
+
+/// Ends a writer also if the test fails, which would otherwise wait for it.
+struct SetWhenDropped<'a>(&'a AtomicBool);
+
+impl Drop for SetWhenDropped<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+fn wait_missed(cluster: &Cluster) {
+    wait::until("the node to be missed", WITHIN, || {
+        let status = cluster.status()?;
+        (status["chunks"]["whole"] != status["chunks"]["total"]).then_some(())
+    });
+}
+
+/// Kills a node, and starts it once it is missed and was away for so long.
+fn take_away(cluster: &Cluster, node: &str, away: Duration) {
+    let killed = Instant::now();
+    cluster.must(&["dev", "kill", node]);
+    wait_missed(cluster);
+    wait::throughout(away.saturating_sub(killed.elapsed()), || None);
+    cluster.must(&["dev", "start", node]);
+}
+
+#[test]
+fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
+    const SMALL_MIBS: u64 = 64;
+    let mibs: u64 = sized(128 << 10, 16 << 20);
+    let cluster = Cluster::start_measured(&ZONE);
+    cluster.set_capacity(&NODES, 2 * mibs * MIB, WITHIN);
+    // The chunks of 16 TiB at each size: a debug build is slow with a thousand smaller ones.
+    let size = format!("{mibs}MiB");
+    cluster.must(&[
+        "volume",
+        "create",
+        "large",
+        "--size",
+        &size,
+        "--chunk-size",
+        "16GiB",
+        "--wait",
+    ]);
+    create(&cluster, "small", SMALL_MIBS);
+    let (large, small) = (Load::attach(&cluster, "large"), Load::attach(&cluster, "small"));
+    for node in NODES.iter().take(sized(1_u8, 3).into()) {
+        let marks = (0..mibs).step_by(usize::try_from(mibs / 256).unwrap());
+        large.write(load::last_blocks(marks), 32, 1);
+        let (is_over, mut discard, mut whole) = (AtomicBool::new(false), None, Duration::ZERO);
+        let write = while_writing(&small, SMALL_MIBS, 1, || {
+            thread::scope(|threads| {
+                // One after the other, so that one is in flight when the node dies.
+                let discards = threads.spawn(|| {
+                    let first = large.discard_all();
+                    let more = || (!is_over.load(Ordering::Relaxed)).then(|| large.discard_all());
+                    std::iter::from_fn(more).fold(first, Duration::max)
+                });
+                let ending = SetWhenDropped(&is_over);
+                cluster.must(&["dev", "kill", node]);
+                wait_missed(&cluster);
+                drop(ending);
+                discard = discards.join().ok();
+            });
+            let started = Instant::now();
+            cluster.must(&["dev", "start", node]);
+            cluster.wait_whole(WITHIN);
+            whole = started.elapsed();
+        });
+        eprintln!(
+            "{} GiB, {node} killed: longest discard {:.2?}, longest small write {write:.2?}, whole {whole:.2?} after its start",
+            mibs >> 10,
+            discard.unwrap()
+        );
+        large.assert_content();
+    }
+    small.assert_content();
+}
+
+#[test]
+fn a_second_node_is_killed_while_the_first_one_is_refilled() {
+    let mibs: u64 = sized(128, 8 << 10);
+    if !needs::has_all("real_sizes", &[Need::Space(mibs * MIB * 33 / 10)]) {
+        return;
+    }
+    let cluster = Cluster::start_measured(&ZONE);
+    create(&cluster, "data", mibs);
+    let load = Load::attach(&cluster, "data");
+    load.write(load::whole(0..mibs), 8, 1);
+    let gaps = [300, 1_500, 0].map(Duration::from_millis);
+    for (at, gap) in gaps.into_iter().enumerate().take(sized(1_u8, 3).into()) {
+        let (first, second) = (NODES[at], NODES[(at + 1) % NODES.len()]);
+        let longest = while_writing(&load, mibs, 8, || {
+            take_away(&cluster, first, Duration::from_secs(sized(0, 3)));
+            wait::throughout(gap, || None);
+            // For longer than writes may wait: they must not depend on its return.
+            take_away(&cluster, second, Duration::from_secs(sized(0, 10)));
+            cluster.wait_whole(WITHIN);
+        });
+        eprintln!(
+            "{mibs} MiB, {second} killed {gap:?} after {first} was started: longest write {longest:.2?}"
+        );
+    }
+    load.assert_content();
+}
