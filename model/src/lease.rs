@@ -19,6 +19,8 @@ pub(crate) struct Leases {
     earlier_end: u8,
     /// Adoptions are not confirmed before this time.
     pub(crate) confirm_at: u8,
+    /// The former primary and the epoch that replaced it, if the lease of no other one is waited for.
+    only_for: Option<(NodeId, u8)>,
     /// Until when the lease of each granter is used.
     until: [u8; NODES],
     /// Start number of the process that granted it.
@@ -33,6 +35,7 @@ impl Leases {
         except: [0; NODES],
         earlier_end: 0,
         confirm_at: 0,
+        only_for: None,
         until: [0; NODES],
         start: [0; NODES],
         from_epoch: [0; NODES],
@@ -49,6 +52,7 @@ impl Leases {
                 *until = 0;
             }
         }
+        self.only_for = self.only_for.filter(|_| self.confirm_at > 0);
     }
 }
 
@@ -56,14 +60,38 @@ impl NodeStep<'_> {
     /// The node has adopted an epoch in which `former` is no longer primary. Later grants do not cover the chunk, and
     /// the adoption is not confirmed while an earlier grant may be in use.
     pub(crate) fn except_former(&mut self, former: NodeId, config: Config) {
-        if former == config.primary || former == self.me {
+        if former == config.primary {
             return;
         }
+        if former == self.me {
+            return self.announce_step_down(config);
+        }
+        let is_alone = self.clock >= self.node.leases.confirm_at
+            || self.without(Mutation::StepDownEndsEveryWait);
         let leases = &mut self.node.leases;
         leases.except[former] = leases.except[former].max(config.epoch);
         if self.scene.mutation != Mutation::AdoptionBeforeLeaseEnds {
             let end = leases.granted[former].max(leases.earlier_end);
             leases.confirm_at = leases.confirm_at.max(end);
+        }
+        let waits = leases.confirm_at > self.clock;
+        leases.only_for = (waits && is_alone).then_some((former, config.epoch));
+    }
+
+    /// This node is no longer the primary, and says so.
+    fn announce_step_down(&mut self, config: Config) {
+        let me = self.me;
+        let granters = (0..NODES).filter(|node| *node != me && config.in_sync.contains(*node));
+        if self.scene.has_leases() {
+            granters.for_each(|node| self.send(node, Body::SteppedDown { epoch: config.epoch }));
+        }
+    }
+
+    /// A former primary has adopted an epoch in which it serves no reads.
+    pub(crate) fn on_stepped_down(&mut self, from: NodeId, adopted: u8) {
+        let leases = &mut self.node.leases;
+        if leases.only_for.is_some_and(|(holder, epoch)| holder == from && adopted >= epoch) {
+            (leases.confirm_at, leases.only_for) = (0, None);
         }
     }
 

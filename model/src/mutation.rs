@@ -16,6 +16,8 @@ pub enum Mutation {
     LeaseKept,
     /// A node confirms the adoption of an election while a lease that it granted may be in use.
     AdoptionBeforeLeaseEnds,
+    /// A former primary that steps down ends the wait for the leases of those before it, too.
+    StepDownEndsEveryWait,
     /// A restarted node assumes that it never granted a lease.
     LeaseForgottenByRestart,
     /// A grant covers a chunk for which the granter has adopted another primary.

@@ -51,6 +51,7 @@ impl NodeStep<'_> {
             Body::BeatReply { sent_at, start, except } => {
                 self.on_beat_reply(from, sent_at, start, except);
             }
+            Body::SteppedDown { epoch } => self.on_stepped_down(from, epoch),
             Body::Erase { epoch, incarnation } => self.erase(epoch, incarnation),
             answer => self.with_primary(|primary, step| primary.on_answer(from, answer, step)),
         }

@@ -184,6 +184,10 @@ pub(crate) enum Body {
         learner_start: u8,
         number: u8,
     },
+    /// The former primary has adopted this epoch.
+    SteppedDown {
+        epoch: u8,
+    },
     /// `adopted`: the epoch of the sender's replica. Exceptions up to it are no longer needed.
     Beat {
         sent_at: u8,

@@ -375,6 +375,10 @@ impl Zone {
         self.net.retain(|message| match message.body {
             Body::PromoteLearner { epoch, .. } => epoch == current,
             Body::Beat { sent_at, .. } | Body::BeatReply { sent_at, .. } => sent_at + hold > clock,
+            Body::SteppedDown { epoch } => {
+                let node = &nodes[message.to];
+                node.stable.config.epoch < epoch || node.leases.confirm_at > 0
+            }
             Body::Erase { incarnation, .. } => {
                 let stable = &nodes[message.to].stable;
                 let past = stable.held != incarnation && stable.held != 0;

@@ -31,6 +31,7 @@ mutants! {
     lease_kept_by_the_old_primary: Scene::leases(false), LeaseKept, LINEARIZABLE;
     adoption_confirmed_before_the_lease_ends:
         Scene::leases(false), AdoptionBeforeLeaseEnds, LINEARIZABLE;
+    step_down_that_ends_every_wait: Scene::leases_of_three(false), StepDownEndsEveryWait, LINEARIZABLE;
     lease_forgotten_by_a_restart: Scene::leases(false), LeaseForgottenByRestart, LINEARIZABLE;
     grant_without_exception: Scene::leases(false), GrantWithoutException, LINEARIZABLE;
     lease_of_another_process: Scene::leases(false), LeaseOfAnotherProcess, LINEARIZABLE;

@@ -1,8 +1,8 @@
 //! Spreads primaries over the nodes again. A node that was away is the primary of next to nothing when it is back, and
 //! others serve its share: no election gives it back, as nothing is wrong with them. The same holds for a new node.
 //!
-//! A client of a chunk waits for about half a second while it is handed over, until the read leases of the former
-//! primary have ended. So there is no hurry. The rules:
+//! A client of a chunk waits while it is handed over, until the new primary has opened its term. So there is no
+//! hurry. The rules:
 //! - nothing begins while a replica is missing, filled or moved anywhere, while a primary takes over, or while searches
 //!   are bounded after a large interruption;
 //! - only nodes give and take that have been well, and in sync, for [`REST`]. A node that is dead, cut off, hidden,

@@ -16,6 +16,7 @@
 //!   leases, until the holder reports that it has adopted that epoch or a later one. The granter confirms the
 //!   adoption only when every lease without this exception has expired. Leases of an earlier process of the granter
 //!   are unknown: a full lease is assumed to run from the start on;
+//! - a holder that says it has adopted that epoch serves no more reads of the chunk, so its lease is not waited for;
 //! - leases of a granter whose clock runs faster than the difference allows for are not used (`drift.rs`).
 //!
 //! This file has the holder's side, and the granter's orders to except a chunk. `beats.rs` grants. Which nodes must
@@ -64,24 +65,37 @@ pub(crate) struct LeaseWait {
     order: Option<u64>,
     /// Until then an earlier lease may be valid.
     until: Time,
+    /// The former primary and the epoch that replaced it, if the lease of no other one is waited for.
+    only_for: Option<(NodeId, Epoch)>,
 }
 
 impl LeaseWait {
     pub(crate) const fn until(until: Time) -> Self {
-        Self { order: None, until }
+        Self { order: None, until, only_for: None }
     }
 
-    /// An order to stop granting was given.
-    pub(crate) const fn ordered(&mut self, number: u64) {
+    /// An order was given to stop granting to `holder`, which is not the primary of `epoch`.
+    pub(crate) fn ordered(&mut self, now: Time, number: u64, holder: NodeId, epoch: Epoch) {
+        self.only_for = self.is_over(now).then_some((holder, epoch));
         self.order = Some(number);
     }
 
     /// An order is in force; orders take effect one after the other.
     pub(crate) fn in_force(&mut self, number: u64, until: Time) {
+        let Some(order) = self.order else { return };
         self.until = self.until.max(until);
-        if self.order.is_some_and(|order| order <= number) {
+        if order <= number {
             self.order = None;
         }
+    }
+
+    /// A node has adopted an epoch in which it is not the primary. Returns whether that ends the wait.
+    pub(crate) fn stepped_down(&mut self, by: NodeId, adopted: Epoch) -> bool {
+        let ends = self.only_for.is_some_and(|(holder, epoch)| holder == by && adopted >= epoch);
+        if ends {
+            *self = Self::default();
+        }
+        ends
     }
 
     pub(crate) fn is_over(&self, now: Time) -> bool {

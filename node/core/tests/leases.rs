@@ -185,6 +185,65 @@ fn an_adoption_that_takes_a_chunk_is_confirmed_only_when_the_lease_has_run_out()
     assert!(confirms(&hands.tick_after(Duration::from_millis(1))));
 }
 
+fn adopted(config: ChunkConfig) -> DataMessage {
+    DataMessage::Adopt { config: Box::new(config) }
+}
+
+#[test]
+fn a_primary_that_is_replaced_says_so_and_serves_no_read_by_its_leases() {
+    let (mut hands, _) = leased();
+    hands.client_says(read(1, 1));
+    hands.feed(order(ControlDown::Configs(vec![taken_from_1(2)])));
+    let told: Vec<_> =
+        hands.sync().into_iter().filter(|(_, m)| *m == adopted(taken_from_1(2))).collect();
+    assert_eq!(told.iter().map(|(to, _)| to.0).collect::<Vec<_>>(), [3, 2]);
+    assert!(!is_read(&hands.answer_reads(7)));
+}
+
+#[test]
+fn the_lease_of_a_primary_that_has_stepped_down_is_not_waited_for() {
+    for is_told_first in [false, true] {
+        let mut hands = settled_member();
+        hands.peer_says(1, beat());
+        let mut messages = [(3, collect(taken_from_1(2))), (1, adopted(taken_from_1(2)))];
+        messages.rotate_left(usize::from(is_told_first));
+        for (peer, message) in messages {
+            hands.peer_says(peer, message);
+        }
+        assert!(confirms(&hands.sync()), "told first: {is_told_first}");
+    }
+}
+
+#[test]
+fn only_the_holder_gives_a_lease_up_and_only_by_the_epoch_that_replaced_it() {
+    let primary_again = ChunkConfig { elected: Epoch(3), ..config(3) };
+    let others = [(3, taken_from_1(4)), (1, taken_from_1(2)), (1, primary_again.clone())];
+    for (peer, config) in others {
+        let mut hands = settled_member();
+        hands.feed(order(ControlDown::Configs(vec![primary_again.clone()])));
+        hands.peer_says(1, beat());
+        hands.peer_says(3, collect(taken_from_1(4)));
+        hands.peer_says(peer, adopted(config.clone()));
+        assert!(!confirms(&hands.sync()), "node {peer} has adopted {config:?}");
+    }
+}
+
+#[test]
+fn a_step_down_does_not_end_the_wait_for_the_lease_of_an_earlier_primary() {
+    let mut hands = settled_member();
+    hands.peer_says(1, beat());
+    hands.feed(order(ControlDown::Configs(vec![taken_from_1(2)])));
+    let (primary, in_sync) = (replica(2), vec![replica(2)]);
+    let alone = ChunkConfig { primary, in_sync, ..taken_from_1(3) };
+    hands.peer_says(3, adopted(alone));
+    hands.sync();
+    let opened =
+        |hands: &Hands| hands.core.durable(chunk()).unwrap().last == Lsn::opening(term(3, 1));
+    assert!(!opened(&hands), "opened while node 1 may read");
+    hands.tick_after(Duration::from_millis(500));
+    assert!(opened(&hands));
+}
+
 #[test]
 fn without_a_lease_given_an_adoption_is_confirmed_at_once() {
     let mut hands = settled_member();

@@ -323,7 +323,8 @@ pub enum DataMessage {
         /// Chunks that the lease does not cover: another replica is primary under these epochs.
         except: Vec<(ChunkId, Epoch)>,
     },
-    /// A committed configuration, passed on by the primary.
+    /// A committed configuration that the sender has adopted. From the primary; or from the one before it, which
+    /// thereby gives up its read leases of the chunk.
     Adopt {
         /// The configuration.
         config: Box<ChunkConfig>,

@@ -111,7 +111,7 @@ impl Primary {
     }
 
     /// What this replica waits for before it opens its term has changed.
-    pub(crate) fn on_excepted(
+    pub(crate) fn on_lease_wait(
         &mut self,
         wait: LeaseWait,
         durable: &mut ReplicaDurable,

@@ -141,14 +141,35 @@ impl Replica {
         let former = self.durable.config.primary.node;
         if former != config.primary.node && former != context.me.node {
             let (chunk, epoch) = (config.chunk, config.epoch);
-            self.lease_wait.ordered(context.leases.except(former, chunk, epoch, context.out));
+            let order = context.leases.except(former, chunk, epoch, context.out);
+            self.lease_wait.ordered(context.now, order, former, epoch);
         }
+        let served = matches!(&self.role, Role::Primary(primary) if primary.is_serving());
         self.asked = None;
         self.note_absent(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
         self.in_sync_history.adopted(&self.durable);
         self.take_role(context);
         context.dirty.insert(config.chunk);
+        if served && config.primary.node != context.me.node {
+            self.announce_step_down(context);
+        }
+    }
+
+    /// Tells the replicas in sync that this one has stepped down, so that they need not wait for its leases to expire.
+    fn announce_step_down(&self, context: &mut Context<'_>) {
+        let (config, me) = (&self.durable.config, context.me.node);
+        for replica in config.in_sync.iter().filter(|replica| replica.node != me) {
+            context.send(replica.node, DataMessage::Adopt { config: Box::new(config.clone()) });
+        }
+    }
+
+    /// A peer passes on a configuration that it has adopted.
+    fn on_adopt(&mut self, from: NodeId, config: &ChunkConfig, context: &mut Context<'_>) {
+        self.adopt(config, context);
+        if config.primary.node != from && self.lease_wait.stepped_down(from, config.epoch) {
+            self.after_lease_wait_changed(context);
+        }
     }
 
     fn take_role(&mut self, context: &mut Context<'_>) {
@@ -211,8 +232,12 @@ impl Replica {
     /// An order to stop granting is in force.
     pub(crate) fn on_excepted(&mut self, number: u64, until: Time, context: &mut Context<'_>) {
         self.lease_wait.in_force(number, until);
+        self.after_lease_wait_changed(context);
+    }
+
+    fn after_lease_wait_changed(&mut self, context: &mut Context<'_>) {
         if let Role::Primary(primary) = &mut self.role {
-            primary.on_excepted(self.lease_wait, &mut self.durable, context);
+            primary.on_lease_wait(self.lease_wait, &mut self.durable, context);
         }
         self.answer_collect(context);
     }
@@ -233,7 +258,7 @@ impl Replica {
         context: &mut Context<'_>,
     ) {
         match message {
-            DataMessage::Adopt { config } => self.adopt(&config, context),
+            DataMessage::Adopt { config } => self.on_adopt(from, &config, context),
             DataMessage::PeerRefused { refusal: PeerRefusal::LowerEpoch(config), .. }
                 if config.epoch > self.durable.config.epoch =>
             {
