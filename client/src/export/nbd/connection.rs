@@ -18,6 +18,7 @@ use ashlar_client_core::nbd_wire::{
     error_reply, hole_chunk, next_request, simple_reply, status_chunk,
 };
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,7 +41,21 @@ const FINISH_WITHIN: Duration = Duration::from_secs(10);
 const TAKES_SPACE: u64 = 1 << 63;
 
 /// Serves the client until it disconnects, or until its requests are answered after `stop` was cancelled.
-pub(super) async fn run(
+///
+/// Boxed, so that it is compiled with this crate: the code of an `async fn` belongs to the crate that polls it, and the
+/// command line is optimised for size.
+pub(super) fn run<'a>(
+    device: BlockDevice,
+    agreed: HandshakeResult,
+    connected: CountedConnection,
+    socket: &'a Socket,
+    input: BytesMut,
+    stop: &'a CancellationToken,
+) -> BoxFuture<'a, Result<(), ConnectionError>> {
+    Box::pin(serve(device, agreed, connected, socket, input, stop))
+}
+
+async fn serve(
     device: BlockDevice,
     agreed: HandshakeResult,
     connected: CountedConnection,
