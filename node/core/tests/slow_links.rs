@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
+use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, Lsn, NodeId, Sums};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, Lsn, NodeId, RequestId, Sums};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -139,4 +140,57 @@ fn the_last_writes_of_a_queue_have_waited_for_all_before_them() {
     hands.ack(3, lsn(term(1, 1), 1_000));
     pass(&mut hands, 500);
     assert_eq!(hands.proposed, []);
+}
+
+/// The answers to the questions among what was sent.
+fn confirmations(sent: Sent) -> Sent {
+    let answer = |(to, message)| match message {
+        DataMessage::Confirm { chunk, term, round, .. } => {
+            Some((to, DataMessage::Confirmed { chunk, term, round }))
+        }
+        _ => None,
+    };
+    sent.into_iter().filter_map(answer).collect()
+}
+
+/// The reads that are done because these answers arrive.
+fn reads_done(hands: &mut Hands, answers: Sent) -> Vec<u64> {
+    let sent = answers.into_iter().flat_map(|(from, answer)| hands.peer_says(from.0, answer));
+    let done = |(_, message)| match message {
+        DataMessage::ReadDone { id, .. } => Some(id.0),
+        _ => None,
+    };
+    sent.filter_map(done).collect()
+}
+
+/// A client reads, and the store answers at once. Returns the answers that the secondaries will give.
+fn read(hands: &mut Hands, id: u64) -> Sent {
+    let range = BlockRange::new(0, 1);
+    let mut sent =
+        hands.client_says(DataMessage::Read { id: RequestId(id), stamp: stamp(1), range });
+    sent.extend(hands.answer_reads(1));
+    confirmations(sent)
+}
+
+/// No lease is of use on such a link: it has ended when it arrives.
+#[test]
+fn a_read_is_answered_although_each_confirmation_comes_after_the_next_question() {
+    let mut hands = serving(config(1));
+    let first = read(&mut hands, 1);
+    let mut later = confirmations(pass(&mut hands, 500));
+    later.extend(read(&mut hands, 2));
+    assert_eq!(reads_done(&mut hands, first), [1], "the second one came after the question");
+    assert_eq!(reads_done(&mut hands, later), [0; 0], "and after these");
+    let next = confirmations(pass(&mut hands, 1_000));
+    assert_eq!(reads_done(&mut hands, next[..next.len() - 2].to_vec()), [2]);
+}
+
+#[test]
+fn a_late_confirmation_stands_for_its_own_secondary_and_configuration_only() {
+    let mut hands = serving(config(1));
+    let (of_2, of_3) = read(&mut hands, 1).into_iter().partition(|(from, _)| from.0 == 2);
+    pass(&mut hands, 500);
+    assert_eq!(reads_done(&mut hands, of_2), [0; 0]);
+    hands.feed(order(ControlDown::Configs(vec![config(2)])));
+    assert_eq!(reads_done(&mut hands, of_3), [0; 0]);
 }

@@ -7,6 +7,9 @@
 //!    has said, in answer to a question asked after the request arrived, that it knows no later
 //!    epoch or term. One question serves all reads that wait.
 //!
+//! A question without an answer is followed by another one, but its answers still count: on a slow link all of them
+//! come that late, and no lease is of use there.
+//!
 //! The lease is looked at when the reply is queued, after the content was read: a pause between
 //! the two shows.
 
@@ -63,6 +66,8 @@ pub(super) struct Reads {
     /// Number of the last round that all have answered.
     confirmed: u64,
     open: Option<Round>,
+    /// The oldest round that was followed by another one before all had answered.
+    overdue: Option<Round>,
 }
 
 impl Reads {
@@ -153,30 +158,30 @@ impl Reads {
         self.ops.retain(|_, op| op.to.0 != connection);
     }
 
-    /// The replicas that must answer have changed: the open question is void.
+    /// The replicas that must answer have changed: all questions are void.
     pub(super) fn ask_again(&mut self) {
-        self.open = None;
+        (self.open, self.overdue) = (None, None);
     }
 
-    /// Takes an answer in; true if it was the last one of the round.
+    /// Takes an answer in; true if it was the last one of a round. It stands for earlier questions too, which may be
+    /// lost.
     pub(super) fn on_confirmed(&mut self, from: NodeId, number: u64) -> bool {
-        let Some(round) = self.open.as_mut().filter(|round| round.number == number) else {
-            return false;
-        };
-        round.unanswered.retain(|node| *node != from);
-        if !round.unanswered.is_empty() {
-            return false;
+        let before = self.confirmed;
+        for known in [&mut self.overdue, &mut self.open] {
+            if let Some(round) = known.as_mut().filter(|round| round.number <= number) {
+                round.unanswered.retain(|node| *node != from);
+            }
+            if let Some(round) = known.take_if(|round| round.unanswered.is_empty()) {
+                self.confirmed = self.confirmed.max(round.number);
+            }
         }
-        self.confirmed = number;
-        self.open = None;
-        true
+        self.confirmed > before
     }
 
-    /// Gives an unanswered question up after a while; the next one is asked at once.
+    /// After a while without an answer the next question is asked.
     pub(super) fn tick(&mut self, now: Time, retry: Duration) {
-        if self.open.as_ref().is_some_and(|round| now.since(round.asked_at) >= retry) {
-            self.open = None;
-        }
+        let late = self.open.take_if(|round| now.since(round.asked_at) >= retry);
+        self.overdue = self.overdue.take().or(late);
     }
 
     /// Panics if the bookkeeping of questions contradicts itself.
