@@ -12,8 +12,8 @@
 //! - what waits of a chunk is void when its configuration changes, which so does not wait for it.
 //!
 //! Nothing here is bounded by itself: what waits is in flight at a primary, or was asked for by a client, and both have
-//! bounds. A primary that opens a term asks for the same content again until it comes: that waits once. Without a
-//! capacity nothing waits.
+//! bounds. A primary that opens a term or repairs a block may ask for the same content again: that waits once. Without
+//! a capacity nothing waits.
 
 use crate::outbox::{Effect, Endpoint, Outbox};
 use crate::primary::ON_THE_WAY_MAX;
@@ -21,7 +21,7 @@ use crate::timing::Timing;
 use alloc::collections::{BTreeMap, VecDeque};
 use ashlar_types::message::cluster::NetworkUse;
 use ashlar_types::message::data::{DataMessage, Network};
-use ashlar_types::{BlockRange, ChunkId, NodeId, Term, Time};
+use ashlar_types::{ChunkId, NodeId, Time};
 use core::ops::Bound;
 use core::time::Duration;
 
@@ -209,12 +209,18 @@ fn bytes_of(message: &DataMessage) -> usize {
     if matches!(message, DataMessage::Copy { .. }) { 0 } else { message.content_bytes() }
 }
 
-/// The term in which a primary asked for content, and the range. In one term it is the same each time.
-const fn fetched(message: &DataMessage) -> Option<(Term, BlockRange)> {
-    if let DataMessage::Fetched { term, data, .. } = message {
-        Some((*term, data.range))
-    } else {
-        None
+/// Whether both answer the same question of a primary for content.
+fn is_same_answer(one: &DataMessage, other: &DataMessage) -> bool {
+    match (one, other) {
+        (
+            DataMessage::Fetched { term, data, .. },
+            DataMessage::Fetched { term: other_term, data: other_data, .. },
+        ) => term == other_term && data.range == other_data.range,
+        (
+            DataMessage::Recalled { at, data, .. },
+            DataMessage::Recalled { at: other_at, data: other_data, .. },
+        ) => at == other_at && data.range == other_data.range,
+        _no_answers => false,
     }
 }
 
@@ -246,8 +252,9 @@ impl PacedNetwork {
     fn keep(&mut self, now: Time, to: Endpoint, message: DataMessage) {
         let flow = (to, message.peer_chunk());
         let messages = self.waiting.entry(flow).or_default();
-        let wanted = fetched(&message);
-        if wanted.is_none() || messages.iter().all(|known| fetched(known) != wanted) {
+        let is_answer =
+            matches!(message, DataMessage::Fetched { .. } | DataMessage::Recalled { .. });
+        if !is_answer || !messages.iter().any(|known| is_same_answer(known, &message)) {
             messages.push_back(message);
         }
         self.note_waited(now, flow);

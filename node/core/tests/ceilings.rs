@@ -234,17 +234,19 @@ fn content_that_a_primary_asks_for_again_while_it_waits_is_sent_once() {
     // 64 KiB take longer than what may leave at once.
     let timing = Timing { primary_bytes_per_second: CAPACITY / 8, ..Timing::default() };
     TIMING.set(Some(timing));
-    let (mut hands, term) = following();
-    let (epoch, range) = (Epoch(1), BlockRange::new(0, 16));
-    let mut sent = vec![];
-    for _ in 0..20 {
-        sent.extend(hands.peer_says(1, DataMessage::Fetch { chunk: chunk(), epoch, term, range }));
-        sent.extend(answer_reads_with_data(&mut hands));
+    let (chunk, epoch, term, range) = (chunk(), Epoch(1), term(1, 1), BlockRange::new(0, 16));
+    let recall = DataMessage::Recall { chunk, epoch, at: Lsn::opening(term), range };
+    for question in [DataMessage::Fetch { chunk, epoch, term, range }, recall] {
+        let (mut hands, _) = following();
+        let mut sent = vec![];
+        for _ in 0..20 {
+            sent.extend(hands.peer_says(1, question.clone()));
+            sent.extend(answer_reads_with_data(&mut hands));
+        }
+        (0..40).for_each(|_| sent.extend(hands.tick_after(TICK)));
+        let answers = sent.iter().filter(|(to, message)| to.0 == 1 && message.content_bytes() > 0);
+        assert_eq!(answers.count(), 2, "one left at once");
     }
-    (0..40).for_each(|_| sent.extend(hands.tick_after(TICK)));
-    let is_answer = |message: &DataMessage| matches!(message, DataMessage::Fetched { .. });
-    let answers = sent.iter().filter(|(to, message)| to.0 == 1 && is_answer(message));
-    assert_eq!(answers.count(), 2, "one left at once");
 }
 
 #[test]

@@ -198,6 +198,18 @@ fn an_answer_to_an_earlier_question_does_not_undo_a_later_write() {
 }
 
 #[test]
+fn a_late_answer_repairs_a_block_while_others_are_written() {
+    let mut hands = serving(config(1));
+    hands.client_says(read(1, 5, 1));
+    answer(&mut hands, &[5]);
+    hands.client_says(write(2, 1, block(6, 7)));
+    settle(&mut hands, 1);
+    assert_eq!(recalls(&hands.tick_after(RETRY)).len(), 1, "it is asked again");
+    hands.peer_says(2, recalled(Lsn::opening(term(1, 1)), 5, 9));
+    assert_eq!(newest_write(&hands), (lsn(term(1, 1), 2), BlockRange::new(5, 1), 9));
+}
+
+#[test]
 fn a_block_that_nobody_can_read_is_an_error_that_names_it_and_holds_nothing_up() {
     let mut hands = serving(config(1));
     hands.client_says(read(1, 4, 4));

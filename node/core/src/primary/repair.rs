@@ -9,7 +9,8 @@
 //! - no write over the range gets a position until its repair is over, so that none can be undone by
 //!   it; all others go on;
 //! - a secondary is asked only when every write over the range is committed, for its content at that
-//!   position or later, which is the same: only the answer to the last question counts;
+//!   position or later, which is the same. The question is repeated with that position, so that a
+//!   late answer counts, and none to an earlier repair;
 //! - a block that no in-sync replica can read is said to be so, after a few more looks at the own
 //!   store, not all at once: an error of a disk may pass. It is never guessed.
 //!
@@ -253,6 +254,7 @@ impl Primary {
         let Some(source) = left.find(|node| context.peers.reachable(*node)).filter(|_| due) else {
             return;
         };
+        let at = asked.map_or(at, |first| first.at);
         *asked = Some(AskedReplica { source, at, since: context.now });
         let (chunk, epoch, range) = (durable.config.chunk, durable.config.epoch, repair.range);
         context.mirror_eagerly(source, DataMessage::Recall { chunk, epoch, at, range });
@@ -272,7 +274,7 @@ impl Primary {
         else {
             return;
         };
-        // An answer to an earlier question may be older than a write since.
+        // An answer to an earlier repair may be older than a write since.
         if asked.source == from && asked.at == at && data.range == *range {
             assert!(self.newest_write_over(data.range) <= at, "a repair would undo a write");
             self.write_repair(data, durable, context);
