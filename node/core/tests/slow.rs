@@ -214,8 +214,65 @@ fn an_opening_does_not_wait_for_one_member_that_does_not_open_the_term() {
 fn an_opening_does_not_wait_for_the_one_member_that_content_is_fetched_from() {
     let mut hands = opening();
     hands.collected(3, term(1, 1), longer());
-    pass(&mut hands, 1_600);
+    fetches_within(&mut hands, 1_600, true);
     assert_eq!(slow(&hands), Some(3));
+}
+
+/// Time passes, in which node 3 sends no content, and may answer other questions. Returns how often it is asked for
+/// content.
+fn fetches_within(hands: &mut Hands, millis: u64, answers: bool) -> usize {
+    let mut fetches = 0;
+    for _ in 0..millis / 100 {
+        for peer in [2, 3] {
+            hands.peer_says(peer, beat());
+        }
+        for (to, message) in hands.tick_after(Duration::from_millis(100)) {
+            match message {
+                DataMessage::Fetch { .. } => fetches += 1,
+                DataMessage::Confirm { chunk, term, round, .. } if answers => {
+                    hands.peer_says(to.0, DataMessage::Confirmed { chunk, term, round });
+                }
+                _ => {}
+            }
+        }
+    }
+    fetches
+}
+
+#[test]
+fn content_is_fetched_again_only_when_it_cannot_be_on_its_way_and_ever_more_rarely() {
+    let mut hands = opening();
+    hands.collected(3, term(1, 1), longer());
+    assert_eq!(fetches_within(&mut hands, 3_000, false), 0, "it would come as often");
+    assert_eq!(fetches_within(&mut hands, 400, true), 1, "a later answer has come");
+    assert!((1..=4).contains(&fetches_within(&mut hands, 4_000, true)), "its disk may be busy");
+}
+
+/// At a node whose network has a ceiling, content waits for its turn, and other answers about the chunk behind it.
+#[test]
+fn a_secondary_is_not_slow_while_fetched_content_may_be_on_its_way() {
+    let mut hands = opening();
+    hands.collected(3, term(1, 1), longer());
+    fetches_within(&mut hands, 9_000, false);
+    assert_eq!(slow(&hands), None);
+    fetches_within(&mut hands, 1_000, false);
+    assert_eq!(slow(&hands), Some(3), "no network takes so long");
+}
+
+#[test]
+fn a_secondary_is_not_slow_while_its_acknowledgement_may_wait_behind_a_block_for_a_repair() {
+    let mut hands = serving(config(1));
+    let range = BlockRange::new(5, 1);
+    hands.client_says(DataMessage::Read { id: RequestId(9), stamp: stamp(1), range });
+    // The read fails, and so does that of the repair: node 2 is asked.
+    while let Some((ticket, _)) = hands.reads.pop() {
+        hands.feed(Input::BlocksRead { ticket, content: None });
+    }
+    write_at(&mut hands, true, &[3]);
+    pass(&mut hands, 8_000);
+    assert_eq!(slow(&hands), None);
+    pass(&mut hands, 1_500);
+    assert_eq!(slow(&hands), Some(2));
 }
 
 /// One write more than node 1 has.

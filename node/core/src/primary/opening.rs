@@ -7,6 +7,9 @@
 //! 4. Overwrite those ranges with this replica's content, as the first writes of the term.
 //! 5. Serve when they are committed.
 //!
+//! Content that is late may be on its way behind that of other chunks. So it is asked for again only when the follower
+//! has answered a later question (`resend.rs`): then it was lost, or a disk still owes it.
+//!
 //! If a follower knows of committed writes that this replica lacks, the opening stops. This replica reports itself as
 //! stale, and the control plane elects another primary.
 
@@ -40,8 +43,12 @@ pub(super) enum OpeningPhase {
         left: Vec<BlockRange>,
         /// How many of them, the last ones, are asked for.
         asked: usize,
-        /// When something was asked for or came last.
+        /// When the source was asked for anything, or content came, last.
         asked_at: Time,
+        /// Number of the first question how far it has read, since content was asked for or came last.
+        question: Option<u64>,
+        /// All that is missing is asked for again.
+        again: Retry,
     },
     /// The term is open; ranges are overwritten, one at a time.
     Overwriting {
@@ -164,21 +171,24 @@ impl Primary {
         for data in trims.into_iter().map(BlockData::holes) {
             context.persist(durable, Record::Fill { chunk, data });
         }
-        self.phase = OpeningPhase::Fetching { source, left, asked: 0, asked_at: context.now };
+        let (asked_at, question, again) = (context.now, None, Retry::default());
+        self.phase = OpeningPhase::Fetching { source, left, asked: 0, asked_at, question, again };
         self.opening_since = context.now;
         self.fetch_next(durable, context);
     }
 
     /// Asks for what may be asked for; opens the term once all is there.
     pub(super) fn fetch_next(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        let OpeningPhase::Fetching { source, left, asked, asked_at } = &mut self.phase else {
+        let OpeningPhase::Fetching { source, left, asked, asked_at, question, .. } =
+            &mut self.phase
+        else {
             return;
         };
         if left.is_empty() {
             self.open(durable, context);
             return;
         }
-        *asked_at = context.now;
+        (*asked_at, *question) = (context.now, None);
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         let more = FETCHES_MAX.min(left.len()) - *asked;
         for range in left.iter().rev().skip(*asked).take(more) {
@@ -200,12 +210,29 @@ impl Primary {
         at.is_some()
     }
 
-    /// Asks again for all that was asked for: the question, or its answer, may be lost.
-    fn fetch_again(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        if let OpeningPhase::Fetching { asked, .. } = &mut self.phase {
+    /// Asks again for content that is late and cannot be on its way, or finds out whether it can.
+    fn tick_fetching(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
+        let OpeningPhase::Fetching { source, asked, asked_at, question, again, .. } =
+            &mut self.phase
+        else {
+            return;
+        };
+        let mut followers = self.followers.iter().enumerate();
+        let Some((at, follower)) = followers.find(|(_, f)| f.replica.node == *source) else {
+            return;
+        };
+        let (now, retry) = (context.now, context.timing.retry);
+        let has_answered = question.is_some_and(|number| follower.trail.answered >= number);
+        if *asked == 0 || (has_answered && again.is_due(now, retry)) {
             *asked = 0;
+            self.fetch_next(durable, context);
+        } else if now.since(*asked_at) >= retry {
+            *asked_at = now;
+            let number = self.ask_how_far_over(None, at, durable, context);
+            if let OpeningPhase::Fetching { question, .. } = &mut self.phase {
+                question.get_or_insert(number);
+            }
         }
-        self.fetch_next(durable, context);
     }
 
     pub(super) fn on_fetched(
@@ -274,11 +301,11 @@ impl Primary {
     ) {
         let follower = &self.followers[at];
         let to = follower.replica.node;
-        if let OpeningPhase::Fetching { source, asked, asked_at, .. } = &mut self.phase
+        if let OpeningPhase::Fetching { source, asked, .. } = &mut self.phase
             && *source == to
         {
             // Asked for again with the next tick.
-            (*asked, *asked_at) = (0, Time::ZERO);
+            *asked = 0;
         }
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         match &self.phase {
@@ -373,11 +400,7 @@ impl Primary {
                 }
                 self.try_take_over(durable, context);
             }
-            OpeningPhase::Fetching { asked_at, .. } => {
-                if context.now.since(*asked_at) >= retry {
-                    self.fetch_again(durable, context);
-                }
-            }
+            OpeningPhase::Fetching { .. } => self.tick_fetching(durable, context),
             OpeningPhase::Overwriting { asked_at, .. } => {
                 if context.now.since(*asked_at) >= retry {
                     *asked_at = context.now;

@@ -109,6 +109,15 @@ impl Repairs {
         self.present.is_none() && self.waiting.is_empty()
     }
 
+    /// Whether a secondary was asked for content, and has not sent it.
+    pub(super) fn waits_for(&self, node: NodeId) -> bool {
+        let is_asked = |repair: &Repair| match &repair.step {
+            RepairStep::Recalling { asked, .. } => asked.is_some_and(|asked| asked.source == node),
+            RepairStep::Reading | RepairStep::LastLooks { .. } => false,
+        };
+        self.present.as_ref().is_some_and(is_asked)
+    }
+
     /// Whether a learner may be filled from here.
     pub(super) fn let_fill(&self, now: Time) -> bool {
         self.rest() && now >= self.rest_until

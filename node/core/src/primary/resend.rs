@@ -60,6 +60,11 @@ impl ReceiveProgress {
         self.read.is_some_and(|(upto, since)| upto >= write && since <= before)
     }
 
+    /// Whether a question that was asked then, or earlier, has no answer yet.
+    pub(super) fn owes_answer_since(&self, before: Time) -> bool {
+        self.open.front().is_some_and(|question| question.asked <= before)
+    }
+
     /// Whether a prefix that ends there proves that something was lost behind it.
     fn proves_loss(&self, last: Lsn) -> bool {
         self.answered >= self.resent && last < self.upto

@@ -10,7 +10,8 @@
 //! included.
 //!
 //! Nor does time count in which data of the chunk for a replica waits here, because the network has a ceiling
-//! (`networks.rs`).
+//! (`networks.rs`). Content that a secondary was asked for may wait there in the same way, and its other answers behind
+//! that. How much else it sends is not known here: as long as it answers no questions, it gets the most time.
 //!
 //! An opening waits for the same disks, since each answer of a follower rests on a record in its journal. The limit is
 //! longer there by one lease, as followers wait for leases to expire. On an idle chunk, a read that the store here has
@@ -85,8 +86,19 @@ impl Primary {
         if lag.own || self.followers.iter().filter(behind).all(had) {
             return Duration::ZERO;
         }
+        if self.followers.iter().filter(behind).any(|f| self.may_be_sending(f, context)) {
+            return ON_THE_WAY_MAX;
+        }
         let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
         Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX)
+    }
+
+    /// Whether content that a follower was asked for may be on its way. A disk that owes it delays no question.
+    fn may_be_sending(&self, follower: &super::Follower, context: &Context<'_>) -> bool {
+        let node = follower.replica.node;
+        let is_asked = self.repairs.waits_for(node)
+            || matches!(self.phase, OpeningPhase::Fetching { source, .. } if source == node);
+        is_asked && follower.trail.owes_answer_since(context.now - context.timing.retry)
     }
 
     fn lag(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Lag> {
