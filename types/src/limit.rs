@@ -34,6 +34,9 @@ pub const INSPECT_BLOCKS_MAX: u32 = 64;
 pub const IO_BYTES_MAX: usize = IO_BLOCKS_MAX as usize * BLOCK_SIZE;
 /// Most requests that one client connection may have unanswered at a node.
 pub const REQUESTS_PER_CONNECTION_MAX: usize = 1_024;
+/// Most bytes of such requests, or of their answers: 32 of the largest. A node reads nothing more
+/// from the connection until it has answered some.
+pub const BYTES_PER_CONNECTION_MAX: usize = 32 << 20;
 /// Most replicas of one chunk, of all kinds together, in a configuration.
 pub const REPLICAS_PER_CHUNK_MAX: usize = 16;
 /// Most ranges that the opening of a term may list. The writes in flight at a primary are bounded

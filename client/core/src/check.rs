@@ -5,6 +5,7 @@ use crate::input::PARTS_MAX;
 use crate::link::LinkState;
 use crate::op::{Part, PartContent, PartState};
 use crate::volume::VolumeCore;
+use crate::window::WriteWindow;
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::{ChunkIndex, NodeId, RequestId, Time};
@@ -118,9 +119,11 @@ impl VolumeCore {
 
     fn check_connections(&self) {
         let mut in_flight: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut windows: BTreeMap<NodeId, WriteWindow> = BTreeMap::new();
         let mut ids: BTreeSet<(NodeId, RequestId)> = BTreeSet::new();
         for (_, part) in self.parts.iter() {
-            if let PartState::InFlight { node, id, .. } = part.state {
+            if let PartState::InFlight { node, id, bytes, .. } = part.state {
+                windows.entry(node).or_default().enter(bytes);
                 *in_flight.entry(node).or_default() += 1;
                 assert!(ids.insert((node, id)), "two parts in flight under one request id");
             }
@@ -128,6 +131,8 @@ impl VolumeCore {
         for (id, node) in &self.nodes {
             let counted = in_flight.remove(id).unwrap_or(0);
             assert!(counted == node.in_flight, "parts in flight are miscounted");
+            let window = windows.remove(id).unwrap_or_default();
+            assert!(window == node.window, "writes in flight are miscounted");
             assert!(counted <= REQUESTS_PER_CONNECTION_MAX, "too many requests on a connection");
             assert!(
                 counted == 0 || matches!(node.link, LinkState::Up(_)),

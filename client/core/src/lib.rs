@@ -30,6 +30,7 @@ mod submit;
 mod tick;
 mod unaligned;
 mod volume;
+mod window;
 
 pub use content::{Content, Piece};
 pub use input::{

@@ -1,5 +1,8 @@
 //! The connection to one node, and the parts and questions that wait for it.
 
+use crate::op::Part;
+use crate::slab::Slab;
+use crate::window::WriteWindow;
 use alloc::collections::{BTreeSet, VecDeque};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::{ChunkIndex, SessionId, Time};
@@ -17,7 +20,10 @@ pub(crate) struct Node {
     /// Parts to send, each with the ticket under which it was queued. An entry whose part has left the queue
     /// (its state says so) is skipped.
     pub(crate) ready: VecDeque<(u16, u64)>,
+    /// Writes from the front of that queue for which the window has no room yet.
+    kept_back: VecDeque<(u16, u64)>,
     pub(crate) in_flight: usize,
+    pub(crate) window: WriteWindow,
     /// When the last message arrived, or the connection was made.
     pub(crate) heard: Time,
     /// Chunks whose configuration the node is to be asked for.
@@ -38,14 +44,51 @@ impl Node {
             link: LinkState::Down { retry_at: Time::ZERO },
             redial: Backoff::new(REDIAL),
             ready: VecDeque::new(),
+            kept_back: VecDeque::new(),
             in_flight: 0,
+            window: WriteWindow::default(),
             heard: Time::ZERO,
             questions: BTreeSet::new(),
         }
     }
 
     pub(crate) fn wants_link(&self) -> bool {
-        !self.ready.is_empty() || !self.questions.is_empty()
+        !self.ready.is_empty() || !self.kept_back.is_empty() || !self.questions.is_empty()
+    }
+
+    /// Takes the part to send next out of the queues.
+    pub(crate) fn take_next(&mut self, parts: &Slab<Part>) -> Option<u16> {
+        while let Some(entry) = self.kept_back.front().copied() {
+            let bytes = queued(parts, entry).map(Part::content_bytes);
+            if bytes.is_some_and(|bytes| !self.window.has_room(bytes)) {
+                break;
+            }
+            self.kept_back.pop_front();
+            if bytes.is_some() {
+                return Some(entry.0);
+            }
+        }
+        while let Some(entry) = self.ready.pop_front() {
+            let Some(bytes) = queued(parts, entry).map(Part::content_bytes) else { continue };
+            let is_next = self.kept_back.is_empty() && self.window.has_room(bytes);
+            if is_next || self.window.lets_pass(bytes) {
+                return Some(entry.0);
+            }
+            self.kept_back.push_back(entry);
+        }
+        None
+    }
+
+    /// Removes the entries of parts that have left the queues.
+    pub(crate) fn forget_moved(&mut self, parts: &Slab<Part>) {
+        self.ready.retain(|entry| queued(parts, *entry).is_some());
+        self.kept_back.retain(|entry| queued(parts, *entry).is_some());
+    }
+
+    /// A part that was sent with so many bytes of content is in flight no more.
+    pub(crate) fn end_flight(&mut self, bytes: usize) {
+        self.in_flight -= 1;
+        self.window.leave(bytes);
     }
 
     /// The number of the connection that is dialled or up.
@@ -55,4 +98,9 @@ impl Node {
             LinkState::Dialling(session, _) | LinkState::Up(session) => Some(session),
         }
     }
+}
+
+/// The part of an entry, if it is still queued under that ticket.
+fn queued(parts: &Slab<Part>, (slot, ticket): (u16, u64)) -> Option<&Part> {
+    parts.find(slot).filter(|part| part.is_queued(ticket))
 }

@@ -133,12 +133,32 @@ pub(crate) enum PartState {
     Ready { node: NodeId, ticket: u64 },
     /// Refused for now: sent again at this time.
     Waiting { until: Time },
-    /// Sent and not answered.
-    InFlight { node: NodeId, session: SessionId, id: RequestId, epoch: Epoch, sent: Time },
+    /// Sent, with so many bytes of content, and not answered.
+    InFlight {
+        node: NodeId,
+        session: SessionId,
+        id: RequestId,
+        epoch: Epoch,
+        sent: Time,
+        bytes: usize,
+    },
 }
 
 impl Part {
     pub(crate) const fn is_write(&self) -> bool {
         !matches!(self.content, PartContent::Read | PartContent::Survey)
+    }
+
+    /// Bytes of content that it is sent with next.
+    pub(crate) fn content_bytes(&self) -> usize {
+        match &self.content {
+            PartContent::Write(data) => data.data.len(),
+            PartContent::Read | PartContent::Survey | PartContent::Unaligned(_) => 0,
+        }
+    }
+
+    /// Whether it is still queued under this ticket.
+    pub(crate) const fn is_queued(&self, ticket: u64) -> bool {
+        matches!(self.state, PartState::Ready { ticket: own, .. } if own == ticket)
     }
 }

@@ -310,8 +310,8 @@ impl VolumeCore {
     pub(crate) fn take_back(&mut self, slot: u16) {
         let part = self.parts.get_mut(slot);
         let before = core::mem::replace(&mut part.state, PartState::Unrouted);
-        if let PartState::InFlight { node, .. } = before {
-            self.node_mut(node).in_flight -= 1;
+        if let PartState::InFlight { node, bytes, .. } = before {
+            self.node_mut(node).end_flight(bytes);
         }
     }
 

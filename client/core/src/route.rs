@@ -8,9 +8,10 @@
 
 use crate::input::{Effect, Fence, Outbox};
 use crate::link::{LinkState, Node};
-use crate::op::{Part, PartContent, PartState};
+use crate::op::{PartContent, PartState};
 use crate::order::WriteOrder;
 use crate::volume::VolumeCore;
+use crate::window::WRITES_MAX;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
@@ -21,6 +22,7 @@ use core::time::Duration;
 
 /// Most parts in flight per connection. The rest of the node's limit is for questions about configurations.
 const PARTS_PER_CONNECTION_MAX: usize = REQUESTS_PER_CONNECTION_MAX - 64;
+const _: () = assert!(WRITES_MAX < PARTS_PER_CONNECTION_MAX);
 /// Slot number in the request id of a question; no part has it.
 const QUESTION_SLOT: u64 = u16::MAX as u64;
 /// Wait between questions about a chunk whose primary is unreachable: short, because they are cheap and an
@@ -181,9 +183,8 @@ impl VolumeCore {
             self.send_again(now, slot, out);
         }
         // Otherwise the entries of parts that have moved would pile up in the queue of a node that is gone.
-        let parts = &self.parts;
         for node in self.nodes.values_mut() {
-            node.ready.retain(|(slot, ticket)| queued(parts.find(*slot), *ticket));
+            node.forget_moved(&self.parts);
         }
     }
 
@@ -254,10 +255,7 @@ impl VolumeCore {
             out.push(Effect::Send { node: id, session, message });
         }
         while node.in_flight < PARTS_PER_CONNECTION_MAX {
-            let Some((slot, ticket)) = node.ready.pop_front() else { return };
-            if !queued(self.parts.find(slot), ticket) {
-                continue;
-            }
+            let Some(slot) = node.take_next(&self.parts) else { return };
             let part = self.parts.get_mut(slot);
             let chunk = self.chunks.get(part.chunk.0 as usize);
             let Some(config) = chunk.and_then(|chunk| chunk.config.as_ref()) else {
@@ -284,14 +282,17 @@ impl VolumeCore {
                     DataMessage::Read { id: request, stamp, range }
                 }
             };
+            let bytes = part.content_bytes();
             part.state = PartState::InFlight {
                 node: id,
                 session,
                 id: request,
                 epoch: stamp.epoch,
                 sent: now,
+                bytes,
             };
             node.in_flight += 1;
+            node.window.enter(bytes);
             out.push(Effect::Send { node: id, session, message });
         }
     }
@@ -335,9 +336,4 @@ impl VolumeCore {
         }
         self.want_map(now, out);
     }
-}
-
-/// Whether the part is still queued under this ticket.
-fn queued(part: Option<&Part>, ticket: u64) -> bool {
-    part.is_some_and(|part| matches!(part.state, PartState::Ready { ticket: t, .. } if t == ticket))
 }

@@ -317,8 +317,8 @@ impl VolumeCore {
     /// request if it was the last part.
     pub(crate) fn end_part(&mut self, now: Time, slot: u16, out: &mut Outbox) {
         let part = self.parts.remove(slot);
-        if let PartState::InFlight { node, .. } = part.state {
-            self.node_mut(node).in_flight -= 1;
+        if let PartState::InFlight { node, bytes, .. } = part.state {
+            self.node_mut(node).end_flight(bytes);
         }
         let was_held = part.state == PartState::Ordered && self.held.leave(slot);
         let mut freed = core::mem::take(&mut self.freed);

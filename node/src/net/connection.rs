@@ -14,7 +14,7 @@ use ashlar_env::task::spawn_named;
 use ashlar_env::tcp::{self, SentPackets};
 use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_message};
 use ashlar_types::BLOCK_SIZE;
-use ashlar_types::limit::{IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
+use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 use ashlar_types::message::data::DataMessage;
 use bytes::BytesMut;
 use socket2::SockRef;
@@ -37,9 +37,9 @@ pub(crate) const PEER_OUTBOUND_BYTES_MAX: usize = 256 << 20;
 /// Most bytes that may wait for one client. Higher than its [`Credit`], so that answers to its
 /// requests never reach it.
 pub(crate) const CLIENT_OUTBOUND_BYTES_MAX: usize = 64 << 20;
-/// Bytes of requests that a client may have unanswered: 32 of the largest. Beyond that the reader
-/// waits until answers have been sent.
-const CREDIT_BYTES: usize = 32 << 20;
+/// Bytes of requests that a client may have unanswered. Beyond that the reader waits until answers
+/// have been sent.
+const CREDIT_BYTES: usize = BYTES_PER_CONNECTION_MAX;
 /// Credit used by a request in addition to its content.
 const REQUEST_BYTES: usize = 256;
 

@@ -16,4 +16,5 @@ mod judge;
 mod readers;
 mod tests;
 mod unaligned;
+mod window;
 mod zone;

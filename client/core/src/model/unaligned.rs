@@ -15,7 +15,7 @@ use ashlar_types::{
 use bytes::Bytes;
 
 /// A zone whose client has a write of block 0 in flight, and the connection to the primary.
-struct Bench {
+pub(super) struct Bench {
     zone: Zone,
     node: NodeId,
     session: SessionId,
@@ -23,7 +23,7 @@ struct Bench {
 }
 
 impl Bench {
-    fn new() -> (Self, DataMessage) {
+    pub(super) fn new() -> (Self, DataMessage) {
         let mut zone = Zone::new(1, WaitPolicy::Wait);
         let (node, session, first) = first_sent(&mut zone);
         (Self { zone, node, session, results: vec![] }, first)
@@ -53,7 +53,7 @@ impl Bench {
         sent
     }
 
-    fn submit(&mut self, op: u64, request: Io) -> Vec<DataMessage> {
+    pub(super) fn submit(&mut self, op: u64, request: Io) -> Vec<DataMessage> {
         self.handle(Input::Submit { op: OpId(op), request })
     }
 
@@ -62,12 +62,12 @@ impl Bench {
         self.handle(Input::Message { node, session, message })
     }
 
-    fn done(&mut self, write: &DataMessage) -> Vec<DataMessage> {
+    pub(super) fn done(&mut self, write: &DataMessage) -> Vec<DataMessage> {
         self.answer(DataMessage::WriteDone { id: write_id(write) })
     }
 
     /// The volume has so many chunks now, all with this primary. Returns its size.
-    fn grow(&mut self, chunks: u32) -> u64 {
+    pub(super) fn grow(&mut self, chunks: u32) -> u64 {
         let chunk_bytes = u64::from(BLOCKS) * BLOCK_SIZE as u64;
         let size_bytes = u64::from(chunks) * chunk_bytes;
         self.handle(Input::Grow { geometry: Geometry::new(size_bytes, chunk_bytes).unwrap() });

@@ -1,0 +1,67 @@
+//! Writes that a node does not answer, because they wait for space, and what is submitted behind them.
+
+use super::judge::{fill, read, write};
+use super::unaligned::Bench;
+use super::zone::{BLOCKS, CELLS};
+use crate::Io;
+use alloc::vec;
+use alloc::vec::Vec;
+use ashlar_types::BLOCK_SIZE;
+use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX};
+use ashlar_types::message::data::DataMessage;
+
+const CHUNK_BYTES: u64 = BLOCKS as u64 * BLOCK_SIZE as u64;
+/// Of 64 KiB each: 40 MiB.
+const CHUNKS: u32 = 640;
+
+/// A client that has submitted writes of whole chunks, all but the first one, and what it has sent.
+fn with_large_writes() -> (Bench, Vec<DataMessage>) {
+    let (mut bench, first) = Bench::new();
+    bench.done(&first);
+    bench.grow(CHUNKS);
+    let data = fill(1, BLOCKS * CELLS);
+    let write = |chunk| Io::Write { offset: chunk * CHUNK_BYTES, data: data.clone() };
+    let sent = (1..u64::from(CHUNKS)).flat_map(|chunk| bench.submit(10 + chunk, write(chunk)));
+    let sent = sent.collect();
+    (bench, sent)
+}
+
+fn trim(block: u64) -> Io {
+    Io::Zero { offset: block * BLOCK_SIZE as u64, len: BLOCK_SIZE as u64 }
+}
+
+#[test]
+fn a_node_reads_trims_reads_and_small_writes_however_much_content_waits_there() {
+    let (mut bench, mut sent) = with_large_writes();
+    for (op, request) in [(2, trim(0)), (3, read(1)), (4, write(2, 5))] {
+        let passed = bench.submit(op, request);
+        assert_eq!(passed.len(), 1, "request {op} waits");
+        sent.extend(passed);
+    }
+    let bytes: usize = sent.iter().map(DataMessage::content_bytes).sum();
+    assert!(
+        bytes + IO_BYTES_MAX < BYTES_PER_CONNECTION_MAX,
+        "the node reads nothing behind {bytes} bytes"
+    );
+}
+
+#[test]
+fn writes_that_were_kept_back_follow_in_order() {
+    let (mut bench, mut sent) = with_large_writes();
+    let mut chunks = vec![];
+    while let Some(write @ DataMessage::Write { stamp, .. }) = sent.get(chunks.len()).cloned() {
+        chunks.push(stamp.chunk.index.0);
+        sent.extend(bench.done(&write));
+    }
+    assert_eq!(chunks, (1..CHUNKS).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_trim_is_sent_however_many_small_writes_wait_at_its_node() {
+    let (mut bench, _) = Bench::new();
+    bench.grow(64);
+    for block in 2..1_000 {
+        bench.submit(10 + block, write(block, 1));
+    }
+    assert_eq!(bench.submit(2, trim(1)).len(), 1);
+}
