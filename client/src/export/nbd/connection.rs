@@ -185,7 +185,12 @@ impl Connection {
                 self.leaving = true;
                 return None;
             }
-            NbdCommand::Flush => (Io::Flush, ReplyKind::Simple),
+            // It covers answered writes, which are durable. That of the volume would wait for all others too, and on a
+            // full disk these wait for a trim that a guest sends only after its flush.
+            NbdCommand::Flush => {
+                self.replies.head(&simple_reply(request.cookie, 0));
+                return None;
+            }
             NbdCommand::Zero { offset, len } => {
                 (Io::Zero { offset, len: u64::from(len) }, ReplyKind::Simple)
             }

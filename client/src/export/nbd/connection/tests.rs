@@ -137,3 +137,23 @@ async fn zeroes_with_and_without_holes_are_one_request_each() {
     assert_eq!(zeroes_asked_for(0).await, (zeroes.clone(), false));
     assert_eq!(zeroes_asked_for(NO_HOLE).await, (zeroes, true));
 }
+
+/// On a full disk a guest has to commit its journal before it trims what it has deleted.
+#[tokio::test(start_paused = true)]
+async fn a_flush_waits_for_no_write_that_is_not_answered() {
+    let (device, _never_answered) = device();
+    let (mut client, socket) = UnixStream::pair().unwrap();
+    let (socket, stop) = (Socket::Unix(socket), CancellationToken::new());
+    let mut flush = b"\x25\x60\x95\x13\0\0\0\x03\0\0\0\0\0\0\0\x02".to_vec();
+    flush.extend_from_slice(&[0; 12]);
+    let input = BytesMut::from([write(1), flush].concat().as_slice());
+    socket.writable().await.unwrap();
+    let served = run(device, agreed(), connected(), &socket, input, &stop);
+    // The connection ends a while after this, without an answer to the write.
+    stop.cancel();
+    served.await.unwrap();
+    drop(socket);
+    let mut told = Vec::new();
+    client.read_to_end(&mut told).await.unwrap();
+    assert_eq!(told, simple_reply(2, 0));
+}
