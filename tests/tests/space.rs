@@ -166,7 +166,6 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     });
     assert_eq!(stuck["full"]["writes_wait"], true, "{stuck:#}");
     assert!(writer.try_wait().unwrap().is_none(), "it waits");
-    // It stays until the end: the flush of a client that goes waits for all writes that were begun.
     let uri = format!("nbd+unix:///?socket={}", cluster.socket().display());
     let mut other = QemuIo::open(&uri, false);
     other.ask("read -P 5 0 4k").unwrap();

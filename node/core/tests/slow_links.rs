@@ -127,6 +127,31 @@ fn nobody_is_slow_for_a_network_that_all_share() {
     assert!(!hands.proposed.is_empty());
 }
 
+/// Seconds until node 3 is proposed for removal, which takes 2 MiB of 32 in each, while node 2 takes so many writes.
+fn seconds_until_removal(writes_of_the_other: u64) -> Option<u64> {
+    let mut hands = serving(config(1));
+    for id in 1..=512 {
+        hands.client_says(write(id, 1, large(0)));
+    }
+    hands.sync();
+    (1..16).find(|second| {
+        hands.ack(2, lsn(term(1, 1), (second * writes_of_the_other).min(512)));
+        hands.ack(3, lsn(term(1, 1), second * 32));
+        pass(&mut hands, 1_000);
+        !hands.proposed.is_empty()
+    })
+}
+
+#[test]
+fn a_secondary_is_not_slow_for_the_smaller_share_of_a_full_link() {
+    assert_eq!(seconds_until_removal(40), None);
+}
+
+#[test]
+fn a_secondary_is_slow_for_a_link_of_its_own_while_the_other_one_has_nothing_to_do() {
+    assert_eq!(seconds_until_removal(512), Some(4));
+}
+
 #[test]
 fn the_last_writes_of_a_queue_have_waited_for_all_before_them() {
     let mut hands = serving(config(1));

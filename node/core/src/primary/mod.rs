@@ -40,7 +40,7 @@ mod write;
 pub use backlog::Backlog;
 pub(crate) use fill::MissedWrites;
 pub(crate) use resend::is_question;
-pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX};
+pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX, SHARED_TIMES_MAX};
 
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
@@ -65,6 +65,7 @@ use read::Reads;
 use repair::Repairs;
 use requests::{Request, WaitingRequest};
 use silence::Silence;
+use slow::SharedClock;
 use space::SpaceAnswers;
 
 /// A write with a position.
@@ -78,6 +79,8 @@ struct InFlight {
     since: Time,
     /// Bytes that this node had on their way then, its own among them.
     ahead: usize,
+    /// What the [`SharedClock`] showed then.
+    shared_at: Time,
 }
 
 /// The primary's volatile state.
@@ -93,6 +96,7 @@ pub(crate) struct Primary {
     lease_wait: LeaseWait,
     followers: Followers,
     in_flight: VecDeque<InFlight>,
+    shared_clock: SharedClock,
     /// This replica's own contiguous durable prefix in this term.
     own_durable: Lsn,
     /// The last record of the opening in the journal here: first that the term is followed, then that it is open.
@@ -143,6 +147,7 @@ impl Primary {
             lease_wait,
             followers: Followers::default(),
             in_flight: VecDeque::new(),
+            shared_clock: SharedClock::default(),
             own_durable: Lsn::ZERO,
             opening_seq: JournalSeq::default(),
             opening_since: context.now,
@@ -394,6 +399,7 @@ impl Primary {
     /// Sends again what was lost, begins fills, and proposes changes that are due.
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.note_stuck(durable, context);
+        self.tick_shared_clock(durable, context);
         self.tick_followers(durable, context);
         self.tick_opening(durable, context);
         self.reads.tick(context.now, context.timing.retry);

@@ -7,7 +7,9 @@
 //!
 //! A busy network must not make a replica count as slow. So a secondary that may not have received the write yet gets
 //! more time: as much as the network needs for everything that this node was sending then, copies for learners
-//! included.
+//! included. It gets more still for the time in which other secondaries had writes outstanding too: connections share a
+//! full link unevenly, and the whole queue ends up behind the one that gets a little less. Removing that one would gain
+//! next to nothing.
 //!
 //! Nor does time count in which data of the chunk for a replica waits here, because the network has a ceiling
 //! (`networks.rs`). Content that a secondary was asked for may wait there in the same way, and its other answers behind
@@ -17,8 +19,8 @@
 //! longer there by one lease, as followers wait for leases to expire. On an idle chunk, a read that the store here has
 //! not answered for long counts as the lag of its disk.
 
-use super::Primary;
 use super::opening::OpeningPhase;
+use super::{InFlight, Primary};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use alloc::vec::Vec;
@@ -30,6 +32,17 @@ use core::time::Duration;
 pub(crate) const NETWORK_BYTES_PER_SECOND: usize = 8 << 20;
 /// Most time that is added for the network, however much is on its way.
 pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(8);
+/// While other secondaries are busy too, the network may take so many times as long: the primaries of three nodes may
+/// share it, and their clients.
+pub(crate) const SHARED_TIMES_MAX: u32 = 4;
+
+/// A clock that runs only while several followers have writes outstanding. It is read and set by ticks, so that it costs
+/// a write nothing.
+#[derive(Debug, Default)]
+pub(super) struct SharedClock {
+    pub(super) shows: Time,
+    ticked: Time,
+}
 
 /// The replicas that all others wait for.
 struct Lag {
@@ -41,11 +54,23 @@ struct Lag {
     write: Option<Lsn>,
     /// Bytes that were on their way when it was sent.
     ahead: usize,
+    /// For how long other followers have had writes outstanding since.
+    shared: Duration,
     /// The disk here has not done its part.
     own: bool,
 }
 
 impl Primary {
+    pub(super) fn tick_shared_clock(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
+        // A chunk that rested has had no ticks.
+        let passed = context.now.since(self.shared_clock.ticked).min(context.timing.tick_gap);
+        let required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
+        if required.filter(|follower| follower.acked < durable.last).count() > 1 {
+            self.shared_clock.shows = self.shared_clock.shows + passed;
+        }
+        self.shared_clock.ticked = context.now;
+    }
+
     /// What to propose about the one replica that all others wait for, if there is one.
     pub(super) fn wanted_for_slowness(
         &self,
@@ -56,11 +81,13 @@ impl Primary {
         if config.in_sync.len() <= usize::from(config.copies_min) {
             return None;
         }
-        let lag = self.lag(durable, context)?;
+        let mut lag = self.lag(durable, context)?;
         let kept_until = |r: &ReplicaId| context.networks.waited(context.now, r.node, config.chunk);
         let kept = lag.behind.iter().map(kept_until).max();
         let since = lag.since.max(context.peers.listening_since()).max(kept.unwrap_or_default());
         let waited = context.now.since(since);
+        // Time that is not held against anybody excuses nobody a second time.
+        lag.shared = lag.shared.saturating_sub(since.since(lag.since));
         if waited < lag.bound + self.time_on_the_way(&lag, context) {
             return None;
         }
@@ -90,7 +117,9 @@ impl Primary {
             return ON_THE_WAY_MAX;
         }
         let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
-        Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX)
+        let alone =
+            Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX);
+        (alone + lag.shared).min(alone * SHARED_TIMES_MAX)
     }
 
     /// Whether content that a follower was asked for may be on its way. A disk that owes it delays no question.
@@ -106,7 +135,7 @@ impl Primary {
         let lag = |since, bound, own, behind: &dyn Fn(&super::Follower) -> bool| {
             let required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
             let behind = required.filter(|f| behind(f)).map(|follower| follower.replica).collect();
-            Some(Lag { since, bound, behind, write: None, ahead: 0, own })
+            Some(Lag { since, bound, behind, write: None, ahead: 0, shared: Duration::ZERO, own })
         };
         let unwritten = self.opening_seq > context.gate.durable();
         match &self.phase {
@@ -128,18 +157,19 @@ impl Primary {
                     !unwritten && f.acked.term < self.term
                 })
             }
-            OpeningPhase::Overwriting { .. } | OpeningPhase::Serving => match self
-                .oldest_uncommitted()
-            {
-                Some((oldest, since, ahead)) => {
-                    let lag = lag(since, slow, self.own_durable < oldest, &|f| f.acked < oldest)?;
-                    Some(Lag { write: Some(oldest), ahead, ..lag })
+            OpeningPhase::Overwriting { .. } | OpeningPhase::Serving => {
+                match self.after(self.committed).next() {
+                    Some(&InFlight { lsn, since, ahead, shared_at, .. }) => {
+                        let lag = lag(since, slow, self.own_durable < lsn, &|f| f.acked < lsn)?;
+                        let shared = self.shared_clock.shows.since(shared_at);
+                        Some(Lag { write: Some(lsn), ahead, shared, ..lag })
+                    }
+                    None => {
+                        let since = self.reads.oldest_owed()?;
+                        lag(since, context.timing.slow_read, true, &|_| false)
+                    }
                 }
-                None => {
-                    let since = self.reads.oldest_owed()?;
-                    lag(since, context.timing.slow_read, true, &|_| false)
-                }
-            },
+            }
         }
     }
 
@@ -147,10 +177,5 @@ impl Primary {
     fn is_unopened(&self, durable: &ReplicaDurable) -> bool {
         let mut required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
         required.any(|follower| follower.acked.term < self.term)
-    }
-
-    fn oldest_uncommitted(&self) -> Option<(Lsn, Time, usize)> {
-        let oldest = self.after(self.committed).next()?;
-        Some((oldest.lsn, oldest.since, oldest.ahead))
     }
 }

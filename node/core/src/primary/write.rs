@@ -56,7 +56,8 @@ impl Primary {
         self.in_flight_bytes += data.data.len();
         *context.in_flight_bytes += data.data.len();
         let (since, ahead) = (context.now, context.bytes_on_their_way());
-        self.in_flight.push_back(InFlight { lsn, data, reply, seq, since, ahead });
+        let shared_at = self.shared_clock.shows;
+        self.in_flight.push_back(InFlight { lsn, data, reply, seq, since, ahead, shared_at });
     }
 
     /// A follower has a prefix on stable media.
