@@ -87,6 +87,20 @@ impl Load {
         took
     }
 
+    /// Discards each MiB with an acknowledged write, one after the other.
+    pub fn discard_written(&self) {
+        let expected = self.expected.lock().unwrap().clone();
+        for (mib, _) in expected.into_iter().filter(|(_, versions)| *versions != [0; _]) {
+            let range = mib * MIB..(mib + 1) * MIB;
+            self.runtime.block_on(answered(
+                "discard",
+                &range,
+                self.volume.discard(range.start, MIB),
+            ));
+            self.expect(range.start / BLOCK..range.end / BLOCK, 0);
+        }
+    }
+
     /// Reads each MiB that was ever written to, and panics unless every byte is right.
     pub fn assert_content(&self) {
         let check = async |(mib, versions): (u64, Versions)| {

@@ -138,12 +138,8 @@ fn a_volume_as_large_as_its_stores_is_filled_again_and_again_while_nodes_are_kil
     sizes.into_iter().for_each(fill_again_and_again);
 }
 
-#[test]
-fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
-    let needs = [Need::Root, Need::Tool("qemu-io"), Need::Tool("mount")];
-    if !needs::has_all("space", &needs) {
-        return;
-    }
+/// A zone whose nodes have file systems of 256 MiB, much less than their capacity.
+fn on_small_disks() -> Cluster {
     let mut cluster = Cluster::start(&["--no-mount", "--nodes", "3", "--members", "1"]);
     cluster.stop();
     fs::remove_dir_all(cluster.folder()).unwrap();
@@ -155,15 +151,29 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
         assert!(mount.status().unwrap().success());
     }
     cluster.start_again();
+    cluster
+}
+
+fn status_once_writes_wait(cluster: &Cluster) -> Value {
+    wait::until("writes to wait for space", WITHIN, || {
+        let status = cluster.status()?;
+        let stuck = status["stuck"].as_array()?.first()?["cause"].as_str()?.to_owned();
+        stuck.contains("no space").then_some(status)
+    })
+}
+
+#[test]
+fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
+    let needs = [Need::Root, Need::Tool("qemu-io"), Need::Tool("mount")];
+    if !needs::has_all("space", &needs) {
+        return;
+    }
+    let cluster = on_small_disks();
     // More places than there is room for.
     const WRITES: u64 = 300;
     let write = |place| format!("aio_write -q -P 5 {place}M 4k");
     let mut writer = begin(&cluster, (0..WRITES).map(write));
-    let stuck = wait::until("writes to wait for space", WITHIN, || {
-        let status = cluster.status()?;
-        let stuck = status["stuck"].as_array()?.first()?["cause"].as_str()?.to_owned();
-        stuck.contains("no space").then_some(status)
-    });
+    let stuck = status_once_writes_wait(&cluster);
     assert_eq!(stuck["full"]["writes_wait"], true, "{stuck:#}");
     assert!(writer.try_wait().unwrap().is_none(), "it waits");
     let uri = format!("nbd+unix:///?socket={}", cluster.socket().display());
@@ -176,4 +186,27 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     ask(&cluster, "read -P 6 0 4k");
     ask(&cluster, "read -P 0 1M 4k");
     ask(&cluster, &format!("read -P 5 {}M 4k", WRITES - 1));
+}
+
+#[test]
+fn reads_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space() {
+    if !needs::has_all("space", &[Need::Root, Need::Tool("mount")]) {
+        return;
+    }
+    let cluster = on_small_disks();
+    cluster.must(&["volume", "create", "large", "--size", "1GiB", "--wait"]);
+    let load = Load::attach(&cluster, "large");
+    load.write(load::whole(0..16), 4, 1);
+    thread::scope(|threads| {
+        let writer = threads.spawn(|| load.write(load::whole(16..512), 256, 1));
+        status_once_writes_wait(&cluster);
+        assert!(load.written() < 256, "fewer than 256 writes wait");
+        load.assert_content();
+        // Everything that was written, until all writes have found room.
+        wait::until("the writer to end", WITHIN * 3, || {
+            load.discard_written();
+            writer.is_finished().then_some(())
+        });
+    });
+    load.assert_content();
 }
