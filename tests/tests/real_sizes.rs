@@ -9,7 +9,8 @@
     reason = "a test ends by a panic and speaks"
 )]
 
-use std::fs;
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,6 +20,7 @@ use ashlar_tests::load::{self, BLOCK, Load, MIB};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::netns::Netns;
 use ashlar_tests::{is_night, sized, wait};
+use nix::fcntl::{FallocateFlags, fallocate};
 use serde_json::Value;
 
 /// Of a busy host.
@@ -132,43 +134,63 @@ fn take_away(cluster: &Cluster, node: &str, away: Duration) {
     cluster.must(&["dev", "start", node]);
 }
 
+/// Discards a file from its start to `end`, `piece` bytes at a time; returns the time of the longest piece.
+fn discard(file: &File, end: u64, piece: u64) -> Duration {
+    let hole = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+    let times = (0..end / piece).map(|at| {
+        let began = Instant::now();
+        fallocate(file, hole, (at * piece).cast_signed(), piece.cast_signed()).unwrap();
+        began.elapsed()
+    });
+    times.max().unwrap()
+}
+
 #[test]
 fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     const SMALL_MIBS: u64 = 64;
-    let mibs: u64 = sized(128 << 10, 16 << 20);
+    /// That of 16 TiB at each size: a debug build is slow with a thousand smaller chunks.
+    const CHUNK: u64 = 16 << 30;
+    if !needs::has_all("real_sizes", needs::MOUNT) {
+        return;
+    }
+    let size: u64 = if is_night() { 16 << 40 } else { 4 * CHUNK };
     let cluster = Cluster::start_measured(&ZONE);
-    cluster.set_capacity(&NODES, 2 * mibs * MIB, WITHIN);
-    // The chunks of 16 TiB at each size: a debug build is slow with a thousand smaller ones.
-    let size = format!("{mibs}MiB");
+    cluster.set_capacity(&NODES, 2 * size, WITHIN);
+    let (bytes, chunk) = (size.to_string(), CHUNK.to_string());
     cluster.must(&[
         "volume",
         "create",
         "large",
         "--size",
-        &size,
+        &bytes,
         "--chunk-size",
-        "16GiB",
+        &chunk,
         "--wait",
     ]);
+    cluster.must(&["attach", "large"]);
+    let large = File::options().read(true).write(true).open(cluster.fuse_file("large")).unwrap();
+    let marks = || (1..=size / CHUNK).map(|chunk| chunk * CHUNK - 1);
     create(&cluster, "small", SMALL_MIBS);
-    let (large, small) = (Load::attach(&cluster, "large"), Load::attach(&cluster, "small"));
-    for node in NODES.iter().take(sized(1_u8, 3).into()) {
-        let marks = (0..mibs).step_by(usize::try_from(mibs / 256).unwrap());
-        large.write(load::last_blocks(marks), 32, 1);
-        let (is_over, mut discard, mut whole) = (AtomicBool::new(false), None, Duration::ZERO);
+    let small = Load::attach(&cluster, "small");
+    // In pieces, whose times show the pause, and as one request.
+    for (node, piece) in NODES.into_iter().zip([CHUNK, size]).take(if is_night() { 2 } else { 1 }) {
+        marks().for_each(|mark| large.write_all_at(&[1], mark).unwrap());
+        let (is_over, mut longest, mut whole) = (AtomicBool::new(false), None, Duration::ZERO);
         let write = while_writing(&small, SMALL_MIBS, 1, || {
             thread::scope(|threads| {
-                // One after the other, so that one is in flight when the node dies.
+                // Again and again, so that one is in flight when the node dies.
                 let discards = threads.spawn(|| {
-                    let first = large.discard_all();
-                    let more = || (!is_over.load(Ordering::Relaxed)).then(|| large.discard_all());
-                    std::iter::from_fn(more).fold(first, Duration::max)
+                    let all = || discard(&large, size, piece);
+                    let first = all();
+                    let more = std::iter::from_fn(|| (!is_over.load(Ordering::Relaxed)).then(all));
+                    more.fold(first, Duration::max)
                 });
                 let ending = SetWhenDropped(&is_over);
                 cluster.must(&["dev", "kill", node]);
                 wait_missed(&cluster);
                 drop(ending);
-                discard = discards.join().ok();
+                wait::until("the discard", WITHIN, || discards.is_finished().then_some(()));
+                longest = Some(discards.join().unwrap());
             });
             let started = Instant::now();
             cluster.must(&["dev", "start", node]);
@@ -176,11 +198,17 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
             whole = started.elapsed();
         });
         eprintln!(
-            "{} GiB, {node} killed: longest discard {:.2?}, longest small write {write:.2?}, whole {whole:.2?} after its start",
-            mibs >> 10,
-            discard.unwrap()
+            "{} GiB, {node} killed: longest discard of {} GiB {:.2?}, longest write to another volume {write:.2?}, \
+             whole {whole:.2?} after the node's start",
+            size >> 30,
+            piece >> 30,
+            longest.unwrap()
         );
-        large.assert_content();
+        for mark in marks() {
+            let mut byte = [1];
+            large.read_exact_at(&mut byte, mark).unwrap();
+            assert_eq!(byte, [0], "at {mark}");
+        }
     }
     small.assert_content();
 }

@@ -441,6 +441,11 @@ impl Member {
         let mut proposed = false;
         if !plan.changes.is_empty() {
             tracing::info!(changes = plan.changes.len(), "proposing changes of configurations");
+            if plan.changes.len() <= CHANGES_LOGGED_MAX {
+                for ChunkChange { chunk, epoch, kind } in &plan.changes {
+                    tracing::debug!(%chunk, %epoch, ?kind, "proposing a change");
+                }
+            }
             let marks: Vec<_> = plan
                 .changes
                 .iter()

@@ -7,6 +7,7 @@
 extern crate alloc;
 
 pub mod beats;
+mod bulk;
 pub mod durable;
 pub mod gate;
 pub mod input;

@@ -246,6 +246,7 @@ impl DataCore {
             }
             Input::Frame { from: Endpoint::Peer(node, network), message } => {
                 self.peers.heard(now, node, network);
+                self.peers.received(now, node, message.content_bytes());
                 self.on_peer(now, node, message, out);
             }
             Input::BatchEnd => self.on_batch_end(now, out),

@@ -4,6 +4,7 @@
 //! network a pair of nodes uses (section 5): the primary network, or the replication network while beats are answered
 //! there and not on the primary one, or while that is much too slow or lossy (`peers/overflow.rs`).
 
+use crate::bulk::Bulk;
 use crate::timing::Timing;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -96,6 +97,7 @@ struct Peer {
     replication: Path,
     route: PeerRoute,
     overflow: Overflow,
+    bulk: Bulk,
     /// Stores of which its last beat said that they have little room left.
     short_of_space: Vec<StoreId>,
     /// Its last beat said that its stream to the control plane is open.
@@ -115,6 +117,7 @@ impl Default for Peer {
             replication,
             route: PeerRoute::Primary,
             overflow: Overflow::default(),
+            bulk: Bulk::default(),
             short_of_space: Vec::new(),
             has_control: false,
             is_unresponsive: false,
@@ -218,6 +221,20 @@ impl Peers {
             let was_refused = core::mem::take(&mut path.refused);
             peer.changes += u64::from(was_refused);
         }
+    }
+
+    /// A frame with so many bytes of content came from the peer.
+    pub(crate) fn received(&mut self, now: Time, node: NodeId, bytes: usize) {
+        if bytes > 0
+            && let Some(peer) = self.peers.get_mut(&node)
+        {
+            peer.bulk.note(now, bytes);
+        }
+    }
+
+    /// Whether much content has come from the peer of late.
+    pub(crate) fn sends_bulk(&self, now: Time, node: NodeId) -> bool {
+        self.peers.get(&node).is_some_and(|peer| peer.bulk.is_sent(now))
     }
 
     /// The peer has answered a beat.

@@ -5,7 +5,10 @@
 use crate::common::*;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
-use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, Lsn, NodeId, RequestId, Sums};
+use ashlar_types::{
+    BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId,
+    RequestId, Sums,
+};
 use bytes::Bytes;
 use std::time::Duration;
 
@@ -150,6 +153,33 @@ fn a_secondary_is_not_slow_for_the_smaller_share_of_a_full_link() {
 #[test]
 fn a_secondary_is_slow_for_a_link_of_its_own_while_the_other_one_has_nothing_to_do() {
     assert_eq!(seconds_until_removal(512), Some(4));
+}
+
+/// Whether node 3 is proposed for removal within five seconds, in which it does not acknowledge a small write, and
+/// mirrors so many writes of 64 KiB a second of a chunk that it leads.
+fn is_removed_while_it_sends(writes_per_second: u64, answers: bool) -> bool {
+    let mut hands = serving(config(1));
+    hands.client_says(write(1, 1, block(0, 1)));
+    hands.sync();
+    hands.ack(2, lsn(term(1, 1), 1));
+    let (chunk, at) = (ChunkId { index: ChunkIndex(1), ..chunk() }, lsn(term(1, 1), 1));
+    let mirror =
+        DataMessage::Mirror { chunk, epoch: Epoch(1), lsn: at, committed: at, data: large(0) };
+    for _second in 0..5 {
+        (0..writes_per_second).for_each(|_| drop(hands.peer_says(3, mirror.clone())));
+        for _ in 0..10 {
+            let asked = confirmations(pass(&mut hands, 100));
+            reads_done(&mut hands, asked.into_iter().filter(|_| answers).collect());
+        }
+    }
+    !hands.proposed.is_empty()
+}
+
+#[test]
+fn a_secondary_is_not_slow_while_its_answers_wait_behind_its_own_writes() {
+    assert!(!is_removed_while_it_sends(48, false));
+    assert!(is_removed_while_it_sends(48, true), "it answers questions: its disk is at fault");
+    assert!(is_removed_while_it_sends(19, false), "10 Mbit/s are too slow");
 }
 
 #[test]

@@ -9,7 +9,8 @@
 //! more time: as much as the network needs for everything that this node was sending then, copies for learners
 //! included. It gets more still for the time in which other secondaries had writes outstanding too: connections share a
 //! full link unevenly, and the whole queue ends up behind the one that gets a little less. Removing that one would gain
-//! next to nothing.
+//! next to nothing. And one that answers no question while much content of its own arrives here has its answers behind
+//! that content.
 //!
 //! Nor does time count in which data of the chunk for a replica waits here, because the network has a ceiling
 //! (`networks.rs`). Content that a secondary was asked for may wait there in the same way, and its other answers behind
@@ -110,6 +111,13 @@ impl Primary {
             lag.write.is_some_and(|write| follower.trail.had(write, long_ago))
         };
         let behind = |f: &&super::Follower| lag.behind.contains(&f.replica);
+        let is_backed_up = |follower: &super::Follower| {
+            context.peers.sends_bulk(context.now, follower.replica.node)
+                && follower.trail.owes_answer_since(context.now - context.timing.retry)
+        };
+        if !lag.own && self.followers.iter().filter(behind).any(is_backed_up) {
+            return ON_THE_WAY_MAX * SHARED_TIMES_MAX;
+        }
         if lag.own || self.followers.iter().filter(behind).all(had) {
             return Duration::ZERO;
         }

@@ -1,0 +1,35 @@
+//! Notices that a peer sends much content here. It has one connection for that and for its answers, so on a full link
+//! its acknowledgements are late although its disk is not (`primary/slow.rs`).
+
+use ashlar_types::Time;
+use core::time::Duration;
+
+/// So much within [`WINDOW`] is bulk. A link of 10 Mbit/s never carries it: whoever is behind one is slow.
+const BYTES: usize = 3 << 20;
+const WINDOW: Duration = Duration::from_secs(2);
+
+/// Content that has come from one peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Bulk {
+    bytes: usize,
+    counted_since: Time,
+    /// It counts as sending until then.
+    until: Time,
+}
+
+impl Bulk {
+    pub(crate) fn note(&mut self, now: Time, bytes: usize) {
+        if now.since(self.counted_since) > WINDOW {
+            (self.bytes, self.counted_since) = (0, now);
+        }
+        self.bytes += bytes;
+        if self.bytes >= BYTES {
+            // Long enough for a window that is missed: a connection's share of a full link varies.
+            *self = Self { bytes: 0, counted_since: now, until: now + 2 * WINDOW };
+        }
+    }
+
+    pub(crate) fn is_sent(&self, now: Time) -> bool {
+        now < self.until
+    }
+}
