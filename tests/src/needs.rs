@@ -19,6 +19,12 @@ pub enum Need {
 }
 
 impl Need {
+    /// Whether the host provides it.
+    #[must_use]
+    pub fn is_met(self) -> bool {
+        self.missing().is_none()
+    }
+
     /// What is missing; `None` if it is available.
     fn missing(self) -> Option<String> {
         match self {

@@ -65,16 +65,16 @@ enum Fill {
     Strided,
 }
 
-/// Fills a volume of so many MiB; each node is killed during a third of that. Returns the longest write.
+/// Fills a volume of so many MiB; a node is killed during each third of that. Returns the longest write.
 fn fill(
     cluster: &Cluster,
+    nodes: &[&str],
     load: &Load,
     mibs: u64,
-    how: Fill,
-    depth: usize,
+    (how, depth): (Fill, usize),
     version: u8,
 ) -> Duration {
-    let times = (0..).zip(NODES).map(|(third, node)| {
+    let times = (0..3).zip(nodes.iter().cycle()).map(|(third, node)| {
         let (part, before) = (mibs * third / 3..mibs * (third + 1) / 3, load.written());
         let half = (part.end - part.start) / 2;
         thread::scope(|threads| {
@@ -94,20 +94,23 @@ fn fill(
 
 /// Fills stores of so many MiB to their last block, in each way, and trims them in between.
 fn fill_again_and_again(mibs: u64) {
-    // Three stores, and a tenth more for their journals, maps and spare slots.
-    if !needs::has_all("space", &[Need::Space(mibs * MIB * 33 / 10)]) {
+    // With its journal, map and spare slots. A host without room for three has a zone of one.
+    let store = (mibs + mibs / 50 + 512) * MIB;
+    let nodes = &NODES[..if Need::Space(3 * store).is_met() { 3 } else { 1 }];
+    if !needs::has_all("space", &[Need::Space(store)]) {
         return;
     }
-    let cluster = Cluster::start_measured(&["--no-mount", "--nodes", "3", "--members", "1"]);
+    let (count, size) = (nodes.len().to_string(), format!("{mibs}MiB"));
+    let cluster = Cluster::start_measured(&["--no-mount", "--nodes", &count, "--members", "1"]);
     cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
-    cluster.set_capacity(&NODES, mibs * MIB, WITHIN);
-    cluster.must(&["volume", "create", "full", "--size", &format!("{mibs}MiB"), "--wait"]);
+    cluster.set_capacity(nodes, mibs * MIB, WITHIN);
+    cluster.must(&["volume", "create", "full", "--size", &size, "--copies", &count, "--wait"]);
     let load = Load::attach(&cluster, "full");
     let ways =
         [(Fill::Strided, 256), (Fill::Sequential, 1), (Fill::Sequential, 256), (Fill::Strided, 1)];
     for (version, (how, depth)) in (1..).zip(ways).take(if is_night() { ways.len() } else { 2 }) {
         let began = Instant::now();
-        let longest = fill(&cluster, &load, mibs, how, depth, version);
+        let longest = fill(&cluster, nodes, &load, mibs, (how, depth), version);
         let took = began.elapsed();
         cluster.wait_whole(WITHIN * sized(1, 10));
         wait::until("every store to say that it is full, and nothing to wait", WITHIN, || {
@@ -124,7 +127,7 @@ fn fill_again_and_again(mibs: u64) {
             stores(&cluster)?.iter().all(|(_, used)| *used == 0).then_some(())
         });
         eprintln!(
-            "{mibs} MiB, {how:?} at depth {depth}: filled in {took:.1?}, longest write {longest:.2?}, \
+            "{count} of {mibs} MiB, {how:?} at depth {depth}: filled in {took:.1?}, longest write {longest:.2?}, \
              trimmed and empty after {:.2?}",
             began.elapsed()
         );

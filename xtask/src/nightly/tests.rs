@@ -35,6 +35,8 @@ const TESTS: &[LongTest] = &[
     test("exchanges", 4, &["-p", "ashlar-tests", "--test", "live", "exchanges::"]),
     test("stopped-primary", 4, &["-p", "ashlar-tests", "--test", "live", "stopped_primary::"]),
     test("outages", 12, &["-p", "ashlar-tests", "--test", "live", "outages::"]),
+    test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
+    test("real-sizes", 7, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
     test("many-chunks", 85, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
     test("compose", 4, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
     test("mounts", 3, &["-p", "ashlar-client", "--test", "mount"]),
