@@ -33,8 +33,8 @@ pub struct Inquiry {
     told: BTreeSet<(ChunkId, NodeId)>,
     /// What a node was asked about and left out: its store has lost part of it.
     withheld: BTreeMap<NodeId, BTreeSet<ChunkId>>,
-    /// Chunks of which a replica was erased that is named here: there was a newer configuration.
-    erased: BTreeSet<ChunkId>,
+    /// By chunk: nodes that have erased their replica. There was a newer configuration than one that names it.
+    erased: BTreeMap<ChunkId, BTreeSet<NodeId>>,
     spoken: BTreeSet<NodeId>,
     /// Configurations newer than the committed ones.
     newest: BTreeMap<ChunkId, ChunkConfig>,
@@ -54,7 +54,7 @@ impl Inquiry {
             asked: BTreeMap::new(),
             told: BTreeSet::new(),
             withheld: BTreeMap::new(),
-            erased: BTreeSet::new(),
+            erased: BTreeMap::new(),
             spoken: BTreeSet::new(),
             newest: BTreeMap::new(),
             found: BTreeSet::new(),
@@ -141,7 +141,7 @@ impl Inquiry {
             self.told.insert((chunk, node));
             self.touched.insert(chunk);
             if erased {
-                self.erased.insert(chunk);
+                self.erased.entry(chunk).or_default().insert(node);
             }
             if let Some(config) = newer {
                 self.ask_all(&config);
@@ -234,12 +234,16 @@ impl Inquiry {
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
         // newer, none can be missing.
         let at_risk = !fenced.is_empty() && state.fenced_nodes() >= usize::from(newest.copies_min);
-        is_sure.then(|| SettledChunk { config: newest.clone(), at_risk })
+        // A later configuration was lost with all its replicas, and with what they acknowledged.
+        let erased = self.erased.get(&chunk);
+        let is_outdated =
+            erased.is_some_and(|nodes| newest.in_sync.iter().any(|r| nodes.contains(&r.node)));
+        is_sure.then(|| SettledChunk { config: newest.clone(), at_risk: at_risk || is_outdated })
     }
 
     /// Whether there may be a later configuration that none of those asked has heard of.
     fn is_in_doubt(&self, chunk: ChunkId, fenced: &[ReplicaId]) -> bool {
-        !fenced.is_empty() || self.erased.contains(&chunk)
+        !fenced.is_empty() || self.erased.contains_key(&chunk)
     }
 
     /// Nodes that a chunk waits for.

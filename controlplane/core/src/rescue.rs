@@ -49,7 +49,7 @@ pub struct RescueRecord {
 pub struct SettledChunk {
     /// The newest configuration that any node has.
     pub config: ChunkConfig,
-    /// A replica that is fenced may have had acknowledged writes that no other one has.
+    /// A replica that is fenced or lost may have had acknowledged writes that no other one has.
     pub at_risk: bool,
 }
 

@@ -42,6 +42,10 @@ impl DataCore {
         let Some(named) = self.named_here(config) else { return };
         let chunk = config.chunk;
         if self.erased.refuses(chunk, named) {
+            // A control plane that was rescued may count on it.
+            if config.is_in_sync(named) && self.replicas.get(&chunk).is_none() {
+                self.report_gone(chunk, named, out);
+            }
             return;
         }
         let refused = match self.replicas.get(&chunk) {
@@ -125,6 +129,11 @@ impl DataCore {
                 part.refuse(chunk, upto, out);
             }
         }
+        self.report_gone(chunk, replica, out);
+    }
+
+    /// Tells the control plane that a replica is erased, once that is durable.
+    fn report_gone(&mut self, chunk: ChunkId, replica: ReplicaId, out: &mut Outbox) {
         let report = ReplicaReport {
             chunk,
             replica,
