@@ -13,6 +13,7 @@ use ashlar_client_core::{
     Content, Effect, Fence, Input, Io, OpError, OpId, Outbox, VolumeCore, VolumeSettings,
 };
 use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_types::limit::{CHUNK_BYTES_MIN, IO_BLOCKS_MAX};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{
     BLOCK_SIZE, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Generation, Geometry, SessionId, Time,
@@ -318,7 +319,7 @@ impl SimClient {
             let count = 1 + self.dice.below(self.load.blocks_max);
             // A few hot blocks, so that writes overlap often.
             let hot = self.dice.chance(1, 2);
-            let span = if hot { self.load.hot_blocks } else { self.blocks };
+            let span = if hot { self.load.hot_blocks } else { self.load.used_blocks };
             let starts = span.min(self.blocks).saturating_sub(count).max(1);
             let first = self.dice.below(starts);
             let is_beyond = self.first_size.is_some_and(|size| first + count > size);
@@ -329,7 +330,10 @@ impl SimClient {
             let written = if judge.clocks_apart { CellSpan::aligned(first, count) } else { span };
             let (request, pending) = match self.dice.below(100) {
                 drawn if drawn < reads => self.read(span, judge),
-                drawn if drawn < reads + zeroes => self.zero(written, judge),
+                drawn if drawn < reads + zeroes => {
+                    let trimmed = self.draw_long_trim().unwrap_or(written);
+                    self.zero(trimmed, judge)
+                }
                 drawn if drawn >= 95 => (Io::Flush, Pending::Flush),
                 _ => self.write(written, judge),
             };
@@ -338,6 +342,18 @@ impl SimClient {
             self.answers.most_open = self.answers.most_open.max(self.pending.len());
             self.core.handle(now, Input::Submit { op, request }, out);
         }
+    }
+
+    /// Draws whether a zeroing is a long one instead, and its blocks. Every other one begins with the hot blocks.
+    fn draw_long_trim(&mut self) -> Option<CellSpan> {
+        if self.load.long_trims == 0 || self.dice.below(100) >= self.load.long_trims {
+            return None;
+        }
+        let blocks = self.blocks.min(self.load.used_blocks);
+        let (least, most) = (u64::from(IO_BLOCKS_MAX) + 1, CHUNK_BYTES_MIN / BLOCK_SIZE as u64);
+        let count = (least + self.dice.below(most - least + 1)).min(blocks);
+        let first = if self.dice.chance(1, 2) { 0 } else { self.dice.below(blocks - count + 1) };
+        Some(CellSpan::aligned(first, count))
     }
 
     /// Draws where a request to these blocks begins and ends.

@@ -4,9 +4,11 @@
 pub(crate) mod beyond;
 pub(crate) mod descriptors;
 pub(crate) mod kinds;
+mod loads;
 pub(crate) mod misplaced;
 pub(crate) mod pause;
 pub(crate) mod promise;
+mod stranding;
 pub(crate) mod swarm;
 
 use crate::client::attached::Attached;
@@ -108,6 +110,8 @@ pub(crate) enum Fault {
     Reattach { length: Duration },
     /// A client's process dies and is started again.
     RestartClient { client: usize },
+    /// Looks for a moment at which a chunk can lose all in-sync replicas and be salvaged.
+    Strand,
     /// An operator asks for a salvage.
     Salvage,
     /// An operator looks at the status.
@@ -150,7 +154,7 @@ impl Fault {
     /// Its name in the tally of a run.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
-            Self::Draw | Self::Drawn { .. } => "draw",
+            Self::Draw | Self::Drawn { .. } | Self::Strand => "draw",
             Self::Crash { .. } => "kill",
             Self::CrashMember { .. } => "kill member",
             Self::ReplaceMember { .. } => "replace member",
@@ -253,6 +257,7 @@ impl World {
             Fault::RestartClient { client } => self.restart_client(client),
             Fault::Beyond { loss } => self.lose(loss),
             Fault::CutOff { length } => self.cut_off_until = self.now + length,
+            Fault::Strand => self.strand(),
             Fault::Salvage => self.begin_salvage(),
             Fault::LookAtStatus => self.look_at_status(),
             Fault::Drain { node, cancel } => self.begin_drain(node, cancel),

@@ -250,7 +250,17 @@ impl Options {
     }
 
     fn swarm(&self) -> Swarm {
-        Swarm::draw(&mut SeededDice::stream(self.seed, "kinds"), self.kinds)
+        let is_swarm = self.pair.is_none() && self.zones == 1;
+        let mut kinds = if is_swarm { self.kinds } else { self.kinds.and(Kinds::COMMON) };
+        // Other scenes have their load, and ceilings are drawn for the usual one.
+        if self.scene != Scene::Busy || self.ceilings {
+            kinds = FaultKind::LOADS.into_iter().fold(kinds, Kinds::without);
+        }
+        // It has losses and salvages of its own.
+        if self.beyond {
+            kinds = kinds.without(FaultKind::Salvage);
+        }
+        Swarm::draw(&mut SeededDice::stream(self.seed, "kinds"), kinds)
     }
 
     /// Whether callers in the zone with faults call other zones. If not, nothing at all may differ in those. Drawn
@@ -300,7 +310,7 @@ impl Options {
         if self.kinds.len() < usual.kinds.len() {
             command.push_str(&format!(" --faults {}", self.kinds));
         }
-        if self.depth < self.scene.load().depth {
+        if self.depth < self.swarm().load().unwrap_or(self.scene.load()).depth {
             command.push_str(&format!(" --depth {}", self.depth));
         }
         if self.storm != self.scene.storm() {
@@ -410,6 +420,7 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
     let swarm = options.swarm();
     let loss_one_in = 300 + dice.below(3_000);
     let drawn = 5_000_000 + dice.below(200_000_000);
+    let drawn = swarm.slow_link(options.seed).unwrap_or(drawn);
     let bytes_per_second = options.scenario.and_then(|s| s.network_bytes).unwrap_or(drawn);
     let replication = options.scenario.and_then(|s| s.replication_bytes);
     let conditions = NetworkConditions {
@@ -424,7 +435,7 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
     let mut world = World::new(options, swarm, Net::new(conditions), control);
     world.ceilings = Ceilings::new(capacities);
     // Small pieces, so that small chunks are copied in several, too.
-    let is_small = options.scenario.is_none_or(|scenario| scenario.chunk_bytes < LARGE_CHUNK);
+    let is_small = options.scenario.map_or(swarm.chunk_bytes(), |s| s.chunk_bytes) < LARGE_CHUNK;
     let copy_blocks = if is_small { 4 } else { Timing::default().copy_blocks };
     let timing = Timing {
         readopt_window: Duration::from_secs(3),
@@ -468,7 +479,8 @@ impl World {
     pub(crate) fn begin_faults(&mut self, options: &Options, strike: bool) {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()
-            || self.swarm.kinds.contains(FaultKind::Reattach);
+            || self.swarm.kinds.contains(FaultKind::Reattach)
+            || self.swarm.kinds.contains(FaultKind::Salvage);
         match options.scenario {
             _ if !strike => {}
             _ if options.pair.is_some() => {
@@ -486,6 +498,13 @@ impl World {
                 for node in self.late.clone() {
                     let at = self.draw_fault_time(options.storm / 2);
                     self.schedule_in(at, Event::Fault(Fault::Join { node }));
+                }
+                if self.swarm.kinds.contains(FaultKind::FullStores) {
+                    self.schedule_full_stores(options.storm);
+                }
+                if self.swarm.kinds.contains(FaultKind::Salvage) {
+                    let at = self.draw_fault_time(options.storm / 2);
+                    self.schedule_in(at, Event::Fault(Fault::Strand));
                 }
                 if options.beyond {
                     self.schedule_loss(options.seed, options.storm);
@@ -510,6 +529,7 @@ impl World {
                 && world.is_cleared()
                 && world.is_apart()
                 && world.is_grown()
+                && world.salvages.stranded_by.is_empty()
                 && world.renewals.are_done()
                 && world.control.replacements.are_done()
         };
@@ -536,7 +556,7 @@ impl World {
     }
 
     /// Allows the log lines that these kinds of faults cause.
-    fn expect_lines_of(&mut self, kinds: Kinds) {
+    pub(crate) fn expect_lines_of(&mut self, kinds: Kinds) {
         let lines = kinds.iter().flat_map(FaultKind::lines).map(|text| (*text).to_owned());
         self.lines_allowed.extend(lines);
     }

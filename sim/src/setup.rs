@@ -58,9 +58,10 @@ impl World {
         let registered = |world: &Self| world.control.state().map_or(0, |s| s.nodes().count());
         let there = self.nodes.len() - self.late.len();
         while registered(self) < there && self.step(patience) {}
-        let (chunks, chunk_bytes) = options
-            .scenario
-            .map_or((3, CHUNK_BYTES_FLOOR), |scenario| (scenario.chunks, scenario.chunk_bytes));
+        let (chunks, chunk_bytes) =
+            options.scenario.map_or((3, self.swarm.chunk_bytes()), |scenario| {
+                (scenario.chunks, scenario.chunk_bytes)
+            });
         self.set_up_volume(DEMO, (chunks, chunk_bytes), options)?;
         let again = |(one, other)| [one, other].contains(&FaultKind::NameAgain);
         if self.swarm.kinds.contains(FaultKind::SeveralVolumes) || options.pair.is_some_and(again) {
@@ -103,6 +104,7 @@ impl World {
         };
         let (settings, configs) = settings_of(&map).ok_or("the volume has no chunks")?;
         let usual = options.april.map_or(options.scene.load(), |_| april::LOAD);
+        let usual = self.swarm.load().filter(|_| self.clients.is_empty()).unwrap_or(usual);
         let drawn = || Load { unaligned: unaligned_share(options.seed), ..usual };
         let load = options.scenario.map_or_else(drawn, |scenario| scenario.load);
         let load = Load { depth: load.depth.min(options.depth), ..load };

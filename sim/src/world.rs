@@ -40,6 +40,7 @@ use crate::tally::Tally;
 use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_node_core as node;
 use ashlar_node_core::{Endpoint, JournalSeq, ReadTicket, Record};
+use ashlar_types::limit::IO_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StoreId, Sums, Time};
 use bytes::Bytes;
@@ -366,11 +367,17 @@ impl World {
         }
     }
 
-    /// Notes moments of a write that a scenario may wait for, and how much is copied.
+    /// Notes moments of a write that a scenario may wait for, and how much is overwritten and copied.
     fn note_sent(&mut self, message: &DataMessage) {
         match message {
             DataMessage::Mirror { chunk, .. } => self.moment(*chunk, Moment::Mirrored),
-            DataMessage::OpenTerm { chunk, .. } => self.moment(*chunk, Moment::Opening),
+            DataMessage::OpenTerm { chunk, overwrite, .. } => {
+                self.tally.measure("most ranges of an opening", overwrite.len() as u64);
+                if overwrite.iter().any(|range| range.count > IO_BLOCKS_MAX) {
+                    self.tally.note("openings over a long trim");
+                }
+                self.moment(*chunk, Moment::Opening);
+            }
             DataMessage::Copy { chunk, data, .. } => {
                 self.april.copied_bytes += data.data.len() as u64;
                 self.moment(*chunk, Moment::Filling);
@@ -420,6 +427,7 @@ impl World {
                     }
                     self.note_sent(&message);
                     self.note_mirrored(to, &message);
+                    self.note_copy(id, &message);
                     self.note_data(id, Endpoint::Peer(to, network), &message);
                     self.transmit(wire, message);
                 }

@@ -91,6 +91,8 @@ fn no_seed_that_failed_once_fails_again() {
         if !findings.want(found) {
             continue;
         }
+        // The kinds of faults that there were.
+        let options = Options { kinds: Kinds::COMMON, ..options };
         let outcome = run(options);
         let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
         let command = options.replay_command();

@@ -1,8 +1,8 @@
 //! Seeds that failed once, with what they found. They stay for ever; what they run changes with the
-//! world, what they say about it does not.
+//! world, what they say about it does not. `all` stands for the kinds of faults that there were: `Kinds::COMMON`.
 
 use crate::size::is_night;
-use ashlar_sim::{Options, Scene, run};
+use ashlar_sim::{Kinds, Options, Scene, run};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -145,18 +145,18 @@ fn no_seed_that_failed_once_fails_again() {
         if !findings.want(found) {
             continue;
         }
-        let kinds = kinds.parse().unwrap();
+        let kinds = Kinds::COMMON.and(kinds.parse().unwrap());
         let storm = Duration::from_millis(*storm);
         passes(Options { kinds, storm, ..Options::of_many(*seed) }, found);
     }
     for (seed, kinds, storm, found) in ZONE {
-        let kinds = kinds.parse().unwrap();
+        let kinds = Kinds::COMMON.and(kinds.parse().unwrap());
         let storm = Duration::from_millis(*storm);
         passes(Options { kinds, storm, ..Options::of_scene(Scene::Zone, *seed) }, found);
     }
     for (seed, found) in TWO_STORES {
         if findings.want(found) {
-            passes(Options { stores: 2, ..Options::of_many(*seed) }, found);
+            passes(Options { stores: 2, kinds: Kinds::COMMON, ..Options::of_many(*seed) }, found);
         }
     }
 }

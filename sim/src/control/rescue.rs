@@ -1,13 +1,13 @@
 //! Loss of all members but one, with their disks. An operator rescues the zone with the remaining member, which
-//! may lag behind.
+//! may lag behind, and states that nodes are fenced that never come back.
 
 use crate::control::ControlEvent;
 use crate::control::member::SimMember;
+use crate::operator::salvage::FORMER_WRITES_FOR;
 use crate::world::{Event, World};
 use ashlar_controlplane::member::{RescueError, RescueRequest, Rescued, rescue};
-use ashlar_types::Time;
+use ashlar_types::{ChunkConfig, Time};
 use ashlar_zone_raft::Start;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 impl World {
@@ -24,8 +24,16 @@ impl World {
 
     pub(crate) fn rescue_control(&mut self, left: u64) {
         let lost = self.control.members().map(|(id, _)| id).filter(|id| *id != left).collect();
-        let now = self.now;
-        match self.control.member_mut(left).rescue(now, lost) {
+        let (now, fenced_nodes) = (self.now, self.lost.nodes.clone());
+        let request = RescueRequest { lost, fenced_nodes, ..RescueRequest::default() };
+        // The operator forgets a member at first.
+        let mut hasty = request.clone();
+        hasty.lost.pop_last();
+        if self.control.member_mut(left).rescue(now, hasty).is_ok() {
+            let detail = "a member was not stated to be lost".to_owned();
+            self.judge.violated(now, "rescue not refused", detail);
+        }
+        match self.control.member_mut(left).rescue(now, request) {
             Ok(rescued) => {
                 let dropped = rescued.dropped_entries as u64;
                 self.tally.measure("entries dropped by a rescue", dropped);
@@ -36,6 +44,10 @@ impl World {
             }
         }
         self.start_member(left);
+        if !self.lost.nodes.is_empty() {
+            // Writes may be lost with them, and then the volume has to be attached anew.
+            self.reattach(FORMER_WRITES_FOR);
+        }
         let known = |chunk| self.control.state().and_then(|state| state.config(chunk));
         let missed = self
             .watch
@@ -45,12 +57,18 @@ impl World {
             self.tally.note("chunks that a rescued member had missed");
         }
     }
+
+    /// Whether a change of a configuration is the one that settles its chunk after a rescue.
+    pub(crate) fn is_settling(&self, known: &ChunkConfig, config: &ChunkConfig) -> bool {
+        let state = self.control.state();
+        state.is_some_and(|state| !state.is_settled(known) && state.is_settled(config))
+    }
 }
 
 impl SimMember {
-    fn rescue(&self, now: Time, lost: BTreeSet<u64>) -> Result<Rescued, RescueError> {
+    fn rescue(&self, now: Time, said: RescueRequest) -> Result<Rescued, RescueError> {
         let (by, at_millis) = ("an operator".to_owned(), self.wall_millis(now));
-        let request = RescueRequest { lost, by, at_millis, ..RescueRequest::default() };
+        let request = RescueRequest { by, at_millis, ..said };
         rescue(&self.options(Start::Again), self.disks(), &request, false)
     }
 }

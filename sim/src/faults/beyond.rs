@@ -11,6 +11,7 @@
 //! time, among the usual faults, and whether an operator salvages a stale replica afterwards.
 
 use crate::faults::Fault;
+use crate::faults::kinds::{FaultKind, Kinds};
 use crate::node::{End, SimNode};
 use crate::run::InjectedBug;
 use crate::world::{Event, World};
@@ -92,14 +93,6 @@ impl Loss {
     }
 }
 
-/// Warnings caused by a salvage, and by a node whose store it revoked.
-const OF_A_SALVAGE: &[&str] = &[
-    "a salvage is proposed",
-    "the control plane refuses this node",
-    "a node is refused",
-    "the node comes without a store",
-];
-
 /// Nodes and members that never come back.
 #[derive(Debug, Default)]
 pub(crate) struct Lost {
@@ -131,7 +124,7 @@ impl World {
         if acts {
             let later = Duration::from_millis(500 + dice.below(2_000)).min(OPERATOR_MAX);
             self.schedule_in(at + later, Event::Fault(Fault::Salvage));
-            self.lines_allowed.extend(OF_A_SALVAGE.iter().map(|text| (*text).to_owned()));
+            self.expect_lines_of(Kinds::NONE.with(FaultKind::Salvage));
         }
         if dice.chance(1, 4) {
             self.let_clocks_run_apart(&mut dice);
@@ -262,7 +255,9 @@ impl World {
         };
         let mut broken = Vec::new();
         for config in &configs {
-            let served = self.is_served(config);
+            // After a rescue, dead replicas are not removed before the chunk is settled, and writes wait for them.
+            let is_settled = self.control.state().is_none_or(|state| state.is_settled(config));
+            let served = self.is_served(config) && is_settled;
             let named = stuck.get(&config.chunk).filter(|chunk| {
                 !chunk.cause.is_empty()
                     && !chunk.next_action.is_empty()

@@ -83,14 +83,30 @@ pub enum FaultKind {
     AddNode,
     /// Another client's volume is deleted while in use, and its name is used again.
     NameAgain,
+    /// The first volume has chunks of the real size, and trims that may be as long.
+    RealChunks,
+    /// The first volume gets writes of up to 1 MiB, 64 at a time, over slow links.
+    Bulk,
+    /// All stores are full together for some seconds, while hundreds of writes are in flight.
+    FullStores,
+    /// All in-sync replicas of a chunk are lost while it has a stale one, and an operator salvages the volume; once.
+    Salvage,
 }
 
 /// The node's log line when it goes on without a store.
 const LOST: &str = "the node goes on without a store that failed";
 
+/// Warnings caused by a salvage, and by a node whose store it revoked.
+const OF_A_SALVAGE: &[&str] = &[
+    "a salvage is proposed",
+    "the control plane refuses this node",
+    "a node is refused",
+    "the node comes without a store",
+];
+
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 42] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -129,7 +145,14 @@ impl FaultKind {
         Self::ReplaceMember,
         Self::AddNode,
         Self::NameAgain,
+        Self::RealChunks,
+        Self::Bulk,
+        Self::FullStores,
+        Self::Salvage,
     ];
+
+    /// Kinds that replace the usual load (`loads.rs`). A seed has one at most.
+    pub(crate) const LOADS: [Self; 3] = [Self::RealChunks, Self::Bulk, Self::FullStores];
 
     /// Number of kinds when seeds were first recorded. Later kinds are drawn after everything else, so that seeds
     /// still draw the same as before.
@@ -182,6 +205,10 @@ impl FaultKind {
             Self::ReplaceMember => "replace-member",
             Self::AddNode => "add-node",
             Self::NameAgain => "name-again",
+            Self::RealChunks => "real-chunks",
+            Self::Bulk => "bulk",
+            Self::FullStores => "full-stores",
+            Self::Salvage => "salvage",
         }
     }
 
@@ -204,6 +231,7 @@ impl FaultKind {
                 "a node is refused",
                 "the control plane refuses this node",
             ],
+            Self::Salvage => OF_A_SALVAGE,
             // Raft logs this when a leader has lost its quorum and steps down, as it must.
             Self::CrashMember
             | Self::CrashAll
@@ -263,7 +291,9 @@ impl FaultKind {
             | Self::NameAgain
             | Self::Drift => 1,
             // These are in effect during the whole run if they are enabled.
-            Self::Loss | Self::SeveralVolumes | Self::AddNode => 0,
+            Self::Loss | Self::SeveralVolumes | Self::AddNode | Self::RealChunks | Self::Bulk => 0,
+            // These have times of their own.
+            Self::FullStores | Self::Salvage => 0,
         }
     }
 }
@@ -293,6 +323,9 @@ impl Kinds {
     pub const NONE: Self = Self(0);
     /// Every kind.
     pub const ALL: Self = Self(u64::MAX);
+    /// The kinds that every other seed has. The rest change a whole run, and are drawn more rarely and last: with
+    /// these alone, a seed runs as if there were no others.
+    pub const COMMON: Self = Self((1 << FaultKind::RealChunks as u64) - 1);
 
     /// The set with one more kind.
     #[must_use]

@@ -120,12 +120,12 @@ impl World {
         !self.lost.is_drawn()
     }
 
-    fn is_up(&self, node: NodeId) -> bool {
+    pub(super) fn is_up(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(SimNode::is_up)
     }
 
     /// Whether a chunk has a complete in-sync replica, awake and reachable, outside of `taken`.
-    fn leaves_a_replica(&self, config: &ChunkConfig, taken: &[NodeId]) -> bool {
+    pub(super) fn leaves_a_replica(&self, config: &ChunkConfig, taken: &[NodeId]) -> bool {
         let is_left = |replica: &&ReplicaId| {
             let away = self.promise.away_until.get(&replica.node);
             !taken.contains(&replica.node)
@@ -136,10 +136,11 @@ impl World {
         config.in_sync.iter().any(|replica| is_left(&replica))
     }
 
-    /// Whether a replica's disk exists and returns what was written.
-    fn is_sound(&self, config: &ChunkConfig, replica: ReplicaId) -> bool {
+    /// Whether a replica's disk exists, is not about to be revoked, and returns what was written.
+    pub(super) fn is_sound(&self, config: &ChunkConfig, replica: ReplicaId) -> bool {
         let node = self.nodes.get(&replica.node);
         let store = node.and_then(|node| node.store(replica.store));
-        store.is_some_and(|store| !store.disk.gives_wrong(self.now, config.chunk))
+        !self.salvages.stranded_by.contains(&replica.node)
+            && store.is_some_and(|store| !store.disk.gives_wrong(self.now, config.chunk))
     }
 }

@@ -20,6 +20,10 @@ const PAIRED_AWAY_MAX: Duration = Duration::from_secs(3);
 const DRAW_AGAIN: Duration = Duration::from_millis(50);
 /// Most attempts to draw a target that is allowed.
 const DRAWS_MAX: u32 = 30;
+/// One seed in so many has each of the other loads.
+const LOAD_ONE_IN: u64 = 16;
+/// One seed in so many looks for a moment for a salvage.
+const SALVAGE_ONE_IN: u64 = 6;
 
 /// The enabled kinds of a seed, and their frequency.
 #[derive(Clone, Copy, Debug)]
@@ -46,10 +50,17 @@ impl Swarm {
         }
         let calm_max = Duration::from_millis(300 + dice.below(3_000));
         let away_max = Duration::from_millis(500 + dice.below(6_000));
-        for kind in later {
+        for kind in later.iter().filter(|kind| Kinds::COMMON.contains(**kind)) {
             if dice.chance(1, 2) || all_on {
                 kinds = kinds.with(*kind);
             }
+        }
+        let load = usize::try_from(dice.below(LOAD_ONE_IN)).unwrap_or(0);
+        if let Some(kind) = FaultKind::LOADS.get(load) {
+            kinds = kinds.with(*kind);
+        }
+        if dice.chance(1, SALVAGE_ONE_IN) {
+            kinds = kinds.with(FaultKind::Salvage);
         }
         Self { kinds: kinds.and(allowed), calm_max, away_max }
     }
@@ -130,7 +141,7 @@ impl World {
     }
 
     /// Carries out a drawn fault and logs it.
-    fn strike_told(&mut self, fault: Fault) {
+    pub(super) fn strike_told(&mut self, fault: Fault) {
         let text = match &fault {
             // One host and all others: too many wires for a log line.
             Fault::Cut { wires, length } | Fault::Clog { wires, length, .. } if wires.len() > 2 => {

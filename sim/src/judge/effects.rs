@@ -112,6 +112,29 @@ impl World {
         }
     }
 
+    /// Counts copies, and those that a node sends while the client waits for another of its fills.
+    pub(crate) fn note_copy(&mut self, from: NodeId, message: &DataMessage) {
+        let DataMessage::Copy { chunk, .. } = message else { return };
+        self.tally.note("copies sent");
+        let core = self.nodes.get(&from).and_then(SimNode::core);
+        let Some((core, client)) = core.zip(self.client()).filter(|_| self.script.is_some()) else {
+            return;
+        };
+        let mut awaited = client.waits_for();
+        awaited.retain(|chunk| {
+            core.config(*chunk).is_some_and(|config| {
+                config.primary.node == from
+                    && !config.may_acknowledge()
+                    && !config.learners.is_empty()
+            })
+        });
+        if awaited.contains(chunk) {
+            self.tally.note("copies for an awaited chunk");
+        } else if !awaited.is_empty() {
+            self.tally.note("copies ahead of an awaited chunk");
+        }
+    }
+
     /// The term of a node's replica, if it has one.
     pub(crate) fn term_of(&self, node: NodeId, chunk: ChunkId) -> Term {
         let core = self.nodes.get(&node).and_then(SimNode::core);

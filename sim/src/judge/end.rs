@@ -137,7 +137,9 @@ impl World {
         // The newest configurations ever committed: where most members are lost, the others may lag behind.
         for config in self.watch.configs() {
             let Some((_, client)) = self.client_of(config.chunk.volume) else { continue };
-            let primary = self.nodes.get(&config.primary.node);
+            // After a rescue it may be erased, as all later replicas are lost.
+            let is_there = !self.erased.has(config.chunk, config.primary);
+            let primary = self.nodes.get(&config.primary.node).filter(|_| is_there);
             let Some(store) = primary.and_then(|node| node.store(config.primary.store)) else {
                 continue;
             };

@@ -76,6 +76,7 @@ impl World {
             for config in changed {
                 self.watch_config(config);
             }
+            self.watch_unsettled();
             self.forget_deleted();
         }
         if self.events.is_multiple_of(LOOK_EVERY << self.watch.rarer) {
@@ -83,6 +84,19 @@ impl World {
         }
         if self.events.is_multiple_of(COUNT_EVERY << self.watch.rarer) {
             self.watch_bounds();
+        }
+    }
+
+    /// Until a chunk is settled after a rescue, the zone has for it only what the lost members had committed.
+    fn watch_unsettled(&mut self) {
+        let Some(state) = self.control.state() else { return };
+        let is_new = |config: &&ChunkConfig| {
+            let newest = self.watch.configs.get(&config.chunk);
+            newest.is_some_and(|newest| config.epoch >= newest.epoch && *config != newest)
+        };
+        let new = state.unsettled().filter_map(|chunk| state.config(chunk)).find(is_new);
+        if let Some(detail) = new.map(|config| format!("{config:?}")) {
+            self.judge.violated(self.now, "changed before it was settled", detail);
         }
     }
 
@@ -120,6 +134,9 @@ impl World {
         let known = known.clone();
         if !by_word {
             self.watch_given_up(&known, &config);
+        }
+        if self.is_settling(&known, &config) {
+            self.tally.note("chunks settled after a rescue");
         }
         self.note_for_salvage(&known, &config);
         self.note_moved(&known, &config);

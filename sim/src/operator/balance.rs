@@ -2,7 +2,7 @@
 
 use crate::world::World;
 use ashlar_controlplane_core::balance::SPREAD_MAX;
-use ashlar_types::limit::CHUNK_BYTES_FLOOR;
+use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN};
 use ashlar_types::{ChunkConfig, NodeId};
 
 /// Capacity of each store unless a scenario sets it: no run uses a tenth of it.
@@ -11,12 +11,15 @@ pub(crate) const ROOM_USUAL: u64 = 1 << 40;
 /// Capacity in a zone that a node will join: a chunk is more than half of the difference that is allowed between
 /// nodes.
 const ROOM_LITTLE: u64 = 16 * CHUNK_BYTES_FLOOR;
+/// The same with chunks of the real size. Beside small ones, no move may help nodes that are nearly two of them
+/// apart: that must be allowed.
+const ROOM_OF_REAL_CHUNKS: u64 = 20 * CHUNK_BYTES_MIN;
 
 impl World {
     /// Announces a node that will join under load: capacities matter then.
     pub(crate) fn expect_node(&mut self, node: NodeId) {
         self.late.insert(node);
-        self.room_bytes = ROOM_LITTLE;
+        self.room_bytes = self.swarm.load().map_or(ROOM_LITTLE, |_| ROOM_OF_REAL_CHUNKS);
     }
 
     /// Starts a node that joins.

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// Wait between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 /// How long the former client goes on writing.
-const FORMER_WRITES_FOR: Duration = Duration::from_secs(1);
+pub(crate) const FORMER_WRITES_FOR: Duration = Duration::from_secs(1);
 /// Time after which a node whose store was revoked comes back with an empty disk.
 const DISK_EXCHANGED: Duration = Duration::from_secs(1);
 
@@ -28,6 +28,10 @@ const DISK_EXCHANGED: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Salvages {
     asking: bool,
+    /// How many have left a chunk for the next one.
+    turn: usize,
+    /// Nodes that a swarm has lost until the volume is salvaged (`faults/stranding.rs`).
+    pub(crate) stranded_by: BTreeSet<NodeId>,
     /// For each replica that has left an in-sync set, the versions that were settled by then.
     had: BTreeMap<(ChunkId, ReplicaId), Vec<Versions>>,
 }
@@ -51,6 +55,9 @@ impl World {
 
     /// Nodes that are down and prevent a chunk from being served.
     fn lost_nodes(&self) -> BTreeSet<NodeId> {
+        if !self.salvages.stranded_by.is_empty() {
+            return self.stranded_on();
+        }
         let is_up = |node| self.nodes.get(&node).is_some_and(SimNode::is_up);
         let is_lost = |config: &&ChunkConfig| config.in_sync.iter().all(|r| !is_up(r.node));
         let lost = self.control.configs().filter(is_lost);
@@ -59,6 +66,9 @@ impl World {
 
     pub(crate) fn salvage_again(&mut self) {
         if !self.salvages.asking {
+            if !self.salvages.stranded_by.is_empty() {
+                self.begin_salvage();
+            }
             return;
         }
         let fenced_nodes: Vec<u32> = self.lost_nodes().into_iter().map(|node| node.0).collect();
@@ -66,7 +76,7 @@ impl World {
         let request = v1::SalvageVolumeRequest {
             volume: "demo".into(),
             operator: "operator".into(),
-            client_token: format!("salvage-{}", names.join("-")),
+            client_token: format!("salvage-{}", names.join("-")) + &"+".repeat(self.salvages.turn),
             fenced_nodes,
             ..Default::default()
         };
@@ -81,16 +91,28 @@ impl World {
         result: &Result<Reply, ApiError>,
     ) -> bool {
         let Request::SalvageVolume(_) = request else { return false };
+        let is_stranded = !self.stranded_on().is_empty();
         match result {
+            // A chunk whose stale replica was away at that moment is left.
+            Ok(_) if is_stranded => {
+                self.salvages.turn += 1;
+                self.schedule_in(NEXT_CALL, Event::SalvageAgain);
+            }
             Ok(_) => {
                 self.tally.note("salvages");
                 self.salvages.asking = false;
                 // The former client goes on writing, and must not be heard.
                 self.reattach(FORMER_WRITES_FOR);
+                self.end_stranding();
             }
-            Err(error) if error.reason == Reason::NothingToSalvage => {
+            Err(error) if error.reason == Reason::NothingToSalvage && !is_stranded => {
                 self.tally.note("salvages refused");
                 self.salvages.asking = false;
+                if !self.salvages.stranded_by.is_empty() {
+                    // An earlier call was carried out, and its answer lost.
+                    self.reattach(FORMER_WRITES_FOR);
+                    self.end_stranding();
+                }
             }
             Err(_) => self.schedule_in(NEXT_CALL, Event::SalvageAgain),
         }
@@ -108,7 +130,8 @@ impl World {
             self.salvages.had.insert((chunk, *replica), settled.collect());
         }
         if self.is_salvaged(config) {
-            self.tally.note("chunks salvaged");
+            let is_settling = self.is_settling(known, config);
+            self.tally.note(if is_settling { "chunks settled at risk" } else { "chunks salvaged" });
             let had = self.salvages.had.get(&(chunk, config.primary));
             for (block, floor) in blocks.zip(had.into_iter().flatten()) {
                 if self.bug != InjectedBug::ExpectNoLoss && self.judge.may_be_older(block, floor) {

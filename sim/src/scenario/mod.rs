@@ -100,10 +100,14 @@ pub(crate) struct Load {
     pub(crate) depth: usize,
     /// Number of hot blocks: half of the requests are for them.
     pub(crate) hot_blocks: u64,
+    /// No request goes beyond so many blocks: the rest of the volume stays empty.
+    pub(crate) used_blocks: u64,
     /// Of 100 requests, how many read.
     pub(crate) reads: u64,
     /// Of 100 requests, how many zero.
     pub(crate) zeroes: u64,
+    /// Of 100 zeroings, how many are longer than a frame: up to a chunk of the real size.
+    pub(crate) long_trims: u64,
     /// Of 100 requests, how many begin or end within a block.
     pub(crate) unaligned: u64,
     /// Blocks of the largest request.
@@ -117,8 +121,10 @@ impl Load {
     pub(crate) const USUAL: Self = Self {
         depth: 12,
         hot_blocks: 12,
+        used_blocks: u64::MAX,
         reads: 40,
         zeroes: 10,
+        long_trims: 0,
         unaligned: 0,
         blocks_max: 5,
         per_second: None,

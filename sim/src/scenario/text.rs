@@ -109,7 +109,8 @@ pub(crate) enum Verb {
     JumpClock,
     /// The disk of a member is lost. The member is removed, and another one added.
     ReplaceMember,
-    /// All other members are lost for ever. After `for` an operator rescues the zone with this one.
+    /// All other members are lost for ever. After `for` an operator rescues the zone with this one, and states that
+    /// nodes are fenced that never come back.
     LoseOtherMembers,
     /// The monotonic clock of a node runs `amount` per mille fast.
     Drift,
@@ -181,8 +182,10 @@ struct CallsText {
 struct LoadText {
     depth: Option<usize>,
     hot_blocks: Option<u64>,
+    used_blocks: Option<u64>,
     reads: Option<u64>,
     zeroes: Option<u64>,
+    long_trims: Option<u64>,
     unaligned: Option<u64>,
     blocks_max: Option<u64>,
     per_second: Option<u64>,
@@ -303,14 +306,17 @@ fn load_of(text: LoadText) -> Result<Load, String> {
     let load = Load {
         depth: text.depth.unwrap_or(usual.depth),
         hot_blocks: text.hot_blocks.unwrap_or(usual.hot_blocks),
+        used_blocks: text.used_blocks.unwrap_or(usual.used_blocks),
         reads: text.reads.unwrap_or(usual.reads),
         zeroes: text.zeroes.unwrap_or(usual.zeroes),
+        long_trims: text.long_trims.unwrap_or(usual.long_trims).min(100),
         unaligned: text.unaligned.unwrap_or(usual.unaligned).min(100),
         blocks_max: text.blocks_max.unwrap_or(usual.blocks_max),
         per_second: text.per_second.or(usual.per_second),
     };
     let no_pace = load.per_second.is_some_and(|pace| pace == 0);
-    if load.reads + load.zeroes > 100 || load.hot_blocks == 0 || load.blocks_max == 0 || no_pace {
+    let no_blocks = [load.hot_blocks, load.used_blocks, load.blocks_max].contains(&0);
+    if load.reads + load.zeroes > 100 || no_blocks || no_pace {
         return Err("load: reads and zeroes are at most 100 together, all else at least 1".into());
     }
     Ok(load)

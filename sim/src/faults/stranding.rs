@@ -1,0 +1,92 @@
+//! A loss that a salvage mends, among the other faults of a swarm: a node dies, its replicas become stale, and the
+//! nodes that are left in sync are lost. An operator salvages the volume, and they come back with empty disks.
+//!
+//! Unlike the losses of `beyond.rs` it leaves a replica of every chunk, so the zone must be whole again in the end.
+
+use crate::faults::Fault;
+use crate::faults::kinds::FaultKind;
+use crate::node::End;
+use crate::world::{Event, World};
+use ashlar_env::dice::Dice;
+use ashlar_types::{ChunkConfig, NodeId, ReplicaId, StaleInfo};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Wait between two looks for the moment of the loss.
+const LOOK_AGAIN: Duration = Duration::from_millis(200);
+/// How long the first node is away: long enough to leave the in-sync set, too short for a search.
+const AWAY: Duration = Duration::from_millis(2_500);
+/// Longest time until the operator acts, and until a lost node comes back after that.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+
+impl World {
+    /// Loses all in-sync replicas of the first chunk if a salvage can mend that now. Otherwise kills one of them, so
+    /// that it can later.
+    pub(crate) fn strand(&mut self) {
+        let Some(first) = self.watch.configs().next() else { return };
+        let holders: Vec<NodeId> = first.in_sync.iter().map(|replica| replica.node).collect();
+        if self.can_be_salvaged(&holders) {
+            self.tally.struck(FaultKind::Salvage.name());
+            self.journal.remark(self.now, &format!("struck: {holders:?} are lost"));
+            for node in holders {
+                self.lost.nodes.insert(node);
+                self.salvages.stranded_by.insert(node);
+                self.end_node(node, End::Killed);
+            }
+            let wait = self.draw_fault_time(WAIT_MAX);
+            // Not as a fault: those are dropped when the time with faults is over.
+            return self.schedule_in(wait, Event::SalvageAgain);
+        }
+        if holders.len() > 2 && holders.iter().all(|node| self.is_up(*node)) {
+            let at = usize::try_from(self.fault_dice.below(holders.len() as u64)).unwrap_or(0);
+            let crash = holders.get(at).map(|node| Fault::Crash { node: *node, away: AWAY });
+            if let Some(crash) = crash.filter(|crash| self.may_strike(crash)) {
+                self.strike_told(crash);
+            }
+        }
+        self.schedule_in(LOOK_AGAIN, Event::Fault(Fault::Strand));
+    }
+
+    /// Whether the first chunk needs a salvage without these nodes, and every chunk has a replica to go on with. The
+    /// operator salvages the first volume only.
+    fn can_be_salvaged(&self, lost: &[NodeId]) -> bool {
+        // A stale replica whose node is up may be about to be filled, and is of no use then.
+        let is_kept = |config: &ChunkConfig, (replica, info): &(ReplicaId, StaleInfo)| {
+            !info.suspect
+                && !lost.contains(&replica.node)
+                && !self.is_up(replica.node)
+                && self.is_sound(config, *replica)
+        };
+        let goes_on = |config: &ChunkConfig| {
+            let is_stranded = config.in_sync.iter().all(|replica| lost.contains(&replica.node));
+            let is_salvaged = is_stranded
+                && Some(config.chunk.volume) == self.volume()
+                // Otherwise its stale replica may be about to be retired.
+                && config.in_sync.len() < usize::from(config.copies_wanted)
+                && config.learners.is_empty()
+                && config.stale.iter().any(|stale| is_kept(config, stale));
+            is_salvaged || self.leaves_a_replica(config, lost)
+        };
+        self.promise.bad_disk.is_none() && self.watch.configs().all(goes_on)
+    }
+
+    /// Lost nodes with an in-sync replica of a chunk that has none elsewhere.
+    pub(crate) fn stranded_on(&self) -> BTreeSet<NodeId> {
+        let is_lost = |replica: &ReplicaId| self.salvages.stranded_by.contains(&replica.node);
+        let configs = self.watch.configs().filter(|c| Some(c.chunk.volume) == self.volume());
+        let stranded = configs.filter(|config| config.in_sync.iter().all(is_lost));
+        stranded.flat_map(|config| &config.in_sync).map(|replica| replica.node).collect()
+    }
+
+    /// The salvage is over: the lost nodes are started again, with new disks as the operator has stated.
+    pub(crate) fn end_stranding(&mut self) {
+        for node in core::mem::take(&mut self.salvages.stranded_by) {
+            self.lost.nodes.remove(&node);
+            if let Some(known) = self.nodes.get_mut(&node) {
+                (0..known.stores.len()).for_each(|at| known.replace_disk(at, &mut self.fault_dice));
+            }
+            let wait = self.draw_fault_time(WAIT_MAX);
+            self.schedule_in(wait, Event::Start { node });
+        }
+    }
+}
