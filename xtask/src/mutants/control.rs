@@ -113,14 +113,23 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE],
     },
     Mutant {
+        rule: "nothing is planned, elected or applied for a chunk that is not settled",
+        changes: &[
+            ("controlplane/core/src/apply.rs", "!self.is_settled(&chunk.config)", "false"),
+            ("controlplane/core/src/elect.rs", "!self.state.is_settled(config)", "false"),
+            ("controlplane/core/src/plan.rs", "state.is_settled(config)", "true"),
+        ],
+        noticed_by: &[Check::Scenario("rescued-while-a-holder-is-away")],
+    },
+    Mutant {
         rule: "no call changes a volume before its chunks are settled",
         changes: &[("controlplane/core/src/apply.rs", "self.check_settled(*volume)?", "")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
         rule: "a chunk waits for every replica in sync and learning",
         changes: &[(INQUIRY, "«silent.is_empty()» &&", "true")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "the replicas of a newer configuration are asked too",
@@ -130,27 +139,37 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a settled chunk goes on above all epochs that were given",
         changes: &[("controlplane/core/src/rescue.rs", "self.floor()).0 + «EPOCHS_SKIPPED»", "1")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "what a fenced node alone may have had is on record",
         changes: &[("controlplane/core/src/rescue.rs", "if «found.at_risk» {", "false")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-without-two-nodes")],
     },
     Mutant {
         rule: "where a fenced or an erased replica leaves a doubt, every node has to speak",
         changes: &[(INQUIRY, "!self.is_in_doubt(chunk, &fenced) || is_heard()", "true")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-while-all-holders-are-away")],
+    },
+    Mutant {
+        rule: "a chunk that is settled on erased replicas is on record",
+        changes: &[(INQUIRY, "at_risk || «is_outdated»", "false")],
+        noticed_by: &[Check::Scenario("rescued-after-all-holders-are-lost")],
+    },
+    Mutant {
+        rule: "a node says that a replica is erased which the zone counts on",
+        changes: &[("node/core/src/machine/holding.rs", "self.report_gone(chunk, named, out)", "")],
+        noticed_by: &[Check::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
         rule: "a node that lacks a store has not spoken for it",
         changes: &[(INQUIRY, "state.lacks_a_store_unfenced(record.node)", "false")],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("rescued-while-a-disk-is-missing")],
     },
     Mutant {
         rule: "a rescue needs every other member to be stated as lost",
         changes: &[("controlplane/src/member/rescue.rs", "if «others.is_empty()» {", "true")],
-        noticed_by: &[MEMBER],
+        noticed_by: &[MEMBER, Check::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "a salvage needs every replica that was in sync out of the way",
@@ -178,7 +197,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "the stores of a removed node are revoked",
-        changes: &[("controlplane/core/src/removal.rs", "self.revoked.insert(place);", "")],
+        changes: &[("controlplane/core/src/removal.rs", "self.revoked.insert(place)", "")],
         noticed_by: &[CORE, Check::Scenario("removed-node-comes-back")],
     },
     Mutant {

@@ -210,7 +210,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.time_on_the_way(&lag, context)",
             "core::time::Duration::ZERO",
         )],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("bulk-over-any-network")],
     },
     Mutant {
         rule: "data takes no more than its part of a network",
@@ -234,5 +234,24 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "no pair leaves a primary network that may be slow for this node's own data",
         changes: &[("node/core/src/networks.rs", "is_quiet && primary.waiting.is_empty()", "true")],
         noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a late answer is no reason to send a write again",
+        changes: &[(
+            "node/core/src/primary/resend.rs",
+            "&& !rests {\n                «self.ask(at, durable, context)»",
+            "self.send_writes(at, self.followers[at].acked, durable, context); self.ask(at, durable, context)",
+        )],
+        noticed_by: &[NODE, Check::Scenario("bulk-over-any-network")],
+    },
+    Mutant {
+        rule: "a long trim in flight is one range of the next opening",
+        changes: &[("node/core/src/primary/differing.rs", "match «is_trim(range)» {", "false")],
+        noticed_by: &[NODE, Check::Scenario("long-trims-and-a-killed-primary")],
+    },
+    Mutant {
+        rule: "a lease counts only from the process that has acknowledged the term",
+        changes: &[(LEASE, "held.start == start", "true")],
+        noticed_by: &[NODE, Check::Scenario("leases-of-empty-stores")],
     },
 ];

@@ -9,6 +9,8 @@ const LACKS: &str = "node/core/src/primary/fill/lacks.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
 const COPIES: &str = "node/core/src/primary/fill/copies.rs";
 const CHOOSE: &str = "node/core/src/primary/choose.rs";
+const BACKLOG: &str = "node/core/src/primary/backlog.rs";
+const URGENCY: &str = "node/core/src/urgency.rs";
 const ABSENT: &str = "node/core/src/replica/absent.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -40,8 +42,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "what a replica does not know to be committed is copied to it",
         changes: &[(
             LACKS,
-            "new.filter_map(|entry| entry.range.intersection(all))",
-            "new.filter_map(|_| None::<BlockRange>)",
+            "new.filter_map(|entry| «entry.range.intersection(all)»)",
+            "None::<BlockRange>",
         )],
         noticed_by: &[NODE, Check::Scenario("former-primary-forgets-its-writes")],
     },
@@ -86,7 +88,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "beside a single replica, the others are not all overwritten at once",
         changes: &[("controlplane/core/src/plan.rs", "self.refills_another(config)", "false")],
-        noticed_by: &[CONTROL],
+        noticed_by: &[CONTROL, Check::Scenario("last-disk-dies-while-it-fills")],
     },
     Mutant {
         rule: "a node that stands still is not filled before it answers",
@@ -195,5 +197,57 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a learner is promoted only with all that it has ever acknowledged",
         changes: &[(FILL, "self.committed.max(fill.upto)", "self.committed")],
         noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a chunk whose writes wait is filled before those in which nobody waits",
+        changes: &[(BACKLOG, "Urgency::of(config, «self.is_waited_for()»)", "false")],
+        noticed_by: &[Check::Scenario("awaited-chunk-is-filled-first")],
+    },
+    Mutant {
+        rule: "an urgent fill waits for no place that a less urgent one has",
+        changes: &[(
+            URGENCY,
+            "return «self.as_urgent(urgency)» < max",
+            "self.as_urgent(Urgency::Usual)",
+        )],
+        noticed_by: &[NODE, Check::Scenario("awaited-chunk-is-filled-first")],
+    },
+    Mutant {
+        rule: "other fills make way for an urgent one",
+        changes: &[(URGENCY, "self.as_urgent(more_urgent) > 0", "false")],
+        noticed_by: &[NODE, Check::Scenario("awaited-chunk-is-filled-first")],
+    },
+    Mutant {
+        rule: "the most urgent chunk gets the next search or fill",
+        changes: &[("node/core/src/machine/ticks.rs", "first.sort_unstable()", "")],
+        noticed_by: &[Check::Scenario("awaited-chunk-is-filled-first")],
+    },
+    Mutant {
+        rule: "an urgent chunk searches while the others wait",
+        changes: &[("node/core/src/search.rs", "(«urgent» || may_usual())", "false")],
+        noticed_by: &[NODE, Check::Scenario("large-interruption")],
+    },
+    Mutant {
+        rule: "chunks in use, then those with one replica, get a primary first",
+        changes: &[(
+            "controlplane/core/src/elect.rs",
+            "(!attached, !attached && has_two, since.unwrap_or(Time::ZERO))",
+            "(false, false, since.unwrap_or(Time::ZERO))",
+        )],
+        noticed_by: &[CONTROL],
+    },
+    Mutant {
+        rule: "holes are not copied piece by piece",
+        changes: &[(
+            COPIES,
+            "split(told, &written, size)",
+            "(told.pieces(size).collect::<Vec<_>>(), Vec::new())",
+        )],
+        noticed_by: &[NODE, Check::Scenario("thin-chunk-is-filled-again")],
+    },
+    Mutant {
+        rule: "the longer a fill finds no data, the more it looks at at once",
+        changes: &[(COPIES, "if «written.is_empty()» {", "false")],
+        noticed_by: &[NODE, Check::Scenario("thin-chunk-is-filled-again")],
     },
 ];

@@ -152,6 +152,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
     },
     Mutant {
+        rule: "writes that waited for space go on when there is some",
+        changes: &[(
+            "node/core/src/primary/space.rs",
+            "self.ask_for_room(durable, context);\n        «self.begin_waiting(durable, context)»",
+            "",
+        )],
+        noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
+    },
+    Mutant {
         rule: "races: blocks are not overwritten while an earlier read looks at them",
         changes: &[(
             "node/src/store/apply.rs",
