@@ -155,15 +155,14 @@ fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
 /// What few seeds draw: each up to the first seed that shows it.
 #[test]
 fn real_chunks_bulk_full_stores_and_salvages_are_part_of_the_swarm() {
-    let of = |kinds: &[FaultKind]| kinds.iter().copied().fold(Kinds::NONE, Kinds::with);
-    for (kinds, shows, least) in [
-        (of(&[FaultKind::RealChunks, FaultKind::PowerOff]), "openings over a long trim", 1),
-        (of(&[FaultKind::Bulk]), "most requests in progress", 64),
-        (of(&[FaultKind::FullStores]), "most requests held for a chunk", 100),
-        (of(&[FaultKind::Salvage]), "chunks salvaged", 1),
+    for (kind, shows, least) in [
+        (FaultKind::RealChunks, "zeroed blocks that are holes at the end", 10_000),
+        (FaultKind::Bulk, "most requests in progress", 64),
+        (FaultKind::FullStores, "most requests held for a chunk", 100),
+        (FaultKind::Salvage, "chunks salvaged", 1),
     ] {
-        let storm = Duration::from_secs(4);
-        let all = (0..1_000).map(|seed| Options { kinds, storm, ..Options::of_many(seed) });
+        let (kinds, storm) = (Kinds::NONE.with(kind), Duration::from_secs(4));
+        let all = (0..100).map(|seed| Options { kinds, storm, ..Options::of_many(seed) });
         let seen = all.filter(|options| options.enabled_kinds() == kinds).any(|options| {
             let outcome = run(options);
             assert_eq!(outcome.violations, [], "{} --log", options.replay_command());

@@ -97,6 +97,25 @@ fn in_a_large_interruption_only_a_chunk_with_one_copy_left_searches() {
     assert!(within(degraded(1), interrupted) > 0);
 }
 
+#[test]
+fn chunks_with_one_copy_left_get_the_next_search() {
+    let mut hands = serving(ChunkConfig { in_sync: vec![replica(1), replica(2)], ..config(1) });
+    hands.feed(order(ControlDown::Search(SearchBudget { only_urgent: false, per_second: 1 })));
+    let alone = |index| ChunkConfig {
+        chunk: ChunkId { index: ChunkIndex(index), ..chunk() },
+        ..degraded(1)
+    };
+    hands.feed(order(ControlDown::Configs((1..=4).map(alone).collect())));
+    for _ in 0..80 {
+        hands.sync();
+        hands.feed(Input::Frame { from: beat_of(2), message: heard() });
+        hands.tick_after(TICK);
+    }
+    // The first one may be made before the others have opened their terms.
+    let later = hands.searched.get(1..).unwrap_or_default();
+    assert!(later.len() >= 3 && !later.contains(&chunk()), "{:?}", hands.searched);
+}
+
 /// A node that is away concerns thousands of chunks. If it is only restarted, few of them should notice.
 #[test]
 fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_once() {

@@ -220,7 +220,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "the most urgent chunk gets the next search or fill",
         changes: &[("node/core/src/machine/ticks.rs", "first.sort_unstable()", "")],
-        noticed_by: &[Check::Scenario("awaited-chunk-is-filled-first")],
+        noticed_by: &[NODE],
     },
     Mutant {
         rule: "an urgent chunk searches while the others wait",

@@ -99,6 +99,8 @@ pub struct Hands {
     pub newest: JournalSeq,
     pub reads: Vec<(ReadTicket, BlockRange)>,
     pub proposed: Vec<Change>,
+    /// Chunks that have searched for a new home, in order.
+    pub searched: Vec<ChunkId>,
     /// How often an erasure was confirmed.
     pub erasures: usize,
     pub alarms: usize,
@@ -136,6 +138,7 @@ impl Hands {
             newest: JournalSeq(0),
             reads: vec![],
             proposed: vec![],
+            searched: vec![],
             erasures: 0,
             alarms: 0,
             noted: vec![],
@@ -186,6 +189,8 @@ impl Hands {
                 }
                 Effect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
                 Effect::Control(ControlUp::Propose(proposals)) => {
+                    let searches = proposals.iter().filter(|p| p.change == Change::SeekLearner);
+                    self.searched.extend(searches.map(|p| p.chunk));
                     self.proposed.extend(proposals.into_iter().map(|p| p.change));
                 }
                 Effect::Control(ControlUp::Replicas(reports)) => {
