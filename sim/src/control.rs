@@ -215,6 +215,13 @@ impl SimControl {
         }
     }
 
+    /// The same, only if clients do not know the leader.
+    pub(crate) fn find_unknown_leader(&mut self) {
+        if self.leader().is_some_and(|leader| !self.client_knows.contains(&leader)) {
+            self.find_leader();
+        }
+    }
+
     pub(crate) const fn zone(&self) -> ZoneId {
         self.zone
     }

@@ -111,6 +111,10 @@ const TWO_STORES: &[(u64, &str)] = &[
     (207, "requests to a node that had lost their chunk, taken for a storm"),
 ];
 
+/// The same with the kinds that few seeds draw.
+const OF_RARE_KINDS: &[(u64, &str)] =
+    &[(1048, "a client that polled for its new size, and knew of no member but a follower")];
+
 /// The same of the scene with 5 nodes.
 const ZONE: &[(u64, &str, u64, &str)] = &[(
     16,
@@ -153,6 +157,9 @@ fn no_seed_that_failed_once_fails_again() {
         let kinds = Kinds::COMMON.and(kinds.parse().unwrap());
         let storm = Duration::from_millis(*storm);
         passes(Options { kinds, storm, ..Options::of_scene(Scene::Zone, *seed) }, found);
+    }
+    for (seed, found) in OF_RARE_KINDS {
+        passes(Options::of_many(*seed), found);
     }
     for (seed, found) in TWO_STORES {
         if findings.want(found) {

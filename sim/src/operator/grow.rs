@@ -58,6 +58,7 @@ impl World {
                 dry_run: false,
             }));
         } else if !self.is_grown() {
+            self.control.find_unknown_leader();
             self.refresh_map(FIRST);
             self.schedule_in(NEXT_CALL, Event::GrowAgain);
         }
