@@ -1,7 +1,8 @@
-//! Text files that people write, as their editors save them: UTF-8 with or without a byte-order mark,
-//! and UTF-16, which editors on Windows offer.
+//! TOML files that people write, as their editors save them: UTF-8 with or without a byte-order mark,
+//! UTF-16, which editors on Windows offer, and any line ends.
 //!
-//! Says nothing about the content. Files that programs write need none of this.
+//! Comments may be in any encoding of single bytes; nothing between quotes is ever guessed at. Files that
+//! programs write need none of this.
 
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
@@ -12,7 +13,44 @@ use std::path::Path;
 /// # Errors
 /// If the file cannot be read, or is no text; then with the line at fault.
 pub fn read(path: &Path) -> Result<String> {
-    decode(&fs::read(path)?)
+    decode(&fs::read(path)?).map(|text| plain(&text))
+}
+
+/// With line ends and blanks that TOML has, in place of a lone CR and of the no-break spaces of web pages.
+fn plain(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let mut place = Place::Outside;
+    let letters = text.chars().map(|letter| {
+        place = place.after(letter);
+        if letter == '\u{a0}' && place == Place::Outside { ' ' } else { letter }
+    });
+    letters.collect()
+}
+
+/// Where in a line of TOML a character is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Place {
+    Outside,
+    /// In a string that this quote ends.
+    Quoted(char),
+    /// Behind a backslash in a string.
+    Escaped,
+    Comment,
+}
+
+impl Place {
+    /// Three quotes begin a string as one does, and a string goes on in the next line.
+    fn after(self, letter: char) -> Self {
+        match (self, letter) {
+            (Self::Outside, '"' | '\'') => Self::Quoted(letter),
+            (Self::Outside, '#') => Self::Comment,
+            (Self::Quoted('"'), '\\') => Self::Escaped,
+            (Self::Quoted(quote), _) if quote == letter => Self::Outside,
+            (Self::Escaped, _) => Self::Quoted('"'),
+            (Self::Comment, '\n' | '\r') => Self::Outside,
+            (Self::Outside | Self::Quoted(_) | Self::Comment, _) => self,
+        }
+    }
 }
 
 fn decode(bytes: &[u8]) -> Result<String> {
@@ -28,12 +66,18 @@ fn decode(bytes: &[u8]) -> Result<String> {
 }
 
 fn from_utf8(bytes: &[u8]) -> Result<String> {
-    std::str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = bytes.iter().take(error.valid_up_to());
-        let line = before.filter(|byte| **byte == b'\n').count() + 1;
-        let why = format!("line {line} has characters that are not UTF-8; save the file as UTF-8");
-        Error::new(ErrorKind::InvalidData, why)
-    })
+    let (mut text, mut place) = (String::new(), Place::Outside);
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        place = chunk.valid().chars().fold(place, Place::after);
+        if !chunk.invalid().is_empty() && place != Place::Comment {
+            let line = text.matches('\n').count() + 1;
+            let why =
+                format!("line {line} has characters that are not UTF-8; save the file as UTF-8");
+            return Err(Error::new(ErrorKind::InvalidData, why));
+        }
+    }
+    Ok(text)
 }
 
 fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String> {
@@ -71,9 +115,21 @@ mod tests {
 
     #[test]
     fn what_is_no_text_is_refused_with_its_line() {
-        let latin = decode(b"zone = \"a\"\n# Gr\xf6\xdfe\n").unwrap_err().to_string();
+        let latin = decode(b"# a\ndata_dir = \"/#\\\"#Gr\xf6\xdfe\"\n").unwrap_err().to_string();
         assert!(latin.starts_with("line 2 has characters that are not UTF-8"), "{latin}");
         assert!(decode(b"\xFF\xFEa").is_err() && decode(b"\xFF\xFE\x00\xD8").is_err());
         assert!(read(Path::new("/no/such/file")).is_err());
+    }
+
+    #[test]
+    fn comments_may_be_in_the_code_page_of_windows() {
+        let read = decode(b"# Gr\xf6\xdfe, it's\r\nzone = \"a\" # \x96 Z\xfcrich\r\n").unwrap();
+        assert_eq!(read, "# Gre, it's\r\nzone = \"a\" #  Zrich\r\n");
+    }
+
+    #[test]
+    fn line_ends_and_blanks_become_those_of_toml_and_values_stay() {
+        assert_eq!(plain("a = 1\rb = 2\r\nc = 3\n"), "a = 1\nb = 2\nc = 3\n");
+        assert_eq!(plain("a\u{a0}=\u{a0}'b\u{a0}c'\u{a0}"), "a = 'b\u{a0}c' ");
     }
 }
