@@ -249,6 +249,7 @@ impl FromStr for Config {
         network_capacity("replication_bytes_per_second", raw.replication_bytes_per_second)?;
         let io_engine = raw
             .io_engine
+            .to_ascii_lowercase()
             .parse()
             .map_err(|e: String| wrong("io_engine", e, "choose one of them"))?;
         let stores = stores(&raw.data_dir, raw.stores)?;
@@ -376,7 +377,9 @@ fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr
 
 /// `ip:port` is what peers say, `http://ip:port` what operators write; both mean the same.
 pub(crate) fn endpoint(text: &str) -> Result<String, ConfigError> {
-    let bare = text.strip_prefix("http://").unwrap_or(text);
+    let with_scheme =
+        text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
+    let bare = with_scheme.map_or(text, |(_, bare)| bare);
     if bare.contains("://") {
         return Err(wrong("control", format!("{text:?} is not http"), "write http://ip:port"));
     }
@@ -516,5 +519,13 @@ mod tests {
         let known: BTreeSet<&str> = known.split('`').skip(1).step_by(2).collect();
         let listed: BTreeSet<&str> = SETTINGS.iter().map(|setting| setting.key).collect();
         assert_eq!(known, listed);
+    }
+
+    #[test]
+    fn words_and_schemes_may_have_any_letter_case() {
+        let with = |text: &str, engine: &str| -> Config {
+            format!("{text}\nio_engine = \"{engine}\"").parse().unwrap()
+        };
+        assert_eq!(with(&GOOD.replace("http:", "HTTP:"), "Threads"), with(GOOD, "threads"));
     }
 }
