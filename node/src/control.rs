@@ -6,7 +6,8 @@
 //!
 //! A node whose registration is refused for good (its number belongs to another store) ends, unless
 //! it already serves: then it goes on serving and asks again now and then. One whose store is revoked
-//! ends in any case, and does not open that store again ([`revoked`]).
+//! ends in any case, and does not open that store again ([`revoked`]). A copy beside its original ends
+//! too: at their peers, the connections of each would replace those of the other.
 
 use crate::admission::Admission;
 use crate::config::endpoint;
@@ -185,7 +186,10 @@ pub async fn keep(mut control: Control) -> ApiError {
                 control.mark_revoked(refusal).await;
                 return refusal.clone();
             }
-            if !control.serves {
+            // Only the refusal of a copy says where the original runs.
+            let is_copy =
+                refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address");
+            if is_copy || !control.serves {
                 return refusal.clone();
             }
             tokio::time::sleep(REFUSED_PAUSE).await;

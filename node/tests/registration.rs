@@ -75,6 +75,22 @@ fn a_node_whose_number_is_taken_ends_and_says_so() {
 }
 
 #[test]
+fn a_node_whose_original_runs_elsewhere_ends_although_it_serves() {
+    let folder = tempfile::tempdir().unwrap();
+    let (one, two) = (ControlPlane::start(), ControlPlane::start());
+    let mut node = Node::start(lone_config(27, folder.path(), &[one.address(), two.address()]));
+    until("a heartbeat", || one.heartbeat(NodeId(1)).or_else(|| two.heartbeat(NodeId(1))));
+    let (leader, next) = if one.heartbeat(NodeId(1)).is_some() { (one, two) } else { (two, one) };
+    let refusal = ApiError::new(Reason::NodeIdTaken, "node-1 runs already");
+    next.refuse(refusal.with("address", "10.1.0.11:7000"));
+    drop(leader);
+    match node.join() {
+        Err(RunError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::NodeIdTaken),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
 fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_again() {
     let folder = tempfile::tempdir().unwrap();
     let (one, two) = (ControlPlane::start(), ControlPlane::start());
