@@ -292,6 +292,7 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     refused(&["volume", "export", "nothing", text(&new)], 3, "");
     refused(&["volume", "import", "/no/such/file", "--name", "x"], 3, "No such file");
     refused(&["volume", "import", "-", "--name", "x"], 2, "--size");
+    refused(&["volume", "import", "-", "--name", "x", "--size", "1MiB"], 2, "no content");
     let import = ["volume", "import", text(&there), "--name", "x", "--size"];
     refused(&[&import[..], &["10"]].concat(), 2, "do you mean 10GiB or 10MiB?");
     cluster.must(&[&import[..], &["4KiB"]].concat());
@@ -306,6 +307,14 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     refused(&import, 2, "qemu-img convert -f qcow2");
     refused(&["volume", "show", "w"], 3, "");
     cluster.must(&[&import[..], &["--raw"]].concat());
+
+    // The way that a refusal names works: the notes of the deleted volume are in nobody's way.
+    let packed = scene.path("one.zst");
+    cluster.must(&["volume", "export", "one", text(&packed)]);
+    let import = ["volume", "import", text(&packed), "--name", "u", "--size"];
+    refused(&[&import[..], &["4MiB"]].concat(), 2, "delete the volume");
+    cluster.must(&["volume", "delete", "u"]);
+    cluster.must(&[&import[..], &["16MiB"]].concat());
 
     // No room for the first piece.
     let (source, full) = (scene.path("noise"), scene.path("full.zst"));

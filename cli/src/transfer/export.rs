@@ -18,12 +18,12 @@ use super::pieces::Pieces;
 use super::state::{Done, State, discard};
 use super::{
     Form, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, bar, beside, from_file, from_volume, is_pipe,
-    is_refusal, ownership, piece_count, piece_len, runtime, whole_crc,
+    is_refusal, ownership, piece_count, piece_len, runtime, target, whole_crc,
 };
 use crate::attach::AttachFolder;
 use crate::connect::{Zone, client_token};
-use crate::failure::{Failure, Kind};
-use crate::render::{Format, Output, Show};
+use crate::failure::{self, Failure, Kind};
+use crate::render::{Format, Output, Show, quoted};
 use crate::{Global, completion, logging, size};
 
 /// Ending of the notes beside a file.
@@ -57,18 +57,23 @@ pub(crate) fn run(
     output: &Output,
 ) -> Result<(), Failure> {
     logging::start("warn");
-    if is_pipe(&arguments.file) && io::stdout().is_terminal() {
-        return Err(Failure::new(Kind::Usage, format!("export volume {}", arguments.volume))
+    let what = format!("export volume {}", arguments.volume);
+    let file = target::check(&what, &arguments.volume, &arguments.file)?;
+    if is_pipe(&file) && io::stdout().is_terminal() {
+        return Err(Failure::new(Kind::Usage, what)
             .because("standard output is a terminal")
             .try_next("choose a file, or use a pipe"));
     }
+    if let Some(warning) = target::misleading_name(&file, arguments.form) {
+        failure::warn(&warning);
+    }
     let runtime = runtime()?;
     let attachments = arguments.place.root(global);
-    let view = runtime.block_on(export(arguments, zone, &attachments, output.format()));
+    let view = runtime.block_on(export((arguments, &file), zone, &attachments, output.format()));
     // If it was interrupted, a thread may be writing to a pipe that nobody reads.
     runtime.shutdown_background();
     let view = view?;
-    if is_pipe(&arguments.file) {
+    if is_pipe(&file) {
         // Standard output contains the content.
         drop(writeln!(io::stderr(), "{}", view.table()));
         return Ok(());
@@ -110,23 +115,23 @@ impl Show for Exported {
 }
 
 async fn export(
-    arguments: &Arguments,
+    (arguments, file): (&Arguments, &Path),
     zone: &Zone,
     attachments: &Path,
     format: Format,
 ) -> Result<Exported, Failure> {
-    let Arguments { volume, file, .. } = arguments;
+    let volume = &arguments.volume;
     let what = format!("export volume {volume}");
     let found = ownership::find(zone, &what, volume).await?;
     let form = Form::of(arguments.form, file);
     // Notes are of an export that had the volume for itself.
     if is_pipe(file) || !beside(file, NOTES).exists() {
-        let there = format!("ashlar volume export {volume} {}", file.display());
+        let there = format!("ashlar volume export {volume} {}", quoted(&file.to_string_lossy()));
         if let Some(attached) = live::find(&what, attachments, &found, &there)? {
             let written = LiveExport::new((&what, file), (form, format), attached).run().await?;
             return Ok(Exported {
                 volume: found.id,
-                file: file.clone(),
+                file: file.to_owned(),
                 form: form.name(),
                 size_bytes: written.size_bytes,
                 data_bytes: written.data_bytes,

@@ -15,8 +15,11 @@ pub(super) const HEAD_BYTES: usize = 512;
 /// The same for the end: a footer takes one sector.
 pub(super) const TAIL_BYTES: usize = 512;
 
-/// Frames of zstd begin with it (RFC 8878, section 3.1.1).
-pub(super) const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
+/// Whether these are the first bytes of a frame of zstd (RFC 8878, section 3.1.1), or of a skippable one (section
+/// 3.1.2), with which `pzstd` begins.
+pub(super) fn is_zstd(head: &[u8]) -> bool {
+    matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
+}
 
 /// A file that is no raw disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,12 +30,21 @@ pub(super) enum ForeignFormat {
     Packed(&'static str, &'static str),
     /// A file with disks in it: what it is, and the command that unpacks it, up to its name and behind it.
     Archive(&'static str, &'static str, &'static str),
+    /// Something else that people take for a disk: what it is, and how they get the disk.
+    Other(&'static str, &'static str),
 }
 
-use ForeignFormat::{Archive, Image, Packed};
+use ForeignFormat::{Archive, Image, Other, Packed};
+
+const WEB_PAGE: ForeignFormat =
+    Other("a web page", "download the image again, from the address of the file itself");
+const OF_CEPH: ForeignFormat = Other(
+    "a stream of Ceph with snapshots or differences",
+    "restore it in Ceph, and import what `rbd export --export-format 1` writes",
+);
 
 /// Offsets and values at the beginning of a file.
-const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 20] = [
+const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     // docs/interop/qcow2.rst of QEMU: magic number and version. Version 1 is a format of its own.
     (0, b"QFI\xfb\0\0\0\x01", Image("qcow", "qcow")),
     (0, b"QFI\xfb", Image("qcow2", "qcow2")),
@@ -51,6 +63,8 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 20] = [
     // docs/interop/parallels.rst of QEMU, both versions.
     (0, b"WithoutFreeSpace", Image("Parallels", "parallels")),
     (0, b"WithouFreSpacExt", Image("Parallels", "parallels")),
+    // `block/bochs.c` of QEMU.
+    (0, b"Bochs Virtual HD Image", Image("Bochs", "bochs")),
     // RFC 1952, section 2.3.1: magic number, and the only method, deflate.
     (0, b"\x1f\x8b\x08", Packed("gzip", "gzip -dc")),
     // The .xz File Format 1.2.1, section 2.1.1.1.
@@ -58,18 +72,43 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 20] = [
     // No specification of the author; the magic numbers of file and block in `compress.c` of bzip2,
     // with the level between them.
     (4, b"1AY&SY", Packed("bzip2", "bzip2 -dc")),
-    // LZ4 Frame Format Description 1.6.
+    // LZ4 Frame Format Description 1.6, with its legacy frame.
     (0, b"\x04\x22\x4d\x18", Packed("lz4", "lz4 -dc")),
-    // APPNOTE.TXT 6.3 of PKWARE, section 4.3.7.
-    (0, b"PK\x03\x04", Packed("zip", "unzip -p")),
+    (0, b"\x02\x21\x4c\x18", Packed("lz4", "lz4 -dc")),
+    // The format lzma has no magic number: the usual properties, and a dictionary of whole 64 KiB. As code of a boot
+    // sector they make no sense.
+    (0, b"\x5d\0\0", Packed("lzma", "xz -dc")),
+    (0, b"LZIP\x01", Packed("lzip", "lzip -dc")),
+    // With codes of up to 16 bits, in blocks.
+    (0, b"\x1f\x9d\x90", Packed("compress", "gzip -dc")),
+    // APPNOTE.TXT 6.3 of PKWARE, section 4.3.7. Not through a pipe, in which all its files would be one.
+    (0, b"PK\x03\x04", Archive("a zip archive", "unzip", "")),
     // 7zFormat.txt of 7-Zip.
-    (0, b"7z\xbc\xaf\x27\x1c", Packed("7z", "7z x -so")),
+    (0, b"7z\xbc\xaf\x27\x1c", Archive("a 7z archive", "7z x", "")),
+    (0, b"Rar!\x1a\x07", Archive("a RAR archive", "unrar x", "")),
     // No specification of the author; what `lzop` writes first.
     (0, b"\x89LZO\0\r\n\x1a\n", Packed("lzop", "lzop -dc")),
     // POSIX.1-2017, pax, "ustar Interchange Format".
     (257, b"ustar", Archive("a tar archive (as an OVA is)", "tar -xvf", "")),
     // The first bytes of what `vzdump` of Proxmox VE writes for a virtual machine.
     (0, b"VMA\0", Archive("a backup of Proxmox VE", "vma extract", " FOLDER")),
+    // Used blocks of a file system, as Clonezilla and Android keep them.
+    (
+        0,
+        b"partclone-image",
+        Archive("an image of Partclone", "partclone.restore -W -s", " -o DISK"),
+    ),
+    (0, b"\0ntfsclone-image", Archive("an image of ntfsclone", "ntfsclone -r -o DISK", "")),
+    (0, b"\x3a\xff\x26\xed", Archive("a sparse image of Android", "simg2img", " DISK")),
+    (0, b"EVF\t\r\n\xff\0", Archive("an image in the format EWF", "ewfexport -f raw", "")),
+    (0, b"rbd image v2\n", OF_CEPH),
+    (0, b"rbd diff v", OF_CEPH),
+    // What a download brings in place of the image.
+    (0, b"<!DOCTYPE html", WEB_PAGE),
+    (0, b"<!doctype html", WEB_PAGE),
+    (0, b"<!DOCTYPE HTML", WEB_PAGE),
+    (0, b"<html", WEB_PAGE),
+    (0, b"version https://git-lfs", Other("a pointer of Git LFS", "git lfs pull, then import it")),
 ];
 
 /// Offsets and values in the last sector.
@@ -133,10 +172,11 @@ impl ForeignFormat {
                 format!("{subject} is {name}, not a disk"),
                 format!("{unpack} {path}{to}, then import the disk that was in it"),
             ),
+            Other(name, next) => (format!("{subject} is {name}, not a disk"), next.to_owned()),
         };
-        let next = match file {
-            Some(_) => next,
-            None => format!("save it as FILE, then {next}"),
+        let next = match (file, self) {
+            (Some(_), _) | (None, Other(..)) => next,
+            (None, Image(..) | Packed(..) | Archive(..)) => format!("save it as FILE, then {next}"),
         };
         let as_it_is = match form {
             Form::Raw => "--raw, to import the bytes as they are",
@@ -186,5 +226,23 @@ mod tests {
         assert!(piped.contains("save it as FILE, then tar -xvf FILE"), "{piped}");
         assert!(piped.contains("--raw"), "{piped}");
         assert_eq!(quoted("it's"), r"'it'\''s'");
+    }
+
+    #[test]
+    fn what_packers_and_failed_downloads_write_is_no_raw_disk() {
+        for (head, words) in [
+            (&b"\x02\x21\x4c\x18\x9e\x84"[..], "lz4 -dc d |"),
+            (b"\x5d\0\0\x80\0\xff\xff", "xz -dc d |"),
+            (b"\x1f\x9d\x90\0\x02", "gzip -dc d |"),
+            (b"<!DOCTYPE html><html>", "a web page"),
+            (b"version https://git-lfs.github.com/spec/v1\n", "git lfs pull"),
+            // A pipe would join a README to the disk.
+            (b"PK\x03\x04\x0a\0", "unzip d, then import the disk"),
+            (b"7z\xbc\xaf\x27\x1c\0\x04", "7z x d, then import the disk"),
+        ] {
+            let place = (Some(Path::new("d")), Form::Raw);
+            let said = by_head(head).unwrap().refuse("import", place, "v").to_string();
+            assert!(said.contains(words), "{said}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use ashlar_client::Volume;
+use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -31,7 +32,10 @@ const BLOCK_BYTES: u64 = 4096;
 /// Ending of the notes beside a file.
 const NOTES: &str = ".ashlar-import";
 
-/// Where the form is in what identifies an import.
+/// Where the name of the volume is in what identifies an import.
+const NAME_IN_SUBJECT: usize = 1;
+
+/// The same of the form.
 const FORM_IN_SUBJECT: usize = 5;
 
 /// Options of `ashlar volume import`.
@@ -118,6 +122,7 @@ async fn import(
     format: Format,
 ) -> Result<Imported, Failure> {
     let what = format!("import volume {}", arguments.name);
+    forget_deleted(zone, &what, arguments).await;
     let (mut source, total) = prepare(&what, arguments, format)?;
     let plan = ImportPlan { what, arguments, in_zone, form: source.form, total, format };
     let failed = |error: io::Error| from_file(&plan.what, &arguments.file, &error);
@@ -171,6 +176,21 @@ async fn import(
     })
 }
 
+/// Removes the notes of an import under the same name whose volume was deleted since: there is nothing to resume.
+async fn forget_deleted(zone: &Zone, what: &str, arguments: &Arguments) {
+    let notes = beside(&arguments.file, NOTES);
+    let is_same = |subject: &Vec<String>| subject.get(NAME_IN_SUBJECT) == Some(&arguments.name);
+    let Some(subject) = State::subject_at(&notes).filter(is_same) else { return };
+    // Whatever is wrong with them is said when the import opens them.
+    let Ok(state) = State::open(&notes, subject, client_token()) else { return };
+    if let Some(volume) = &state.volume
+        && let Err(failure) = ownership::find(zone, what, volume).await
+        && failure.has_reason(Reason::VolumeNotFound)
+    {
+        state.forget();
+    }
+}
+
 /// Opens the source and determines the size of the volume. Refuses what is no raw disk.
 fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source, u64), Failure> {
     let Arguments { file, name, size, form, raw, .. } = arguments;
@@ -193,6 +213,9 @@ fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source,
     match wanted {
         // If the content is larger, the import fails while reading it.
         Some(wanted) if source.is_stream() || source.form == Form::Zstd => {
+            if source.is_empty_stream().map_err(failed)? {
+                return Err(usage("there is no content", "check the command that writes the pipe"));
+            }
             return Ok((source, wanted));
         }
         None if source.is_stream() => source.keep().map_err(failed)?,

@@ -37,6 +37,7 @@ mod piece;
 mod pieces;
 mod source;
 mod state;
+mod target;
 
 /// Unit of copying, checksums and progress records. Smaller pieces mean more records; larger ones
 /// mean more repeated work after an interruption.

@@ -11,6 +11,9 @@ use nix::unistd::{Whence, lseek};
 use super::piece::Piece;
 use super::{Form, PIECE_BYTES};
 
+/// Largest window that `zstd --long` makes, as a power of two. Only a file that has it takes so much memory.
+const ZSTD_WINDOW_LOG_MAX: u32 = 31;
+
 /// The source of the pieces.
 pub(super) struct Pieces {
     input: Input,
@@ -55,7 +58,11 @@ impl Pieces {
     pub(super) fn of_stream(stream: impl Read + 'static, form: Form) -> io::Result<Self> {
         let stream: Box<dyn Read> = match form {
             Form::Raw => Box::new(stream),
-            Form::Zstd => Box::new(zstd::stream::read::Decoder::new(stream)?),
+            Form::Zstd => {
+                let mut decoder = zstd::stream::read::Decoder::new(stream)?;
+                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+                Box::new(decoder)
+            }
         };
         Ok(Self { input: Input::Stream(stream), at: 0, ahead: None })
     }
@@ -66,6 +73,11 @@ impl Pieces {
             self.ahead = self.read()?;
         }
         Ok(self.ahead.as_ref().map(Piece::head).unwrap_or_default())
+    }
+
+    /// Whether there is no next piece.
+    pub(super) fn is_at_end(&mut self) -> io::Result<bool> {
+        self.head().map(|_| self.ahead.is_none())
     }
 
     /// The next piece; only the last one may be shorter. `None` at the end.
@@ -150,5 +162,8 @@ mod tests {
         assert_eq!(pieces.head().unwrap(), "begin and end");
         assert_eq!(pieces.next().unwrap().unwrap().to_vec(), b"begin and end");
         assert_eq!((pieces.next().unwrap(), pieces.head().unwrap()), (None, Bytes::new()));
+        assert!(pieces.is_at_end().unwrap());
+        let mut zeros = Pieces::of_stream(&[0_u8; 512][..], Form::Raw).unwrap();
+        assert!(!zeros.is_at_end().unwrap() && zeros.next().unwrap().is_some());
     }
 }

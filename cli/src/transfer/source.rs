@@ -61,7 +61,7 @@ impl Source {
         let is_whole = (kind.is_file() || kind.is_block_device()) && file.stream_position()? == 0;
         let mut head = Vec::new();
         (&file).take(image::HEAD_BYTES as u64).read_to_end(&mut head)?;
-        let by_content = head.starts_with(image::ZSTD).then_some(Form::Zstd);
+        let by_content = image::is_zstd(&head).then_some(Form::Zstd);
         let form = given.or(by_content).unwrap_or_else(|| Form::of(None, path));
         let input = if is_whole {
             // Metadata has no length for a block device.
@@ -103,6 +103,14 @@ impl Source {
             Input::Whole(..) | Input::Stream(None) => self.pieces()?.head()?,
         };
         Ok(image::by_head(&head))
+    }
+
+    /// Whether it is a stream that has ended before its first byte.
+    pub(super) fn is_empty_stream(&mut self) -> io::Result<bool> {
+        match &mut self.input {
+            Input::Stream(Some(pieces)) => pieces.is_at_end(),
+            Input::Whole(..) | Input::Stream(None) => Ok(false),
+        }
     }
 
     /// Copies a stream into a file without a name: the size of a volume must be known before it is
@@ -210,5 +218,16 @@ mod tests {
         let as_it_is = Source::open(&file, Some(Form::Raw)).unwrap();
         assert_eq!(as_it_is.form, Form::Raw);
         assert!(Source::open(folder.path(), None).is_err(), "it is a folder");
+    }
+
+    #[test]
+    fn zstd_is_unpacked_behind_a_skippable_frame_and_with_the_largest_window() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("disk.img");
+        // As `pzstd` begins; then a frame with a window of 2 GiB (`zstd --long=31`) and one raw block.
+        let skipped = b"\x50\x2a\x4d\x18\x04\0\0\0size";
+        let frame = b"\x28\xb5\x2f\xfd\0\xa8\x21\0\0disk";
+        std::fs::write(&file, [&skipped[..], &frame[..]].concat()).unwrap();
+        assert_eq!(all(&mut Source::open(&file, None).unwrap()), b"disk");
     }
 }
