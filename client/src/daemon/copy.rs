@@ -322,7 +322,7 @@ impl VolumeCopy {
         let mut content = Content::default();
         for (len, has_data) in head.runs {
             let mut data = vec![0; if has_data { len as usize } else { 0 }];
-            self.stream.read_exact(&mut data)?;
+            self.stream.read_exact(&mut data).map_err(name_end)?;
             content.pieces.push(Piece { len, data: has_data.then(|| data.into()) });
         }
         Ok(Some(CopiedRegion { offset: head.at, content }))
@@ -330,13 +330,20 @@ impl VolumeCopy {
 
     fn read_line(&mut self) -> io::Result<CopyLine> {
         let mut line = Vec::new();
-        (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
-        if line.is_empty() {
-            let why = "the attach daemon has ended";
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, why));
+        (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(name_end)?;
+        if !line.ends_with(b"\n") && (line.len() as u64) < LINE_BYTES_MAX {
+            return Err(name_end(io::ErrorKind::UnexpectedEof.into()));
         }
         Ok(serde_json::from_slice(&line)?)
     }
+}
+
+/// Says that the daemon has ended, wherever in its answer that happened.
+fn name_end(error: io::Error) -> io::Error {
+    if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+        return error;
+    }
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the attach daemon has ended")
 }
 
 impl Drop for VolumeCopy {
@@ -377,5 +384,18 @@ mod tests {
     fn the_request_is_no_other_one() {
         assert!(is_wanted(b"{\"ask\":\"export\"}"));
         assert!(!is_wanted(b"{\"ask\":\"status\"}") && !is_wanted(b""));
+    }
+
+    #[test]
+    fn a_daemon_that_dies_in_the_middle_of_its_answer_is_said_to_have_ended() {
+        let head = RegionHead { at: 0, runs: vec![(4096, true)] };
+        let line = to_line(&CopyLine::Region(head)).unwrap();
+        for sent in [0, 5, line.len()] {
+            let (mut daemon, command) = BlockingStream::pair().unwrap();
+            daemon.write_all(&line[..sent]).unwrap();
+            daemon.shutdown(Shutdown::Write).unwrap();
+            let mut copy = VolumeCopy { stream: BufReader::new(command), size_bytes: 4096 };
+            assert_eq!(copy.next_region().unwrap_err().to_string(), "the attach daemon has ended");
+        }
     }
 }
