@@ -9,13 +9,14 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use ashlar_client::daemon::DaemonStatus;
 use ashlar_client::mount::{self, FileSystem, Make, MountError, Unmounted};
 use ashlar_client::{daemon, holder};
 use serde::{Deserialize, Serialize};
 
 use crate::attach::{self, Attach, AttachFolder};
 use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show};
+use crate::render::{Output, Show, quoted};
 use crate::{Global, completion, detach, logging, process};
 
 mod standstill;
@@ -117,7 +118,7 @@ pub(crate) fn mount(arguments: &Mount, global: &Global, output: &Output) -> Resu
     };
     let mounted = mounted.map_err(|error| {
         let failure = name_users(from_mount(&what(), &error), &error);
-        advise(made.take_back(arguments, global, failure, Some(&error)), &error)
+        advise(made.take_back(arguments, global, failure, Some(&error)), &error, arguments)
     })?;
     output.show(&MountedView {
         volume: arguments.volume.clone(),
@@ -205,12 +206,36 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Adds the next step to the error of a refused mount.
-fn advise(failure: Failure, error: &MountError) -> Failure {
-    if !matches!(error, MountError::NotEmpty { .. }) {
-        return failure;
+fn advise(failure: Failure, error: &MountError, arguments: &Mount) -> Failure {
+    let next = match error {
+        MountError::NotEmpty { .. } => {
+            "the same command with --overwrite, if the content of the volume may be erased"
+                .to_owned()
+        }
+        MountError::Foreign(_) | MountError::ForeignPartition { .. } => format!(
+            "`ashlar attach {}` names a file with the content of the volume, for `losetup` and other tools",
+            arguments.volume
+        ),
+        // Otherwise it is the folder that is taken, by a device or whatever is mounted there.
+        MountError::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
+            "ashlar umount {} first: a volume is mounted once, and of its partitions one at a time",
+            quoted(&place.to_string_lossy())
+        ),
+        _ => return failure,
+    };
+    failure.try_next(next)
+}
+
+/// Adds the next step for a folder that is no mount point of a volume: it may be the name of one.
+fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonStatus]) -> Failure {
+    let is_meant =
+        |one: &&DaemonStatus| given == Path::new(&one.name) || given == Path::new(&one.volume);
+    match attached.iter().filter(is_meant).find_map(|one| one.mounts.first()) {
+        Some(place) => {
+            failure.try_next(format!("ashlar umount {}", quoted(&place.to_string_lossy())))
+        }
+        None => failure.try_next("name the mount point; `ashlar status` shows those of this host"),
     }
-    failure
-        .try_next("the same command with --overwrite, if the content of the volume may be erased")
 }
 
 /// Unmounts a folder.
@@ -225,12 +250,13 @@ pub(crate) fn unmount(
     process::end_on_broken_pipe();
     logging::start("warn");
     let what = || format!("unmount {}", arguments.folder.display());
+    let advised = |failure| advise_folder(failure, &arguments.folder, &attach::here(global).0);
     let folder = arguments
         .folder
         .canonicalize()
-        .map_err(|error| Failure::new(Kind::NotFound, what()).because(error))?;
+        .map_err(|error| advised(Failure::new(Kind::NotFound, what()).because(error)))?;
     let mounted = mount::find(&folder).ok_or(MountError::NotMounted(folder.clone()));
-    let mounted = mounted.map_err(|error| from_mount(&what(), &error))?;
+    let mounted = mounted.map_err(|error| advised(from_mount(&what(), &error)))?;
     if arguments.here {
         process::die_with_parent();
         let unmounted = mount::unmount(&folder)
@@ -347,6 +373,7 @@ fn from_mount(what: &str, error: &MountError) -> Failure {
         | MountError::ReadOnlyFormat(_)
         | MountError::Empty
         | MountError::Foreign(_)
+        | MountError::ForeignPartition { .. }
         | MountError::Partitions(_)
         | MountError::NoPartition { .. }
         | MountError::Mounted(..)
@@ -434,5 +461,22 @@ impl Show for UnmountedView {
             ));
         }
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn who_unmounts_a_volume_by_its_name_is_told_its_folder() {
+        let mounts = vec![PathBuf::from("/srv/my photos")];
+        let attached = [DaemonStatus { name: "photos".to_owned(), mounts, ..Default::default() }];
+        let said = |given: &str| {
+            let failure = Failure::new(Kind::NotFound, "unmount");
+            advise_folder(failure, Path::new(given), &attached).to_string()
+        };
+        assert!(said("photos").ends_with("try: ashlar umount '/srv/my photos'"));
+        assert!(said("other").contains("`ashlar status`"));
     }
 }

@@ -215,7 +215,14 @@ fn refused(
         // The next command will want a device over another part.
         drop(device.free());
     }
-    if table.is_empty() { error } else { MountError::Partitions(table) }
+    match (partition, error) {
+        (Some(number), MountError::Foreign(what)) => MountError::ForeignPartition { number, what },
+        (Some(number), MountError::Empty) => {
+            MountError::ForeignPartition { number, what: "no known file system" }
+        }
+        (_, error) if table.is_empty() => error,
+        (_, _) => MountError::Partitions(table),
+    }
 }
 
 /// Waits until no other command mounts the volume. flock(2) has no timeout, so this polls.

@@ -118,17 +118,31 @@ pub enum MountError {
     /// The attach daemon does not answer how many NBD clients there are.
     #[error("cannot determine whether NBD clients use the volume: {0}")]
     UsersNotSeen(String),
-    /// The volume is empty, and `--mkfs` was not given.
-    #[error("the volume has no file system; pass --mkfs ext4 or --mkfs xfs to make one")]
+    /// The volume is empty or has content of an unknown kind, and `--mkfs` was not given.
+    #[error(
+        "the volume has no file system that this command knows; if it is new, pass --mkfs ext4 or --mkfs xfs to \
+         make one"
+    )]
     Empty,
     /// The volume has content that cannot be mounted here.
-    #[error("the volume contains {0}, which this command cannot mount")]
+    #[error("the volume contains {0}, and this command mounts ext4 and XFS only")]
     Foreign(&'static str),
+    /// The same of a partition.
+    #[error("partition {number} contains {what}, and this command mounts ext4 and XFS only")]
+    ForeignPartition {
+        /// The partition.
+        number: u32,
+        /// Its content, as far as it is known.
+        what: &'static str,
+    },
     /// The volume has the content of a whole disk: these partitions.
     #[error("the volume has partitions; mount one of them with --partition NUMBER ({})", partition::list(.0))]
     Partitions(Vec<Partition>),
-    /// The volume does not have this partition.
-    #[error("the volume has no partition {number}; its partitions: {}", partition::list(found))]
+    /// The volume does not have this partition, or only a part of it: that of an image that was cut short.
+    #[error(
+        "the volume has no partition {number}, or ends before it does; its complete partitions: {}",
+        partition::list(found)
+    )]
     NoPartition {
         /// The partition that was to be mounted.
         number: u32,

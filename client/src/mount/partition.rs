@@ -3,7 +3,7 @@
 //! Tables come with images of strangers: what they say is bounded, and a partition that does not fit on the disk is
 //! left out. Checksums are not compared; what is in a partition is checked when it is mounted.
 
-use super::superblock::number_at;
+use super::superblock::{self, DeviceContent, number_at};
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -11,10 +11,10 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use uuid::Uuid;
 
-/// Unit of an MBR, and size of the part of the first sector that it takes.
+/// Usual unit of an MBR, and size of the part of the first sector that it takes.
 const SECTOR_BYTES: u64 = 512;
-/// Sector sizes of disks with a GPT, which counts in them.
-const GPT_SECTOR_BYTES: [u64; 2] = [512, 4096];
+/// Sector sizes of disks, in which their tables count.
+const DISK_SECTOR_BYTES: [u64; 2] = [512, 4096];
 /// Most entries of a GPT that are read; the usual number is 128.
 const GPT_ENTRIES_MAX: u64 = 1024;
 /// Sizes of an entry that are accepted; the usual one is 128.
@@ -72,9 +72,18 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<Partition>> {
     }
     let Some(table) = entries(&disk.read(0, SECTOR_BYTES)?) else { return Ok(Vec::new()) };
     if !table.iter().any(|entry| entry.kind == PROTECTIVE) {
-        return disk.by_mbr(&table);
+        // An MBR does not say how large its sectors are: those count with which a partition has a known content.
+        for sector_bytes in DISK_SECTOR_BYTES {
+            let found = disk.by_mbr(&table, sector_bytes)?;
+            for partition in &found {
+                if superblock::look(path, partition.start_bytes)? != DeviceContent::Nothing {
+                    return Ok(found);
+                }
+            }
+        }
+        return disk.by_mbr(&table, SECTOR_BYTES);
     }
-    for sector_bytes in GPT_SECTOR_BYTES {
+    for sector_bytes in DISK_SECTOR_BYTES {
         if let Some(found) = disk.by_gpt(sector_bytes)? {
             return Ok(found);
         }
@@ -142,10 +151,10 @@ impl Disk {
         Ok(Some(found.collect()))
     }
 
-    fn by_mbr(&self, table: &[Entry]) -> io::Result<Vec<Partition>> {
+    fn by_mbr(&self, table: &[Entry], sector_bytes: u64) -> io::Result<Vec<Partition>> {
         let mut found = Vec::new();
         for (number, entry) in (1..).zip(table).filter(|(_, entry)| !entry.is_extended()) {
-            found.extend(self.of_entry(number, entry, 0));
+            found.extend(self.of_entry(number, entry, 0, sector_bytes));
         }
         let mut number = FIRST_LOGICAL;
         for extended in table.iter().filter(|entry| entry.is_extended()) {
@@ -153,14 +162,14 @@ impl Disk {
             // the start of the extended partition.
             let mut at = extended.start;
             for _ in 0..LOGICAL_MAX {
-                if !self.has(at * SECTOR_BYTES, SECTOR_BYTES) {
+                if !self.has(at * sector_bytes, SECTOR_BYTES) {
                     break;
                 }
-                let Some(table) = entries(&self.read(at * SECTOR_BYTES, SECTOR_BYTES)?) else {
+                let Some(table) = entries(&self.read(at * sector_bytes, SECTOR_BYTES)?) else {
                     break;
                 };
                 for entry in table.iter().filter(|entry| !entry.is_extended() && entry.len > 0) {
-                    found.extend(self.of_entry(number, entry, at));
+                    found.extend(self.of_entry(number, entry, at, sector_bytes));
                     number += 1;
                 }
                 let Some(next) = table.iter().find(|entry| entry.is_extended()) else { break };
@@ -170,10 +179,16 @@ impl Disk {
         Ok(found)
     }
 
-    fn of_entry(&self, number: u32, entry: &Entry, from: u64) -> Option<Partition> {
+    fn of_entry(
+        &self,
+        number: u32,
+        entry: &Entry,
+        from: u64,
+        sector_bytes: u64,
+    ) -> Option<Partition> {
         let place = (from + entry.start, entry.len);
         let is_used = entry.kind != 0;
-        self.partition((number, mbr_kind(entry.kind)), SECTOR_BYTES, place).filter(|_| is_used)
+        self.partition((number, mbr_kind(entry.kind)), sector_bytes, place).filter(|_| is_used)
     }
 }
 

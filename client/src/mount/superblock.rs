@@ -77,7 +77,7 @@ fn read(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
 
 /// Offsets, magic numbers and names of other content. Only for messages: `content.rs` decides whether a volume is
 /// empty.
-const MARKS: [(usize, &[u8], &str); 15] = [
+const MARKS: [(usize, &[u8], &str); 21] = [
     (65_600, b"_BHRfS_M", "btrfs"),
     (0, b"LUKS\xba\xbe", "LUKS"),
     (4086, b"SWAPSPACE2", "swap"),
@@ -88,6 +88,12 @@ const MARKS: [(usize, &[u8], &str); 15] = [
     (1024, b"HX", "HFS+"),
     (3, b"NTFS    ", "NTFS"),
     (3, b"EXFAT   ", "exFAT"),
+    (32_769, b"CD001", "ISO 9660"),
+    (0, b"hsqs", "SquashFS"),
+    (1024, b"\xe2\xe1\xf5\xe0", "EROFS"),
+    (1024, b"\x10\x20\xf5\xf2", "F2FS"),
+    (54, b"FAT1", "FAT"),
+    (82, b"FAT32", "FAT"),
     (0, b"QFI\xfb", "an image in the format qcow2"),
     (0, b"KDMV", "an image in the format VMDK"),
     (4096, b"EFI PART", "a GUID partition table"),
@@ -154,5 +160,15 @@ mod tests {
             matches!(recognise(&start), DeviceContent::Other { at: 0, .. }),
             "it cannot be mounted"
         );
+    }
+
+    #[test]
+    fn the_boot_sector_of_a_fat_is_no_partition_table() {
+        for (at, mark) in [(54, b"FAT12   "), (54, b"FAT16   "), (82, b"FAT32   ")] {
+            let mut start = vec![0; LOOK_BYTES];
+            start[510..512].copy_from_slice(b"\x55\xaa");
+            start[at..at + 8].copy_from_slice(mark);
+            assert_eq!(recognise(&start), DeviceContent::Other { what: "FAT", at: at as u64 });
+        }
     }
 }

@@ -48,17 +48,20 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
     let (file, dir) = (stage.file(), stage.path("mnt"));
     // Where old partitioning programs put it: not on a border of a volume's blocks.
     put_file_system(&stage, 63 * 512, 32 << 20);
-    std::fs::File::options()
-        .write(true)
-        .open(&file)
-        .unwrap()
-        .write_all_at(&table(63, 32 << 11), 0)
-        .unwrap();
+    let put_table = |start, sectors| {
+        let volume = std::fs::File::options().write(true).open(&file).unwrap();
+        volume.write_all_at(&table(start, sectors), 0).unwrap();
+    };
+    put_table(63, 32 << 11);
     let refused = mount::mount(&file, &dir, None, false).unwrap_err();
     assert!(refused.to_string().contains("(1: 32 MiB, Linux)"), "{refused}");
     let within = std::time::Duration::from_secs(10);
     let refused = mount::mount_partition(within, &file, &dir, 2, false).unwrap_err();
     assert!(matches!(refused, MountError::NoPartition { number: 2, .. }), "{refused}");
+    put_table(33 << 11, 2048);
+    let refused = mount::mount_partition(within, &file, &dir, 1, false).unwrap_err().to_string();
+    assert!(refused.starts_with("partition 1 contains no known file system"), "{refused}");
+    put_table(63, 32 << 11);
     let mounted = mount::mount_partition(within, &file, &dir, 1, false).unwrap();
     assert_eq!(mount::find(&dir), Some(mounted));
     assert_eq!(mount::mounts_of(&file), std::slice::from_ref(&dir));

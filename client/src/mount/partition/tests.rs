@@ -109,3 +109,14 @@ fn broken_tables_end_the_search() {
         .collect();
     assert!(list(&many).ends_with("16: 1 MiB, x; and 4 more"));
 }
+
+#[test]
+fn an_mbr_counts_in_the_sectors_with_which_its_partitions_have_content() {
+    let start = |content_at: &[u64]| {
+        let mut parts = vec![(0, mbr(&[(0x83, 256, 1024)]))];
+        parts.extend(content_at.iter().map(|at| (*at, b"XFSB".to_vec())));
+        disk(8 * MIB, &parts).unwrap()[0].start_bytes
+    };
+    assert_eq!(start(&[256 * 4096]), 256 * 4096);
+    assert_eq!([start(&[]), start(&[256 * 512]), start(&[256 * 512, 256 * 4096])], [256 * 512; 3]);
+}
