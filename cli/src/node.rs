@@ -299,7 +299,7 @@ impl From<&v1::Node> for NodeView {
             start: node.start,
             rack: node.rack.clone(),
             peers: node.peers,
-            drain: node.drain.as_ref().map(DrainView::from),
+            drain: DrainView::of(node),
             promised_bytes: node.promised_bytes,
             balance: node.balance.as_ref().map(BalanceView::from),
             network_use: NetworkUses::of(node),

@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::{NodeSelector, NodeView};
 use crate::connect::{Zone, client_token};
 use crate::consistency::ReadOptions;
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::render::{Output, Show, counted};
 use crate::{Global, size};
 
@@ -68,7 +68,7 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
 /// Waits until the node is drained; returns its final state.
 fn wait_drained(mut node: NodeView, global: &Global) -> Result<NodeView, Failure> {
     let mut last_text = String::new();
-    while !node.drain.as_ref().is_some_and(DrainView::is_done) {
+    while !is_over(&node)? {
         let text = node.drain_sentences().join("\n");
         if text != last_text && io::stderr().is_terminal() {
             // If standard error is closed, continue without messages.
@@ -82,12 +82,23 @@ fn wait_drained(mut node: NodeView, global: &Global) -> Result<NodeView, Failure
     Ok(node)
 }
 
+/// Whether the drain has ended well.
+fn is_over(node: &NodeView) -> Result<bool, Failure> {
+    node.drain.as_ref().map(DrainView::is_done).ok_or_else(|| {
+        Failure::new(Kind::Conflict, format!("drain {}", node.id))
+            .because("the drain was cancelled meanwhile")
+            .try_next("the same command again")
+    })
+}
+
 /// Progress of a drain.
 #[derive(Debug, Serialize)]
 pub(crate) struct DrainView {
     since_unix_millis: u64,
-    /// The node is empty and has erased everything, so it can be shut down.
+    /// The node is empty and has erased everything, so it can be shut down. One that is dead erases nothing.
     done: bool,
+    #[serde(skip)]
+    is_dead: bool,
     replicas: u32,
     moving: u32,
     blocked: u32,
@@ -101,26 +112,28 @@ struct BlockedView {
     cause: String,
 }
 
-impl From<&v1::Drain> for DrainView {
-    fn from(drain: &v1::Drain) -> Self {
+impl DrainView {
+    /// The drain of a node, if it has one.
+    pub(super) fn of(node: &v1::Node) -> Option<Self> {
+        let drain = node.drain.as_ref()?;
+        let is_dead = node.state() == v1::NodeState::Dead;
         let blocked = drain.first_blocked.iter().map(|one| {
             let chunk = one.chunk.clone().unwrap_or_default();
             let chunk = format!("{}/{}", chunk.volume, chunk.index);
             BlockedView { chunk, cause: one.cause.clone() }
         });
-        Self {
+        Some(Self {
             since_unix_millis: drain.since_unix_millis,
-            done: drain.replicas == 0 && drain.erasing == 0,
+            done: drain.replicas == 0 && (drain.erasing == 0 || is_dead),
+            is_dead,
             replicas: drain.replicas,
             moving: drain.moving,
             blocked: drain.blocked,
             erasing: drain.erasing,
             first_blocked: blocked.collect(),
-        }
+        })
     }
-}
 
-impl DrainView {
     /// Whether the node is empty.
     pub(super) const fn is_done(&self) -> bool {
         self.done
@@ -128,6 +141,12 @@ impl DrainView {
 
     /// The progress as sentences: a summary, and one for each blocked replica.
     pub(super) fn sentences(&self, node: &str) -> Vec<String> {
+        if self.is_done() && self.is_dead {
+            return vec![format!(
+                "{node} is drained and off: remove it with `ashlar node remove {node}`; to use it again, start \
+                 it and run `ashlar node drain {node} --cancel`"
+            )];
+        }
         if self.is_done() {
             return vec![format!(
                 "{node} is drained: it is empty and can be shut down, and then removed with `ashlar node \
@@ -184,11 +203,27 @@ mod tests {
                 cause: "no room".into(),
             };
             let first_blocked = if replicas > 0 { vec![blocked] } else { Vec::new() };
-            DrainView::from(&v1::Drain { replicas, erasing, first_blocked, ..Default::default() })
+            let drain = Some(v1::Drain { replicas, erasing, first_blocked, ..Default::default() });
+            DrainView::of(&v1::Node { drain, ..Default::default() }).unwrap()
         };
         assert!(drain(0, 0).is_done());
         assert!(!drain(1, 0).is_done() && !drain(0, 1).is_done());
         assert!(drain(0, 0).sentences("node-1")[0].contains("can be shut down"));
         assert_eq!(drain(1, 0).sentences("node-1")[1], "blocked: vol-a-0/2: no room");
+    }
+
+    #[test]
+    fn a_wait_ends_when_a_dead_node_has_no_replica_left_or_the_drain_is_cancelled() {
+        let dead = |drain| {
+            NodeView::from(&v1::Node {
+                drain,
+                state: v1::NodeState::Dead.into(),
+                ..Default::default()
+            })
+        };
+        let drain = |replicas| Some(v1::Drain { replicas, erasing: 2, ..Default::default() });
+        assert!(!is_over(&dead(drain(1))).unwrap() && is_over(&dead(drain(0))).unwrap());
+        assert!(dead(drain(0)).drain_sentences()[0].contains("is drained and off: remove it"));
+        assert_eq!(is_over(&dead(None)).unwrap_err().kind(), Kind::Conflict);
     }
 }
