@@ -150,6 +150,9 @@ struct StatusView {
     health: &'static str,
     /// Checks that warn of a risk, although nothing is wrong now.
     risks: Vec<&'static str>,
+    /// Checks that fail, so that `ashlar health` does, although no write is blocked.
+    #[serde(skip)]
+    failures: Vec<&'static str>,
     leader: u64,
     term: u64,
     applied_index: u64,
@@ -205,8 +208,8 @@ impl InterruptionView {
             )
         } else {
             format!(
-                "after a large interruption: each node starts at most {searches_per_second} \
-                 searches for space per second"
+                "after a large interruption: each node starts at most {} for space per second",
+                counted(*searches_per_second, "search", "searches")
             )
         }
     }
@@ -233,6 +236,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             zone: answer.zone.clone(),
             health,
             risks,
+            failures: if health == "impaired" { Vec::new() } else { health::failures(answer) },
             leader: answer.leader,
             term: answer.term,
             applied_index: answer.applied_index,
@@ -280,6 +284,9 @@ impl From<&v1::StuckChunk> for StuckView {
 impl Show for StatusView {
     fn table(&self) -> String {
         let mut parts = vec![format!("zone {}: {}", self.zone, self.health)];
+        if !self.failures.is_empty() {
+            parts.push(format!("failures: {}; next: `ashlar doctor`", self.failures.join(", ")));
+        }
         let leader = match self.leader {
             0 => "no leader is known".to_owned(),
             leader => format!("member {leader} is the leader"),
@@ -305,7 +312,11 @@ impl Show for StatusView {
         }
         parts.push(String::new());
         parts.extend(self.interruption.as_ref().map(InterruptionView::sentence));
-        parts.push(self.chunks.sentence(self.blocked.count));
+        parts.push(match self.new_volume_bytes_max {
+            Some(_) => self.chunks.sentence(self.blocked.count),
+            None => "how nodes and chunks are, and how much room there is, only a leader knows"
+                .to_owned(),
+        });
         parts.extend(self.remirror.as_ref().map(RemainingWork::sentence));
         parts.extend(self.volume_table());
         parts.extend(self.volumes.iter().filter_map(VolumeView::waits_sentence));
@@ -313,7 +324,7 @@ impl Show for StatusView {
         parts.extend(self.blocked.sentences());
         if self.erasing_replicas > 0 {
             let replicas = counted(self.erasing_replicas, "replica", "replicas");
-            parts.push(format!("{replicas} of deleted volumes not erased yet"));
+            parts.push(format!("{replicas}, moved or of deleted volumes, not erased yet"));
         }
         if !self.risks.is_empty() {
             parts.push(format!("risks: {}; next: `ashlar doctor`", self.risks.join(", ")));
@@ -453,6 +464,7 @@ mod tests {
         assert_eq!((view.health, view.away.len()), ("ok", 0));
         assert!(!view.table().contains("room for a new volume"), "{}", view.table());
         assert!(!view.risks.contains(&"ZONE_SPARE_NODE"), "{:?}", view.risks);
+        assert!(!view.table().contains("0 chunks"), "{}", view.table());
     }
 
     #[test]
@@ -554,5 +566,21 @@ mod tests {
         assert!(table.contains(
             "stuck: vol-a-0/3 for 2 s: one replica left; waits for node-2; next: node-2 comes back"
         ));
+    }
+
+    #[test]
+    fn what_health_calls_a_failure_is_named_first() {
+        let second_line =
+            |answer| StatusView::from(&answer).table().lines().nth(1).unwrap().to_owned();
+        let mut full = answer();
+        full.nodes[0].stores.push(v1::Store {
+            capacity_bytes: 100,
+            used_bytes: 96,
+            ..Default::default()
+        });
+        assert!(second_line(full).starts_with("failures: ZONE_ROOM; "));
+        let no_leader = v1::GetStatusResponse { leader: 0, chunks: None, ..answer() };
+        assert!(second_line(no_leader).starts_with("failures: ZONE_ANSWERS; "));
+        assert!(second_line(answer()).starts_with("control plane: "));
     }
 }

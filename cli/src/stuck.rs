@@ -120,6 +120,14 @@ impl StuckGroup {
         })
     }
 
+    /// What was found, with the nodes that tell it from groups with the same cause.
+    pub(crate) fn with_nodes(&self) -> String {
+        match self.blocked_on.as_str() {
+            "" => self.found.clone(),
+            nodes => format!("{} (waits for {nodes})", self.found),
+        }
+    }
+
     fn sentence(&self) -> String {
         let Self { found, blocked_on, next, .. } = self;
         format!("stuck: {found}; waits for {blocked_on}; next: {next}")

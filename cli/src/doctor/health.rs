@@ -46,11 +46,23 @@ pub(crate) const fn knows_nodes(answer: &v1::GetStatusResponse) -> bool {
     answer.chunks.is_some()
 }
 
+/// The checks that this answer of a zone allows.
+fn checks_of(answer: &v1::GetStatusResponse) -> Vec<Check> {
+    let mut checks = zone::of_answer(answer);
+    checks.retain(|check| knows_nodes(answer) || !OF_NODES.contains(&check.code));
+    checks
+}
+
+/// The checks of a zone that fail.
+pub(crate) fn failures(answer: &v1::GetStatusResponse) -> Vec<&'static str> {
+    let failed = checks_of(answer).into_iter().filter(|check| check.outcome == Outcome::Failure);
+    failed.map(|check| check.code).collect()
+}
+
 /// How a zone is, in one word for `ashlar status`, and the checks that warn of a risk. Both come from the
 /// checks that `ashlar health` and `ashlar doctor` make. `impaired` says that writes are blocked now.
 pub(crate) fn of_zone(answer: &v1::GetStatusResponse) -> (&'static str, Vec<&'static str>) {
-    let mut checks = zone::of_answer(answer);
-    checks.retain(|check| knows_nodes(answer) || !OF_NODES.contains(&check.code));
+    let checks = checks_of(answer);
     let is_risk =
         |check: &Check| check.outcome == Outcome::Warning && OF_RISKS.contains(&check.code);
     let bad = checks.iter().filter(|c| matches!(c.outcome, Outcome::Warning | Outcome::Failure));
@@ -103,7 +115,9 @@ impl Show for Health {
         if self.checks.is_empty() {
             return self.health.word().to_owned();
         }
-        let rows = self.checks.iter().map(|check| {
+        let mut checks: Vec<&Check> = self.checks.iter().collect();
+        checks.sort_by_key(|check| check.outcome != Outcome::Failure);
+        let rows = checks.into_iter().map(|check| {
             let outcome = check.outcome.word().to_owned();
             [outcome, check.code.to_owned(), check.about.clone(), check.found.clone()]
         });

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use super::Check;
 use crate::Global;
 use crate::connect::{self, Zone, unix_millis};
-use crate::failure::Failure;
+use crate::failure::{Failure, Kind};
 use crate::render::counted;
 
 const REGION: &str = "region";
@@ -71,10 +71,25 @@ pub(super) fn ask(control: &Zone, only: Option<&str>, global: &Global) -> Answer
             names = BTreeSet::from([only.to_owned()]);
         }
         let asks = names.iter().map(|zone| status_of(control, zone, within));
-        let answers = join_all(asks).await.into_iter();
-        let answers = answers.map(|answer| answer.map_err(|failure| failure.why_in_one_line()));
-        Answers { members, zones: names.clone().into_iter().zip(answers).collect() }
+        let answers = names.iter().zip(join_all(asks).await).map(|(zone, answer)| {
+            (zone.clone(), answer.map_err(|failure| why_unanswered(zone, &failure, &members)))
+        });
+        let zones = answers.collect();
+        Answers { members, zones }
     })
+}
+
+/// Why a zone gave no status. Members that answer by themselves hold such a call while they have no leader.
+fn why_unanswered(
+    zone: &str,
+    failure: &Failure,
+    members: &BTreeMap<String, Result<MemberReport, String>>,
+) -> String {
+    let answering = members.values().flatten().filter(|report| report.answer.zone == zone).count();
+    if answering == 0 || !matches!(failure.kind(), Kind::Timeout | Kind::Unavailable) {
+        return failure.why_in_one_line();
+    }
+    format!("no leader answers, although {}", counted(answering, "member does", "members do"))
 }
 
 async fn ask_members(addresses: Vec<String>) -> BTreeMap<String, Result<MemberReport, String>> {
@@ -324,5 +339,16 @@ mod tests {
         assert_eq!(clocks(&by_reference(&region)).outcome(), Fine, "no better than the round trip");
         region.get_mut("a1").unwrap().answer.release = "9.0.0".to_owned();
         assert_eq!(releases(&by_reference(&region)).outcome(), Warning);
+    }
+
+    #[test]
+    fn a_zone_of_which_a_member_answers_lacks_a_leader_and_not_all_members() {
+        let answer = v1::ListZonesResponse { zone: "a".to_owned(), ..Default::default() };
+        let report = MemberReport { answer, ..Default::default() };
+        let members = BTreeMap::from([("one".to_owned(), Ok(report))]);
+        let failure = crate::failure::Failure::new(Kind::Timeout, "ask").because("nobody answered");
+        let why = |zone| why_unanswered(zone, &failure, &members);
+        assert_eq!(why("a"), "no leader answers, although 1 member does");
+        assert_eq!(why("b"), "nobody answered");
     }
 }

@@ -15,7 +15,7 @@ use crate::node::networks::PoorNetwork;
 use crate::node::room::{self, FullStores};
 use crate::render::counted;
 use crate::size;
-use crate::stuck::{self, StuckChunks};
+use crate::stuck::{self, StuckChunks, StuckGroup};
 
 /// A member this far behind needs a long time to catch up, or a snapshot.
 const ENTRIES_BEHIND_MAX: u64 = 10_000;
@@ -39,11 +39,7 @@ pub(super) fn checks(answers: &Answers, configs: &Configs) -> Vec<Check> {
         let zone = Zone { about: format!("zone {name}") };
         match answer {
             Ok(status) => checks.extend(zone.all(status, configs)),
-            Err(why) => {
-                let remedy = "start a majority of its members; volumes stay available meanwhile, \
-                              but changes are not possible";
-                checks.push(Check::failure("ZONE_ANSWERS", &zone.about, why, remedy));
-            }
+            Err(why) => checks.push(zone.unanswered(why)),
         }
     }
     checks
@@ -81,11 +77,20 @@ impl Zone {
         checks
     }
 
+    fn unanswered(&self, why: &str) -> Check {
+        let remedy = "start a majority of its members; volumes stay available meanwhile, but changes are not \
+                      possible";
+        Check::failure("ZONE_ANSWERS", &self.about, why, remedy)
+    }
+
     fn of_answer(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<Check> {
         let found = format!("member-{} is the leader in term {}", status.leader, status.term);
         let now = unix_millis();
         vec![
-            Check::ok("ZONE_ANSWERS", &self.about, found),
+            match status.leader {
+                0 => self.unanswered("no leader is known"),
+                _ => Check::ok("ZONE_ANSWERS", &self.about, found),
+            },
             self.quorum(status),
             self.members_well(status),
             self.members_level(status),
@@ -172,7 +177,7 @@ impl Zone {
     }
 
     fn nodes_up(&self, status: &v1::GetStatusResponse) -> Check {
-        let away = AwayNode::all(&status.nodes);
+        let away = AwayNode::in_short(&AwayNode::all(&status.nodes));
         let found: Vec<String> = away.iter().map(|one| one.found.clone()).collect();
         let next: BTreeSet<&str> = away.iter().map(|one| one.next.as_str()).collect();
         let next: Vec<&str> = next.into_iter().collect();
@@ -380,7 +385,7 @@ impl Zone {
         if stuck.count == 0 {
             return Check::ok(code, &self.about, "no writes are blocked");
         }
-        let named = stuck.groups.iter().take(STUCK_NAMED_MAX).map(|group| group.found.as_str());
+        let named = stuck.groups.iter().take(STUCK_NAMED_MAX).map(StuckGroup::with_nodes);
         let named = named.collect::<Vec<_>>().join("; ");
         let chunks = counted(stuck.count, "chunk", "chunks");
         let found = format!("writes to {chunks} are blocked: {named}");
@@ -420,7 +425,7 @@ impl Zone {
             0 => return Check::ok(code, &self.about, "all deleted volumes are erased"),
             waiting => {
                 let replicas = counted(waiting, "replica", "replicas");
-                format!("{replicas} of deleted volumes not erased yet")
+                format!("{replicas}, moved or of deleted volumes, not erased yet")
             }
         };
         if status.nodes.iter().all(is_up) {

@@ -15,7 +15,18 @@ pub(crate) struct AwayNode {
     pub(crate) found: String,
     /// What happens next, and by whom.
     pub(crate) next: String,
+    #[serde(skip)]
+    node: u32,
+    /// What nodes that are alike have in common: state, cause, and whether they hold replicas.
+    #[serde(skip)]
+    kind: (&'static str, String, bool),
 }
+
+/// Of more nodes that are alike only the first one is described.
+const DESCRIBED_MAX: usize = 3;
+
+/// Of the others so many are named.
+const NAMED_MAX: usize = 10;
 
 /// Whether the node was drained and is empty, so that it may be off for good.
 pub(crate) fn is_retired(node: &v1::Node) -> bool {
@@ -57,13 +68,38 @@ impl AwayNode {
         };
         let cause = if node.cause.is_empty() { "no cause is known" } else { &node.cause };
         let found = format!("node-{} is {state}{since}: {cause}", node.id);
-        Some(Self { found, next: next.to_owned() })
+        let kind = (state, cause.to_owned(), node.replicas > 0);
+        Some(Self { found, next: next.to_owned(), node: node.id, kind })
+    }
+
+    /// The same nodes, with one standing for many that are alike.
+    pub(crate) fn in_short(all: &[Self]) -> Vec<Self> {
+        let mut short = Vec::new();
+        for away in all {
+            let alike: Vec<&Self> = all.iter().filter(|other| other.kind == away.kind).collect();
+            match alike.split_first() {
+                Some((first, others)) if alike.len() > DESCRIBED_MAX => {
+                    short.extend((*first == away).then(|| away.for_all(others)));
+                }
+                Some(_) | None => short.push(away.clone()),
+            }
+        }
+        short
+    }
+
+    fn for_all(&self, others: &[&Self]) -> Self {
+        let named = others.iter().take(NAMED_MAX).map(|other| format!("node-{}", other.node));
+        let named = named.collect::<Vec<_>>().join(", ");
+        let rest = if others.len() > NAMED_MAX { ", ..." } else { "" };
+        let found = format!("{}; so are {} more: {named}{rest}", self.found, others.len());
+        Self { found, ..self.clone() }
     }
 
     /// One sentence for all with the same next step.
     pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
         let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for away in all {
+        let all = Self::in_short(all);
+        for away in &all {
             alike.entry(&away.next).or_default().push(&away.found);
         }
         alike.iter().map(|(next, found)| format!("{}; next: {next}", found.join("; "))).collect()
@@ -154,5 +190,20 @@ mod tests {
             next(600_000, 600_000).contains("meanwhile other nodes with room get its replicas")
         );
         assert!(next(95_400, 0).contains("readopt_window_seconds"));
+    }
+
+    #[test]
+    fn a_hundred_nodes_that_died_alike_are_one_short_line() {
+        let dead = (1..=100).map(|id| {
+            let dead = node(id, v1::NodeState::Dead, "its ports refuse");
+            v1::Node {
+                heartbeat_millis_ago: u64::from(id) * 1_000,
+                readopt_window_millis: 110_000,
+                ..dead
+            }
+        });
+        let said = AwayNode::sentences(&AwayNode::all(&dead.collect::<Vec<_>>()));
+        assert!(said.len() == 1 && said[0].len() < 300, "{said:?}");
+        assert!(said[0].contains("its ports refuse; so are 99 more: node-2, node-3, "), "{said:?}");
     }
 }

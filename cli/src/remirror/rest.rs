@@ -30,8 +30,9 @@ impl RemainingWork {
     pub(crate) fn sentence(&self) -> String {
         let Self { chunks, filling, left_millis } = self;
         let next = match left_millis {
-            Some(left) => format!("about {} left", duration::age(*left)),
-            None => "next: `ashlar remirror list` says what they wait for".to_owned(),
+            // While none is being filled, the rate at which others were says nothing.
+            Some(left) if *filling > 0 => format!("about {} left", duration::age(*left)),
+            Some(_) | None => "next: `ashlar remirror list` says what they wait for".to_owned(),
         };
         let chunks = counted(*chunks, "chunk", "chunks");
         format!("replicas to be made: {chunks}, {filling} being filled; {next}")
@@ -54,5 +55,11 @@ mod tests {
         let said = |left_millis| rest(12, left_millis).unwrap().sentence();
         assert!(said(3_000).ends_with("made: 12 chunks, 4 being filled; about 3 s left"));
         assert!(said(0).contains("remirror list"), "{}", said(0));
+    }
+
+    #[test]
+    fn chunks_that_only_wait_get_no_estimate() {
+        let said = RemainingWork { chunks: 4, filling: 0, left_millis: Some(41_000) }.sentence();
+        assert!(said.ends_with("says what they wait for"), "{said}");
     }
 }

@@ -25,7 +25,9 @@ pub(super) fn sentence(volume: &str, attachment: &AttachmentView) -> Option<Stri
     let silence = match (attachment.heard_millis_ago, attachment.unheard_millis) {
         (None, 0) => return None,
         (Some(millis), _) if millis >= SILENT_AFTER_MILLIS => {
-            format!("{client} is down, or cut off from the control plane; ")
+            format!(
+                "{client} is down, cut off from the control plane, or without its attach daemon; "
+            )
         }
         (None, millis) if millis >= SILENT_AFTER_MILLIS => {
             format!("{client} is down, cut off from the control plane, or of an earlier release; ")

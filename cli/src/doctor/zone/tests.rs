@@ -202,7 +202,10 @@ fn a_stuck_chunk_comes_with_its_cause_and_next_action() {
         next_action: "node-2 comes back".to_owned(),
     });
     let check = zone().stuck(&status, 0);
-    assert_eq!(check.found, "writes to 1 chunk are blocked: vol-a-1/3 for 2 s: one replica left");
+    assert_eq!(
+        check.found,
+        "writes to 1 chunk are blocked: vol-a-1/3 for 2 s: one replica left (waits for node-2)"
+    );
     assert_eq!(check.remedy.as_deref(), Some("node-2 comes back"));
 }
 
