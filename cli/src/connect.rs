@@ -22,7 +22,7 @@ use tonic::{Code, Response, Status};
 
 use crate::Global;
 use crate::dev;
-use crate::failure::{Failure, Kind};
+use crate::failure::{self, Failure, Kind};
 use crate::settings::Settings;
 
 /// How long one address may take to accept a connection.
@@ -33,6 +33,9 @@ const ZONE_BACK_WITHIN: Duration = Duration::from_secs(3);
 
 /// With less time left another try would bring no answer.
 const WORTH_ASKING: Duration = Duration::from_millis(500);
+
+/// How addresses of the control plane are written.
+const EXAMPLE: &str = "addresses with their ports, as in 10.1.0.11:7100,10.1.0.12:7100";
 
 /// The control plane, as a command sees it: members of one zone or of several.
 #[derive(Debug, Clone)]
@@ -85,8 +88,7 @@ impl Zone {
 
     fn from_addresses(text: &str, within: Duration) -> Result<Self, Failure> {
         let endpoints: Vec<String> = text
-            .split(',')
-            .map(str::trim)
+            .split(|letter: char| matches!(letter, ',' | ';') || letter.is_whitespace())
             .filter(|address| !address.is_empty())
             .map(|address| {
                 if address.contains("://") {
@@ -97,14 +99,19 @@ impl Zone {
             })
             .collect();
         for endpoint in &endpoints {
-            Endpoint::from_shared(endpoint.clone()).map_err(|error| {
-                Failure::new(Kind::Usage, format!("use endpoint {endpoint}")).because(error)
+            let read = Endpoint::from_shared(endpoint.clone()).map_err(|error| {
+                Failure::new(Kind::Usage, format!("use endpoint {endpoint}"))
+                    .because(error)
+                    .try_next(EXAMPLE)
             })?;
+            if read.uri().scheme_str() == Some("https") {
+                failure::warn(&format!("calls to {endpoint} are not encrypted: Ashlar has no TLS"));
+            }
         }
         if endpoints.is_empty() {
-            return Err(Failure::new(Kind::Usage, "use --endpoint")
+            return Err(Failure::new(Kind::Usage, "use the endpoint")
                 .because("it names no address")
-                .try_next("--endpoint 127.0.0.1:7000"));
+                .try_next(EXAMPLE));
         }
         Ok(Self { endpoints, within })
     }
@@ -183,9 +190,17 @@ impl Zone {
             within.as_secs(),
             self.endpoints.join(", ")
         ));
-        failure
-            .because(last)
-            .try_next("check that the control plane runs (a quorum of its members is needed)")
+        let failure = failure.because(last);
+        let lacks_port = |endpoint: &&String| {
+            Endpoint::from_shared((*endpoint).clone()).is_ok_and(|read| read.uri().port().is_none())
+        };
+        match self.endpoints.iter().find(lacks_port) {
+            Some(endpoint) => {
+                failure.because(format!("{endpoint} names no port")).try_next(EXAMPLE)
+            }
+            None => failure
+                .try_next("check that the control plane runs (a quorum of its members is needed)"),
+        }
     }
 }
 
@@ -352,6 +367,19 @@ mod tests {
         assert_eq!(zone.endpoints(), ["http://127.0.0.1:1", "http://127.0.0.2:2"]);
         assert_eq!(read(" , ").unwrap_err().kind(), Kind::Usage);
         assert_eq!(read("http://[").unwrap_err().kind(), Kind::Usage);
+    }
+
+    #[test]
+    fn addresses_are_separated_as_people_do_it_and_a_missing_port_is_named() {
+        for text in ["a:1 b:2", "a:1;b:2", "a:1,\r\nb:2\r"] {
+            assert_eq!(read(text).unwrap().endpoints(), ["http://a:1", "http://b:2"], "{text}");
+        }
+        let said = |text| {
+            let zone = read(text).unwrap();
+            zone.nobody("ask", Kind::Unavailable, Duration::ZERO, String::new()).to_string()
+        };
+        assert!(said("a:1,b").contains("http://b names no port"));
+        assert!(!said("a:1,[::1]:2").contains("no port"));
     }
 
     #[test]

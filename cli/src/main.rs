@@ -7,7 +7,8 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
+use clap::error::{ContextKind, ContextValue};
+use clap::{CommandFactory, Parser, Subcommand};
 
 mod attach;
 mod bench;
@@ -161,13 +162,32 @@ fn main() -> ExitCode {
     }
     let arguments = match Arguments::try_parse() {
         Ok(arguments) => arguments,
-        Err(error) => return failure::usage(&error),
+        Err(error) => return failure::usage(&with_noun(error)),
     };
     let output = Output::new(arguments.global.output);
     match run(arguments.command, &arguments.global, &output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(output.format()),
     }
+}
+
+/// Gives a verb of volumes that was typed without its noun the right tip, and not one that merely looks alike.
+fn with_noun(mut error: clap::Error) -> clap::Error {
+    let typed = match error.get(ContextKind::InvalidSubcommand) {
+        Some(ContextValue::String(typed)) => typed.clone(),
+        _ => return error,
+    };
+    let all = Arguments::command();
+    let volume = all.find_subcommand("volume");
+    let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
+    // The usage is that of the command in which the word is unknown.
+    if usage.contains("ashlar [OPTIONS] <COMMAND>")
+        && volume.is_some_and(|volume| volume.find_subcommand(&typed).is_some())
+    {
+        let meant = ContextValue::Strings(vec![format!("volume {typed}")]);
+        error.insert(ContextKind::SuggestedSubcommand, meant);
+    }
+    error
 }
 
 /// Output of `ashlar version`.
@@ -222,6 +242,8 @@ mod tests {
             "ashlar vol ls",
             "ashlar volume rm demo",
             "ashlar volume resize demo +10GiB",
+            "ashlar volume resize demo --size 20GiB",
+            "ashlar volume resize demo --wait 20GiB",
             "ashlar volume info demo",
             "ashlar node ls",
             "ashlar zone ls",
@@ -233,5 +255,18 @@ mod tests {
             let read = Arguments::try_parse_from(line.split(' '));
             assert!(read.is_ok(), "{line}: {read:?}");
         }
+    }
+
+    #[test]
+    fn a_verb_without_its_noun_and_a_size_that_shrinks_are_told_what_works() {
+        let said = |line: &str| {
+            with_noun(Arguments::try_parse_from(line.split(' ')).unwrap_err()).to_string()
+        };
+        for verb in ["ls", "rm", "resize", "create"] {
+            let said = said(&format!("ashlar {verb} demo"));
+            assert!(said.contains(&format!("'volume {verb}'")), "{said}");
+        }
+        assert!(!said("ashlar zone create").contains("volume"));
+        assert!(said("ashlar volume grow demo -1GiB").contains("volumes do not shrink"));
     }
 }

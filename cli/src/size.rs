@@ -99,8 +99,11 @@ pub(crate) fn of_volume(text: &str) -> Result<u64, String> {
 /// Parses the new size of a volume: `20GiB`, or `+10GiB` for so much more.
 ///
 /// # Errors
-/// See [`of_volume`].
+/// See [`of_volume`]; also if it is `-10GiB`.
 pub(crate) fn new_size(text: &str) -> Result<NewSize, String> {
+    if text.trim().strip_prefix('-').is_some_and(|less| parse(less).is_ok()) {
+        return Err("volumes do not shrink; copy what is needed to a smaller one".to_owned());
+    }
     match text.trim().strip_prefix('+') {
         Some(more) => of_volume(more).map(NewSize::More),
         None => of_volume(text).map(NewSize::Total),

@@ -39,7 +39,9 @@ const PAGE_VOLUMES: u32 = 1_000;
 /// Commands for volumes.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Create a volume. It is thin: it takes space only as it is written.
+    /// Create a volume.
+    ///
+    /// It takes space on disks only as it is written, but its whole size is reserved on its nodes.
     Create {
         /// Name, unique in its zone; without one the volume is identified by its id only.
         #[arg(default_value = "")]
@@ -221,7 +223,7 @@ fn create(
     wait: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let what = format!("create volume {}", request.name);
+    let what = format!("create volume {}", request.name).trim_end().to_owned();
     let answer = zone.ask(&what, |channel| {
         let request = request.clone();
         async move { VolumeServiceClient::new(channel).create_volume(request).await }
@@ -230,7 +232,20 @@ fn create(
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
     let made = answer.volume.unwrap_or_default();
     let made = if wait { wait_made(zone, &what, (made, answer.revision))? } else { made };
+    if request.dry_run {
+        return output.show(&Planned(VolumeView::from(&made)));
+    }
     output.show(&VolumeView::from(&made))
+}
+
+/// A volume that a dry run would create.
+#[derive(Debug, Serialize)]
+struct Planned(VolumeView);
+
+impl Show for Planned {
+    fn table(&self) -> String {
+        format!("dry run: this volume would be created\n{}", self.0.table())
+    }
 }
 
 /// Adds what works instead to the refusal of a volume that would begin with too many chunks.

@@ -14,8 +14,9 @@ const OPENING: &str = "\
 Made from the program's own lists by `cargo xtask reference`; not written by hand. [install.md](install.md) has a
 complete example.
 
-Files are TOML, in UTF-8 or UTF-16. They are read at the start of a process, so restart it after a change. Unknown and
-missing keys are refused all at once, a wrong value by name; `ashlar doctor --config FILE` looks for more.
+Files are TOML, in UTF-8 or UTF-16, with any line ends; keys are in lower case. They are read at the start of a process,
+so restart it after a change. Unknown and missing keys are refused all at once, a wrong value by name;
+`ashlar doctor --config FILE` looks for more.
 ";
 
 /// Variables of the environment that are no option of a command; `docs/cli.md` has the others.

@@ -30,8 +30,15 @@ pub(crate) struct Arguments {
     #[arg(add = completion::volumes())]
     volume: String,
     /// New total size, for example 20GiB; or +10GiB for so much more.
-    #[arg(value_parser = size::new_size)]
-    size: NewSize,
+    #[arg(
+        value_parser = size::new_size,
+        allow_hyphen_values = true,
+        required_unless_present = "named_size"
+    )]
+    size: Option<NewSize>,
+    /// The same, as `create` takes it.
+    #[arg(long = "size", value_name = "SIZE", value_parser = size::new_size, conflicts_with = "size")]
+    named_size: Option<NewSize>,
     /// Validate and place the new chunks, but change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -54,8 +61,10 @@ pub(super) fn run(
     global: &Global,
     output: &Output,
 ) -> Result<(), Failure> {
-    let Arguments { volume, size, dry_run, wait, client_token: token } = arguments;
+    let Arguments { volume, size, named_size, dry_run, wait, client_token: token } = arguments;
     let what = format!("grow volume {volume}");
+    let size = size.or(named_size);
+    let size = size.ok_or_else(|| Failure::new(Kind::Usage, &what).because("no size is given"))?;
     let size_bytes = match size {
         NewSize::Total(bytes) => bytes,
         NewSize::More(_) if token.is_some() => {
