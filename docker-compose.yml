@@ -42,6 +42,8 @@ services:
   image:
     image: ${ASHLAR_IMAGE:-ashlar:latest}
     build: .
+    # Or Compose 2 would first ask a public registry for an image of this name.
+    pull_policy: never
     scale: 0
     network_mode: none
 
@@ -184,7 +186,8 @@ services:
     environment:
       <<: *environment
       ASHLAR_VOLUME: ${ASHLAR_VOLUME:-demo}
-    # Its last writes may take minutes, and are lost with a client that is killed.
+    # Its last writes may take minutes, and are lost with a client that is killed. It gives them up after a minute
+    # without progress.
     stop_grace_period: 10m
     # It stops before them: an unmount writes.
     depends_on: [image, a-member-1, a-member-2, a-member-3, a-node-1, a-node-2, a-node-3, a-node-4]

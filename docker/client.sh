@@ -32,8 +32,9 @@ attach() {
 }
 
 # Ends with its container: the file system is clean, and the attachment is kept for the next start. The last
-# writes take as long as they take; only Docker ends this before (stop_grace_period). Programs that still use
-# the mount (`docker-compose exec`) end with the container, and what they have written is written out by each try.
+# writes take as long as they take (up to stop_grace_period), unless they stand still for a minute: then the nodes
+# were killed or paused, and `docker-compose down` must not wait for them. Programs that still use the mount
+# (`docker-compose exec`) end with the container, and what they have written is written out by each try.
 finish() {
   trap '' TERM INT HUP
   rm -f /run/ashlar-ready
@@ -41,7 +42,10 @@ finish() {
   while is_mounted && [ "$in_use" -lt 3 ]; do
     if said="$(ashlar umount "$place" --timeout 60 2>&1)"; then break; fi
     echo "$said" >&2
-    case "$said" in *"is in use; close what uses it"*) in_use=$((in_use + 1)) ;; esac
+    case "$said" in
+      *"is in use; close what uses it"*) in_use=$((in_use + 1)) ;;
+      *VOLUME_STUCK*) echo "volume $name is stuck: what was not synced is lost" >&2 && exit 1 ;;
+    esac
     sleep 1
     kill -0 "$daemon" 2>/dev/null || attach || true
   done

@@ -124,6 +124,18 @@ fn outlive_everything(project: &Project) {
     wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
 }
 
+/// A client whose nodes are gone gives up its last writes after a minute, and not when Docker kills it after ten.
+fn end_without_nodes(project: &Project) {
+    project.in_client("echo unsynced >/mnt/demo/unsynced");
+    project.must(&["kill", "a-node-1", "a-node-2", "a-node-3", "a-node-4"]);
+    project.must(&["stop", "-t", "240", "client"]);
+    let said = project.must(&["logs", "client"]);
+    assert!(said.contains("is stuck: what was not synced is lost"), "{said}");
+    project.must(&["start", "a-node-1", "a-node-2", "a-node-3", "a-node-4", "client"]);
+    wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
+    assert_eq!(project.in_client("read -r line </mnt/demo/note && echo $line").trim(), "kept");
+}
+
 /// A shell that somebody has left in the mount does not hold up the end of the client, which writes out what is there.
 fn end_with_a_shell_in_the_mount(project: &Project) {
     let mut shell = project.command("docker-compose");
@@ -253,7 +265,8 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     let parts = file.matches("\n    pull_policy: never\n").count();
     let builders = file.matches(" image:\n        condition: service_started").count();
     assert!(parts > 0, "{file}");
-    assert_eq!(parts, builders, "a part that is started alone has an old image, or none");
+    // The service that builds the image asks no registry for it either.
+    assert_eq!(parts, builders + 1, "a part that is started alone has an old image, or none");
     take_a_file_for_another_size(&project);
     if !succeeds("docker", &["info"]) {
         eprintln!("SKIP compose: no Docker engine answers; the file itself is in order");
@@ -283,6 +296,9 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
         assert_eq!(note.trim(), "kept");
         outlive_the_daemon(&project);
         outlive_everything(&project);
+        if is_night() {
+            end_without_nodes(&project);
+        }
         stay_detached(&project);
         refuse_content_that_nobody_knows(&project);
     } else {
