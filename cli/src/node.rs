@@ -184,8 +184,11 @@ fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(
     if let Some(label) = rack {
         config = config.with_rack(label).map_err(usage)?;
     }
-    ashlar_node::run_blocking(&config)
-        .map_err(|error| Failure::new(Kind::Error, what()).because(error))
+    ashlar_node::run_blocking(&config).map_err(|error| {
+        // The unit of docs/install.md does not start it again after that exit code.
+        let kind = if error.is_copy() { Kind::Conflict } else { Kind::Error };
+        Failure::new(kind, what()).because(error)
+    })
 }
 
 /// A store in a form that can be printed.

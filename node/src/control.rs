@@ -186,10 +186,7 @@ pub async fn keep(mut control: Control) -> ApiError {
                 control.mark_revoked(refusal).await;
                 return refusal.clone();
             }
-            // Only the refusal of a copy says where the original runs.
-            let is_copy =
-                refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address");
-            if is_copy || !control.serves {
+            if is_of_a_copy(refusal) || !control.serves {
                 return refusal.clone();
             }
             tokio::time::sleep(REFUSED_PAUSE).await;
@@ -221,6 +218,11 @@ pub async fn keep(mut control: Control) -> ApiError {
         at = at.wrapping_add(1);
         tokio::time::sleep(backoff.next_wait(dice.next_u64())).await;
     }
+}
+
+/// Only the refusal of a node that runs beside its original says where that is.
+pub(crate) fn is_of_a_copy(refusal: &ApiError) -> bool {
+    refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
 }
 
 /// Waits until the stores that work are others; for ever if the machine has ended.

@@ -90,6 +90,14 @@ pub enum RunError {
     Refused(ApiError),
 }
 
+impl RunError {
+    /// Whether the node is a copy of one that runs. Each start of it would disturb that one.
+    #[must_use]
+    pub fn is_copy(&self) -> bool {
+        matches!(self, Self::Refused(refusal) if control::is_of_a_copy(refusal))
+    }
+}
+
 /// Two folders that hold the same store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DuplicateStore {

@@ -84,10 +84,8 @@ fn a_node_whose_original_runs_elsewhere_ends_although_it_serves() {
     let refusal = ApiError::new(Reason::NodeIdTaken, "node-1 runs already");
     next.refuse(refusal.with("address", "10.1.0.11:7000"));
     drop(leader);
-    match node.join() {
-        Err(RunError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::NodeIdTaken),
-        other => panic!("{other:?}"),
-    }
+    let ended = node.join();
+    assert!(ended.as_ref().is_err_and(RunError::is_copy), "{ended:?}");
 }
 
 #[test]
