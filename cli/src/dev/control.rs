@@ -31,6 +31,7 @@ pub(crate) fn stop(root: &Path, names: &[String], signal: Signal) -> Result<(), 
         let pid = pid.and_then(|text| text.trim().parse().ok());
         // Zero or less would address a whole process group.
         if let Some(pid) = pid.filter(|pid| *pid > 0) {
+            drop(fs::write(layout.signalled(name), ""));
             // If the process has already ended, there is nothing to do.
             kill(Pid::from_raw(pid), signal).ok();
         }

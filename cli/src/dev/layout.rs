@@ -393,6 +393,11 @@ impl Layout {
         self.root.join("hold").join(process)
     }
 
+    /// Exists from `dev stop` until the process has ended, which may be after `dev start`: its end is no crash.
+    pub(crate) fn signalled(&self, name: &str) -> PathBuf {
+        self.hold(name).with_extension("signalled")
+    }
+
     /// NBD socket of a volume.
     pub(crate) fn socket(&self, volume: &str) -> PathBuf {
         self.root.join("run").join(format!("{volume}.sock"))

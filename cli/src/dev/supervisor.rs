@@ -146,6 +146,7 @@ impl Process {
     fn forget(&self, layout: &Layout) {
         clocks::clean_up_after(layout, &self.name);
         drop(fs::remove_file(layout.pid(&self.name)));
+        drop(fs::remove_file(layout.signalled(&self.name)));
     }
 
     fn spawn(&mut self, layout: &Layout) -> anyhow::Result<()> {
@@ -209,8 +210,9 @@ impl Process {
 
     fn on_ended(&mut self, status: ExitStatus, now: Instant, layout: &Layout) {
         self.child = None;
+        let was_stopped = layout.signalled(&self.name).exists() || layout.hold(&self.name).exists();
         self.forget(layout);
-        if layout.hold(&self.name).exists() {
+        if was_stopped {
             tracing::info!("{} stopped ({})", self.name, describe(status));
             return;
         }
