@@ -301,10 +301,17 @@ fn unmount_by_force(
 ) -> Result<UnmountedView, Failure> {
     if detach::folder_of(file).is_some() {
         detach::by_force(what, file, global)?;
-        return Ok(UnmountedView { folder, still_mounted: Vec::new(), held: None });
+        if mount::find(&folder).is_none() {
+            return Ok(UnmountedView { folder, still_mounted: Vec::new(), held: None });
+        }
     }
-    // The daemon and its FUSE mount are gone, so there is no attachment to end.
+    // The daemon is gone, or has unmounted only what it sees: this command may run in another mount namespace.
     let unmounted = mount::unmount_by_force(&folder).map_err(|error| from_mount(what, &error))?;
+    if mount::find(&folder).is_some() {
+        return Err(Failure::new(Kind::Conflict, what)
+            .because("the kernel keeps the mount: another one lies under it, or it came from outside this container")
+            .try_next("repeat this, or end the container"));
+    }
     Ok(UnmountedView::of(folder, unmounted))
 }
 

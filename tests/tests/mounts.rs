@@ -407,6 +407,22 @@ impl Namespace {
 }
 
 #[test]
+fn a_forced_unmount_in_another_mount_namespace_unmounts_there() {
+    let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
+    if !needs::has_all("mounts in two namespaces", &tools) {
+        return;
+    }
+    let (cluster, place) = zone_with("v");
+    cluster.must(&["mount", "v", place.to_str().unwrap(), "--mkfs", "ext4"]);
+    let script = r#""$0" umount "$1" --force && ! grep -F "$1" /proc/self/mounts"#;
+    let mut other = Command::new("unshare");
+    other.args(["--mount", "--propagation", "private", "sh", "-c", script]);
+    other.arg(binary::ashlar()).arg(&place).env("ASHLAR_DEV_DIR", cluster.folder());
+    let output = other.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+#[test]
 fn a_file_that_another_mount_namespace_uses_is_served_until_that_ends() {
     let tools = [needs::MOUNT, &[Need::Tool("unshare")]].concat();
     if !needs::has_all("a file that is used in another namespace", &tools) {
