@@ -36,6 +36,7 @@ pub(super) enum ForeignFormat {
 
 use ForeignFormat::{Archive, Image, Other, Packed};
 
+const TAR: ForeignFormat = Archive("a tar archive (as an OVA is)", "tar -xvf", "");
 const WEB_PAGE: ForeignFormat =
     Other("a web page", "download the image again, from the address of the file itself");
 const OF_CEPH: ForeignFormat = Other(
@@ -89,7 +90,7 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     // No specification of the author; what `lzop` writes first.
     (0, b"\x89LZO\0\r\n\x1a\n", Packed("lzop", "lzop -dc")),
     // POSIX.1-2017, pax, "ustar Interchange Format".
-    (257, b"ustar", Archive("a tar archive (as an OVA is)", "tar -xvf", "")),
+    (257, b"ustar", TAR),
     // The first bytes of what `vzdump` of Proxmox VE writes for a virtual machine.
     (0, b"VMA\0", Archive("a backup of Proxmox VE", "vma extract", " FOLDER")),
     // Used blocks of a file system, as Clonezilla and Android keep them.
@@ -127,7 +128,17 @@ fn find(table: &[(usize, &[u8], ForeignFormat)], bytes: &[u8]) -> Option<Foreign
 
 /// Recognises a file by its first [`HEAD_BYTES`].
 pub(super) fn by_head(head: &[u8]) -> Option<ForeignFormat> {
-    find(&AT_THE_BEGINNING, head)
+    find(&AT_THE_BEGINNING, head).or_else(|| is_old_tar(head).then_some(TAR))
+}
+
+/// The tar of Version 7 has no magic number, only the checksum that later headers have too: the sum of their bytes in
+/// octal digits, with blanks in its own place.
+fn is_old_tar(head: &[u8]) -> bool {
+    let (Some(header), Some(field)) = (head.get(..512), head.get(148..156)) else { return false };
+    let sum = |bytes: &[u8]| bytes.iter().copied().map(u32::from).sum::<u32>();
+    let digits = String::from_utf8_lossy(field);
+    let named = u32::from_str_radix(digits.trim_matches([' ', '\0']), 8);
+    named == Ok(sum(header) - sum(field) + sum(b"        "))
 }
 
 /// Recognises a file by its last [`TAIL_BYTES`]: some formats have nothing but a footer.
@@ -226,6 +237,15 @@ mod tests {
         assert!(piped.contains("save it as FILE, then tar -xvf FILE"), "{piped}");
         assert!(piped.contains("--raw"), "{piped}");
         assert_eq!(quoted("it's"), r"'it'\''s'");
+    }
+
+    #[test]
+    fn a_tar_without_a_magic_number_is_known_by_its_checksum() {
+        let mut header = with(148, b"000541\0 ");
+        assert_eq!(by_head(&header), None);
+        // 8 blanks and an `a` add up to 353.
+        header[0] = b'a';
+        assert_eq!(by_head(&header), Some(TAR));
     }
 
     #[test]
