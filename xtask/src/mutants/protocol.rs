@@ -116,6 +116,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, CUTS],
     },
     Mutant {
+        rule: "a primary that steps down ends the wait for its own lease alone",
+        changes: &[(LEASE, "«self.is_over(now)».then_some", "true")],
+        noticed_by: &[NODE],
+    },
+    Mutant {
         rule: "a chunk that is taken from a holder is excepted from its lease",
         changes: &[(
             "node/core/src/replica/mod.rs",
