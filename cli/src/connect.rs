@@ -322,8 +322,8 @@ pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
 fn explain(failure: Failure, error: &ApiError) -> Failure {
     let mut failure = failure.with_reason(error.reason.text());
     for (key, value) in &error.metadata {
-        // Most messages have it.
-        if !names(&error.message, value) {
+        // Most messages have it, a list perhaps with a remedy behind each item.
+        if !value.split("; ").all(|item| names(&error.message, item)) {
             failure = failure.because(format!("{key}: {value}"));
         }
     }
@@ -424,6 +424,9 @@ mod tests {
             .with("chunk", "vol-a-1/0");
         let said = from_status("drain a node", &refused.to_status()).to_string();
         assert!(said.ends_with("it is full\n  why: chunk: vol-a-1/0"), "{said}");
+        let listed = ApiError::new(Reason::NodeLives, "it holds 3 (drain it); it lives (stop it)");
+        let said = from_status("x", &listed.with("cause", "it holds 3; it lives").to_status());
+        assert!(said.to_string().ends_with("(stop it)"), "{said}");
         assert!(names(text, "node-12") && !names(text, "node-1"));
     }
 

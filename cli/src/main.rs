@@ -13,6 +13,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 mod attach;
 mod bench;
 mod chaos;
+mod colours;
 mod completion;
 mod connect;
 mod consistency;

@@ -1,7 +1,7 @@
 //! Prints results: tables for people, JSON or YAML for programs.
 //!
 //! Each command has one serialisable result, and the table is another view of it, so the formats
-//! always agree. Colours are never used, which satisfies `NO_COLOR`.
+//! always agree.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -9,6 +9,7 @@ use std::io::{self, Write};
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
+use crate::colours;
 use crate::failure::{Failure, Kind};
 
 /// Output format.
@@ -50,7 +51,10 @@ impl Output {
     /// # Errors
     /// If standard output cannot be written.
     pub(crate) fn show(&self, value: &impl Show) -> Result<(), Failure> {
-        let text = text_of(self.format, value)?;
+        let mut text = text_of(self.format, value)?;
+        if self.format == Format::Table && colours::are_wanted() {
+            text = colours::add(&text);
+        }
         writeln!(io::stdout(), "{text}")
             .map_err(|error| Failure::new(Kind::Error, "print the result").because(error))
     }

@@ -284,8 +284,9 @@ impl From<&v1::StuckChunk> for StuckView {
 impl Show for StatusView {
     fn table(&self) -> String {
         let mut parts = vec![format!("zone {}: {}", self.zone, self.health)];
-        if !self.failures.is_empty() {
-            parts.push(format!("failures: {}; next: `ashlar doctor`", self.failures.join(", ")));
+        parts.extend(self.problems());
+        if parts.len() > 1 {
+            parts.push(String::new());
         }
         let leader = match self.leader {
             0 => "no leader is known".to_owned(),
@@ -296,14 +297,10 @@ impl Show for StatusView {
             self.term, self.applied_index
         ));
         parts.push(columns(MemberView::HEADER, self.members.iter().map(MemberView::row)));
-        parts.extend(self.members.iter().filter_map(MemberView::problem_sentence));
         parts.push(String::new());
         parts.push(columns(NodeView::HEADER, self.nodes.iter().map(NodeView::row)));
-        parts.extend(AwayNode::sentences(&self.away));
-        parts.extend(PoorNetwork::sentences(&self.poor_networks));
         parts.extend(self.busiest.iter().cloned());
         parts.extend(self.nodes.iter().flat_map(NodeView::move_sentences));
-        parts.extend(self.full.as_ref().map(FullStores::sentence));
         parts.extend(self.new_volume_bytes_max.map(|most| {
             format!("room for a new volume with {COPIES_USUAL} replicas: {}", size::show(most))
         }));
@@ -311,7 +308,6 @@ impl Show for StatusView {
             parts.push(format!("kept for lost replicas: {}", size::show(self.headroom_bytes)));
         }
         parts.push(String::new());
-        parts.extend(self.interruption.as_ref().map(InterruptionView::sentence));
         parts.push(match self.new_volume_bytes_max {
             Some(_) => self.chunks.sentence(self.blocked.count),
             None => "how nodes and chunks are, and how much room there is, only a leader knows"
@@ -319,9 +315,6 @@ impl Show for StatusView {
         });
         parts.extend(self.remirror.as_ref().map(RemainingWork::sentence));
         parts.extend(self.volume_table());
-        parts.extend(self.volumes.iter().filter_map(VolumeView::waits_sentence));
-        parts.extend(self.volumes.iter().filter_map(VolumeView::risk_sentence));
-        parts.extend(self.blocked.sentences());
         if self.erasing_replicas > 0 {
             let replicas = counted(self.erasing_replicas, "replica", "replicas");
             parts.push(format!("{replicas}, moved or of deleted volumes, not erased yet"));
@@ -334,6 +327,23 @@ impl Show for StatusView {
 }
 
 impl StatusView {
+    /// What is wrong, a line for each thing; what stops writes comes first.
+    fn problems(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if !self.failures.is_empty() {
+            lines.push(format!("failures: {}; next: `ashlar doctor`", self.failures.join(", ")));
+        }
+        lines.extend(self.blocked.sentences());
+        lines.extend(self.volumes.iter().filter_map(VolumeView::waits_sentence));
+        lines.extend(self.volumes.iter().filter_map(VolumeView::risk_sentence));
+        lines.extend(self.full.as_ref().map(FullStores::sentence));
+        lines.extend(self.members.iter().filter_map(MemberView::problem_sentence));
+        lines.extend(AwayNode::sentences(&self.away));
+        lines.extend(PoorNetwork::sentences(&self.poor_networks));
+        lines.extend(self.interruption.as_ref().map(InterruptionView::sentence));
+        lines
+    }
+
     /// The volumes, those with a problem first if they are too many for a screen.
     fn volume_table(&self) -> Vec<String> {
         let all = self.volumes.len();
@@ -566,6 +576,14 @@ mod tests {
         assert!(table.contains(
             "stuck: vol-a-0/3 for 2 s: one replica left; waits for node-2; next: node-2 comes back"
         ));
+    }
+
+    #[test]
+    fn problems_stand_above_the_tables() {
+        let mut answer = answer();
+        answer.nodes[0].state = v1::NodeState::Dead.into();
+        let text = StatusView::from(&answer).table();
+        assert!(text.find("node-1 is dead").unwrap() < text.find("MEMBER").unwrap(), "{text}");
     }
 
     #[test]
