@@ -235,9 +235,10 @@ impl Inquiry {
         // newer, none can be missing.
         let at_risk = !fenced.is_empty() && state.fenced_nodes() >= usize::from(newest.copies_min);
         // A later configuration was lost with all its replicas, and with what they acknowledged.
+        // A node calls the replicas of a failed store erased too; that store is fenced then.
+        let mut unfenced = newest.in_sync.iter().filter(|replica| !fenced.contains(replica));
         let erased = self.erased.get(&chunk);
-        let is_outdated =
-            erased.is_some_and(|nodes| newest.in_sync.iter().any(|r| nodes.contains(&r.node)));
+        let is_outdated = erased.is_some_and(|nodes| unfenced.any(|r| nodes.contains(&r.node)));
         is_sure.then(|| SettledChunk { config: newest.clone(), at_risk: at_risk || is_outdated })
     }
 
