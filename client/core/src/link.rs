@@ -2,7 +2,7 @@
 
 use crate::op::Part;
 use crate::slab::Slab;
-use crate::window::WriteWindow;
+use crate::window::{SMALL_BYTES_MAX, WriteWindow};
 use alloc::collections::{BTreeSet, VecDeque};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::{ChunkIndex, SessionId, Time};
@@ -20,8 +20,9 @@ pub(crate) struct Node {
     /// Parts to send, each with the ticket under which it was queued. An entry whose part has left the queue
     /// (its state says so) is skipped.
     pub(crate) ready: VecDeque<(u16, u64)>,
-    /// Writes from the front of that queue for which the window has no room yet.
-    kept_back: VecDeque<(u16, u64)>,
+    /// Writes from the front of that queue for which the window has no room yet, by their size.
+    large: VecDeque<(u16, u64)>,
+    small: VecDeque<(u16, u64)>,
     pub(crate) in_flight: usize,
     pub(crate) window: WriteWindow,
     /// When the last message arrived, or the connection was made.
@@ -44,7 +45,8 @@ impl Node {
             link: LinkState::Down { retry_at: Time::ZERO },
             redial: Backoff::new(REDIAL),
             ready: VecDeque::new(),
-            kept_back: VecDeque::new(),
+            large: VecDeque::new(),
+            small: VecDeque::new(),
             in_flight: 0,
             window: WriteWindow::default(),
             heard: Time::ZERO,
@@ -53,36 +55,39 @@ impl Node {
     }
 
     pub(crate) fn wants_link(&self) -> bool {
-        !self.ready.is_empty() || !self.kept_back.is_empty() || !self.questions.is_empty()
+        [&self.ready, &self.large, &self.small].iter().any(|queue| !queue.is_empty())
+            || !self.questions.is_empty()
     }
 
     /// Takes the part to send next out of the queues.
     pub(crate) fn take_next(&mut self, parts: &Slab<Part>) -> Option<u16> {
-        while let Some(entry) = self.kept_back.front().copied() {
-            let bytes = queued(parts, entry).map(Part::content_bytes);
-            if bytes.is_some_and(|bytes| !self.window.has_room(bytes)) {
-                break;
+        loop {
+            let (large, small) = (front(&mut self.large, parts), front(&mut self.small, parts));
+            if large.is_some_and(|bytes| self.window.has_room(bytes)) {
+                return self.large.pop_front().map(|(slot, _)| slot);
             }
-            self.kept_back.pop_front();
-            if bytes.is_some() {
+            if small.is_some_and(|bytes| self.window.lets_small_go(bytes, large.is_some())) {
+                return self.small.pop_front().map(|(slot, _)| slot);
+            }
+            let bytes = front(&mut self.ready, parts)?;
+            let entry = self.ready.pop_front()?;
+            let (kept, may_go) = if bytes > SMALL_BYTES_MAX {
+                (&mut self.large, self.window.has_room(bytes))
+            } else {
+                (&mut self.small, self.window.lets_small_go(bytes, large.is_some()))
+            };
+            if bytes == 0 || (may_go && kept.is_empty()) {
                 return Some(entry.0);
             }
+            kept.push_back(entry);
         }
-        while let Some(entry) = self.ready.pop_front() {
-            let Some(bytes) = queued(parts, entry).map(Part::content_bytes) else { continue };
-            let is_next = self.kept_back.is_empty() && self.window.has_room(bytes);
-            if is_next || self.window.lets_pass(bytes) {
-                return Some(entry.0);
-            }
-            self.kept_back.push_back(entry);
-        }
-        None
     }
 
     /// Removes the entries of parts that have left the queues.
     pub(crate) fn forget_moved(&mut self, parts: &Slab<Part>) {
-        self.ready.retain(|entry| queued(parts, *entry).is_some());
-        self.kept_back.retain(|entry| queued(parts, *entry).is_some());
+        for queue in [&mut self.ready, &mut self.large, &mut self.small] {
+            queue.retain(|entry| queued(parts, *entry).is_some());
+        }
     }
 
     /// A part that was sent with so many bytes of content is in flight no more.
@@ -103,4 +108,14 @@ impl Node {
 /// The part of an entry, if it is still queued under that ticket.
 fn queued(parts: &Slab<Part>, (slot, ticket): (u16, u64)) -> Option<&Part> {
     parts.find(slot).filter(|part| part.is_queued(ticket))
+}
+
+/// Bytes of content of the first part of a queue. Drops the entries before it, whose parts have left.
+fn front(queue: &mut VecDeque<(u16, u64)>, parts: &Slab<Part>) -> Option<usize> {
+    loop {
+        if let Some(part) = queued(parts, *queue.front()?) {
+            return Some(part.content_bytes());
+        }
+        queue.pop_front();
+    }
 }

@@ -11,7 +11,7 @@ pub(crate) const WRITES_MAX: usize = REQUESTS_PER_CONNECTION_MAX - 128;
 /// Most bytes of them.
 const BYTES_MAX: usize = 28 << 20;
 /// Most bytes of a small write.
-const SMALL_BYTES_MAX: usize = 32 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Small writes pass others until so many bytes of them are in flight: no large one waits for ever for that.
 const PASSING_BYTES_MAX: usize = 2 << 20;
 
@@ -37,10 +37,10 @@ impl WriteWindow {
         self.writes < WRITES_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
-    /// Whether a part may be sent although writes wait.
-    pub(crate) const fn lets_pass(&self, bytes: usize) -> bool {
-        let fits = self.writes < WRITES_MAX && self.small_bytes + bytes <= PASSING_BYTES_MAX;
-        bytes == 0 || (bytes <= SMALL_BYTES_MAX && fits)
+    /// Whether a small write may be sent. While a large one waits, only a few pass.
+    pub(crate) const fn lets_small_go(&self, bytes: usize, large_waits: bool) -> bool {
+        let passes = self.writes < WRITES_MAX && self.small_bytes + bytes <= PASSING_BYTES_MAX;
+        passes || (!large_waits && self.has_room(bytes))
     }
 
     /// A part is sent.

@@ -46,6 +46,17 @@ fn a_node_reads_trims_reads_and_small_writes_however_much_content_waits_there() 
 }
 
 #[test]
+fn a_small_write_that_was_kept_back_passes_once_others_are_answered() {
+    let (mut bench, _) = with_large_writes();
+    let size = bench.grow(CHUNKS + 65);
+    let data = fill(2, BLOCKS * CELLS / 2);
+    let write = |at| Io::Write { offset: size - at * CHUNK_BYTES, data: data.clone() };
+    let sent: Vec<_> = (1..=65).flat_map(|at| bench.submit(1_000 + at, write(at))).collect();
+    assert_eq!(sent.len(), 64);
+    assert_eq!(bench.done(&sent[0]).len(), 1);
+}
+
+#[test]
 fn writes_that_were_kept_back_follow_in_order() {
     let (mut bench, mut sent) = with_large_writes();
     let mut chunks = vec![];
