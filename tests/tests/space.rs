@@ -183,6 +183,12 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     let mut other = QemuIo::open(&uri, false);
     other.ask("read -P 5 0 4k").unwrap();
     other.ask("write -P 6 0 4k").unwrap();
+    other.ask("flush").unwrap();
+    if Need::Fuse.is_met() {
+        let file = fs::File::options().write(true).open(cluster.fuse_file("demo")).unwrap();
+        let synced = thread::spawn(move || file.sync_all());
+        wait::until("a sync of the file", WITHIN, || synced.is_finished().then_some(()));
+    }
     assert!(writer.try_wait().unwrap().is_none(), "it waits still");
     other.ask("discard 1M 170M").unwrap();
     finish(writer);

@@ -233,7 +233,11 @@ impl Server {
                 (PendingKind::Write(len), Io::Write { offset, data: Bytes::copy_from_slice(data) })
             }
             FuseAction::Zero { offset, len } => (PendingKind::Other, Io::Zero { offset, len }),
-            FuseAction::Flush => (PendingKind::Other, Io::Flush),
+            // Answered writes are durable. `Io::Flush` would also wait for others, such as those that wait for space.
+            FuseAction::Flush => {
+                self.open.send_one(&fuse_wire::done(asked.unique));
+                return Ok(true);
+            }
         };
         let tag = self.open.insert(PendingRequest { unique: asked.unique, kind });
         commands.push(Command { tag, io });

@@ -200,8 +200,8 @@ impl Connection {
                 self.leaving = true;
                 return None;
             }
-            // It covers answered writes, which are durable. That of the volume would wait for all others too, and on a
-            // full disk these wait for a trim that a guest sends only after its flush.
+            // Answered writes are durable. `Io::Flush` would also wait for unanswered ones, and on a full disk these
+            // wait for a trim that a guest sends only after its flush.
             NbdCommand::Flush => {
                 self.replies.head(&simple_reply(request.cookie, 0));
                 return None;
