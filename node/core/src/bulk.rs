@@ -20,7 +20,9 @@ pub(crate) struct Bulk {
 impl Bulk {
     pub(crate) fn note(&mut self, now: Time, bytes: usize) {
         if now.since(self.counted_since) > WINDOW {
+            // This frame was on its way before the window.
             (self.bytes, self.counted_since) = (0, now);
+            return;
         }
         self.bytes += bytes;
         if self.bytes >= BYTES {

@@ -16,7 +16,7 @@
 //! a capacity nothing waits.
 
 use crate::outbox::{Effect, Endpoint, Outbox};
-use crate::primary::{ON_THE_WAY_MAX, SHARED_TIMES_MAX};
+use crate::primary::ON_A_SHARED_LINK_MAX;
 use crate::timing::Timing;
 use alloc::collections::{BTreeMap, VecDeque};
 use ashlar_types::message::cluster::NetworkUse;
@@ -35,9 +35,8 @@ use meter::Meter;
 const QUIET_ONE_IN: u64 = 2;
 
 /// For how long it is remembered that data waited: longer than any replica may be slow (`primary/slow.rs`).
-const WAITED_KNOWN_FOR: Duration = Duration::from_secs(35);
-const _: () =
-    assert!(WAITED_KNOWN_FOR.as_secs() > ON_THE_WAY_MAX.as_secs() * SHARED_TIMES_MAX as u64 + 1);
+const WAITED_KNOWN_FOR: Duration = Duration::from_secs(26);
+const _: () = assert!(WAITED_KNOWN_FOR.as_secs() > ON_A_SHARED_LINK_MAX.as_secs() + 1);
 
 /// A receiver, and the chunk that it is told about. Clients are told about none.
 type Flow = (Endpoint, Option<ChunkId>);

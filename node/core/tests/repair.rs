@@ -405,6 +405,16 @@ fn an_opening_takes_what_it_cannot_read_from_a_member() {
 }
 
 #[test]
+fn an_opening_takes_an_answer_that_comes_while_its_own_disk_is_asked_again() {
+    let (mut hands, _) = opening();
+    hands.tick_after(Duration::from_millis(250));
+    let of = term(1, 2);
+    hands.peer_says(2, DataMessage::Fetched { chunk: chunk(), term: of, data: block(5, 9) });
+    assert_eq!(newest_write(&hands), (lsn(of, 1), BlockRange::new(5, 1), 9));
+    assert!(fetches(&answer(&mut hands, &[5])).is_empty(), "that read is of no use any more");
+}
+
+#[test]
 fn an_opening_that_nobody_can_help_asks_again_and_does_not_serve() {
     let (mut hands, _) = opening();
     hands.peer_says(2, damaged(5, 1));

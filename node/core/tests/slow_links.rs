@@ -10,6 +10,7 @@ use ashlar_types::{
     RequestId, Sums,
 };
 use bytes::Bytes;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 type Sent = Vec<(NodeId, DataMessage)>;
@@ -155,9 +156,9 @@ fn a_secondary_is_slow_for_a_link_of_its_own_while_the_other_one_has_nothing_to_
     assert_eq!(seconds_until_removal(512), Some(4));
 }
 
-/// Whether node 3 is proposed for removal within five seconds, in which it does not acknowledge a small write, and
-/// mirrors so many writes of 64 KiB a second of a chunk that it leads.
-fn is_removed_while_it_sends(writes_per_second: u64, answers: bool) -> bool {
+/// Whether node 3 is proposed for removal within five seconds, in which it does not acknowledge a small write, answers
+/// questions so many tenths of a second late, and mirrors so many writes of 64 KiB a second of a chunk that it leads.
+fn is_removed_while_it_sends(writes_per_second: u64, tenths_late: usize) -> bool {
     let mut hands = serving(config(1));
     hands.client_says(write(1, 1, block(0, 1)));
     hands.sync();
@@ -165,11 +166,12 @@ fn is_removed_while_it_sends(writes_per_second: u64, answers: bool) -> bool {
     let (chunk, at) = (ChunkId { index: ChunkIndex(1), ..chunk() }, lsn(term(1, 1), 1));
     let mirror =
         DataMessage::Mirror { chunk, epoch: Epoch(1), lsn: at, committed: at, data: large(0) };
+    let mut on_the_way = VecDeque::from(vec![Sent::new(); tenths_late]);
     for _second in 0..5 {
         (0..writes_per_second).for_each(|_| drop(hands.peer_says(3, mirror.clone())));
         for _ in 0..10 {
-            let asked = confirmations(pass(&mut hands, 100));
-            reads_done(&mut hands, asked.into_iter().filter(|_| answers).collect());
+            on_the_way.push_back(confirmations(pass(&mut hands, 100)));
+            reads_done(&mut hands, on_the_way.pop_front().unwrap());
         }
     }
     !hands.proposed.is_empty()
@@ -177,9 +179,14 @@ fn is_removed_while_it_sends(writes_per_second: u64, answers: bool) -> bool {
 
 #[test]
 fn a_secondary_is_not_slow_while_its_answers_wait_behind_its_own_writes() {
-    assert!(!is_removed_while_it_sends(48, false));
-    assert!(is_removed_while_it_sends(48, true), "it answers questions: its disk is at fault");
-    assert!(is_removed_while_it_sends(19, false), "10 Mbit/s are too slow");
+    assert!(!is_removed_while_it_sends(64, 50));
+    assert!(is_removed_while_it_sends(19, 50), "10 Mbit/s are too slow");
+}
+
+#[test]
+fn a_secondary_that_answers_later_questions_than_the_write_has_a_slow_disk() {
+    assert!(is_removed_while_it_sends(64, 0));
+    assert!(is_removed_while_it_sends(64, 10));
 }
 
 #[test]

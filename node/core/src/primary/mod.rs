@@ -40,7 +40,7 @@ mod write;
 pub use backlog::Backlog;
 pub(crate) use fill::MissedWrites;
 pub(crate) use resend::is_question;
-pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX, SHARED_TIMES_MAX};
+pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, ON_A_SHARED_LINK_MAX, ON_THE_WAY_MAX};
 
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
@@ -444,7 +444,7 @@ impl Primary {
             PrimaryRead::Room => self.on_room(range, content, durable, context),
             PrimaryRead::Overwrite => match content {
                 Some(data) => self.overwrite(data, durable, context),
-                None => self.recall_overwrite(durable, context),
+                None => self.recall_overwrite(range, durable, context),
             },
             PrimaryRead::Fill(learner, start, number) => {
                 self.on_fill_blocks((learner, start, number), content, durable, context);

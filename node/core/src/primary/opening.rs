@@ -243,7 +243,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         if matches!(self.phase, OpeningPhase::Overwriting { .. }) {
-            if self.recalled_overwrite(from) {
+            if self.recalled_overwrite(from, data.range) {
                 self.overwrite(data, durable, context);
             }
             return;

@@ -178,7 +178,8 @@ impl Reads {
         self.confirmed > before
     }
 
-    /// After a while without an answer the next question is asked.
+    /// After a while without an answer the next question is asked. Only the oldest of such rounds is remembered, so a
+    /// read may take two round trips.
     pub(super) fn tick(&mut self, now: Time, retry: Duration) {
         let late = self.open.take_if(|round| now.since(round.asked_at) >= retry);
         self.overdue = self.overdue.take().or(late);

@@ -23,7 +23,7 @@ use super::opening::OpeningPhase;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, Effect};
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{BlockData, BlockRange, Lsn, NodeId, Time};
@@ -62,8 +62,10 @@ pub(super) struct Repairs {
     unread: bool,
     /// How often in a row that was so with no other replica to ask.
     unread_looks: u32,
-    /// Secondaries that were asked for it.
+    /// Secondaries that were asked for it since it was last read here.
     opening: Vec<NodeId>,
+    /// All that were ever asked, each with the first block of the range: their answers may take longer than the next read here.
+    recalled: BTreeSet<(NodeId, u32)>,
     /// Ranges that were found lost, and when.
     lost: VecDeque<(BlockRange, Time)>,
     /// Until then no fill begins: it would meet the same block again at once.
@@ -300,7 +302,7 @@ impl Primary {
     ) {
         match &mut self.phase {
             OpeningPhase::Overwriting { .. } if self.repairs.opening.last() == Some(&from) => {
-                self.recall_overwrite(durable, context);
+                self.recall_overwrite(range, durable, context);
                 return;
             }
             // Only that secondary has the write, so it cannot be committed. It may be dropped.
@@ -374,11 +376,12 @@ impl Primary {
     /// failed, the whole question begins again after a while.
     pub(super) fn recall_overwrite(
         &mut self,
+        range: BlockRange,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
         let OpeningPhase::Overwriting { ranges, begun, .. } = &self.phase else { return };
-        let Some(range) = ranges.get(*begun).copied() else { return };
+        let Some(&range) = ranges.get(*begun).filter(|next| next.overlaps(range)) else { return };
         self.repairs.unread = true;
         let next = self
             .followers
@@ -395,6 +398,7 @@ impl Primary {
             return;
         };
         self.repairs.opening.push(source);
+        self.repairs.recalled.insert((source, range.first));
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         context.mirror_eagerly(source, DataMessage::Fetch { chunk, epoch, term, range });
     }
@@ -414,9 +418,10 @@ impl Primary {
     }
 
     /// Whether a secondary's content stands in for what this replica cannot read while it opens.
-    pub(super) fn recalled_overwrite(&mut self, from: NodeId) -> bool {
-        let asked = self.repairs.opening.last() == Some(&from);
+    pub(super) fn recalled_overwrite(&mut self, from: NodeId, range: BlockRange) -> bool {
+        let asked = self.repairs.recalled.contains(&(from, range.first));
         if asked {
+            self.repairs.recalled.retain(|(_, first)| *first != range.first);
             self.repairs.opening.clear();
         }
         asked

@@ -46,6 +46,8 @@ struct ResendKey {
 pub(super) struct ReceiveProgress {
     open: VecDeque<ResendKey>,
     pub(super) answered: u64,
+    /// When the newest question was asked that has its answer.
+    answered_asked: Time,
     /// The question behind what was sent again last.
     pub(super) resent: u64,
     /// It has read all up to this write, which is known since then.
@@ -58,6 +60,12 @@ impl ReceiveProgress {
     /// Whether the follower received a write long ago. Then its disk is slow, and not the network.
     pub(super) fn had(&self, write: Lsn, before: Time) -> bool {
         self.read.is_some_and(|(upto, since)| upto >= write && since <= before)
+    }
+
+    /// The same if answers take long: it has answered a question that was asked so long after it was known to have the
+    /// write. An acknowledgement would have come before that answer.
+    pub(super) fn had_when_asked(&self, write: Lsn, long: Duration) -> bool {
+        self.had(write, self.answered_asked - long)
     }
 
     /// Whether a question that was asked then, or earlier, has no answer yet.
@@ -143,7 +151,7 @@ impl Primary {
             newest = Some(question);
         }
         let Some(ResendKey { upto, asked, .. }) = newest else { return true };
-        trail.upto = upto;
+        (trail.upto, trail.answered_asked) = (upto, asked);
         // The first write that was read and is not acknowledged tells how long its disk has taken.
         if trail.read.is_none_or(|(known, _)| follower.acked >= known) {
             trail.read = Some((upto, now));

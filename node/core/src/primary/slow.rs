@@ -21,21 +21,23 @@
 //! not answered for long counts as the lag of its disk.
 
 use super::opening::OpeningPhase;
-use super::{InFlight, Primary};
+use super::{Follower, InFlight, Primary};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{Change, RemovalReason};
-use ashlar_types::{Lsn, ReplicaId, Time};
+use ashlar_types::{Lsn, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
 /// What a slow network carries in a second: a share of 200 Mbit/s.
 pub(crate) const NETWORK_BYTES_PER_SECOND: usize = 8 << 20;
-/// Most time that is added for the network, however much is on its way.
+/// Most time that is added for what this node has on its way, however much that is.
 pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(8);
 /// While other secondaries are busy too, the network may take so many times as long: the primaries of three nodes may
 /// share it, and their clients.
-pub(crate) const SHARED_TIMES_MAX: u32 = 4;
+const SHARED_TIMES_MAX: u32 = 4;
+/// Most time that is added in all. After 30 s a client takes its requests for lost, and would send them again.
+pub(crate) const ON_A_SHARED_LINK_MAX: Duration = Duration::from_secs(24);
 
 /// A clock that runs only while several followers have writes outstanding. It is read and set by ticks, so that it costs
 /// a write nothing.
@@ -104,43 +106,47 @@ impl Primary {
         }
     }
 
-    /// How long messages to followers that are behind may have been under way.
+    /// How long messages to and from followers that are behind may have been under way.
     fn time_on_the_way(&self, lag: &Lag, context: &Context<'_>) -> Duration {
-        let long_ago = context.now - context.timing.slow / 4;
-        let had = |follower: &super::Follower| {
-            lag.write.is_some_and(|write| follower.trail.had(write, long_ago))
-        };
-        let behind = |f: &&super::Follower| lag.behind.contains(&f.replica);
-        let is_backed_up = |follower: &super::Follower| {
-            context.peers.sends_bulk(context.now, follower.replica.node)
-                && follower.trail.owes_answer_since(context.now - context.timing.retry)
-        };
-        if !lag.own && self.followers.iter().filter(behind).any(is_backed_up) {
-            return ON_THE_WAY_MAX * SHARED_TIMES_MAX;
-        }
-        if lag.own || self.followers.iter().filter(behind).all(had) {
+        let behind = self.followers.iter().filter(|f| !lag.own && lag.behind.contains(&f.replica));
+        behind.map(|follower| self.time_of(follower, lag, context)).max().unwrap_or_default()
+    }
+
+    fn time_of(&self, follower: &Follower, lag: &Lag, context: &Context<'_>) -> Duration {
+        let (now, long, trail) = (context.now, context.timing.slow / 4, &follower.trail);
+        let owes_answer = trail.owes_answer_since(now - context.timing.retry);
+        let is_backed_up = owes_answer && context.peers.sends_bulk(now, follower.replica.node);
+        let is_disk = lag.write.is_some_and(|write| {
+            if is_backed_up {
+                trail.had_when_asked(write, long)
+            } else {
+                trail.had(write, now - long)
+            }
+        });
+        if is_disk {
             return Duration::ZERO;
         }
-        if self.followers.iter().filter(behind).any(|f| self.may_be_sending(f, context)) {
-            return ON_THE_WAY_MAX;
+        if is_backed_up {
+            return ON_A_SHARED_LINK_MAX;
         }
         let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
         let alone =
             Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX);
-        (alone + lag.shared).min(alone * SHARED_TIMES_MAX)
+        let for_writes =
+            (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(ON_A_SHARED_LINK_MAX);
+        // A disk that owes the content delays no question.
+        let is_sending = owes_answer && self.waits_for_content(follower.replica.node);
+        if is_sending { for_writes.max(ON_THE_WAY_MAX) } else { for_writes }
     }
 
-    /// Whether content that a follower was asked for may be on its way. A disk that owes it delays no question.
-    fn may_be_sending(&self, follower: &super::Follower, context: &Context<'_>) -> bool {
-        let node = follower.replica.node;
-        let is_asked = self.repairs.waits_for(node)
-            || matches!(self.phase, OpeningPhase::Fetching { source, .. } if source == node);
-        is_asked && follower.trail.owes_answer_since(context.now - context.timing.retry)
+    fn waits_for_content(&self, node: NodeId) -> bool {
+        self.repairs.waits_for(node)
+            || matches!(self.phase, OpeningPhase::Fetching { source, .. } if source == node)
     }
 
     fn lag(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Lag> {
         let (slow, grant) = (context.timing.slow, context.timing.lease_granted);
-        let lag = |since, bound, own, behind: &dyn Fn(&super::Follower) -> bool| {
+        let lag = |since, bound, own, behind: &dyn Fn(&Follower) -> bool| {
             let required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
             let behind = required.filter(|f| behind(f)).map(|follower| follower.replica).collect();
             Some(Lag { since, bound, behind, write: None, ahead: 0, shared: Duration::ZERO, own })

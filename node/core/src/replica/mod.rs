@@ -167,7 +167,8 @@ impl Replica {
     /// A peer passes on a configuration that it has adopted.
     fn on_adopt(&mut self, from: NodeId, config: &ChunkConfig, context: &mut Context<'_>) {
         self.adopt(config, context);
-        if config.primary.node != from && self.lease_wait.stepped_down(from, config.epoch) {
+        let has_stepped_down = config.primary.node != from;
+        if has_stepped_down && self.lease_wait.stepped_down(from, config.epoch) {
             self.after_lease_wait_changed(context);
         }
     }
