@@ -4,7 +4,7 @@
 
 use crate::input::{Effect, Fence, OpError, Outbox};
 use crate::link::LinkState;
-use crate::op::{OpKind, Part, PartContent, PartState, ReadPiece};
+use crate::op::{OpKind, Part, PartContent, PartState, ReadPiece, Zeroes};
 use crate::submit::with_sums;
 use crate::volume::VolumeCore;
 use alloc::collections::BTreeSet;
@@ -229,12 +229,21 @@ impl VolumeCore {
     /// Adds blocks that an unaligned write has read. Once it has all that it needs, it becomes a write of whole
     /// blocks.
     fn merge(&mut self, slot: u16, data: &BlockData) {
-        let checksum = self.checksum;
+        let (checksum, op) = (self.checksum, self.parts.get(slot).op);
+        let leaves_holes = matches!(self.op_mut(op).zeroes, Zeroes::Holes);
         let part = self.parts.get_mut(slot);
         if let PartContent::Unaligned(write) = &mut part.content {
             write.take(data);
             if write.unread().is_none() {
-                let merged = with_sums(checksum, part.range, write.merged());
+                // A trim must not need space: it may be what frees some.
+                let merged = write.merged();
+                let is_hole =
+                    leaves_holes && write.is_zeroing() && merged.iter().all(|byte| *byte == 0);
+                let merged = if is_hole {
+                    BlockData::holes(part.range)
+                } else {
+                    with_sums(checksum, part.range, merged)
+                };
                 part.content = PartContent::Write(merged);
             }
         }

@@ -56,6 +56,10 @@ impl CutBlock {
 }
 
 impl UnalignedWrite {
+    pub(crate) const fn is_zeroing(&self) -> bool {
+        self.data.is_none()
+    }
+
     /// A write of `len` bytes, zeroes without `data`, from `skip` bytes into a range of blocks on.
     pub(crate) fn new(
         range: BlockRange,

@@ -123,6 +123,16 @@ fn a_cut_block_is_read_behind_earlier_writes_and_before_later_ones() {
 }
 
 #[test]
+fn a_trim_of_a_part_of_an_empty_block_needs_no_space() {
+    let (mut bench, first) = Bench::new();
+    bench.submit(2, Io::Zero { offset: 512, len: 512 });
+    let (read, range) = only_read(&bench.done(&first));
+    let sent = bench.answer(DataMessage::ReadDone { id: read, data: BlockData::holes(range) });
+    let [DataMessage::Write { data, .. }] = sent.as_slice() else { panic!("{sent:?}") };
+    assert_eq!(*data, BlockData::holes(range));
+}
+
+#[test]
 fn a_merged_write_is_sent_again_as_it_is_and_a_later_one_waits_for_it() {
     let (mut bench, first) = Bench::new();
     bench.submit(2, write_cell(0, 3, 20));
