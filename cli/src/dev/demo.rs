@@ -83,12 +83,14 @@ pub(crate) async fn ensure_volume(
         Ok(()) | Err(_) => {}
     }
     let (size_bytes, chunk_bytes) = if small { SMALL_SIZES } else { SIZES };
+    let nodes = cluster.zones.first().map_or(0, |zone| zone.nodes.len());
+    let copies = u32::try_from(nodes).unwrap_or(u32::MAX).min(3);
     let token = client_token();
     let created = zone.call("create the demo volume", CALL_WITHIN, |channel| {
         let request = v1::CreateVolumeRequest {
             name: VOLUME.to_owned(),
             size_bytes,
-            copies: 3,
+            copies,
             chunk_bytes,
             client_token: token.clone(),
             dry_run: false,
