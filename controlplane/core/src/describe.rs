@@ -164,7 +164,9 @@ fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> Stuck {
 
 /// Stores that every write needs are full (design.md section 8). Reads and writes over existing
 /// content go on.
-fn no_space(short: Vec<NodeId>) -> Stuck {
+fn no_space(mut short: Vec<NodeId>) -> Stuck {
+    // The same words whichever of them is the primary, so that `status` has one line.
+    short.sort_unstable();
     let names: Vec<String> = short.iter().map(|node| format!("{node}")).collect();
     Stuck {
         cause: format!("no space: the disk of {} has no more room", names.join(", ")),
