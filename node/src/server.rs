@@ -352,6 +352,10 @@ impl Storage for Store {
         Self::give_back(self);
     }
 
+    fn check_files(&mut self) {
+        Self::check_files(self);
+    }
+
     fn verify(&mut self) {
         Self::verify(self);
     }

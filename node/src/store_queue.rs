@@ -8,14 +8,16 @@
 //! All records already have a position, so none of them may be dropped, and a trim further back may
 //! free the space that they need. So they wait only until all primaries have learned that the store
 //! is full and stop assigning positions to writes that need new space. Then they get the space that
-//! the store keeps in reserve.
+//! the store keeps in reserve. If that is too little, the records of chunks without content there go
+//! first (`Backlog::let_others_pass`).
 
 use crate::log_line::log_line;
 use crate::store::{NoSpace, Numbered, ReadDone, ReadRequest, Space};
 use crate::task::Storage;
-use ashlar_node_core::{DataCore, Input, Line, ReadTicket, Record};
+use ashlar_node_core::{DataCore, Input, JournalSeq, Line, ReadTicket, Record};
 use ashlar_types::{BlockData, ChunkId, StoreId};
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 /// Size of a slot of the store in bytes.
 const SLOT_BYTES: u64 = 1 << 20;
@@ -57,9 +59,43 @@ pub(crate) struct Backlog {
     is_logged: bool,
     /// Ticks since then.
     ticks: u32,
+    /// Numbers that the store knows other records by than the core does.
+    renumbered: Option<Range<JournalSeq>>,
 }
 
 impl Backlog {
+    /// Moves to the front the records of each chunk that has no content here. Trims and erasures would wait for ever
+    /// behind content that needs their space. Returns whether any has moved.
+    ///
+    /// Each chunk keeps its order, which is all that a restart relies on. The numbers stay in their places, because a
+    /// store takes them only in order; see [`Self::durable`].
+    fn let_others_pass(&mut self) -> bool {
+        let records = self.records.iter().map(|(_, record)| record);
+        let with_content =
+            records.filter(|record| record.content().is_some_and(|data| data.data_blocks() > 0));
+        let blocked: BTreeSet<ChunkId> = with_content.map(Record::chunk).collect();
+        let passes = |(_, record): &Numbered| !blocked.contains(&record.chunk());
+        let first = self.records.front().filter(|first| !passes(first));
+        let (Some(&(first, _)), Some(&(last, _))) =
+            (first, self.records.iter().rfind(|one| passes(one)))
+        else {
+            return false;
+        };
+        let numbers: Vec<JournalSeq> = self.records.iter().map(|(seq, _)| *seq).collect();
+        self.records.make_contiguous().sort_by_key(|one| !passes(one));
+        self.records.iter_mut().zip(numbers).for_each(|((seq, _), number)| *seq = number);
+        let before = self.renumbered.take().unwrap_or(first..last);
+        self.renumbered = Some(before.start..before.end.max(last));
+        true
+    }
+
+    /// What is durable in the numbers of the core, if this is in those of the store: records that have changed places
+    /// count only once all of them are.
+    pub(crate) fn durable(&mut self, seq: JournalSeq) -> JournalSeq {
+        self.renumbered.take_if(|range| seq >= range.end);
+        self.renumbered.as_ref().map_or(seq, |range| seq.min(JournalSeq(range.start.0 - 1)))
+    }
+
     /// Drops the content that waits for a replica which the next record erases, so that it needs no
     /// space. No configuration names the replica any more, so no one relies on what it acknowledges
     /// meanwhile.
@@ -121,6 +157,7 @@ impl<S: Storage> StoreQueue<S> {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(GIVE_BACK_TICKS) {
             self.store.give_back();
+            self.store.check_files();
         }
         self.full.ticks += u32::from(self.full.is_logged);
         self.retry_full(inputs);
@@ -134,7 +171,7 @@ impl<S: Storage> StoreQueue<S> {
         let frees = |(_, record): &Numbered| matches!(record, Record::Erase { .. });
         let last_erasure = self.full.records.iter().rposition(frees);
         let mut before_erasure = last_erasure.map_or(0, |last| last + 1);
-        let mut one = Vec::with_capacity(1);
+        let (mut one, mut have_passed) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
             one.push(record);
             let taken = if before_erasure > 0 || self.full.ticks >= PATIENCE_TICKS {
@@ -146,6 +183,16 @@ impl<S: Storage> StoreQueue<S> {
                 self.full.records.extend(one.drain(..));
                 self.full.records.rotate_right(1);
                 self.log_full(full);
+                if full != NoSpace::Soon
+                    && self.full.ticks >= PATIENCE_TICKS
+                    && self.full.let_others_pass()
+                {
+                    have_passed = true;
+                    continue;
+                }
+                if have_passed {
+                    self.release_reads(inputs);
+                }
                 return;
             }
             before_erasure = before_erasure.saturating_sub(1);
@@ -157,7 +204,12 @@ impl<S: Storage> StoreQueue<S> {
                 "the store has space again; no writes are waiting for it"
             );
         }
-        self.full.chunks.clear();
+        self.release_reads(inputs);
+    }
+
+    /// Starts the reads that no record of their chunk holds back any more.
+    fn release_reads(&mut self, inputs: &mut Vec<Input>) {
+        self.full.chunks = self.full.records.iter().map(|(_, record)| record.chunk()).collect();
         self.reads.append(&mut self.full.reads);
         self.read(inputs);
     }

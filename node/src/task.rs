@@ -78,6 +78,9 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn give_back(&mut self);
 
+    /// Makes the store fail if its files were deleted.
+    fn check_files(&mut self) {}
+
     /// Starts to verify the store's own metadata.
     fn verify(&mut self);
 }
@@ -344,7 +347,7 @@ impl<S: Storage + 'static> Machine<S> {
             return Ok(());
         }
         let Some(queue) = self.stores.get_mut(at) else { return Ok(()) };
-        if let Some(seq) = events.durable {
+        if let Some(seq) = events.durable.map(|seq| queue.full.durable(seq)) {
             self.inputs.push(Input::Durable { store: queue.id, seq });
         }
         take_reads(events.reads, &mut self.inputs);

@@ -78,31 +78,21 @@ impl Load {
         self.runtime.block_on(times.fold(Duration::ZERO, async |longest, took| longest.max(took)))
     }
 
-    /// Discards the whole volume with one request; returns how long that took.
-    pub fn discard_all(&self) -> Duration {
-        let (size, began) = (self.volume.geometry().size_bytes(), Instant::now());
-        self.runtime.block_on(answered("discard", &(0..size), self.volume.discard(0, size)));
-        let took = began.elapsed();
-        self.expected.lock().unwrap().values_mut().for_each(|versions| versions.fill(0));
-        took
-    }
-
-    /// Discards each MiB with an acknowledged write, one after the other.
-    pub fn discard_written(&self) {
-        let expected = self.expected.lock().unwrap().clone();
-        for (mib, _) in expected.into_iter().filter(|(_, versions)| *versions != [0; _]) {
-            let range = mib * MIB..(mib + 1) * MIB;
-            self.runtime.block_on(answered(
-                "discard",
-                &range,
-                self.volume.discard(range.start, MIB),
-            ));
-            self.expect(range.start / BLOCK..range.end / BLOCK, 0);
-        }
+    /// Discards these MiB with one request.
+    pub fn discard(&self, mibs: Range<u64>) {
+        let range = mibs.start * MIB..mibs.end * MIB;
+        let discard = self.volume.discard(range.start, range.end - range.start);
+        self.runtime.block_on(answered("discard", &range, discard));
+        self.expected.lock().unwrap().range_mut(mibs).for_each(|(_, versions)| versions.fill(0));
     }
 
     /// Reads each MiB that was ever written to, and panics unless every byte is right.
     pub fn assert_content(&self) {
+        self.assert_content_of(0..u64::MAX);
+    }
+
+    /// The same among these MiB.
+    pub fn assert_content_of(&self, mibs: Range<u64>) {
         let check = async |(mib, versions): (u64, Versions)| {
             let range = mib * MIB..(mib + 1) * MIB;
             let read = self.volume.read(range.start, u32::try_from(MIB).unwrap());
@@ -114,7 +104,13 @@ impl Load {
                 assert!(is_right, "block {block} is not version {version}: {:?}", &found[..8]);
             }
         };
-        let expected = self.expected.lock().unwrap().clone();
+        let expected: Vec<_> = self
+            .expected
+            .lock()
+            .unwrap()
+            .range(mibs)
+            .map(|(mib, versions)| (*mib, *versions))
+            .collect();
         self.runtime.block_on(futures::stream::iter(expected).for_each_concurrent(READS, check));
     }
 

@@ -16,7 +16,6 @@ use std::time::{Duration, Instant};
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::load::{self, Load, MIB};
 use ashlar_tests::needs::{self, Need};
-use ashlar_tests::qemu_io::QemuIo;
 use ashlar_tests::{is_night, sized, wait};
 use serde_json::Value;
 
@@ -122,7 +121,7 @@ fn fill_again_and_again(mibs: u64) {
         load.assert_content();
         // Nobody writes, and still the room comes back.
         let began = Instant::now();
-        load.discard_all();
+        load.discard(0..mibs);
         wait::until("the trimmed room to be back", WITHIN, || {
             stores(&cluster)?.iter().all(|(_, used)| *used == 0).then_some(())
         });
@@ -179,18 +178,17 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     let stuck = status_once_writes_wait(&cluster);
     assert_eq!(stuck["full"]["writes_wait"], true, "{stuck:#}");
     assert!(writer.try_wait().unwrap().is_none(), "it waits");
-    let uri = format!("nbd+unix:///?socket={}", cluster.socket().display());
-    let mut other = QemuIo::open(&uri, false);
-    other.ask("read -P 5 0 4k").unwrap();
-    other.ask("write -P 6 0 4k").unwrap();
-    other.ask("flush").unwrap();
+    ask(&cluster, "read -P 5 0 4k");
+    // With the flush of a client that ends.
+    ask(&cluster, "write -P 6 0 4k");
     if Need::Fuse.is_met() {
         let file = fs::File::options().write(true).open(cluster.fuse_file("demo")).unwrap();
         let synced = thread::spawn(move || file.sync_all());
         wait::until("a sync of the file", WITHIN, || synced.is_finished().then_some(()));
+        synced.join().unwrap().unwrap();
     }
     assert!(writer.try_wait().unwrap().is_none(), "it waits still");
-    other.ask("discard 1M 170M").unwrap();
+    ask(&cluster, "discard 1M 170M");
     finish(writer);
     ask(&cluster, "read -P 6 0 4k");
     ask(&cluster, "read -P 0 1M 4k");
@@ -205,17 +203,23 @@ fn reads_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space() {
     let cluster = on_small_disks();
     cluster.must(&["volume", "create", "large", "--size", "1GiB", "--wait"]);
     let load = Load::attach(&cluster, "large");
-    load.write(load::whole(0..16), 4, 1);
+    // Two chunks, and about half of the disks.
+    load.write(load::whole(0..128), 4, 1);
     thread::scope(|threads| {
-        let writer = threads.spawn(|| load.write(load::whole(16..512), 256, 1));
+        // Far more than the reserve of these stores has got its position when they are full.
+        let writer = threads.spawn(|| load.write(load::whole(128..512), 256, 1));
         status_once_writes_wait(&cluster);
         assert!(load.written() < 256, "fewer than 256 writes wait");
-        load.assert_content();
-        // Everything that was written, until all writes have found room.
-        wait::until("the writer to end", WITHIN * 3, || {
-            load.discard_written();
-            writer.is_finished().then_some(())
-        });
+        load.assert_content_of(0..128);
+        load.discard(0..128);
+        for node in NODES {
+            let mut mount = Command::new("mount");
+            mount
+                .args(["-o", "remount,size=640m"])
+                .arg(cluster.folder().join(format!("data/{node}")));
+            assert!(mount.status().unwrap().success());
+        }
+        writer.join().unwrap();
     });
     load.assert_content();
 }

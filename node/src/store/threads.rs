@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ashlar_env::dice::Dice;
-use ashlar_env::disk::{Disk, IoEngine, RealDisk};
+use ashlar_env::disk::{Disk, DiskError, IoEngine, RealDisk};
 use ashlar_node_core::Line;
 
 use crate::log_line::log_line;
@@ -199,6 +199,18 @@ impl Store {
     pub fn give_back(&self) {
         if self.shared.lock().give_back() {
             self.shared.journal_wake.notify();
+        }
+    }
+
+    /// Fails the store if its data file was deleted. Writes to it would still succeed, and be gone with the process.
+    pub fn check_files(&self) {
+        let data = &self.shared.data;
+        if data
+            .fd()
+            .is_some_and(|fd| nix::sys::stat::fstat(fd).is_ok_and(|file| file.st_nlink == 0))
+        {
+            let gone = DiskError::NotFound { name: data.name().to_owned() };
+            fail(&self.shared, &self.reporter, gone.into());
         }
     }
 

@@ -245,6 +245,43 @@ fn an_erasure_gets_through_a_full_store_with_what_is_kept_for_it() {
 }
 
 #[test]
+fn trims_and_erasures_pass_content_of_other_chunks_for_which_even_the_reserve_is_too_small() {
+    let erase = |rig: &mut Rig| {
+        let erase = ControlDown::Erase(vec![(chunk(1), ME)]);
+        rig.machine.on_control(ControlEvent::Down(order(erase)));
+    };
+    for frees in [|rig: &mut Rig| rig.trim(1), erase] {
+        let mut rig = Rig::new();
+        rig.machine.stores[0].store.full = true;
+        let before = *rig.machine.stores[0].store.taken.last().unwrap();
+        rig.write(0);
+        frees(&mut rig);
+        rig.read(0);
+        for _ in 0..20 {
+            rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
+            rig.machine.round();
+        }
+        let queue = &mut rig.machine.stores[0];
+        assert!(queue.full.records.iter().all(|(_, record)| record.chunk() == chunk(0)));
+        assert!(queue.store.reads.is_empty(), "a read must not miss a write that waits");
+        let passed = *queue.store.taken.last().unwrap();
+        assert!(passed > before);
+        assert_eq!(
+            queue.full.durable(passed),
+            before,
+            "the write that waits would be acknowledged"
+        );
+
+        queue.store.kept = 1;
+        queue.retry_full(&mut Vec::new());
+        let taken: Vec<u64> = queue.store.taken.iter().map(|seq| seq.0).collect();
+        assert_eq!(taken, (1..).take(taken.len()).collect::<Vec<u64>>());
+        let last = *queue.store.taken.last().unwrap();
+        assert_eq!(queue.full.durable(last), last);
+    }
+}
+
+#[test]
 fn a_trim_behind_writes_that_find_no_room_is_taken_within_a_second() {
     let mut rig = Rig::new();
     rig.machine.stores[0].store.full = true;

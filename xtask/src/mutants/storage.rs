@@ -14,6 +14,11 @@ const HOLDING: &str = "node/core/src/machine/holding.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
+        rule: "records that have passed others on a full store make none of these durable",
+        changes: &[("node/src/store_queue.rs", "take_if(|range| «seq >= range.end»)", "true")],
+        noticed_by: &[SEAT],
+    },
+    Mutant {
         rule: "crash points: a group of the journal is synced before it is reported",
         changes: &[(
             "node/src/store/journal.rs",

@@ -43,7 +43,7 @@ impl DataCore {
         let chunk = config.chunk;
         if self.erased.refuses(chunk, named) {
             // A control plane that was rescued may count on it.
-            if config.is_in_sync(named) && self.replicas.get(&chunk).is_none() {
+            if config.is_in_sync(named) && !self.replicas.contains_key(&chunk) {
                 self.report_gone(chunk, named, out);
             }
             return;

@@ -192,6 +192,19 @@ fn a_failure_is_reported_once_and_ends_everything() {
 }
 
 #[test]
+fn a_store_whose_folder_is_deleted_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let (opened, events) = open_in(dir.path(), SMALL);
+    let has_failed = || {
+        opened.store.check_files();
+        events.try_iter().any(|event| matches!(event, StoreEvent::Failed(_)))
+    };
+    assert!(!has_failed());
+    std::fs::remove_dir_all(dir.path()).unwrap();
+    assert!(has_failed());
+}
+
+#[test]
 fn dropping_the_store_writes_what_was_handed_over() {
     let dir = tempfile::tempdir().unwrap();
     let mut live = Live::new(open_in(dir.path(), SMALL), Model::default());
