@@ -174,7 +174,8 @@ impl<S: Storage> StoreQueue<S> {
         let (mut one, mut have_passed) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
             one.push(record);
-            let taken = if before_erasure > 0 || self.full.ticks >= PATIENCE_TICKS {
+            let is_overdue = self.full.ticks >= PATIENCE_TICKS;
+            let taken = if before_erasure > 0 || is_overdue {
                 self.store.append_kept(&mut one)
             } else {
                 self.store.append(&mut one)
@@ -183,10 +184,7 @@ impl<S: Storage> StoreQueue<S> {
                 self.full.records.extend(one.drain(..));
                 self.full.records.rotate_right(1);
                 self.log_full(full);
-                if full != NoSpace::Soon
-                    && self.full.ticks >= PATIENCE_TICKS
-                    && self.full.let_others_pass()
-                {
+                if full != NoSpace::Soon && is_overdue && self.full.let_others_pass() {
                     have_passed = true;
                     continue;
                 }
