@@ -8,7 +8,7 @@
 //! All records already have a position, so none of them may be dropped, and a trim further back may
 //! free the space that they need. So they wait only until all primaries have learned that the store
 //! is full and stop assigning positions to writes that need new space. Then they get the space that
-//! the store keeps in reserve. If that is too little, the records of chunks without content there go
+//! the store keeps in reserve. If that is too little, records that follow no content of their chunk go
 //! first (`Backlog::let_others_pass`).
 
 use crate::log_line::log_line;
@@ -60,40 +60,48 @@ pub(crate) struct Backlog {
     /// Ticks since then.
     ticks: u32,
     /// Numbers that the store knows other records by than the core does.
-    renumbered: Option<Range<JournalSeq>>,
+    renumbered: VecDeque<Range<JournalSeq>>,
 }
 
 impl Backlog {
-    /// Moves to the front the records of each chunk that has no content here. Trims and erasures would wait for ever
-    /// behind content that needs their space. Returns whether any has moved.
+    /// Moves to the front the records of each chunk up to its first one with content. Trims and erasures would wait for
+    /// ever behind content that needs their space. Returns whether any has moved.
     ///
     /// Each chunk keeps its order, which is all that a restart relies on. The numbers stay in their places, because a
     /// store takes them only in order; see [`Self::durable`].
     fn let_others_pass(&mut self) -> bool {
-        let records = self.records.iter().map(|(_, record)| record);
-        let with_content =
-            records.filter(|record| record.content().is_some_and(|data| data.data_blocks() > 0));
-        let blocked: BTreeSet<ChunkId> = with_content.map(Record::chunk).collect();
-        let passes = |(_, record): &Numbered| !blocked.contains(&record.chunk());
-        let first = self.records.front().filter(|first| !passes(first));
-        let (Some(&(first, _)), Some(&(last, _))) =
-            (first, self.records.iter().rfind(|one| passes(one)))
+        let mut blocked = BTreeSet::new();
+        let passes = |(_, record): &Numbered| {
+            if record.content().is_some_and(|data| data.data_blocks() > 0) {
+                blocked.insert(record.chunk());
+            }
+            !blocked.contains(&record.chunk())
+        };
+        let passes: Vec<bool> = self.records.iter().map(passes).collect();
+        let (Some(false), Some(last)) = (passes.first(), passes.iter().rposition(|passes| *passes))
         else {
             return false;
         };
-        let numbers: Vec<JournalSeq> = self.records.iter().map(|(seq, _)| *seq).collect();
-        self.records.make_contiguous().sort_by_key(|one| !passes(one));
-        self.records.iter_mut().zip(numbers).for_each(|((seq, _), number)| *seq = number);
-        let before = self.renumbered.take().unwrap_or(first..last);
-        self.renumbered = Some(before.start..before.end.max(last));
+        let (numbers, records): (Vec<_>, Vec<_>) = self.records.drain(..).unzip();
+        let mut records: Vec<_> = passes.into_iter().zip(records).collect();
+        records.sort_by_key(|(passes, _)| !passes);
+        self.records.extend(numbers.into_iter().zip(records.into_iter().map(|(_, record)| record)));
+        let number = |at: usize| self.records.get(at).map(|(seq, _)| *seq);
+        let (Some(first), Some(last)) = (number(0), number(last)) else {
+            unreachable!("as many records as before")
+        };
+        match self.renumbered.back_mut() {
+            Some(before) if first <= before.end => before.end = before.end.max(last),
+            _apart => self.renumbered.push_back(first..last),
+        }
         true
     }
 
     /// What is durable in the numbers of the core, if this is in those of the store: records that have changed places
     /// count only once all of them are.
     pub(crate) fn durable(&mut self, seq: JournalSeq) -> JournalSeq {
-        self.renumbered.take_if(|range| seq >= range.end);
-        self.renumbered.as_ref().map_or(seq, |range| seq.min(JournalSeq(range.start.0 - 1)))
+        self.renumbered.retain(|range| seq < range.end);
+        self.renumbered.front().map_or(seq, |range| seq.min(JournalSeq(range.start.0 - 1)))
     }
 
     /// Drops the content that waits for a replica which the next record erases, so that it needs no
@@ -171,7 +179,7 @@ impl<S: Storage> StoreQueue<S> {
         let frees = |(_, record): &Numbered| matches!(record, Record::Erase { .. });
         let last_erasure = self.full.records.iter().rposition(frees);
         let mut before_erasure = last_erasure.map_or(0, |last| last + 1);
-        let (mut one, mut have_passed) = (Vec::with_capacity(1), false);
+        let (mut one, mut has_taken) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
             one.push(record);
             let is_overdue = self.full.ticks >= PATIENCE_TICKS;
@@ -185,14 +193,14 @@ impl<S: Storage> StoreQueue<S> {
                 self.full.records.rotate_right(1);
                 self.log_full(full);
                 if full != NoSpace::Soon && is_overdue && self.full.let_others_pass() {
-                    have_passed = true;
                     continue;
                 }
-                if have_passed {
+                if has_taken {
                     self.release_reads(inputs);
                 }
                 return;
             }
+            has_taken = true;
             before_erasure = before_erasure.saturating_sub(1);
         }
         self.full.ticks = 0;

@@ -41,6 +41,8 @@ pub struct Store {
     /// Of the journal thread, unless a caller writes to a journal in memory.
     committer: Arc<Mutex<Committer>>,
     writes_at_once: bool,
+    /// Some FUSE file systems report no link for any file.
+    counts_links: bool,
     reporter: Reporter,
     threads: Vec<JoinHandle<()>>,
     /// Holds the folder's lock.
@@ -83,6 +85,7 @@ impl Store {
             shared: shared.clone(),
             committer: committer.clone(),
             writes_at_once,
+            counts_links: !is_unlinked(&shared),
             reporter: reporter.clone(),
             threads: Vec::new(),
             _disk: disk,
@@ -204,12 +207,8 @@ impl Store {
 
     /// Fails the store if its data file was deleted. Writes to it would still succeed, and be gone with the process.
     pub fn check_files(&self) {
-        let data = &self.shared.data;
-        if data
-            .fd()
-            .is_some_and(|fd| nix::sys::stat::fstat(fd).is_ok_and(|file| file.st_nlink == 0))
-        {
-            let gone = DiskError::NotFound { name: data.name().to_owned() };
+        if self.counts_links && is_unlinked(&self.shared) {
+            let gone = DiskError::NotFound { name: self.shared.data.name().to_owned() };
             fail(&self.shared, &self.reporter, gone.into());
         }
     }
@@ -238,6 +237,11 @@ impl Drop for Store {
             let _ended = thread.join();
         }
     }
+}
+
+fn is_unlinked(shared: &Shared) -> bool {
+    let file = shared.data.fd().and_then(|fd| nix::sys::stat::fstat(fd).ok());
+    file.is_some_and(|file| file.st_nlink == 0)
 }
 
 /// Records the failure, and reports it once.

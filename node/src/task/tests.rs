@@ -257,10 +257,7 @@ fn trims_and_erasures_pass_content_of_other_chunks_for_which_even_the_reserve_is
         rig.write(0);
         frees(&mut rig);
         rig.read(0);
-        for _ in 0..20 {
-            rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
-            rig.machine.round();
-        }
+        wait_a_second(&mut rig);
         let queue = &mut rig.machine.stores[0];
         assert!(queue.full.records.iter().all(|(_, record)| record.chunk() == chunk(0)));
         assert!(queue.store.reads.is_empty(), "a read must not miss a write that waits");
@@ -279,6 +276,52 @@ fn trims_and_erasures_pass_content_of_other_chunks_for_which_even_the_reserve_is
         let last = *queue.store.taken.last().unwrap();
         assert_eq!(queue.full.durable(last), last);
     }
+}
+
+/// Lets the store's patience run out.
+fn wait_a_second(rig: &mut Rig) {
+    for _ in 0..20 {
+        rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
+        rig.machine.round();
+    }
+}
+
+#[test]
+fn a_trim_passes_although_content_of_its_chunk_follows_it() {
+    let mut rig = Rig::new();
+    rig.machine.stores[0].store.full = true;
+    rig.write(0);
+    rig.trim(1);
+    rig.write(1);
+    wait_a_second(&mut rig);
+    assert_eq!(rig.machine.stores[0].store.contents, [(chunk(1), 0)]);
+}
+
+#[test]
+fn a_chunk_whose_write_got_the_last_of_the_reserve_is_read() {
+    let mut rig = Rig::new();
+    (rig.machine.stores[0].store.full, rig.machine.stores[0].store.kept) = (true, 1);
+    rig.write(1);
+    rig.write(0);
+    rig.read(1);
+    wait_a_second(&mut rig);
+    assert_eq!(rig.machine.stores[0].store.reads.len(), 1);
+}
+
+#[test]
+fn a_second_wait_withholds_nothing_of_the_first() {
+    let mut rig = Rig::new();
+    rig.machine.stores[0].store.full = true;
+    for _ in 0..2 {
+        rig.write(0);
+        rig.trim(1);
+        wait_a_second(&mut rig);
+        rig.machine.stores[0].store.kept = 1;
+        wait_a_second(&mut rig);
+    }
+    let queue = &mut rig.machine.stores[0];
+    let last = queue.store.taken.last().unwrap().0;
+    assert_eq!(queue.full.durable(JournalSeq(last - 1)), JournalSeq(last - 2));
 }
 
 #[test]

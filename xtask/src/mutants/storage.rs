@@ -15,7 +15,7 @@ const HOLDING: &str = "node/core/src/machine/holding.rs";
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "records that have passed others on a full store make none of these durable",
-        changes: &[("node/src/store_queue.rs", "take_if(|range| «seq >= range.end»)", "true")],
+        changes: &[("node/src/store_queue.rs", "retain(|range| «seq < range.end»)", "false")],
         noticed_by: &[SEAT],
     },
     Mutant {
