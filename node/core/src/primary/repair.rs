@@ -64,7 +64,8 @@ pub(super) struct Repairs {
     unread_looks: u32,
     /// Secondaries that were asked for it since it was last read here.
     opening: Vec<NodeId>,
-    /// All that were ever asked, each with the first block of the range: their answers may take longer than the next read here.
+    /// All that were ever asked, each with the first block of the range: their answers may take longer than the next
+    /// read here.
     recalled: BTreeSet<(NodeId, u32)>,
     /// Ranges that were found lost, and when.
     lost: VecDeque<(BlockRange, Time)>,
