@@ -150,6 +150,9 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     let status = cluster.must(&["status"]);
     assert!(status.contains("at risk: 1 chunk of vital"), "{status}");
 
+    wait::until("the status to say what a fenced node needs", WITHIN, || {
+        cluster.ashlar(&["status"]).1.contains("its revoked disks are emptied").then_some(())
+    });
     // One that was fenced runs after all: it is refused by name, ends, and does not start again.
     cluster.must(&["dev", "start", first]);
     let log = cluster.folder().join(format!("log/{first}.log"));

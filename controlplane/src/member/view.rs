@@ -26,6 +26,9 @@ const STUCK_LISTED_MAX: usize = 100;
 /// The cause of a node that is up and has lost the network that carries mirroring when the primary one fails.
 const NO_REPLICATION: &str = "most of its peers cannot reach it over the replication network";
 
+/// Otherwise an operator would start it as it is, and be refused.
+const FENCED: &str = "it is fenced, and starts only when its revoked disks are emptied";
+
 /// The state at one moment, with the leader's observations and verdicts.
 pub(super) struct View<'a> {
     now: Now,
@@ -183,6 +186,9 @@ impl<'a> View<'a> {
                     state: state.into(),
                     cause: match verdict.map_or("", Verdict::cause) {
                         "" if cut.contains(&record.node) => NO_REPLICATION.to_owned(),
+                        cause if state == v1::NodeState::Dead && self.is_fenced(record) => {
+                            format!("{cause}; {FENCED}")
+                        }
                         cause => cause.to_owned(),
                     },
                     primary_address: record.primary_address.clone(),
@@ -212,6 +218,10 @@ impl<'a> View<'a> {
                 }
             })
             .collect()
+    }
+
+    fn is_fenced(&self, record: &NodeRecord) -> bool {
+        record.stores.iter().any(|store| self.state.is_revoked(record.node, *store))
     }
 
     /// Bytes that replicas may take on a node's stores.
