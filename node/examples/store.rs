@@ -206,7 +206,6 @@ impl Bench {
                     chunk,
                     range: BlockRange::new(block, 1),
                     survey: false,
-                    rooms: false,
                 });
                 begun.push_back(now);
             }

@@ -352,6 +352,10 @@ impl Storage for Store {
         Self::give_back(self);
     }
 
+    fn keep_for_writes(&mut self, slots: usize) {
+        Self::keep_for_writes(self, slots);
+    }
+
     fn check_files(&mut self) {
         Self::check_files(self);
     }

@@ -8,8 +8,9 @@
 //! All records already have a position, so none of them may be dropped, and a trim further back may
 //! free the space that they need. So they wait only until all primaries have learned that the store
 //! is full and stop assigning positions to writes that need new space. Then they get the space that
-//! the store keeps in reserve. If that is too little, records that follow no content of their chunk go
-//! first (`Backlog::let_others_pass`).
+//! the store keeps in reserve. That is too little only on a very small file system, or beside primaries of a release
+//! that does not limit its first writes. Then records that follow no content of their chunk go first
+//! (`Backlog::let_others_pass`).
 
 use crate::log_line::log_line;
 use crate::store::{NoSpace, Numbered, ReadDone, ReadRequest, Space};
@@ -139,7 +140,7 @@ impl<S: Storage> StoreQueue<S> {
         if self.full.records.is_empty() {
             match self.store.append(&mut self.records) {
                 Ok(()) => return,
-                Err(full) => self.log_full(full),
+                Err(full) => self.note_full(full, inputs),
             }
         }
         // The order of records is fixed, so all of them wait behind the first one that finds no
@@ -154,9 +155,11 @@ impl<S: Storage> StoreQueue<S> {
         self.retry_full(inputs);
     }
 
-    fn log_full(&mut self, full: NoSpace) {
+    fn note_full(&mut self, full: NoSpace, inputs: &mut Vec<Input>) {
         if full != NoSpace::Soon && !core::mem::replace(&mut self.full.is_logged, true) {
             log_line!(Line::Full, store = %self.id, %full);
+            // At once, because learners take content until the core knows.
+            self.report_space(inputs);
         }
     }
 
@@ -191,7 +194,7 @@ impl<S: Storage> StoreQueue<S> {
             if let Err(full) = taken {
                 self.full.records.extend(one.drain(..));
                 self.full.records.rotate_right(1);
-                self.log_full(full);
+                self.note_full(full, inputs);
                 if full != NoSpace::Soon && is_overdue && self.full.let_others_pass() {
                     continue;
                 }
@@ -239,7 +242,12 @@ impl<S: Storage> StoreQueue<S> {
 
     /// Tells the core when the available space has changed; heartbeats report it.
     pub(crate) fn report_space(&mut self, inputs: &mut Vec<Input>) {
-        let space = self.store.space();
+        let mut space = self.store.space();
+        if self.full.is_logged {
+            // The store may have a slot left, but too few for the next record. Primaries must stop before the
+            // reserve is given out.
+            space.used_slots = space.used_slots.max(space.total_slots.saturating_add(1));
+        }
         if self.space != Some(space) {
             self.space = Some(space);
             inputs.push(Input::Space {

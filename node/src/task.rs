@@ -78,6 +78,9 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn give_back(&mut self);
 
+    /// Keeps so many slots for writes that have a position when the file system fills up.
+    fn keep_for_writes(&mut self, _slots: usize) {}
+
     /// Makes the store fail if its files were deleted.
     fn check_files(&mut self) {}
 
@@ -253,7 +256,9 @@ impl<S: Storage + 'static> Machine<S> {
             self.last_tick = now;
             let unserved = self.core.unserved();
             self.start.take_if(|start| start.note(now, unserved));
+            let slots_to_keep = self.core.slots_to_keep();
             for queue in &mut self.stores {
+                queue.store.keep_for_writes(slots_to_keep);
                 queue.report_space(&mut self.inputs);
                 queue.verify_after_scrub(&self.core);
             }
@@ -290,15 +295,9 @@ impl<S: Storage + 'static> Machine<S> {
                         queue.records.push((seq, record));
                     }
                 }
-                Effect::Read { store, ticket, chunk, range, survey, rooms } => {
+                Effect::Read { store, ticket, chunk, range, survey } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
-                        queue.reads.push(ReadRequest {
-                            ticket: ticket.0,
-                            chunk,
-                            range,
-                            survey,
-                            rooms,
-                        });
+                        queue.reads.push(ReadRequest { ticket: ticket.0, chunk, range, survey });
                     }
                 }
                 Effect::Control(up) => self.control.say(up),

@@ -441,8 +441,7 @@ impl World {
                     }
                     self.persist(id, store, seq, record);
                 }
-                node::Effect::Read { store, ticket, chunk, range, survey, rooms } => {
-                    let survey = survey || rooms;
+                node::Effect::Read { store, ticket, chunk, range, survey } => {
                     if self.reads_late(id, store, ticket, (chunk, range)) {
                         continue;
                     }

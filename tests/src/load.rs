@@ -56,6 +56,18 @@ impl Load {
         self.written.load(Ordering::Relaxed)
     }
 
+    /// Number of requests that the client has taken and not answered.
+    #[must_use]
+    pub fn in_progress(&self) -> u64 {
+        self.runtime.block_on(self.volume.status()).requests as u64
+    }
+
+    /// The MiB that acknowledged writes have touched.
+    #[must_use]
+    pub fn written_mibs(&self) -> Vec<u64> {
+        self.expected.lock().unwrap().keys().copied().collect()
+    }
+
     /// Writes a version (from 1) to whole blocks, `depth` ranges at a time; returns the time of the longest write.
     pub fn write(
         &self,
@@ -83,6 +95,11 @@ impl Load {
         let range = mibs.start * MIB..mibs.end * MIB;
         let discard = self.volume.discard(range.start, range.end - range.start);
         self.runtime.block_on(answered("discard", &range, discard));
+        self.expect_zeroes(mibs);
+    }
+
+    /// These MiB are discarded, after all writes to them.
+    pub fn expect_zeroes(&self, mibs: Range<u64>) {
         self.expected.lock().unwrap().range_mut(mibs).for_each(|(_, versions)| versions.fill(0));
     }
 

@@ -195,31 +195,67 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     ask(&cluster, &format!("read -P 5 {}M 4k", WRITES - 1));
 }
 
+/// A volume of which two chunks are written, on disks that have room for about one more.
+fn nearly_full() -> Option<(Cluster, Load)> {
+    needs::has_all("space", &[Need::Root, Need::Tool("mount")]).then(|| {
+        let cluster = on_small_disks();
+        cluster.must(&["volume", "create", "large", "--size", "1GiB", "--wait"]);
+        let load = Load::attach(&cluster, "large");
+        load.write(load::whole(0..128), 4, 1);
+        (cluster, load)
+    })
+}
+
+/// Writes these MiB, 256 at a time. They lie in all chunks, so that every primary sends what it may when the disks fill
+/// up, and no chunk is left without writes that wait.
+fn write_scattered(load: &Load, mibs: impl Iterator<Item = u64>) {
+    let mut ranges: Vec<_> = mibs.flat_map(|mib| load::whole(mib..mib + 1)).collect();
+    ranges.sort_by_key(|range| range.start / MIB % 64);
+    load.write(ranges.into_iter(), 256, 1);
+}
+
 #[test]
-fn reads_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space() {
-    if !needs::has_all("space", &[Need::Root, Need::Tool("mount")]) {
-        return;
-    }
-    let cluster = on_small_disks();
-    cluster.must(&["volume", "create", "large", "--size", "1GiB", "--wait"]);
-    let load = Load::attach(&cluster, "large");
-    // Two chunks, and about half of the disks.
-    load.write(load::whole(0..128), 4, 1);
+fn reads_overwrites_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space() {
+    let Some((cluster, load)) = nearly_full() else { return };
     thread::scope(|threads| {
-        // Far more than the reserve of these stores has got its position when they are full.
-        let writer = threads.spawn(|| load.write(load::whole(128..512), 256, 1));
+        let writer = threads.spawn(|| write_scattered(&load, 128..512));
         status_once_writes_wait(&cluster);
-        assert!(load.written() < 256, "fewer than 256 writes wait");
-        load.assert_content_of(0..128);
+        wait::until("256 writes to wait", WITHIN, || (load.in_progress() == 256).then_some(()));
+        load.assert_content();
+        load.write(load::whole(0..32), 4, 2);
+        // In the chunks of the writes that wait, too.
+        let new = load.written_mibs().into_iter().filter(|mib| *mib >= 128);
+        load.write(new.flat_map(|mib| load::whole(mib..mib + 1)), 4, 2);
+        load.assert_content();
+        let (written, began) = (load.written(), Instant::now());
         load.discard(0..128);
+        wait::until("the room to be used", WITHIN, || (load.written() > written).then_some(()));
+        eprintln!("room was used {:.2?} after the trim began", began.elapsed());
         for node in NODES {
             let mut mount = Command::new("mount");
             mount
-                .args(["-o", "remount,size=640m"])
+                .args(["-o", "remount,size=768m"])
                 .arg(cluster.folder().join(format!("data/{node}")));
             assert!(mount.status().unwrap().success());
         }
         writer.join().unwrap();
     });
+    load.assert_content();
+}
+
+#[test]
+fn a_trim_of_the_whole_volume_ends_the_writes_that_wait_for_space() {
+    let Some((cluster, load)) = nearly_full() else { return };
+    thread::scope(|threads| {
+        // More than the disks could take even if they were empty.
+        let writer = threads.spawn(|| write_scattered(&load, 128..384));
+        status_once_writes_wait(&cluster);
+        wait::until("the client to have all writes", WITHIN, || {
+            (load.written() + load.in_progress() == 384).then_some(())
+        });
+        load.discard(0..1_024);
+        writer.join().unwrap();
+    });
+    load.expect_zeroes(0..1_024);
     load.assert_content();
 }

@@ -23,6 +23,7 @@ mod moment;
 pub mod nbd_wire;
 mod op;
 mod order;
+mod refused;
 mod reply;
 mod route;
 mod slab;

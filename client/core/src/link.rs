@@ -1,6 +1,7 @@
 //! The connection to one node, and the parts and questions that wait for it.
 
 use crate::op::Part;
+use crate::refused::RefusedWrites;
 use crate::slab::Slab;
 use crate::window::{SMALL_BYTES_MAX, WriteWindow};
 use alloc::collections::{BTreeSet, VecDeque};
@@ -23,6 +24,7 @@ pub(crate) struct Node {
     /// Writes from the front of that queue for which the window has no room yet, by their size.
     large: VecDeque<(u16, u64)>,
     small: VecDeque<(u16, u64)>,
+    pub(crate) refused: RefusedWrites,
     pub(crate) in_flight: usize,
     pub(crate) window: WriteWindow,
     /// When the last message arrived, or the connection was made.
@@ -47,6 +49,7 @@ impl Node {
             ready: VecDeque::new(),
             large: VecDeque::new(),
             small: VecDeque::new(),
+            refused: RefusedWrites::default(),
             in_flight: 0,
             window: WriteWindow::default(),
             heard: Time::ZERO,
@@ -85,7 +88,7 @@ impl Node {
 
     /// Removes the entries of parts that have left the queues.
     pub(crate) fn forget_moved(&mut self, parts: &Slab<Part>) {
-        for queue in [&mut self.ready, &mut self.large, &mut self.small] {
+        for queue in [&mut self.ready, &mut self.large, &mut self.small, &mut self.refused.queue] {
             queue.retain(|entry| queued(parts, *entry).is_some());
         }
     }
@@ -106,7 +109,7 @@ impl Node {
 }
 
 /// The part of an entry, if it is still queued under that ticket.
-fn queued(parts: &Slab<Part>, (slot, ticket): (u16, u64)) -> Option<&Part> {
+pub(crate) fn queued(parts: &Slab<Part>, (slot, ticket): (u16, u64)) -> Option<&Part> {
     parts.find(slot).filter(|part| part.is_queued(ticket))
 }
 

@@ -103,6 +103,8 @@ pub(crate) struct Part {
     pub(crate) backoff: Backoff,
     /// How often the primary has refused the range as unreadable.
     pub(crate) unreadable: u8,
+    /// It has been refused for lack of space.
+    pub(crate) was_refused: bool,
 }
 
 #[derive(Debug)]
@@ -129,7 +131,7 @@ pub(crate) enum PartState {
     Ordered,
     /// Waits for the chunk's configuration, which is not known.
     Unrouted,
-    /// Queued for the primary's node, under this ticket.
+    /// Queued for the primary's node, under this ticket; also while it waits for space there (`refused.rs`).
     Ready { node: NodeId, ticket: u64 },
     /// Refused for now: sent again at this time.
     Waiting { until: Time },

@@ -74,6 +74,11 @@ impl WriteOrder {
         self.active.range(..range.end()).next_back().is_some_and(|(_, (end, _))| *end > range.first)
     }
 
+    /// The first write that waits and overlaps a range.
+    pub(crate) fn first_waiting_over(&self, range: BlockRange) -> Option<u16> {
+        self.waiting.iter().find(|(_, waiting)| waiting.overlaps(range)).map(|(slot, _)| *slot)
+    }
+
     /// Whether the write is active: it may be sent.
     pub(crate) fn is_active(&self, slot: u16, range: BlockRange) -> bool {
         #[cfg(test)]

@@ -205,6 +205,9 @@ impl VolumeCore {
             return;
         }
         let (id, index, skipped_blocks) = (part.op, part.chunk, part.skipped_blocks);
+        if part.was_refused {
+            self.on_refused_done(node, part.content_bytes());
+        }
         self.chunk_mut(index).lookup = None;
         match (&mut self.op_mut(id).kind, answer) {
             (OpKind::Read { pieces, .. }, PartReply::Content(data)) => {
@@ -274,6 +277,10 @@ impl VolumeCore {
             Refusal::UnknownChunk => {
                 self.wait(now, slot, out);
                 self.lookup(now, index, true, out);
+            }
+            Refusal::NotReady(NotReady::QueueFull) if part.content_bytes() > 0 => {
+                self.chunk_mut(index).lookup = None;
+                self.keep_refused(now, slot, out);
             }
             Refusal::NotReady(
                 NotReady::OpeningTerm | NotReady::QueueFull | NotReady::Uncommitted,

@@ -43,6 +43,7 @@ impl VolumeCore {
         self.ask_map_if_due(now, out);
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
+            self.retry_refused(now, node);
             self.send_or_dial(now, node, out);
         }
     }

@@ -74,7 +74,7 @@ pub struct VolumeStatus {
     pub parts: usize,
     /// Parts sent and not answered.
     pub in_flight: usize,
-    /// Chunks with parts in progress whose primary does not answer, and since when.
+    /// Chunks with parts in progress whose primary does not answer or has no space for them, and since when.
     pub doubtful_chunks: Vec<(ChunkIndex, Time)>,
     /// Nodes with a connection.
     pub nodes_up: Vec<NodeId>,
@@ -248,9 +248,13 @@ impl VolumeCore {
     /// What `status` shows.
     #[must_use]
     pub fn status(&self) -> VolumeStatus {
-        let doubtful = (0_u32..).map(ChunkIndex).zip(&self.chunks).filter_map(|(index, chunk)| {
+        let looked_up = (0_u32..).map(ChunkIndex).zip(&self.chunks).filter_map(|(index, chunk)| {
             chunk.lookup.as_ref().filter(|_| chunk.parts > 0).map(|lookup| (index, lookup.since))
         });
+        let refused = self.parts.iter().filter(|(_, part)| part.was_refused);
+        let refused =
+            refused.filter_map(|(_, part)| Some((part.chunk, self.ops.get(&part.op)?.submitted)));
+        let doubtful: BTreeMap<ChunkIndex, Time> = refused.chain(looked_up).collect();
         // A node that could not be asked about such a chunk counts as down also between two attempts.
         let holds_doubtful = |id: NodeId| {
             let doubtful =
@@ -271,7 +275,7 @@ impl VolumeCore {
             requests: self.ops.len() + self.flushes.len(),
             parts: self.parts.len(),
             in_flight: self.nodes.values().map(|node| node.in_flight).sum(),
-            doubtful_chunks: doubtful.collect(),
+            doubtful_chunks: doubtful.into_iter().collect(),
             nodes_up: self.nodes.iter().filter(is_up).map(|(id, _)| *id).collect(),
             nodes_down: self.nodes.iter().filter(is_down).map(|(id, _)| *id).collect(),
             waiting_since: unanswered.map(|op| op.submitted).min(),

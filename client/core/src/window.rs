@@ -1,8 +1,8 @@
 //! Limits the writes with content that are in flight on a connection.
 //!
-//! A node keeps writes unanswered while they wait for space or for replicas, and reads nothing more from a connection
-//! that has too much unanswered. So writes never take all of it: reads, questions, and the trims that make space still
-//! get through. A few small writes pass large ones too, as they may need no space: those of a file system's journal.
+//! A node keeps writes unanswered while they wait for replicas or disks, and reads nothing more from a connection that
+//! has too much unanswered. So writes never take all of it: reads, questions and trims still get through. A few small
+//! writes pass large ones too: those of a file system's journal.
 
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 

@@ -1,6 +1,7 @@
 //! What a replica may use while it handles one input: the time, the peers, and ways to act.
 
 use crate::agenda::Agenda;
+use crate::allocations::Allocations;
 use crate::durable::ReplicaDurable;
 use crate::gate::{Acknowledge, Gate};
 use crate::lease::Leases;
@@ -42,8 +43,8 @@ pub(crate) enum PrimaryRead {
     Client(u64),
     /// A client's question which blocks have data, by the same numbers.
     Survey(u64),
-    /// Whether there is content where a write waits for space.
-    Room,
+    /// Which parts have content, where writes wait that may need space.
+    Parts,
     /// The next overwrite of an opening.
     Overwrite,
     /// A piece of a fill: learner, its process and number of the copy.
@@ -120,6 +121,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,
     pub(crate) fills: &'a mut Fills,
     pub(crate) openings: &'a mut Openings,
+    pub(crate) allocations: &'a mut Allocations,
     pub(crate) in_flight_bytes: &'a mut usize,
     pub(crate) networks: &'a mut Networks,
     pub(crate) searches: &'a mut Searches,
@@ -154,6 +156,7 @@ impl NodeContext<'_> {
             dirty: self.dirty,
             fills: self.fills,
             openings: self.openings,
+            allocations: self.allocations,
             in_flight_bytes: self.in_flight_bytes,
             networks: self.networks,
             searches: self.searches,
@@ -185,6 +188,8 @@ pub(crate) struct Context<'a> {
     pub(crate) fills: &'a mut Fills,
     /// Which primaries open their terms first.
     pub(crate) openings: &'a mut Openings,
+    /// First writes that this node, as primary, has in flight to each store.
+    pub(crate) allocations: &'a mut Allocations,
     /// Bytes of content that this node, as primary, has in flight or keeps for learners.
     pub(crate) in_flight_bytes: &'a mut usize,
     /// What waits for them, if their capacity is known.
@@ -329,10 +334,12 @@ impl Context<'_> {
         self.tickets.open.insert(ticket, (store, chunk, range, purpose));
         let survey = matches!(
             purpose,
-            ReadFor::Primary(_, PrimaryRead::Survey(_) | PrimaryRead::FillSurvey(..))
+            ReadFor::Primary(
+                _,
+                PrimaryRead::Survey(_) | PrimaryRead::FillSurvey(..) | PrimaryRead::Parts
+            )
         );
-        let rooms = matches!(purpose, ReadFor::Primary(_, PrimaryRead::Room));
-        self.out.push(Effect::Read { store, ticket, chunk, range, survey, rooms });
+        self.out.push(Effect::Read { store, ticket, chunk, range, survey });
     }
 
     /// Answers a client.

@@ -20,6 +20,7 @@ pub mod record;
 pub mod timing;
 
 mod agenda;
+mod allocations;
 mod by_chunk;
 mod context;
 mod drift;

@@ -5,6 +5,7 @@
 //! its effects in order.
 
 use crate::agenda::Agenda;
+use crate::allocations::Allocations;
 use crate::beats::BeatNews;
 use crate::context::{Context, NodeContext, NodeIdentity, Tickets};
 use crate::durable::{DurableState, ReplicaDurable};
@@ -44,6 +45,7 @@ const QUIET_CHANGES_PER_SECOND: u32 = 500;
 const QUIET_CHANGES_AT_ONCE: u32 = 256;
 
 mod clients;
+mod first_writes;
 mod holding;
 mod inspect;
 mod reads;
@@ -68,6 +70,7 @@ pub struct DataCore {
     next_fills: VecDeque<ChunkId>,
     /// Which primaries open their terms first.
     openings: Openings,
+    allocations: Allocations,
     /// Bytes of content in flight, or kept for learners, of all chunks that this node is primary of.
     in_flight_bytes: usize,
     networks: Networks,
@@ -116,6 +119,7 @@ impl DataCore {
             fills: Fills::default(),
             next_fills: VecDeque::new(),
             openings: Openings::default(),
+            allocations: Allocations::default(),
             in_flight_bytes: 0,
             networks: Networks::new(&timing),
             searches: Searches::default(),
@@ -170,6 +174,7 @@ impl DataCore {
             dirty: &mut self.dirty,
             fills: &mut self.fills,
             openings: &mut self.openings,
+            allocations: &mut self.allocations,
             in_flight_bytes: &mut self.in_flight_bytes,
             networks: &mut self.networks,
             searches: &mut self.searches,
@@ -317,6 +322,7 @@ impl DataCore {
             fills.enter(place);
         }
         assert!(fills == self.fills, "fills are miscounted");
+        self.allocations.check(self.replicas.values().flat_map(Replica::booked));
         let places = self.replicas.values().filter(|replica| replica.has_place()).count();
         assert!(places == self.openings.taken(), "places of openings are miscounted");
         let unserved = self.replicas.values().filter(|replica| replica.is_unserved()).count();
@@ -542,6 +548,7 @@ impl DataCore {
                 context.dirty.insert(chunk);
             }
         }
+        self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }
 
@@ -557,6 +564,7 @@ impl DataCore {
         }
         self.begin_next_openings(now, out);
         self.begin_next_fills(now, out);
+        self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }
 

@@ -56,8 +56,6 @@ pub enum Effect {
         range: BlockRange,
         /// Only which of them have data is wanted, not the data.
         survey: bool,
-        /// Only where a write needs no room is wanted: as in a survey, of blocks beside which something is.
-        rooms: bool,
     },
     /// Tell the control plane; if it cannot be reached, drop it.
     Control(ControlUp),

@@ -9,6 +9,7 @@ mod common;
 mod ended;
 mod erased;
 mod fills;
+mod first_writes;
 mod follow;
 mod inspections;
 mod large_trims;

@@ -1,4 +1,4 @@
-//! A store whose file system is full: writes that need room wait before they have a position; trims,
+//! A store whose file system is full: writes that need room get no position; trims,
 //! reads and writes over what is there go on (design.md section 8).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -6,9 +6,10 @@
 use crate::common::*;
 use ashlar_node_core::{Input, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
-use ashlar_types::message::data::{DataMessage, History};
+use ashlar_types::message::data::{DataMessage, History, NotReady, Refusal};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, RequestId, StaleInfo, StoreId, Sums,
+    BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, RequestId, StaleInfo, StartNumber,
+    StoreId, Sums,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -80,36 +81,100 @@ fn a_store_that_is_filled_to_what_it_promised_takes_writes() {
     assert_eq!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))), [1]);
 }
 
-#[test]
-fn writes_over_what_has_content_pass_those_that_need_room() {
-    let long = ChunkConfig { blocks: 1_024, ..config(1) };
-    let mut hands = serving(long);
+fn refused(sent: &[(NodeId, DataMessage)]) -> Vec<u64> {
+    let id = |(_, message): &(NodeId, DataMessage)| match message {
+        DataMessage::Refused { id, refusal: Refusal::NotReady(NotReady::QueueFull) } => Some(id.0),
+        _ => None,
+    };
+    sent.iter().filter_map(id).collect()
+}
+
+/// The store answers the one survey that is open: only this block has content.
+fn surveyed(hands: &mut Hands, written: u32) -> Vec<(NodeId, DataMessage)> {
+    let (ticket, range) = hands.reads.pop().unwrap();
+    assert_eq!(hands.reads, []);
+    let sums = Sums::Mixed(range.blocks().map(|at| (at == written).then_some(0)).collect());
+    let content = Some(BlockData { range, sums, data: Bytes::new() });
+    hands.feed(Input::BlocksRead { ticket, content })
+}
+
+/// A chunk of four parts, with a secondary whose store is full.
+fn with_full_secondary() -> Hands {
+    let mut hands = serving(ChunkConfig { blocks: 1_024, ..config(1) });
     says_short(&mut hands, 2, true);
+    hands
+}
+
+#[test]
+fn writes_over_what_has_content_go_on_and_those_that_need_room_are_refused() {
+    let mut hands = with_full_secondary();
     for (id, at) in [(1, 300), (2, 7), (3, 600)] {
-        assert!(mirrored(&hands.client_says(write(id, 1, block(at, 1)))).is_empty());
+        assert_eq!(hands.client_says(write(id, 1, block(at, 1))), []);
     }
     hands.tick_after(Duration::from_millis(50));
-    let places: Vec<u32> = hands.reads.iter().map(|(_, range)| range.first).collect();
-    assert_eq!(places, [256, 0, 512], "the store is asked once for each");
     hands.tick_after(Duration::from_millis(50));
-    assert_eq!(hands.reads.len(), 3);
-    let (ticket, range) = hands.reads.remove(1);
-    let sums = Sums::Mixed((0..range.count).map(|at| (at == 9).then_some(0)).collect());
-    let content = Some(BlockData { range, sums, data: Bytes::new() });
-    let sent = hands.feed(Input::BlocksRead { ticket, content });
-    assert_eq!(mirrored(&sent), [1], "the one that goes to where a block is");
-    hands.answer_reads(0);
-    assert_eq!(mirrored(&hands.client_says(write(4, 1, block(8, 1)))), [2], "known for a while");
-    // A trim may have taken it back since.
-    hands.tick_after(Duration::from_secs(1));
-    assert!(mirrored(&hands.client_says(write(5, 1, block(10, 1)))).is_empty());
+    let sent = surveyed(&mut hands, 9);
+    assert_eq!((mirrored(&sent), refused(&sent)), (vec![1], vec![1, 3]));
+    assert_eq!(mirrored(&hands.client_says(write(4, 1, block(8, 1)))), [2], "known from then on");
+    assert_eq!(refused(&hands.client_says(write(5, 1, block(300, 1)))), [5]);
     says_short(&mut hands, 2, false);
-    assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(50))), [3, 4, 5]);
+    assert_eq!(mirrored(&hands.client_says(write(6, 1, block(300, 1)))), [3]);
+}
+
+#[test]
+fn a_part_needs_room_again_once_it_is_trimmed() {
+    let mut hands = with_full_secondary();
+    hands.client_says(write(1, 1, block(7, 1)));
+    hands.tick_after(Duration::from_millis(50));
+    assert_eq!(mirrored(&surveyed(&mut hands, 9)), [1]);
+    hands.client_says(trim(2, 7));
+    assert_eq!(
+        hands.client_says(write(3, 1, block(8, 1))),
+        [],
+        "that may have been its last block"
+    );
+    hands.tick_after(Duration::from_millis(50));
+    assert_eq!(mirrored(&surveyed(&mut hands, 9)), [3]);
+    hands.client_says(write(4, 1, BlockData::holes(BlockRange::new(0, 256))));
+    assert_eq!(refused(&hands.client_says(write(5, 1, block(8, 1)))), [5]);
+}
+
+#[test]
+fn a_survey_says_nothing_of_a_part_that_was_trimmed_since_it_was_asked_for() {
+    let mut hands = with_full_secondary();
+    hands.client_says(write(1, 1, block(7, 1)));
+    hands.tick_after(Duration::from_millis(50));
+    hands.client_says(trim(2, 9));
+    assert_eq!(surveyed(&mut hands, 9), []);
+    hands.tick_after(Duration::from_millis(50));
+    assert_eq!(refused(&surveyed(&mut hands, 300)), [1]);
+}
+
+#[test]
+fn a_learner_takes_no_content_while_its_store_is_full() {
+    let [learning, _] = without_2_in_sync();
+    let (mut hands, _) = Hands::with(2, learning.clone());
+    let (base, learner_start) = (Lsn::opening(term(1, 1)), StartNumber(1));
+    hands
+        .peer_says(1, DataMessage::OpenLearner { config: Box::new(learning), base, learner_start });
+    hands.sync();
+    let mut taken_at = |used_bytes| {
+        says_room(&mut hands, used_bytes);
+        let (chunk, epoch, data) = (chunk(), Epoch(2), block(1, 1));
+        let copy =
+            DataMessage::Copy { chunk, epoch, read_at: base, learner_start, number: 1, data };
+        hands.peer_says(1, copy);
+        hands.peer_says(1, mirror(2, base.next(), block(0, 1)));
+        hands.journal.iter().filter_map(Record::content).count()
+    };
+    assert_eq!(taken_at(CAPACITY + 1), 0);
+    assert_eq!(taken_at(CAPACITY), 2);
 }
 
 #[test]
 fn writes_wait_for_the_store_of_every_replica_that_they_need_and_no_other() {
     let stale = ChunkConfig {
+        blocks: 512,
         in_sync: vec![replica(1), replica(2)],
         stale: vec![(replica(3), Default::default())],
         ..config(1)
@@ -118,7 +183,7 @@ fn writes_wait_for_the_store_of_every_replica_that_they_need_and_no_other() {
     says_short(&mut hands, 3, true);
     assert_eq!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))), [1], "it is not waited for");
     says_short(&mut hands, 2, true);
-    assert!(mirrored(&hands.client_says(write(2, 1, block(1, 1)))).is_empty());
+    assert!(mirrored(&hands.client_says(write(2, 1, block(256, 1)))).is_empty());
     says_short(&mut hands, 2, false);
     assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(100))), [2]);
 }

@@ -58,6 +58,8 @@ pub(crate) struct SlotMap {
     /// The current page of each slot that was ever allocated.
     pages: Vec<Option<PageState>>,
     capacity: u32,
+    /// Most slots that writes with a position may need.
+    in_flight_max: u32,
     /// Parts for which content in memory will need a slot that is not allocated yet.
     reserved: BTreeSet<(ChunkId, u32)>,
     /// Number of slots for which the data file has space.

@@ -204,8 +204,6 @@ pub struct ReadRequest {
     /// Only asks which blocks have data: the result has no bytes, and its checksums are
     /// meaningless.
     pub survey: bool,
-    /// Only asks which blocks lie in a part that has a slot, so that writes to them need no space.
-    pub rooms: bool,
 }
 
 /// The result of a read.

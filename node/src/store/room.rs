@@ -8,18 +8,16 @@
 //! | the file system is full | a slot beyond the reserve, if there is one |
 //!
 //! Trims, erasures and writes to parts that have a slot need no space. When the file system is
-//! full, new writes wait before they get a position (`primary/space.rs` of the core). Writes that
+//! full, new writes get no position (`primary/space.rs` of the core). Writes that
 //! already have one may use the reserve (`Store::append_kept`), and small ones even more
 //! (`carry.rs`), so the records behind them, which may free slots, never wait for long.
 
 use std::collections::BTreeSet;
 
 use ashlar_node_core::record::Record;
-use ashlar_types::{BlockData, BlockRange, ChunkId, Sums};
-use bytes::Bytes;
+use ashlar_types::{BlockData, BlockRange, Sums};
 
 use super::format::as_u32;
-use super::map::slots_of;
 use super::place::NewClaim;
 use super::shared::{Shared, State};
 use super::{NoSpace, Numbered, Space};
@@ -103,17 +101,6 @@ impl State {
         Space { total_slots, used_slots }
     }
 
-    /// Which blocks of a range lie in parts that have a slot, in the form of a survey.
-    pub(super) fn rooms(&self, chunk: ChunkId, range: BlockRange) -> BlockData {
-        let cleared = self.periods.iter().any(|p| p.layer.is_cleared(chunk));
-        let mark = |(index, part): (u32, BlockRange)| {
-            let has_slot = !cleared && !self.map.get(chunk, index).is_empty();
-            part.blocks().map(move |_| has_slot.then_some(0))
-        };
-        let sums = Sums::Mixed(slots_of(range).flat_map(mark).collect());
-        BlockData { range, sums, data: Bytes::new() }
-    }
-
     /// Slots left of the capacity, or of the space in the file system if that is less.
     pub(super) fn room_left(&self) -> u32 {
         let room = self.map.room();
@@ -145,10 +132,8 @@ impl State {
     /// free.
     pub(crate) fn give_back(&mut self) -> bool {
         let short = self.growth.failed && self.map.lacks(1);
-        // Content that only has a reservation gets a slot, or is carried over. While other writes
-        // wait for space, writes over such content wait too.
-        let settles = self.map.takeable() > 0
-            && (self.map.overfull() > 0 || (short && self.map.promised() > 0));
+        // Content that was carried over gets a slot.
+        let settles = self.map.takeable() > 0 && self.map.overfull() > 0;
         let merges = short && self.map.split_parts() > 0;
         // With plenty of space, a busy store can rely on its regular checkpoints.
         let is_quiet = std::mem::replace(&mut self.last_at_reclaim, self.last) == self.last;

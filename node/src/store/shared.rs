@@ -327,9 +327,6 @@ impl Shared {
     /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the read
     /// thread.
     pub(crate) fn begin_read(state: &mut State, request: ReadRequest) -> Resolved {
-        if request.rooms {
-            return Resolved::Memory(state.rooms(request.chunk, request.range));
-        }
         let mut pieces = Vec::new();
         if request.survey {
             // A long survey ends at the first data, because others are waiting for the lock.

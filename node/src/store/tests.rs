@@ -240,8 +240,7 @@ impl Rig {
 
     fn read(&mut self, n: u32, first: u32, count: u32) -> Result<BlockData, ReadError> {
         let range = BlockRange::new(first, count);
-        let request =
-            ReadRequest { ticket: 5, chunk: chunk(n), range, survey: false, rooms: false };
+        let request = ReadRequest { ticket: 5, chunk: chunk(n), range, survey: false };
         let survey = ReadRequest { survey: true, ..request };
         let Resolved::Memory(surveyed) = Shared::begin_read(&mut self.parts.shared.lock(), survey)
         else {

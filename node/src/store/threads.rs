@@ -205,6 +205,11 @@ impl Store {
         }
     }
 
+    /// Keeps so many slots for writes that have a position when the file system fills up.
+    pub fn keep_for_writes(&self, slots: usize) {
+        self.shared.lock().map.keep_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));
+    }
+
     /// Fails the store if its data file was deleted. Writes to it would still succeed, and be gone with the process.
     pub fn check_files(&self) {
         if self.counts_links && is_unlinked(&self.shared) {

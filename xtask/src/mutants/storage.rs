@@ -4,6 +4,7 @@ use super::Mutant;
 use super::check::Check;
 
 const POINTS: Check = Check::Unit { folder: "node", name: "points::" };
+const REFUSED: Check = Check::Unit { folder: "client/core", name: "refused::" };
 const FULL: Check = Check::Unit { folder: "node", name: "full::" };
 const SEAT: Check = Check::Unit { folder: "node", name: "task::" };
 const RAFT_POINTS: Check = Check::Unit { folder: "controlplane/raft", name: "points::" };
@@ -146,8 +147,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "writes over what is there pass those that wait for space",
         changes: &[(
             "node/core/src/primary/space.rs",
-            "!self.rooms.filled.contains(&place)",
-            "true",
+            "self.part_state(what) != PartState::Allocated",
+            "matches!(what, Request::Write(data) if data.data_blocks() > 0)",
         )],
         noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
     },
@@ -158,12 +159,45 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "writes that waited for space go on when there is some",
-        changes: &[(
-            "node/core/src/primary/space.rs",
-            "self.ask_for_room(durable, context);\n        «self.begin_waiting(durable, context)»",
-            "",
-        )],
+        changes: &[("client/core/src/tick.rs", "self.retry_refused(now, node)", "")],
+        noticed_by: &[REFUSED, Check::Scenario("full-stores-in-use")],
+    },
+    Mutant {
+        rule: "writes that need space in a full store are refused, so that others pass them",
+        changes: &[("node/core/src/primary/space.rs", "«room == Room::Full» &&", "false")],
         noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
+    },
+    Mutant {
+        rule: "a node has few first writes in flight to a store",
+        changes: &[(
+            "node/core/src/allocations.rs",
+            "pending + writes * PARTS_OF_WRITE_MAX <= ALLOCATIONS_MAX",
+            "true",
+        )],
+        noticed_by: &[CORE, Check::Scenario("first-writes-held-up-on-their-way")],
+    },
+    Mutant {
+        rule: "first writes that wait behind a slow store do not wait to find that out themselves",
+        changes: &[(
+            "node/core/src/primary/slow.rs",
+            "self.slow_for_others(durable, context)",
+            "None",
+        )],
+        noticed_by: &[CORE, Check::Scenario("first-writes-and-a-disk-that-hangs")],
+    },
+    Mutant {
+        rule: "a short file keeps slots for the first writes of all nodes",
+        changes: &[("node/src/store/map/room.rs", "in_flight.min(self.grown / 2)", "0")],
+        noticed_by: &[FULL],
+    },
+    Mutant {
+        rule: "a refused write is sent as holes only if a trim of all its blocks is next",
+        changes: &[(
+            "client/core/src/refused.rs",
+            "next.range.intersection(write.range) == Some(write.range)",
+            "true",
+        )],
+        noticed_by: &[REFUSED, Check::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "races: blocks are not overwritten while an earlier read looks at them",

@@ -14,6 +14,7 @@
 
 mod judge;
 mod readers;
+mod refused;
 mod tests;
 mod unaligned;
 mod window;

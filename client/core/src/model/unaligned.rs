@@ -5,10 +5,10 @@ use super::judge::{fill, write};
 use super::tests::{first_sent, results, write_id};
 use super::zone::{BLOCKS, CELL_BYTES, CELLS, CHUNKS, Zone, cell, config, tags_in};
 use crate::submit::ZeroStep;
-use crate::{Content, Effect, Input, Io, OpError, OpId, Outbox, WaitPolicy};
+use crate::{Content, Effect, Input, Io, OpError, OpId, Outbox, VolumeStatus, WaitPolicy};
 use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::message::data::{DataMessage, Refusal};
+use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, Geometry, NodeId, RequestId, SessionId, Sums,
 };
@@ -64,6 +64,21 @@ impl Bench {
 
     pub(super) fn done(&mut self, write: &DataMessage) -> Vec<DataMessage> {
         self.answer(DataMessage::WriteDone { id: write_id(write) })
+    }
+
+    /// The node has no room for a write.
+    pub(super) fn refuse(&mut self, write: &DataMessage) -> Vec<DataMessage> {
+        let refusal = Refusal::NotReady(NotReady::QueueFull);
+        self.answer(DataMessage::Refused { id: write_id(write), refusal })
+    }
+
+    pub(super) fn tick(&mut self) -> Vec<DataMessage> {
+        self.zone.now = self.zone.now + crate::volume::TICK;
+        self.handle(Input::Tick)
+    }
+
+    pub(super) fn status(&self) -> VolumeStatus {
+        self.zone.core.status()
     }
 
     /// The volume has so many chunks now, all with this primary. Returns its size.

@@ -1,4 +1,4 @@
-//! Writes that a node does not answer, because they wait for space, and what is submitted behind them.
+//! Writes that a node does not answer, because they wait for replicas, and what is submitted behind them.
 
 use super::judge::{fill, read, write};
 use super::unaligned::Bench;
@@ -10,12 +10,12 @@ use ashlar_types::BLOCK_SIZE;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX};
 use ashlar_types::message::data::DataMessage;
 
-const CHUNK_BYTES: u64 = BLOCKS as u64 * BLOCK_SIZE as u64;
+pub(super) const CHUNK_BYTES: u64 = BLOCKS as u64 * BLOCK_SIZE as u64;
 /// Of 64 KiB each: 40 MiB.
-const CHUNKS: u32 = 640;
+pub(super) const CHUNKS: u32 = 640;
 
 /// A client that has submitted writes of whole chunks, all but the first one, and what it has sent.
-fn with_large_writes() -> (Bench, Vec<DataMessage>) {
+pub(super) fn with_large_writes() -> (Bench, Vec<DataMessage>) {
     let (mut bench, first) = Bench::new();
     bench.done(&first);
     bench.grow(CHUNKS);

@@ -28,6 +28,7 @@ impl DataCore {
             // The control plane hears at once that this node lives.
             self.last_heartbeat = Time::ZERO;
         }
+        self.begin_next_first_writes(now, out);
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);
         for store in self.stores.ids() {

@@ -21,8 +21,10 @@ mod choose;
 mod differing;
 mod fence;
 mod fill;
+mod first_writes;
 mod follower;
 mod opening;
+mod parts;
 mod proposal_backoff;
 mod propose;
 mod read;
@@ -58,15 +60,16 @@ use ashlar_types::{
 };
 
 use fill::Fill;
+use first_writes::FirstWrites;
 use follower::{Follower, Followers, Retry};
 use opening::OpeningPhase;
+use parts::Parts;
 use propose::Proposals;
 use read::Reads;
 use repair::Repairs;
 use requests::{Request, WaitingRequest};
 use silence::Silence;
 use slow::SharedClock;
-use space::SpaceAnswers;
 
 /// A write with a position.
 #[derive(Debug)]
@@ -115,7 +118,8 @@ pub(crate) struct Primary {
     /// Since when clients have waited for that, or because too few replicas are in sync.
     stuck_since: Option<Time>,
     reads: Reads,
-    rooms: SpaceAnswers,
+    parts: Parts,
+    first_writes: FirstWrites,
     repairs: Repairs,
     proposals: Proposals,
     /// Number of the last copy read for a learner.
@@ -159,7 +163,8 @@ impl Primary {
             is_cut_off: false,
             stuck_since: None,
             reads: Reads::default(),
-            rooms: SpaceAnswers::default(),
+            parts: Parts::default(),
+            first_writes: FirstWrites::default(),
             repairs: Repairs::default(),
             proposals: Proposals::default(),
             copies: 0,
@@ -254,6 +259,7 @@ impl Primary {
             context.openings.end();
         }
         context.networks.forget_chunk(config.chunk);
+        self.end_first_writes(context);
         self.waiting_bytes = 0;
         *context.in_flight_bytes -= core::mem::take(&mut self.in_flight_bytes);
         self.repairs = Repairs::default();
@@ -400,6 +406,7 @@ impl Primary {
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.note_stuck(durable, context);
         self.tick_shared_clock(durable, context);
+        self.note_slow_store(durable, context);
         self.tick_followers(durable, context);
         self.tick_opening(durable, context);
         self.reads.tick(context.now, context.timing.retry);
@@ -441,7 +448,7 @@ impl Primary {
                 }
                 None => self.on_unreadable(number, durable, context),
             },
-            PrimaryRead::Room => self.on_room(range, content, durable, context),
+            PrimaryRead::Parts => self.on_parts_surveyed(range, content.as_ref(), durable, context),
             PrimaryRead::Overwrite => match content {
                 Some(data) => self.overwrite(data, durable, context),
                 None => self.recall_overwrite(range, durable, context),

@@ -1,6 +1,8 @@
 //! Requests of clients: refused at once, carried out, or kept until the chunk can carry them out.
 
 use super::Primary;
+use super::parts::PartState;
+use super::space::Room;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
@@ -63,13 +65,18 @@ impl Primary {
             return context.reply(connection, DataMessage::Refused { id, refusal });
         }
         let request = WaitingRequest { connection, id, stamp, what };
-        let held = |request: &WaitingRequest| self.is_held(&request.what, durable, context);
+        let room = self.room(durable, context);
+        let held = |request: &WaitingRequest| self.is_held(&request.what, room);
         let first = self.waiting.iter().all(held) && !held(&request);
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
-        } else if self.waiting.len() < context.timing.waiting_max
+        } else if !self.is_out_of_space(&request.what, room)
+            && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
+            if room == Room::Busy && self.lacks_room(&request.what, room) {
+                self.note_first_writes_wait(true, durable, context);
+            }
             self.waiting_bytes += request.what.bytes();
             self.waiting.push_back(request);
         } else {
@@ -137,40 +144,55 @@ impl Primary {
                 context.read_as_primary(self.term, chunk, range, PrimaryRead::Survey(number));
             }
             Request::Write(data) => {
+                let is_new = |part: &PartState| *part != PartState::Allocated;
+                let new_parts = self.parts.written_by(&data).filter(is_new).count();
                 self.assign(data, Some((request.connection, request.id)), durable, context);
+                if new_parts > 0 {
+                    self.note_first_write(new_parts, durable, context);
+                }
             }
         }
     }
 
     /// Whether a request waits for something that others do not wait for.
-    fn is_held(&self, what: &Request, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    fn is_held(&self, what: &Request, room: Room) -> bool {
         let repaired = matches!(what, Request::Write(data) if self.repairs.hold(data.range));
-        repaired || self.waits_for_space(what, durable, context)
+        repaired || self.lacks_room(what, room)
     }
 
-    /// Begins waiting requests in order. Writes that wait for space are skipped, since a trim behind them may free
-    /// that space. So are writes over a range that is being repaired. This is safe, as a client has no two
-    /// overlapping requests in progress.
+    /// Begins waiting requests in order. First writes that wait are skipped, and so are writes over a range that is
+    /// being repaired. This is safe, as a client has no two overlapping requests in progress.
     pub(super) fn begin_waiting(
         &mut self,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let mut held = 0;
+        let (mut held, mut first_writes_wait) = (0, false);
+        let mut known_room = None;
         while let Some(next) = self.waiting.get(held) {
-            if self.is_held(&next.what, durable, context) {
+            let room = *known_room.get_or_insert_with(|| self.room(durable, context));
+            let is_refused = self.is_out_of_space(&next.what, room);
+            if !is_refused && self.is_held(&next.what, room) {
+                first_writes_wait |= room == Room::Busy && self.lacks_room(&next.what, room);
                 held += 1;
                 continue;
             }
-            if !self.may_begin(&next.what, durable, context) {
-                return;
+            if !is_refused && !self.may_begin(&next.what, durable, context) {
+                break;
             }
             let Some(request) = self.waiting.remove(held) else {
                 unreachable!("the request was looked at just now")
             };
             self.waiting_bytes -= request.what.bytes();
-            self.begin(request, durable, context);
+            if is_refused {
+                let (id, refusal) = (request.id, Refusal::NotReady(NotReady::QueueFull));
+                context.reply(request.connection, DataMessage::Refused { id, refusal });
+            } else {
+                self.begin(request, durable, context);
+                known_room = None;
+            }
         }
+        self.note_first_writes_wait(first_writes_wait, durable, context);
     }
 
     /// A client's connection is gone: nobody waits for its answers. Writes that have a position

@@ -24,7 +24,6 @@ impl Primary {
             && self.committed_told == self.committed
             && self.reads.rest()
             && self.repairs.rest()
-            && self.rooms.rest()
             && self.followers.iter().all(|follower| {
                 !follower.wants_resync && removal_reason(follower, context).is_none()
             })

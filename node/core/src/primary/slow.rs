@@ -19,6 +19,9 @@
 //! An opening waits for the same disks, since each answer of a follower rests on a record in its journal. The limit is
 //! longer there by one lease, as followers wait for leases to expire. On an idle chunk, a read that the store here has
 //! not answered for long counts as the lag of its disk.
+//!
+//! A chunk whose first writes wait for those of other chunks (`allocations.rs`) follows their verdict about a store.
+//! Otherwise only a few chunks each second would find out that it hangs.
 
 use super::opening::OpeningPhase;
 use super::{Follower, InFlight, Primary};
@@ -84,6 +87,44 @@ impl Primary {
         if config.in_sync.len() <= usize::from(config.copies_min) {
             return None;
         }
+        let (replica, since) = self
+            .slow_replica(durable, context)
+            .or_else(|| self.slow_for_others(durable, context))?;
+        let millis = u32::try_from(context.now.since(since).as_millis()).unwrap_or(u32::MAX);
+        if replica == durable.replica {
+            return Some(Change::StepDown { millis });
+        }
+        Some(Change::RemoveSecondary { replica, reason: RemovalReason::Slow { millis } })
+    }
+
+    /// Tells other chunks of a store for which first writes of this one have waited too long.
+    pub(super) fn note_slow_store(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        if self.first_writes.any_in_flight()
+            && let Some((replica, _)) = self.slow_replica(durable, context)
+        {
+            context.allocations.note_slow(context.now, replica.store, context.timing.slow);
+        }
+    }
+
+    /// The one replica whose store other chunks have found slow, and since when writes here have waited for them.
+    fn slow_for_others(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<(ReplicaId, Time)> {
+        let since = self.first_writes_wait_since()?;
+        let is_slow = |r: &&ReplicaId| context.allocations.waits_for_slow(context.now, r.store);
+        let mut slow = durable.config.in_sync.iter().filter(is_slow);
+        slow.next().filter(|_| slow.next().is_none()).map(|replica| (*replica, since))
+    }
+
+    /// The one replica that all others have waited for too long, and since when.
+    fn slow_replica(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<(ReplicaId, Time)> {
+        let config = &durable.config;
         let mut lag = self.lag(durable, context)?;
         let kept_until = |r: &ReplicaId| context.networks.waited(context.now, r.node, config.chunk);
         let kept = lag.behind.iter().map(kept_until).max();
@@ -94,13 +135,9 @@ impl Primary {
         if waited < lag.bound + self.time_on_the_way(&lag, context) {
             return None;
         }
-        let millis = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
         match lag.behind.as_slice() {
-            [] if lag.own => Some(Change::StepDown { millis }),
-            [replica] if !lag.own && config.is_in_sync(*replica) => {
-                let (replica, reason) = (*replica, RemovalReason::Slow { millis });
-                Some(Change::RemoveSecondary { replica, reason })
-            }
+            [] if lag.own => Some((durable.replica, since)),
+            [replica] if !lag.own && config.is_in_sync(*replica) => Some((*replica, since)),
             // Several are behind, or a promotion is not decided: nobody is slower than the others.
             _ => None,
         }

@@ -1,67 +1,61 @@
-//! Writes that wait for space (design.md section 8): trims, deletes, reads, and writes over what has content already
-//! always work.
+//! Writes that need space (design.md section 8): trims, deletes, reads, and writes over what has content already always
+//! work.
 //!
-//! A store allocates space for [`ROOM_BLOCKS`] blocks of a chunk at a time, when the first of them is written. If the
-//! node of any required replica reports that its file system is full, writes that need new space are held before they
-//! get a position. Otherwise they would block the trim behind them that frees space.
+//! A store allocates a slot for each part of a chunk with the first write to it. If the node of any required replica
+//! reports that its file system is full, first writes get no position: they would block the trim behind them that frees
+//! space. They are refused, and the client sends them again. Kept here, they would fill its connection, and nothing
+//! else could pass.
 //!
-//! The store here knows which parts are allocated, and replicas in sync have the same ones. It is asked about the
-//! parts that waiting writes go to. So a file system on a full volume can still write its journal and delete files.
+//! Where it is not known whether a part has content (`parts.rs`), the write waits until the store here has told. So a
+//! file system on a full volume can still write its journal and delete files.
 //!
 //! Writes never wait for a learner's store: a learner without space is not filled (`fill.rs`). If its store stays
 //! full, the learner is given up, and another place is sought. If there is none, the learner is added again as an
 //! empty replica. Its node has then erased the old one, much of which may have been trimmed since.
 
 use super::follower::Follower;
+use super::parts::PartState;
 use super::{Fill, Primary, Request};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
-use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
-use ashlar_types::limit::ROOM_BLOCKS;
 use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
-use core::time::Duration;
 
-/// How long an answer of the store counts: a trim may have taken the room back since.
-const ROOM_KNOWN_FOR: Duration = Duration::from_secs(1);
+/// Most surveys that one tick asks for.
+const SURVEYS_MAX: usize = 16;
 
-/// Most places that the store is asked about at once: each is a look at [`ROOM_BLOCKS`] blocks.
-const QUESTIONS_MAX: usize = 64;
-
-/// What the store has said of the places of writes that wait.
-#[derive(Debug, Default)]
-pub(super) struct SpaceAnswers {
-    /// Places that have content.
-    filled: BTreeSet<u32>,
-    asked: BTreeSet<u32>,
-    /// When the first of them was asked about.
-    since: Time,
-}
-
-impl SpaceAnswers {
-    /// Whether there are no answers to be forgotten.
-    pub(super) fn rest(&self) -> bool {
-        self.asked.is_empty()
-    }
-}
-
-/// The places that a range touches, by number.
-fn places_of(range: BlockRange) -> core::ops::Range<u32> {
-    range.first / ROOM_BLOCKS..range.end().div_ceil(ROOM_BLOCKS)
+/// Whether the stores of the required replicas take a first write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Free,
+    /// Once others are acknowledged (`first_writes.rs`).
+    Busy,
+    Full,
 }
 
 impl Primary {
-    /// Whether a request has to wait until a store that needs room for it has more.
-    pub(super) fn waits_for_space(
-        &self,
-        what: &Request,
-        durable: &ReplicaDurable,
-        context: &Context<'_>,
-    ) -> bool {
-        let Request::Write(data) = what else { return false };
-        data.data_blocks() > 0 && self.is_short_of_space(durable, context) && {
-            places_of(data.range).any(|place| !self.rooms.filled.contains(&place))
+    pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Room {
+        if self.is_short_of_space(durable, context) {
+            Room::Full
+        } else if self.may_allocate(durable, context) {
+            Room::Free
+        } else {
+            Room::Busy
         }
+    }
+
+    fn part_state(&self, what: &Request) -> PartState {
+        let Request::Write(data) = what else { return PartState::Allocated };
+        self.parts.written_by(data).max().unwrap_or(PartState::Allocated)
+    }
+
+    /// Whether a request may need a slot that it cannot have now.
+    pub(super) fn lacks_room(&self, what: &Request, room: Room) -> bool {
+        room != Room::Free && self.part_state(what) != PartState::Allocated
+    }
+
+    /// Whether a request is known to need a slot in a full store.
+    pub(super) fn is_out_of_space(&self, what: &Request, room: Room) -> bool {
+        room == Room::Full && self.part_state(what) == PartState::Empty
     }
 
     /// Time has passed: what waited for space goes on, if there is some.
@@ -70,7 +64,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.ask_for_room(durable, context);
+        self.survey_parts(durable, context);
         self.begin_waiting(durable, context);
         for at in 0..self.followers.len() {
             if self.followers[at].fill.as_ref().is_some_and(Fill::waits) {
@@ -97,45 +91,30 @@ impl Primary {
     }
 
     /// Asks the store which of the writes that wait go to where content is.
-    fn ask_for_room(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        let now = context.now;
-        if !self.rooms.asked.is_empty() && now.since(self.rooms.since) >= ROOM_KNOWN_FOR {
-            self.rooms = SpaceAnswers::default();
-        }
-        if self.waiting.is_empty() || !self.is_short_of_space(durable, context) {
+    fn survey_parts(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        if self.waiting.is_empty() || self.room(durable, context) == Room::Free {
             return;
         }
-        if self.rooms.asked.is_empty() {
-            self.rooms.since = now;
-        }
-        let held = self.waiting.iter().filter_map(|request| match &request.what {
-            Request::Write(data) if data.data_blocks() > 0 => Some(data.range),
-            Request::Write(_) | Request::Read(_) | Request::Survey(_) => None,
-        });
-        let asked = &mut self.rooms.asked;
-        let new = held.flat_map(places_of).filter(|place| asked.insert(*place));
-        let new: Vec<u32> = new.take(QUESTIONS_MAX).collect();
         let whole = BlockRange::new(0, durable.config.blocks);
-        for place in new {
-            let place = BlockRange::new(place.saturating_mul(ROOM_BLOCKS), ROOM_BLOCKS);
-            if let Some(range) = place.intersection(whole) {
-                context.read_as_primary(self.term, durable.config.chunk, range, PrimaryRead::Room);
-            }
+        let surveys = self.waiting.iter().filter_map(|request| match &request.what {
+            Request::Write(data) => self.parts.next_survey(data)?.intersection(whole),
+            Request::Read(_) | Request::Survey(_) => None,
+        });
+        for range in surveys.take(SURVEYS_MAX) {
+            context.read_as_primary(self.term, durable.config.chunk, range, PrimaryRead::Parts);
         }
     }
 
-    /// The store has said what is at a place.
-    pub(super) fn on_room(
+    /// The store has said which blocks of some parts have content.
+    pub(super) fn on_parts_surveyed(
         &mut self,
         range: BlockRange,
-        content: Option<BlockData>,
+        content: Option<&BlockData>,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        if content.is_some_and(|content| content.data_blocks() > 0) {
-            self.rooms.filled.insert(range.first / ROOM_BLOCKS);
-            self.begin_waiting(durable, context);
-        }
+        self.parts.on_survey(range, content);
+        self.begin_waiting(durable, context);
     }
 
     fn is_short_of_space(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {

@@ -53,6 +53,7 @@ impl Primary {
         let seq = context.persist(durable, record);
         context.gate.note_own(chunk);
         self.note_for_others(data.range);
+        self.parts.note(&data);
         self.in_flight_bytes += data.data.len();
         *context.in_flight_bytes += data.data.len();
         let (since, ahead) = (context.now, context.bytes_on_their_way());
@@ -139,6 +140,7 @@ impl Primary {
         if reach.term == self.term && reach > self.committed {
             self.commit(reach);
         }
+        self.book_first_writes(durable, context);
         self.release_withheld(durable, context);
         self.drop_finished(context);
         self.try_serve(durable, context);

@@ -356,11 +356,19 @@ impl Replica {
 
     /// What its fills take of the node.
     pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
-        let primary = match &self.role {
+        self.as_primary().into_iter().flat_map(Primary::fills)
+    }
+
+    /// The parts that its first writes may still have to allocate in each store.
+    pub(crate) fn booked(&self) -> impl Iterator<Item = (StoreId, usize)> + '_ {
+        self.as_primary().into_iter().flat_map(Primary::booked)
+    }
+
+    fn as_primary(&self) -> Option<&Primary> {
+        match &self.role {
             Role::Primary(primary) => Some(primary),
             Role::Secondary(_) | Role::Stale | Role::Suspect => None,
-        };
-        primary.into_iter().flat_map(|primary| primary.fills())
+        }
     }
 
     /// What it holds as a primary.

@@ -7,7 +7,8 @@
 //!   ranges are journalled as uncommitted with it;
 //! - a learner never overwrites a block that a later write touched, and takes copies only for the
 //!   process and the fill that they were read for;
-//! - a learner ignores the opening of an earlier fill than its own, and names its fill in every acknowledgement.
+//! - a learner ignores the opening of an earlier fill than its own, and names its fill in every acknowledgement;
+//! - a learner takes no content while its store is full.
 
 use super::{Replica, Role};
 use crate::context::{Context, ReadFor};
@@ -279,6 +280,9 @@ impl Replica {
         if data.range.end() > self.durable.config.blocks {
             return Err(PeerRefusal::NotHeld);
         }
+        if self.declines(&data, context) {
+            return Ok(());
+        }
         if lsn == self.durable.last.next() {
             if let Role::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role {
                 receiving.touched.note(data.range, lsn);
@@ -289,6 +293,14 @@ impl Replica {
         }
         self.acknowledge_prefix(from, context);
         Ok(())
+    }
+
+    /// Whether content is dropped as if the network had lost it. Nothing limits what a learner is sent until its
+    /// primary hears that the store is full, and the store's spare slots are for writes to in-sync replicas.
+    fn declines(&self, data: &BlockData, context: &Context<'_>) -> bool {
+        context.short_of_space
+            && data.data_blocks() > 0
+            && self.durable.config.is_learner(self.durable.replica)
     }
 
     /// What this replica has on stable media once its journal is synced, for its primary.
@@ -365,6 +377,9 @@ impl Replica {
         let config = &self.durable.config;
         if config.is_in_sync(self.durable.replica) {
             // Sent twice, and late: the fill is over.
+            return Ok(());
+        }
+        if self.declines(&copy.data, context) {
             return Ok(());
         }
         let (chunk, blocks) = (config.chunk, config.blocks);

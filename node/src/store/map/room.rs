@@ -47,10 +47,18 @@ impl SlotMap {
     }
 
     /// Slots that the file keeps beyond those needed, as long as the file system has space: an
-    /// eighth, so that a small store does not lose much.
+    /// eighth, so that a small store does not lose much. A file that is shorter than the capacity may not get any
+    /// longer, so it keeps what writes with a position may need, up to half of its slots.
     pub(crate) fn kept(&self) -> u32 {
         let bytes = spare_bytes(u64::from(self.capacity.min(self.grown)) * SLOT_BYTES);
-        u32::try_from(bytes / SLOT_BYTES).unwrap_or(u32::MAX).max(1)
+        let share = u32::try_from(bytes / SLOT_BYTES).unwrap_or(u32::MAX).max(1);
+        let in_flight = if self.grown < self.capacity { self.in_flight_max } else { 0 };
+        share.max(in_flight.min(self.grown / 2))
+    }
+
+    /// Writes with a position may need so many slots from now on.
+    pub(crate) const fn keep_for_writes(&mut self, slots: u32) {
+        self.in_flight_max = slots;
     }
 
     /// Slots that the next checkpoint can allocate for content in memory.

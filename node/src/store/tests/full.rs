@@ -59,6 +59,29 @@ fn without_more(disk: &MemDisk) -> Rig {
 }
 
 #[test]
+fn only_a_file_that_is_shorter_than_the_capacity_keeps_slots_for_the_writes_of_all_nodes() {
+    // Slots that are taken until new writes must wait, and then by those that have a position.
+    let taken = |capacity_slots: u64, in_flight_max| {
+        let disk = MemDisk::new();
+        let options = StoreOptions { capacity_bytes: capacity_slots << 20, ..PROMISED };
+        let mut rig = Rig::try_open(&disk, &options).unwrap();
+        disk.set_capacity(Some(u64::from(SLOTS + 5) << 20));
+        rig.parts.shared.lock().map.keep_for_writes(in_flight_max);
+        let mut used = 0;
+        loop {
+            match rig.append([slot(used, 1)]) {
+                Ok(()) => used += 1,
+                Err(NoSpace::Soon) => assert!(rig.grow()),
+                Err(NoSpace::Full { .. }) => return (used, rig.parts.shared.lock().map.spare()),
+            }
+        }
+    };
+    assert_eq!(taken(1_024, 12), (SLOTS - 12, 12));
+    assert_eq!(taken(1_024, 100), (SLOTS / 2, SLOTS / 2));
+    assert_eq!(taken(u64::from(SLOTS), 12), (SLOTS / 8 * 7, SLOTS / 8));
+}
+
+#[test]
 fn a_store_is_filled_to_its_last_promised_slot_and_again_after_a_trim() {
     let disk = MemDisk::new();
     // When space is short, records of 1 MiB are journalled.
@@ -277,37 +300,4 @@ fn large_writes_never_go_behind_the_end_of_the_file() {
             state.map.grown()
         );
     }
-}
-
-#[test]
-fn short_of_room_what_is_promised_gets_its_slot_without_another_write() {
-    let mut rig = without_more(&MemDisk::new());
-    let rooms = |rig: &Rig| {
-        let range = BlockRange::new(0, CHUNK_BLOCKS);
-        let request = ReadRequest { ticket: 1, chunk: chunk(0), range, survey: false, rooms: true };
-        match Shared::begin_read(&mut rig.parts.shared.lock(), request) {
-            Resolved::Memory(rooms) => rooms.written(),
-            _ => panic!("the disk is asked"),
-        }
-    };
-    assert_eq!(rooms(&rig), []);
-    assert!(rig.parts.shared.lock().give_back(), "writes over what is there wait for it");
-    rig.settle().unwrap();
-    assert_eq!(rooms(&rig), [BlockRange::new(0, CHUNK_BLOCKS)]);
-    assert!(!rig.parts.shared.lock().give_back(), "once");
-}
-
-#[test]
-fn only_where_a_slot_is_a_write_needs_no_room() {
-    let disk = MemDisk::new();
-    let mut rig = Rig::try_open(&disk, &PROMISED).unwrap();
-    rig.append([slot(1, 1)]).unwrap();
-    rig.checkpoint().unwrap();
-    rig.append([slot(2, 1)]).unwrap();
-    let range = BlockRange::new(0, CHUNK_BLOCKS);
-    let request = ReadRequest { ticket: 1, chunk: chunk(0), range, survey: false, rooms: true };
-    let Resolved::Memory(rooms) = Shared::begin_read(&mut rig.parts.shared.lock(), request) else {
-        panic!("the disk is asked");
-    };
-    assert_eq!(rooms.written(), [BlockRange::new(256, 256)], "what is in memory only has none yet");
 }

@@ -48,13 +48,8 @@ fn large_content_is_kept_in_memory_only_until_it_is_durable() {
     let mut rig = rig(&MemDisk::new());
     rig.append([fill(0, 0, 256, 1)]).unwrap();
     let on_disk = |rig: &Rig| {
-        let request = ReadRequest {
-            ticket: 1,
-            chunk: chunk(0),
-            range: BlockRange::new(3, 1),
-            survey: false,
-            rooms: false,
-        };
+        let request =
+            ReadRequest { ticket: 1, chunk: chunk(0), range: BlockRange::new(3, 1), survey: false };
         let resolved = Shared::begin_read(&mut rig.parts.shared.lock(), request);
         matches!(resolved, Resolved::Disk(_))
     };
@@ -103,7 +98,7 @@ fn superseded_places_are_free_after_two_checkpoints() {
 /// A read that has been resolved, but not executed yet.
 fn begun(rig: &Rig, first: u32, count: u32) -> ReadJob {
     let range = BlockRange::new(first, count);
-    let request = ReadRequest { ticket: 9, chunk: chunk(0), range, survey: false, rooms: false };
+    let request = ReadRequest { ticket: 9, chunk: chunk(0), range, survey: false };
     match Shared::begin_read(&mut rig.parts.shared.lock(), request) {
         Resolved::Disk(job) => job,
         Resolved::Memory(_) => panic!("answered from memory"),

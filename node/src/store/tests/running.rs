@@ -70,7 +70,6 @@ impl Live {
             chunk: chunk(n),
             range: BlockRange::new(block, 1),
             survey: false,
-            rooms: false,
         };
         for done in self.opened.store.read(vec![request]) {
             self.answers.insert(done.ticket, done.result);

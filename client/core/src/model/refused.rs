@@ -1,0 +1,98 @@
+//! Writes that a node refuses because a store is full.
+
+use super::judge::fill;
+use super::unaligned::Bench;
+use super::window::{CHUNK_BYTES, CHUNKS, with_large_writes};
+use super::zone::{BLOCKS, CELLS};
+use crate::Io;
+use alloc::vec::Vec;
+use ashlar_types::limit::IO_BYTES_MAX;
+use ashlar_types::message::data::DataMessage;
+
+/// Refuses these writes, and all that follow them at once. Returns their bytes.
+fn refuse_all(bench: &mut Bench, mut sent: Vec<DataMessage>) -> usize {
+    let mut bytes = 0;
+    while let Some(write) = sent.pop() {
+        bytes += write.content_bytes();
+        sent.extend(bench.refuse(&write));
+    }
+    bytes
+}
+
+/// A client whose writes of all chunks but the first one were refused.
+fn with_refused_writes() -> Bench {
+    let (mut bench, sent) = with_large_writes();
+    let bytes = refuse_all(&mut bench, sent);
+    assert_eq!(bytes as u64, u64::from(CHUNKS - 1) * CHUNK_BYTES, "each once");
+    bench
+}
+
+fn write_chunk(chunk: u64) -> Io {
+    Io::Write { offset: chunk * CHUNK_BYTES, data: fill(2, BLOCKS * CELLS) }
+}
+
+/// The chunks that are sent holes within a second, while all content is refused.
+fn holes_within_a_second(bench: &mut Bench) -> Vec<u32> {
+    let mut chunks = Vec::new();
+    for _ in 0..100 {
+        let mut sent = bench.tick();
+        while let Some(write) = sent.pop() {
+            let DataMessage::Write { stamp, data, .. } = &write else { panic!("{write:?}") };
+            if data.data_blocks() == 0 {
+                chunks.push(stamp.chunk.index.0);
+                sent.extend(bench.done(&write));
+            } else {
+                sent.extend(bench.refuse(&write));
+            }
+        }
+    }
+    chunks.sort_unstable();
+    chunks
+}
+
+#[test]
+fn a_large_write_passes_any_number_that_were_refused() {
+    let mut bench = with_refused_writes();
+    assert_eq!(bench.submit(2, write_chunk(0)).len(), 1);
+    assert_eq!(bench.status().doubtful_chunks.len(), CHUNKS as usize - 1, "status names them");
+}
+
+#[test]
+fn little_is_sent_again_while_there_is_no_room() {
+    let mut bench = with_refused_writes();
+    let again = (0..1_000).map(|_| {
+        let sent = bench.tick();
+        refuse_all(&mut bench, sent)
+    });
+    let mibs_in_10_s = again.sum::<usize>() / IO_BYTES_MAX;
+    assert!((40..120).contains(&mibs_in_10_s), "{mibs_in_10_s}");
+}
+
+#[test]
+fn all_follow_within_a_few_round_trips_once_one_is_accepted() {
+    let mut bench = with_refused_writes();
+    let (mut sent, mut done, mut round_trips) = (bench.tick(), 0, 0);
+    while !sent.is_empty() {
+        (done, round_trips) = (done + sent.len(), round_trips + 1);
+        sent = sent.iter().flat_map(|write| bench.done(write)).collect();
+    }
+    assert_eq!(done, CHUNKS as usize - 1);
+    assert!(round_trips <= 6, "{round_trips}");
+}
+
+#[test]
+fn a_trim_does_not_wait_for_space_for_what_it_erases() {
+    let mut bench = with_refused_writes();
+    assert_eq!(bench.submit(2, Io::Zero { offset: 5 * CHUNK_BYTES, len: 2 * CHUNK_BYTES }), []);
+    assert_eq!(holes_within_a_second(&mut bench), [5, 5, 6, 6], "each write, then the trim");
+    assert_eq!(bench.status().requests, CHUNKS as usize - 3);
+}
+
+#[test]
+fn a_write_keeps_its_content_if_anything_of_it_outlives_the_next_request() {
+    let mut bench = with_refused_writes();
+    bench.submit(2, Io::Zero { offset: 5 * CHUNK_BYTES, len: CHUNK_BYTES / 2 });
+    bench.submit(3, write_chunk(6));
+    bench.submit(4, Io::Zero { offset: 6 * CHUNK_BYTES, len: CHUNK_BYTES });
+    assert_eq!(holes_within_a_second(&mut bench), []);
+}

@@ -1,0 +1,46 @@
+//! The turns of chunks whose first writes wait for those of others (`allocations.rs`).
+
+use super::DataCore;
+use crate::allocations::{ALLOCATIONS_MAX, Turn};
+use crate::outbox::Outbox;
+use crate::replica::{Replica, Role};
+use alloc::vec::Vec;
+use ashlar_types::Time;
+
+/// Most chunks whose stores are found busy in one round of turns. Those behind them try with each tick.
+const BUSY_MAX: usize = 64;
+
+impl DataCore {
+    /// Slots that each store here has to keep for writes with a position: those of this node, and of its peers.
+    #[must_use]
+    pub fn slots_to_keep(&self) -> usize {
+        (self.shared.peers() + 1) * ALLOCATIONS_MAX
+    }
+
+    /// Gives the room that has come back to the chunks that have waited longest.
+    pub(super) fn begin_next_first_writes(&mut self, now: Time, out: &mut Outbox) {
+        if !self.allocations.take_news() {
+            return;
+        }
+        let (replicas, mut common) = self.split(now, out);
+        let mut busy = Vec::new();
+        for _ in 0..common.allocations.queue.len() {
+            let Some(chunk) = common.allocations.queue.pop_front() else { break };
+            let Some(Replica { role: Role::Primary(primary), durable, .. }) =
+                replicas.get_mut(&chunk)
+            else {
+                continue;
+            };
+            common.allocations.turn = if busy.is_empty() { Turn::First } else { Turn::Queued };
+            let store = durable.replica.store;
+            if !primary.on_first_writes_turn(durable, &mut common.at(store)) {
+                busy.push(chunk);
+            }
+            if busy.len() == BUSY_MAX {
+                break;
+            }
+        }
+        common.allocations.turn = Turn::Nobody;
+        busy.into_iter().rev().for_each(|chunk| common.allocations.queue.push_front(chunk));
+    }
+}

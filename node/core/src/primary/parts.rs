@@ -1,0 +1,127 @@
+//! What a primary knows about the parts of its chunk: which have content, and so a slot in every in-sync replica.
+//!
+//! Every change of the chunk passes here, so what is known stays true for the whole term. The rest is learned from
+//! surveys of the store.
+
+use alloc::collections::BTreeMap;
+use ashlar_types::limit::{ROOM_BLOCKS, SURVEY_BLOCKS_MAX};
+use ashlar_types::{BlockData, BlockRange, Sums};
+use core::ops::Range;
+
+/// One bit for each part of a group.
+type Mask = u16;
+
+/// Parts of one survey.
+const GROUP_PARTS: u32 = Mask::BITS;
+
+const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == SURVEY_BLOCKS_MAX);
+
+/// In the order of what a write to such a part has to fear.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum PartState {
+    Allocated,
+    Unknown,
+    Empty,
+}
+
+#[derive(Debug, Default)]
+struct Group {
+    allocated: Mask,
+    empty: Mask,
+    /// While a survey is under way: the parts that have not changed since it was asked for.
+    surveyed: Option<Mask>,
+}
+
+impl Group {
+    fn set(&mut self, part: u32, state: PartState) {
+        let bit = bit_of(part);
+        let only = |wanted| if state == wanted { bit } else { 0 };
+        self.allocated = self.allocated & !bit | only(PartState::Allocated);
+        self.empty = self.empty & !bit | only(PartState::Empty);
+        self.surveyed = self.surveyed.map(|unchanged| unchanged & !bit);
+    }
+
+    const fn get(&self, part: u32) -> PartState {
+        if self.allocated & bit_of(part) != 0 {
+            PartState::Allocated
+        } else if self.empty & bit_of(part) != 0 {
+            PartState::Empty
+        } else {
+            PartState::Unknown
+        }
+    }
+}
+
+const fn bit_of(part: u32) -> Mask {
+    1 << (part % GROUP_PARTS)
+}
+
+/// The parts that a range touches.
+fn parts_of(range: BlockRange) -> Range<u32> {
+    range.first / ROOM_BLOCKS..range.end().div_ceil(ROOM_BLOCKS)
+}
+
+fn parts_in(group: u32) -> Range<u32> {
+    group * GROUP_PARTS..(group + 1) * GROUP_PARTS
+}
+
+/// See the module. Only groups that were written to or surveyed take memory.
+#[derive(Debug, Default)]
+pub(super) struct Parts(BTreeMap<u32, Group>);
+
+impl Parts {
+    fn get(&self, part: u32) -> PartState {
+        self.0.get(&(part / GROUP_PARTS)).map_or(PartState::Unknown, |group| group.get(part))
+    }
+
+    /// The state of each part in which a write puts content.
+    pub(super) fn written_by(&self, data: &BlockData) -> impl Iterator<Item = PartState> {
+        let parts = if data.data_blocks() > 0 { parts_of(data.range) } else { 0..0 };
+        parts.map(|part| self.get(part))
+    }
+
+    /// A write has got a position.
+    pub(super) fn note(&mut self, data: &BlockData) {
+        let parts = parts_of(data.range);
+        if matches!(data.sums, Sums::Full(_)) {
+            for part in parts {
+                self.0.entry(part / GROUP_PARTS).or_default().set(part, PartState::Allocated);
+            }
+            return;
+        }
+        let only_holes = data.data_blocks() == 0;
+        let whole = data.range.first.div_ceil(ROOM_BLOCKS)..data.range.end() / ROOM_BLOCKS;
+        let groups = parts.start / GROUP_PARTS..parts.end.div_ceil(GROUP_PARTS);
+        for (number, group) in self.0.range_mut(groups) {
+            for part in parts_in(*number).filter(|part| parts.contains(part)) {
+                let is_empty = whole.contains(&part) || group.get(part) == PartState::Empty;
+                let state =
+                    if only_holes && is_empty { PartState::Empty } else { PartState::Unknown };
+                group.set(part, state);
+            }
+        }
+    }
+
+    /// The blocks to survey next for a write that waits, if any; they count as asked for.
+    pub(super) fn next_survey(&mut self, data: &BlockData) -> Option<BlockRange> {
+        parts_of(data.range).filter(|_| data.data_blocks() > 0).find_map(|part| {
+            let number = part / GROUP_PARTS;
+            let group = self.0.entry(number).or_default();
+            let is_needed = group.get(part) == PartState::Unknown && group.surveyed.is_none();
+            is_needed.then(|| {
+                group.surveyed = Some(Mask::MAX);
+                BlockRange::new(number * SURVEY_BLOCKS_MAX, SURVEY_BLOCKS_MAX)
+            })
+        })
+    }
+
+    /// The store has answered a survey, or has failed to.
+    pub(super) fn on_survey(&mut self, range: BlockRange, content: Option<&BlockData>) {
+        let Some(group) = self.0.get_mut(&(range.first / SURVEY_BLOCKS_MAX)) else { return };
+        let Some((unchanged, content)) = group.surveyed.take().zip(content) else { return };
+        let parts = content.written().into_iter().flat_map(parts_of);
+        let allocated = parts.fold(0, |mask, part| mask | bit_of(part));
+        group.allocated = group.allocated & !unchanged | allocated & unchanged;
+        group.empty = group.empty & !unchanged | !allocated & unchanged;
+    }
+}

@@ -1,0 +1,172 @@
+//! A node has few first writes in flight to each store, so that a store which fills up has a slot for each of them
+//! (design.md section 8).
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use crate::common::*;
+use ashlar_node_core::Input;
+use ashlar_types::message::cluster::{Change, ControlDown};
+use ashlar_types::message::data::{DataMessage, History, Stamp};
+use ashlar_types::{
+    BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId, RequestId,
+    StartNumber, Sums,
+};
+use bytes::Bytes;
+use std::ops::Range;
+use std::time::Duration;
+
+type Sent = Vec<(NodeId, DataMessage)>;
+
+/// Of writes to one part each, so many get a position at once.
+const AT_ONCE: usize = 13;
+
+fn chunk_of(index: u32) -> ChunkId {
+    ChunkId { index: ChunkIndex(index), ..chunk() }
+}
+
+fn config_of(index: u32, secondaries: [u32; 2]) -> ChunkConfig {
+    let in_sync = [1].into_iter().chain(secondaries).map(replica).collect();
+    ChunkConfig { chunk: chunk_of(index), blocks: 64 * 256, in_sync, ..config(1) }
+}
+
+fn ack(hands: &mut Hands, peer: u32, index: u32, counter: u64) -> Sent {
+    let (chunk, epoch, start) = (chunk_of(index), Epoch(1), StartNumber(1));
+    let lsn = Lsn { counter, ..Lsn::opening(term(1, 1)) };
+    let mut sent =
+        hands.peer_says(peer, DataMessage::MirrorAck { chunk, epoch, lsn, start, fill: None });
+    sent.extend(hands.feed(Input::BatchEnd));
+    sent
+}
+
+/// Node 1 serves a chunk for each pair of secondaries.
+fn serving_all(pairs: &[[u32; 2]]) -> Hands {
+    let mut hands = serving(config_of(0, *pairs.first().unwrap()));
+    for (index, pair) in (0..).zip(pairs).skip(1) {
+        hands.feed(order(ControlDown::Configs(vec![config_of(index, *pair)])));
+        hands.sync();
+        for peer in pair {
+            let (chunk, history) = (chunk_of(index), History::default());
+            let answer =
+                DataMessage::Collected { chunk, epoch: Epoch(1), term: term(1, 1), history };
+            hands.peer_says(*peer, answer);
+        }
+        hands.sync();
+        for peer in pair {
+            ack(&mut hands, *peer, index, 0);
+        }
+    }
+    assert_eq!(hands.core.unserved(), 0);
+    hands
+}
+
+fn submit(hands: &mut Hands, index: u32, data: BlockData) -> Sent {
+    let id = RequestId(u64::from(index) << 32 | u64::from(data.range.first));
+    let stamp = Stamp { chunk: chunk_of(index), ..stamp(1) };
+    hands.client_says(DataMessage::Write { id, stamp, data })
+}
+
+/// Writes a block to each of these parts; returns how many of the writes get a position.
+fn write_parts(hands: &mut Hands, index: u32, parts: Range<u32>) -> usize {
+    parts.map(|part| begun(&submit(hands, index, block(part * 256, 1))).len()).sum()
+}
+
+/// The chunks of the writes that are mirrored, to two secondaries each.
+fn begun(sent: &Sent) -> Vec<u32> {
+    let chunks = sent.iter().filter_map(|(_, message)| match message {
+        DataMessage::Mirror { chunk, .. } => Some(chunk.index.0),
+        _ => None,
+    });
+    chunks.step_by(2).collect()
+}
+
+#[test]
+fn first_writes_of_all_chunks_share_a_limit_and_other_writes_pass_them() {
+    let mut hands = serving_all(&[[2, 3], [2, 3]]);
+    assert_eq!(write_parts(&mut hands, 0, 0..10), 10);
+    assert_eq!(write_parts(&mut hands, 1, 0..10), AT_ONCE - 10);
+    assert_eq!(begun(&submit(&mut hands, 1, block(1, 1))), [1], "its part has a write");
+    let trim = BlockData::holes(BlockRange::new(20 * 256, 256));
+    assert_eq!(begun(&submit(&mut hands, 1, trim)), [1]);
+    assert_eq!(hands.core.slots_to_keep(), 3 * 16);
+}
+
+#[test]
+fn each_store_has_to_answer_before_more_follow() {
+    let mut hands = serving_all(&[[2, 3], [2, 3]]);
+    write_parts(&mut hands, 0, 0..13);
+    assert_eq!(write_parts(&mut hands, 1, 0..30), 0);
+    // The first of the queue may have two more.
+    assert_eq!(begun(&hands.sync()), [1, 1]);
+    assert_eq!(begun(&ack(&mut hands, 2, 0, 13)), []);
+    assert_eq!(begun(&ack(&mut hands, 3, 0, 13)).len(), 13);
+}
+
+#[test]
+fn chunks_that_have_waited_go_before_the_chunk_that_has_made_room() {
+    let mut hands = serving_all(&[[2, 3], [2, 3]]);
+    write_parts(&mut hands, 0, 0..13);
+    write_parts(&mut hands, 1, 0..30);
+    write_parts(&mut hands, 0, 13..30);
+    let mut sent = ack(&mut hands, 2, 0, 13);
+    sent.extend(ack(&mut hands, 3, 0, 13));
+    sent.extend(hands.sync());
+    assert_eq!(begun(&sent).first(), Some(&1));
+    assert!(begun(&sent).contains(&0), "in turns");
+}
+
+#[test]
+fn a_store_that_hangs_holds_up_no_first_writes_to_others() {
+    let mut hands = serving_all(&[[2, 3], [2, 4]]);
+    write_parts(&mut hands, 0, 0..30);
+    hands.sync();
+    ack(&mut hands, 2, 0, 13);
+    assert!(write_parts(&mut hands, 1, 0..30) >= AT_ONCE - 2);
+}
+
+#[test]
+fn chunks_that_wait_behind_a_slow_store_propose_its_removal_as_well() {
+    let mut hands = serving_all(&[[2, 3], [2, 3], [2, 3], [2, 4]]);
+    write_parts(&mut hands, 0, 0..13);
+    write_parts(&mut hands, 1, 0..2);
+    write_parts(&mut hands, 2, 0..2);
+    hands.sync();
+    hands.sync();
+    ack(&mut hands, 2, 0, 13);
+    ack(&mut hands, 2, 1, 2);
+    for _ in 0..11 {
+        assert_eq!(hands.proposed, []);
+        for peer in 2..=4 {
+            hands.peer_says(peer, beat());
+        }
+        hands.tick_after(Duration::from_millis(95));
+    }
+    let is_of_3 = |change: &Change| matches!(change, Change::RemoveSecondary { replica, .. } if replica.node.0 == 3);
+    assert!(hands.proposed.iter().all(is_of_3));
+    assert_eq!(hands.proposed.len(), 3, "one of them has no write in flight");
+}
+
+#[test]
+fn a_primary_that_is_replaced_gives_its_share_back() {
+    let mut hands = serving_all(&[[2, 3], [2, 3]]);
+    write_parts(&mut hands, 0, 0..13);
+    write_parts(&mut hands, 1, 0..5);
+    let (epoch, primary) = (Epoch(2), replica(2));
+    let next = ChunkConfig { epoch, elected: epoch, primary, ..config_of(0, [2, 3]) };
+    hands.feed(order(ControlDown::Configs(vec![next])));
+    assert_eq!(begun(&hands.feed(Input::BatchEnd)), [1; 5]);
+}
+
+#[test]
+fn writes_to_parts_that_had_content_before_the_term_go_on_once_the_store_has_said_so() {
+    let mut hands = serving_all(&[[2, 3]]);
+    assert_eq!(write_parts(&mut hands, 0, 0..32), AT_ONCE);
+    hands.tick_after(Duration::from_millis(50));
+    let mut sent = vec![];
+    for (ticket, range) in std::mem::take(&mut hands.reads) {
+        let sums =
+            Sums::Mixed(range.blocks().map(|block| (block % 256 == 9).then_some(0)).collect());
+        let content = Some(BlockData { range, sums, data: Bytes::new() });
+        sent.extend(hands.feed(Input::BlocksRead { ticket, content }));
+    }
+    assert_eq!(begun(&sent).len(), 32 - AT_ONCE);
+}
