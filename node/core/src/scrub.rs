@@ -6,8 +6,11 @@
 //!
 //! Pace: an idle node scrubs at its full rate; one with work to do only as fast as the cycle needs. A
 //! cycle that is done early rests until the next is due. One read is under way at a time.
+//!
+//! A replica that is not in use when it has its turn, as many are just after a start, is read once it is.
 
 use crate::timing::Timing;
+use alloc::collections::VecDeque;
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
 
@@ -16,11 +19,37 @@ pub(crate) const SCRUB_BLOCKS: u32 = 64;
 /// What a read costs besides its bytes, so that the scrub of a thin chunk is paced too.
 const READ_COST: u64 = BLOCK_SIZE as u64;
 
+/// Most replicas that are found to be not in use at a time.
+const LOOKS_MAX: usize = 256;
+
+/// What the scrub finds of a chunk in its store.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Scrubbed {
+    /// A replica of so many blocks.
+    Now(u32),
+    /// One that is not in use.
+    Later,
+    /// No replica.
+    Never,
+}
+
+/// Which replica is the next of a cycle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Turn {
+    /// The one behind this chunk, or the first.
+    After(Option<ChunkId>),
+    /// All have had their turn.
+    Over,
+}
+
 /// Where the scrub is, and how much it may read.
 #[derive(Debug)]
 pub(crate) struct Scrub {
-    /// The next blocks to be read; `None` at rest between two cycles.
-    at: Option<(Option<ChunkId>, u32)>,
+    at: Turn,
+    /// The next blocks to be read.
+    next: Option<(ChunkId, u32)>,
+    /// The same of replicas that were not in use.
+    postponed: VecDeque<(ChunkId, u32)>,
     reading: bool,
     began: Time,
     last_tick: Time,
@@ -39,9 +68,10 @@ pub(crate) struct Scrub {
 
 impl Scrub {
     pub(crate) const fn new(now: Time) -> Self {
-        let at = Some((None, 0));
         Self {
-            at,
+            at: Turn::After(None),
+            next: None,
+            postponed: VecDeque::new(),
             reading: false,
             began: now,
             last_tick: now,
@@ -65,7 +95,7 @@ impl Scrub {
     pub(crate) fn state(&self) -> ScrubState {
         let share = self.done.saturating_mul(1_000) / self.used.max(1);
         let share = u32::try_from(share).unwrap_or(u32::MAX).min(999);
-        let done_permille = if self.at.is_none() { 1_000 } else { share };
+        let done_permille = if self.at == Turn::Over { 1_000 } else { share };
         ScrubState { cycles: self.cycles, done_permille, bytes_per_second: self.rate }
     }
 
@@ -88,38 +118,50 @@ impl Scrub {
         let paid = earned.min(self.owed);
         self.owed -= paid;
         self.budget = self.budget.saturating_add(earned - paid).min(full);
-        if self.at.is_none() && now.since(self.began) >= timing.scrub_cycle {
+        if self.at == Turn::Over && now.since(self.began) >= timing.scrub_cycle {
             self.began = now;
-            self.at = Some((None, 0));
+            (self.at, self.next) = (Turn::After(None), None);
+            self.postponed.clear();
             self.done = 0;
         }
     }
 
-    /// What to read now, if anything: `next` gives the first chunk behind the given one, or the
-    /// first of all, with its blocks.
+    /// What to read now, if anything: `after` gives the store's first chunk behind the given one, or the first of all.
     pub(crate) fn take(
         &mut self,
-        next: impl Fn(Option<ChunkId>) -> Option<(ChunkId, u32)>,
-        blocks_of: impl Fn(ChunkId) -> Option<u32>,
+        after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
+        look: impl Fn(ChunkId) -> Scrubbed,
     ) -> Option<(ChunkId, BlockRange)> {
         if self.reading || self.budget < READ_COST {
             return None;
         }
-        let (chunk, first) = self.at?;
-        let inside = chunk.and_then(|chunk| {
-            let blocks = blocks_of(chunk).filter(|blocks| first < *blocks)?;
-            Some((chunk, first, blocks))
-        });
-        let found = inside.or_else(|| next(chunk).map(|(chunk, blocks)| (chunk, 0, blocks)));
-        let Some((chunk, first, blocks)) = found else {
-            self.at = None;
-            self.cycles += 1;
-            return None;
-        };
-        let count = SCRUB_BLOCKS.min(blocks - first);
-        self.at = Some((Some(chunk), first + count));
-        self.reading = true;
-        Some((chunk, BlockRange::new(first, count)))
+        let is_resting = self.at == Turn::Over;
+        let looks = if is_resting { LOOKS_MAX.min(self.postponed.len() + 1) } else { LOOKS_MAX };
+        for _ in 0..looks {
+            let (chunk, first) = self.next.take().or_else(|| self.next_replica(&after))?;
+            match look(chunk) {
+                Scrubbed::Now(blocks) if first < blocks => {
+                    let range = BlockRange::new(first, SCRUB_BLOCKS.min(blocks - first));
+                    self.next = (range.end() < blocks).then_some((chunk, range.end()));
+                    self.reading = true;
+                    return Some((chunk, range));
+                }
+                Scrubbed::Later => self.postponed.push_back((chunk, first)),
+                Scrubbed::Now(_) | Scrubbed::Never => {}
+            }
+        }
+        None
+    }
+
+    fn next_replica(
+        &mut self,
+        after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
+    ) -> Option<(ChunkId, u32)> {
+        let Turn::After(last) = self.at else { return self.postponed.pop_front() };
+        let chunk = after(last);
+        self.at = if chunk.is_some() { Turn::After(chunk) } else { Turn::Over };
+        self.cycles += u64::from(chunk.is_none());
+        chunk.map(|chunk| (chunk, 0))
     }
 
     /// The read has been answered.

@@ -101,6 +101,21 @@ fn an_idle_node_reads_everything_once_in_a_cycle_and_then_rests() {
 }
 
 #[test]
+fn a_replica_that_was_not_in_use_at_its_turn_is_read_once_it_is() {
+    scrub_at(MIB, Duration::from_secs(60));
+    let [learning, _] = without_2_in_sync();
+    let (mut hands, _) = Hands::with(2, learning);
+    hands.tick_after(millis(1_000));
+    assert_eq!((asked(&hands), hands.core.scrub_cycles(StoreId(2))), (vec![], 1));
+    hands.feed(order(ControlDown::Configs(vec![config(3)])));
+    hands.tick_after(millis(100));
+    assert_eq!(asked(&hands), [BlockRange::new(0, 16)]);
+    answer(&mut hands, Some(0));
+    hands.tick_after(millis(100));
+    assert_eq!(asked(&hands), [], "once");
+}
+
+#[test]
 fn the_scrub_keeps_to_its_rate() {
     scrub_at(MIB, Duration::from_secs(60));
     let mut hands = serving(ChunkConfig { blocks: 4_096, ..config(1) });

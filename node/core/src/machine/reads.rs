@@ -3,8 +3,8 @@
 use super::DataCore;
 use crate::context::ReadFor;
 use crate::outbox::{Alarm, Effect, Endpoint, Outbox, ReadTicket};
-use crate::replica::{Replica, Role};
-use crate::scrub::digest;
+use crate::replica::Role;
+use crate::scrub::{Scrubbed, digest};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, ChunkId, StoreId, Time};
 use core::ops::Bound;
@@ -13,18 +13,18 @@ impl DataCore {
     /// Starts the scrub's next read of a store, if its budget allows.
     pub(super) fn continue_scrubbing(&mut self, now: Time, store: StoreId, out: &mut Outbox) {
         let replicas = &self.replicas;
-        let whole = |(chunk, replica): (&ChunkId, &Replica)| {
-            let scrubbed = replica.store() == store && replica.is_scrubbed();
-            scrubbed.then_some((*chunk, replica.durable.config.blocks))
+        let after = |last: Option<ChunkId>| {
+            let mut behind =
+                replicas.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
+            behind.find(|(_, replica)| replica.store() == store).map(|(chunk, _)| *chunk)
         };
-        let next = |after: Option<ChunkId>| {
-            let behind = after.map_or(Bound::Unbounded, Bound::Excluded);
-            replicas.range((behind, Bound::Unbounded)).find_map(whole)
+        let look = |chunk| match replicas.get(&chunk).filter(|replica| replica.store() == store) {
+            Some(replica) if replica.is_scrubbed() => Scrubbed::Now(replica.durable.config.blocks),
+            Some(_) => Scrubbed::Later,
+            None => Scrubbed::Never,
         };
-        let blocks_of =
-            |chunk: ChunkId| replicas.get_key_value(&chunk).and_then(whole).map(|w| w.1);
         let Some(part) = self.stores.get_mut(store) else { return };
-        let Some((chunk, range)) = part.scrub.take(next, blocks_of) else { return };
+        let Some((chunk, range)) = part.scrub.take(after, look) else { return };
         self.with_replica(now, chunk, out, |replica, context| {
             context.read(chunk, range, ReadFor::Scrub(replica.durable.last));
         });

@@ -7,7 +7,7 @@ use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, Epoch, Lsn, NodeId};
 
 impl Replica {
-    /// Whether the scrub reads this replica. Learners and stale replicas are skipped, as nobody reads them.
+    /// Whether the scrub reads this replica now. Nobody reads learners and stale replicas, nor repairs them.
     pub(crate) fn is_scrubbed(&self) -> bool {
         match &self.role {
             Role::Primary(primary) => primary.is_serving(),
