@@ -75,7 +75,7 @@ fn reports() -> ControlUp {
 /// The same of a node that has no stream itself.
 fn relayed_reports() -> ControlUp {
     let message = Box::new(reports());
-    ControlUp::Relayed(Relayed { node: NodeId(2), store: StoreId(2), message })
+    ControlUp::Relayed(Relayed { node: NodeId(2), store: StoreId(2), start: None, message })
 }
 
 #[tokio::test]

@@ -28,7 +28,8 @@ use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlDown, Proposal};
 use ashlar_types::message::data::Network;
 use ashlar_types::{
-    ChunkConfig, ChunkId, ControlTerm, Epoch, Generation, NodeId, ReplicaId, Time, VolumeId,
+    ChunkConfig, ChunkId, ControlTerm, Epoch, Generation, NodeId, ReplicaId, StartNumber, Time,
+    VolumeId,
 };
 use ashlar_zone_raft::ProposeError;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,6 +108,8 @@ pub(super) struct Lead {
     pub(super) doubted: BTreeMap<NodeId, Time>,
     /// Nodes whose stream is gone, and the peers that relay for them.
     pub(super) relays: BTreeMap<NodeId, Relay>,
+    /// The last process of each node that has registered, or was relayed.
+    pub(super) starts: BTreeMap<NodeId, StartNumber>,
     /// By log index.
     pub(super) pending: BTreeMap<u64, Option<Pending>>,
     pub(super) attachments: Vec<Attaching>,
@@ -153,6 +156,7 @@ impl Lead {
             sessions: BTreeMap::new(),
             doubted: BTreeMap::new(),
             relays: BTreeMap::new(),
+            starts: BTreeMap::new(),
             pending: BTreeMap::new(),
             attachments: Vec::new(),
             unsure: UnconfirmedCalls::default(),

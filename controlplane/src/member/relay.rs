@@ -184,9 +184,9 @@ impl Member {
 
     /// Handles a message of a node that the peer with the stream `key` relayed. It is ignored while
     /// the node's own stream works, and if the node is not registered with this store or has a
-    /// store that was revoked since.
+    /// store that was revoked since. So is what an earlier process said, which may have waited at another peer.
     pub(super) fn on_relayed(&mut self, now: Now, key: SessionKey, by: NodeId, said: Relayed) {
-        let Relayed { node, store, message } = said;
+        let Relayed { node, store, start, message } = said;
         let Some(lead) = &mut self.lead else { return };
         let known = self.state.node(node).is_some_and(|record| {
             record.stores.contains(&store) && self.state.check_revoked(record).is_ok()
@@ -194,6 +194,14 @@ impl Member {
         if !known || verdict::is_fresh(now.time, node, &lead.seen) {
             tracing::debug!(%node, %by, known, "ignored a message of a node that a peer relayed");
             return;
+        }
+        if let Some(start) = start {
+            let last = lead.starts.entry(node).or_insert(start);
+            if start < *last {
+                tracing::debug!(%node, %by, "ignored a relayed message of an earlier process");
+                return;
+            }
+            *last = start;
         }
         if lead.relays.get(&node).is_none_or(|relay| relay.by != key) {
             tracing::info!(%node, %by, "a peer relays for a node without a stream");

@@ -288,6 +288,7 @@ impl Member {
         session.active = true;
         session.due = Due::everything();
         lead.relays.remove(&node);
+        lead.starts.insert(node, session.registration.start);
         for message in std::mem::take(&mut session.waiting) {
             self.on_node_said(now, key, message, out);
         }

@@ -580,7 +580,7 @@ fn evidence(by: u32, cut_off: u32) -> Vec<PeerEvidence> {
 
 fn relayed(number: u32, message: ControlUp) -> ControlUp {
     let (node, store) = (NodeId(number), registration(number).stores[0]);
-    ControlUp::Relayed(Relayed { node, store, message: Box::new(message) })
+    ControlUp::Relayed(Relayed { node, store, start: None, message: Box::new(message) })
 }
 
 fn registration(number: u32) -> Registration {

@@ -424,7 +424,10 @@ impl DataCore {
         match message {
             // Without a stream the message is dropped: the peer chooses another relay.
             DataMessage::Relay { store, message } if self.uplink.is_open() => {
-                let relayed = Relayed { node: from, store, message };
+                // Without a connection to it, the process that was known last may be an earlier one.
+                let process = self.peers.process(from).filter(|_| self.peers.reachable(from));
+                let start = process.map(|process| process.start);
+                let relayed = Relayed { node: from, store, start, message };
                 out.push(Effect::Control(ControlUp::Relayed(relayed)));
             }
             DataMessage::Relayed { order } => {

@@ -199,7 +199,8 @@ fn a_node_hands_on_only_while_it_has_a_stream_and_both_ways() {
     assert!(says(&mut hands).is_empty(), "it would end here");
     hands.feed(Input::ControlUp);
     let message = Box::new(ControlUp::Propose(vec![]));
-    let expected = Relayed { node: NodeId(3), store: StoreId(3), message };
+    let expected =
+        Relayed { node: NodeId(3), store: StoreId(3), start: Some(StartNumber(1)), message };
     assert_eq!(says(&mut hands), [Effect::Control(ControlUp::Relayed(expected))]);
     let message = ControlDown::AskToFollow(vec![(chunk(), Epoch(1))]);
     let relay = ControlDown::Relay { to: NodeId(3), message: Box::new(message.clone()) };

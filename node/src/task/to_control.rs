@@ -9,7 +9,7 @@ use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
     Change, ControlUp, Heartbeat, HeldConfig, Proposal, Relayed, ReplicaReport,
 };
-use ashlar_types::{ChunkId, NodeId, ReplicaId, StoreId, VolumeId};
+use ashlar_types::{ChunkId, NodeId, ReplicaId, StartNumber, StoreId, VolumeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use tokio::sync::mpsc;
@@ -84,7 +84,7 @@ struct Waiting {
     /// The answer to the last question.
     configs: Option<Vec<HeldConfig>>,
     /// The same of nodes without a stream, with one of their stores.
-    relayed: BTreeMap<NodeId, (StoreId, Self)>,
+    relayed: BTreeMap<NodeId, (StoreId, Option<StartNumber>, Self)>,
     /// The last message was a heartbeat.
     has_beaten: bool,
     /// The last message but heartbeats was the node's own.
@@ -129,9 +129,13 @@ impl Waiting {
                 }
             }
             ControlUp::Configs(held) => self.configs = Some(held),
-            ControlUp::Relayed(Relayed { node, store, message }) => {
-                let (known, waiting) = self.relayed.entry(node).or_default();
-                *known = store;
+            ControlUp::Relayed(Relayed { node, store, start, message }) => {
+                let (known, process, waiting) = self.relayed.entry(node).or_default();
+                if start.zip(*process).is_some_and(|(new, before)| new != before) {
+                    // What the process before said must not pass as this one's.
+                    *waiting = Self::default();
+                }
+                (*known, *process) = (store, start.or(*process));
                 waiting.put(*message);
             }
         }
@@ -176,12 +180,12 @@ impl Waiting {
         let mut later = self.relayed.range((after, Bound::Unbounded));
         let node = *later.next().or_else(|| self.relayed.first_key_value())?.0;
         self.last_relayed = Some(node);
-        let (store, waiting) = self.relayed.get_mut(&node)?;
-        let (store, message) = (*store, waiting.take());
+        let (store, start, waiting) = self.relayed.get_mut(&node)?;
+        let (store, start, message) = (*store, *start, waiting.take());
         if waiting.is_empty() {
             self.relayed.remove(&node);
         }
-        Some(ControlUp::Relayed(Relayed { node, store, message: Box::new(message?) }))
+        Some(ControlUp::Relayed(Relayed { node, store, start, message: Box::new(message?) }))
     }
 }
 
@@ -255,6 +259,7 @@ mod tests {
             control.say(ControlUp::Relayed(Relayed {
                 node: NodeId(2),
                 store: StoreId(2),
+                start: None,
                 message,
             }));
         }
@@ -269,8 +274,12 @@ mod tests {
                 })
                 .collect(),
         );
-        let of_peer =
-            Relayed { node: NodeId(2), store: StoreId(2), message: Box::new(report(7, 5_000)) };
+        let of_peer = Relayed {
+            node: NodeId(2),
+            store: StoreId(2),
+            start: None,
+            message: Box::new(report(7, 5_000)),
+        };
         let expected = [
             ControlUp::Heartbeat(Heartbeat::default()),
             ControlUp::Relayed(of_peer),
@@ -283,7 +292,7 @@ mod tests {
 
     fn relayed(node: u32, up: ControlUp) -> ControlUp {
         let (node, store) = (NodeId(node), StoreId(u128::from(node)));
-        ControlUp::Relayed(Relayed { node, store, message: Box::new(up) })
+        ControlUp::Relayed(Relayed { node, store, start: None, message: Box::new(up) })
     }
 
     #[test]

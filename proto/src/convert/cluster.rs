@@ -77,6 +77,7 @@ impl From<&ControlUp> for v1::NodeUp {
             ControlUp::Relayed(relayed) => Message::Relayed(Box::new(v1::RelayedUp {
                 node: relayed.node.0,
                 store: relayed.store.to_string(),
+                start: relayed.start.map_or(0, |start| start.0),
                 message: Some(Box::new(Self::from(&*relayed.message))),
             })),
             ControlUp::Configs(held) => Message::Configs(v1::HeldConfigs {
@@ -136,6 +137,7 @@ fn relayed(wire: &v1::RelayedUp) -> Converted<Relayed> {
         NodeMessage::Up(up) => Ok(Relayed {
             node: node(wire.node, "relayed.node")?,
             store: id(&wire.store, "relayed.store")?,
+            start: (wire.start > 0).then_some(StartNumber(wire.start)),
             message: Box::new(up),
         }),
         NodeMessage::Registration(_) => Err(ConvertError::Range("relayed.message")),

@@ -147,7 +147,12 @@ fn ups() -> Vec<ControlUp> {
 
 fn relayed(message: ControlUp) -> ControlUp {
     let (node, store) = (NodeId(3), StoreId(99));
-    ControlUp::Relayed(Relayed { node, store, message: Box::new(message) })
+    ControlUp::Relayed(Relayed {
+        node,
+        store,
+        start: Some(StartNumber(7)),
+        message: Box::new(message),
+    })
 }
 
 #[test]

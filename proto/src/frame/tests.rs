@@ -106,7 +106,7 @@ fn relay_of(message: ControlUp) -> Frame {
 #[test]
 fn a_relay_within_a_relay_is_no_frame() {
     let empty = || Box::new(ControlUp::Replicas(vec![]));
-    let within = Relayed { node: NodeId(1), store: StoreId(9), message: empty() };
+    let within = Relayed { node: NodeId(1), store: StoreId(9), start: None, message: empty() };
     let up =
         DataMessage::Relay { store: StoreId(9), message: Box::new(ControlUp::Relayed(within)) };
     let message = Box::new(ControlDown::Configs(vec![]));

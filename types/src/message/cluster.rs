@@ -71,6 +71,8 @@ pub struct Relayed {
     pub node: NodeId,
     /// One of that node's stores.
     pub store: StoreId,
+    /// Its process, if the relay knows it.
+    pub start: Option<StartNumber>,
     /// The message.
     pub message: Box<ControlUp>,
 }

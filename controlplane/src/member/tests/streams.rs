@@ -197,7 +197,28 @@ fn what_a_peer_relays_for_another_store_or_for_a_node_that_is_heard_is_void() {
     assert_eq!(says(&mut world, relayed(1, beat())), 0, "it has a stream of its own");
     world.relay(1, 3);
     world.millis += 3_000;
-    let foreign = Relayed { node: NodeId(1), store: StoreId(77), message: Box::new(beat()) };
+    let foreign =
+        Relayed { node: NodeId(1), store: StoreId(77), start: None, message: Box::new(beat()) };
     assert_eq!(says(&mut world, ControlUp::Relayed(foreign)), 0, "that store is not registered");
     assert_eq!(says(&mut world, relayed(1, beat())), 1);
+}
+
+#[test]
+fn what_a_peer_relays_for_an_earlier_process_is_void() {
+    let mut world = World::new(14);
+    world.settle();
+    let leader = world.serving().unwrap();
+    let session = world.nodes[&2].session.unwrap().1;
+    world.relay(1, 3);
+    world.millis += 3_000;
+    let registered = registration(1).start.0;
+    let mut is_heard = |later: u64| {
+        let (start, store) = (StartNumber(registered + later), registration(1).stores[0]);
+        let message = Box::new(ControlUp::Heartbeat(Heartbeat::default()));
+        let said = Relayed { node: NodeId(1), store, start: Some(start), message };
+        world.feed(leader, Input::NodeSaid { session, message: ControlUp::Relayed(said) });
+        let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
+        member.lead.as_mut().unwrap().relays.remove(&NodeId(1)).is_some()
+    };
+    assert_eq!([0, 2, 1, 0, 2].map(&mut is_heard), [true, true, false, false, true]);
 }
