@@ -3,7 +3,7 @@
 //! Elections have their own resources: they are planned before anything else, are committed in
 //! entries of their own, wait for no other change of their chunk, and Raft reserves room for them
 //! (`controlplane/raft/src/driver.rs`). The most urgent come first: chunks of attached volumes,
-//! then those that have waited longest.
+//! then those with a single replica, then those that have waited longest.
 //!
 //! A node that dies may lead a hundred thousand chunks. One plan looks at as many of them as can be elected for now, and
 //! at those first that somebody uses.
@@ -192,9 +192,12 @@ impl<'a> Primaries<'a> {
         if seen.quiet_elections_left(self.now) == 0 {
             quiet.clear();
         }
+        // Where not all have their turn, those that lack a replica already need not wait for it.
+        let short_max = if quiet.len() > QUIET_AT_ONCE { QUIET_AT_ONCE } else { 0 };
+        let short = in_turn(state.short().iter(), seen.turn(), short_max);
         let used = in_turn(used.iter(), seen.turn(), USED_AT_ONCE);
         let quiet = in_turn(quiet.iter(), seen.turn(), QUIET_AT_ONCE);
-        let due = used.chain(quiet).filter_map(|chunk| state.config(chunk));
+        let due = used.chain(short).chain(quiet).filter_map(|chunk| state.config(chunk));
         due.chain(state.configs_with_spare()).map(|config| (config.chunk, config)).collect()
     }
 

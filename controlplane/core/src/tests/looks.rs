@@ -72,6 +72,25 @@ fn chunks_that_nobody_uses_get_another_primary_in_their_turn() {
     assert_eq!(elected(&zone).iter().filter(|change| of_third(change)).count(), 1_000);
 }
 
+#[test]
+fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
+    let mut zone = Zone::with_volume();
+    let nodes: Vec<u32> = zone.state.nodes().map(|record| record.node.0).collect();
+    for _ in 0..4 {
+        fill(&mut zone, 1_000, 64 * MIB, Some(&nodes[..3]));
+    }
+    let chunk = ChunkId { volume: volume_id(5), index: ChunkIndex(999) };
+    let config = zone.state.config(chunk).unwrap().clone();
+    let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
+    let kind =
+        ChangeKind::RemoveSecondary { proposer, replica, evidence: Evidence::Unreachable {} };
+    let changes = [ChunkChange { chunk, epoch: config.epoch, kind }].into();
+    zone.apply(Action::Change { changes }).outcomes[0].result.unwrap();
+    zone.stop(proposer.node.0);
+    zone.probe(proposer.node.0, REFUSED);
+    assert_eq!(zone.elections()[0].chunk, chunk);
+}
+
 /// Volumes of so many chunks on three of four nodes, of which the first is dead. It leads them all.
 fn led_by_the_dead(volumes: &[u64]) -> Zone {
     let mut zone = Zone::new();
