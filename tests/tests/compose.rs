@@ -10,7 +10,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use ashlar_tests::turn::Turn;
-use ashlar_tests::{binary, is_night, wait};
+use ashlar_tests::{binary, is_night, sized, wait};
 use serde_json::Value;
 
 /// From nothing to a mounted volume; the goal is 60 s on a quiet host.
@@ -226,6 +226,41 @@ fn come_back_after_a_killed_run(project: &Project) {
     assert_eq!(String::from_utf8_lossy(&runs.stdout).trim(), "true");
 }
 
+/// Containers, networks and disks of the project, and loop devices over a volume's file.
+fn leftovers(project: &Project) -> Vec<String> {
+    let label = format!("label=com.docker.compose.project={}", project.0);
+    let listed = |list: &[&str]| {
+        let output = project.command("docker").args(list).args(["-q", "-f", &label]).output();
+        String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
+    };
+    let lists = [&["ps", "-a"], &["network", "ls"], &["volume", "ls"]].map(|list| listed(list));
+    let devices = fs::read_dir("/sys/block").unwrap().flatten();
+    let files = devices
+        .filter_map(|device| fs::read_to_string(device.path().join("loop/backing_file")).ok());
+    let all = lists.into_iter().chain(files);
+    all.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+}
+
+/// A client is killed while it writes, comes back with what it had synced, and the zone ends without a trace.
+fn kill_the_client_and_end(project: &Project, before: &[String]) {
+    project.must(&["up", "-d", "--no-build"]);
+    wait::until("the client to be ready", READY_WITHIN, || project.is_ready());
+    project.in_client("echo kept >/mnt/demo/note && sync /mnt/demo/note");
+    let write = "while echo unsynced >>/mnt/demo/busy; do :; done";
+    project.must(&["exec", "-d", "client", "/bin/sh", "-c", write]);
+    project.must(&["kill", "client"]);
+    project.must(&["up", "-d", "--no-build"]);
+    let read = ["exec", "-T", "client", "/bin/sh", "-c", "read -r l </mnt/demo/note && echo $l"];
+    wait::until("the note on the volume", READY_WITHIN, || {
+        (String::from_utf8_lossy(&project.compose(&read).stdout).trim() == "kept").then_some(())
+    });
+    project.end();
+    wait::until_ok("nothing to be left", READY_WITHIN, || {
+        let left = leftovers(project);
+        if left.iter().all(|one| before.contains(one)) { Ok(()) } else { Err(format!("{left:?}")) }
+    });
+}
+
 /// A file that `ashlar dev compose` writes is valid too, and complete without an `.env` beside it.
 fn take_a_file_for_another_size(project: &Project) {
     let folder = tempfile::tempdir().unwrap();
@@ -276,6 +311,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
         project.command("docker/offline.sh").env("ASHLAR_BIN", binary::ashlar()).output().unwrap();
     assert!(image.status.success(), "{}", String::from_utf8_lossy(&image.stderr));
 
+    let before = leftovers(&project);
     project.must(&["up", "-d", "--no-build"]);
     wait::until("the client to be ready", READY_WITHIN, || project.is_ready());
     // The client needs a majority and enough nodes; the last ones may come a moment later.
@@ -306,4 +342,10 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
         wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
     }
     project.end();
+    if is_night() && status.contains("mounted on /mnt/demo") {
+        for round in 1..=sized(1, 20) {
+            kill_the_client_and_end(&project, &before);
+            eprintln!("round {round} of kill, up and down has left nothing");
+        }
+    }
 }

@@ -119,3 +119,10 @@ fn status_shows_the_zone_in_every_format() {
     assert!(cluster.must(&["node", "list"]).contains("node-4"));
     cluster.stop();
 }
+
+#[test]
+fn with_one_node_the_demo_volume_has_one_replica() {
+    let cluster = Cluster::start(&["--no-mount", "--nodes", "1", "--members", "1"]);
+    cluster.wait_whole(WITHIN);
+    assert_eq!(cluster.chunks("demo")[0]["in_sync"].as_array().unwrap().len(), 1);
+}

@@ -71,7 +71,9 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     let changes = |cluster: &Cluster| {
         let log = fs::read_to_string(cluster.folder().join("log/member-1.log")).unwrap();
         let events = cluster.must(&["events", "-o", "json"]);
-        (log.matches("refused proposals").count(), events.matches("replicas-missing").count())
+        let refused =
+            ["refused proposals", "refused a proposal"].map(|line| log.matches(line).count());
+        (refused, events.matches("replicas-missing").count())
     };
     cluster.wait_whole(WITHIN);
     let before = changes(&cluster);

@@ -295,6 +295,23 @@ fn a_new_primary_takes_over_the_longest_history_as_uncommitted_first() {
 }
 
 #[test]
+fn a_new_primary_fetches_many_ranges_at_a_time() {
+    let in_sync = vec![replica(2), replica(3)];
+    let elected =
+        ChunkConfig { blocks: 64, elected: Epoch(2), primary: replica(2), in_sync, ..config(2) };
+    let (mut hands, _) = Hands::with(2, elected);
+    hands.tick_after(Duration::from_secs(1));
+    let at = |nth: u32| lsn(term(1, 1), u64::from(nth));
+    let write = |nth| Uncommitted { lsn: at(nth), range: BlockRange::new(nth * 2, 1) };
+    let uncommitted = (1..=20).map(write).collect();
+    let longer = History { last: at(20), committed: Lsn::ZERO, uncommitted };
+    let mut sent = hands.collected(3, term(2, 1), longer);
+    sent.extend(hands.sync());
+    let fetches = sent.iter().filter(|(_, message)| matches!(message, DataMessage::Fetch { .. }));
+    assert_eq!(fetches.count(), 16);
+}
+
+#[test]
 fn a_primary_that_lacks_committed_writes_says_so_and_does_not_serve() {
     let (mut hands, _) = Hands::with(1, config(1));
     let of = term(1, 1);

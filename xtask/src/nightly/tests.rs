@@ -38,7 +38,7 @@ const TESTS: &[LongTest] = &[
     test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
     test("real-sizes", 7, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
     test("many-chunks", 85, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
-    test("compose", 4, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
+    test("compose", 10, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
     test("mounts", 3, &["-p", "ashlar-client", "--test", "mount"]),
     test("simulation", 25, &["-p", "ashlar-sim", "--test", "simulation"]),
     test("shells", 15, &["-p", "ashlar-shells", "--test", "shells"]),
