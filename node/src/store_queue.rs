@@ -24,7 +24,7 @@ use std::ops::Range;
 const SLOT_BYTES: u64 = 1 << 20;
 
 /// Ticks of 50 ms after which waiting records get the reserve of a full store. Primaries learn that
-/// it is full with the next heartbeat, within 200 ms; after a second of waiting the replica would
+/// it is full by a beat that is sent at once, or by the next one; after a second of waiting the replica would
 /// count as slow.
 const PATIENCE_TICKS: u32 = 6;
 
@@ -179,14 +179,11 @@ impl<S: Storage> StoreQueue<S> {
         if self.full.records.is_empty() {
             return;
         }
-        let frees = |(_, record): &Numbered| matches!(record, Record::Erase { .. });
-        let last_erasure = self.full.records.iter().rposition(frees);
-        let mut before_erasure = last_erasure.map_or(0, |last| last + 1);
         let (mut one, mut has_taken) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
             one.push(record);
             let is_overdue = self.full.ticks >= PATIENCE_TICKS;
-            let taken = if before_erasure > 0 || is_overdue {
+            let taken = if is_overdue {
                 self.store.append_kept(&mut one)
             } else {
                 self.store.append(&mut one)
@@ -204,7 +201,6 @@ impl<S: Storage> StoreQueue<S> {
                 return;
             }
             has_taken = true;
-            before_erasure = before_erasure.saturating_sub(1);
         }
         self.full.ticks = 0;
         if core::mem::take(&mut self.full.is_logged) {

@@ -57,8 +57,7 @@ pub const fn is_short_of_space(capacity_bytes: u64, used_bytes: u64) -> bool {
     capacity_bytes > 0 && used_bytes > capacity_bytes
 }
 
-/// Upper bound of [`spare_bytes`]: as much data as two client connections can have in flight, so
-/// that those writes still fit when the disk fills up.
+/// Upper bound of [`spare_bytes`]: a large store needs no more to free and merge slots.
 pub const SPARE_BYTES_MAX: u64 = 128 << 20;
 
 /// Bytes that a store may use beyond its capacity if its file system has them: the reserve for

@@ -27,8 +27,9 @@ pub const FILE_NAME: &str = "volume";
 pub const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Largest message that the kernel may send: a write with its headers.
 pub const MESSAGE_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
-/// Most asynchronous requests that the kernel may have open.
-const BACKGROUND_MAX: u16 = 256;
+/// Most asynchronous requests that the kernel may have open: a few pass 256 writes that wait for space, and all of them
+/// leave room in the volume for synchronous ones.
+const BACKGROUND_MAX: u16 = 272;
 
 const MAJOR: u32 = 7;
 const MINOR_MIN: u32 = 31;

@@ -88,9 +88,10 @@ impl Node {
 
     /// Removes the entries of parts that have left the queues.
     pub(crate) fn forget_moved(&mut self, parts: &Slab<Part>) {
-        for queue in [&mut self.ready, &mut self.large, &mut self.small, &mut self.refused.queue] {
+        for queue in [&mut self.ready, &mut self.large, &mut self.small] {
             queue.retain(|entry| queued(parts, *entry).is_some());
         }
+        self.refused.extract(parts, |_| false);
     }
 
     /// A part that was sent with so many bytes of content is in flight no more.

@@ -1,7 +1,8 @@
 //! Writes that a node has refused because it has no room for them: a store is full.
 //!
-//! They wait here, so that all other requests get through. Few of them at a time are sent again, in turn. Each one that
-//! is accepted lets twice its bytes follow, so all are under way within a few round trips once there is room.
+//! They wait here, so that all other requests get through. Writes to the same stores share their fate, so only one of
+//! them at a time is sent again. Each one that is accepted lets two more follow, and all are under way within a few
+//! round trips once there is room.
 //!
 //! A trim waits for the earlier writes that it overlaps, and these may wait for the space that it would free. So a
 //! refused write is sent as holes if the next thing to happen to all its blocks is a trim. To any reader that is as if
@@ -12,89 +13,122 @@ use crate::link::{Node, queued};
 use crate::op::{Part, PartContent, PartState};
 use crate::slab::Slab;
 use crate::volume::VolumeCore;
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
-use ashlar_types::limit::IO_BYTES_MAX;
-use ashlar_types::{BlockData, NodeId, Time};
+use ashlar_types::{BlockData, ChunkIndex, NodeId, Time};
 use core::time::Duration;
 
 /// Wait between two attempts at one node: short enough that room is used within a second.
 const RETRY: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_millis(250) };
-/// Bytes of one attempt.
-const RETRY_BYTES: usize = IO_BYTES_MAX;
+/// Most writes of one attempt, each to other stores.
+const RETRIES_MAX: usize = 4;
+
+/// Stands for the stores of a chunk's in-sync replicas. Their ids are random, so other stores have another sum.
+type StoreSet = u128;
 
 /// The refused writes of one node.
 #[derive(Debug)]
 pub(crate) struct RefusedWrites {
-    /// As [`Node::ready`].
-    pub(crate) queue: VecDeque<(u16, u64)>,
+    /// Each as [`Node::ready`].
+    queues: BTreeMap<StoreSet, VecDeque<(u16, u64)>>,
+    /// The queue that had its turn last.
+    last: StoreSet,
     retry_at: Time,
     backoff: Backoff,
 }
 
 impl Default for RefusedWrites {
     fn default() -> Self {
-        Self { queue: VecDeque::new(), retry_at: Time::ZERO, backoff: Backoff::new(RETRY) }
+        let backoff = Backoff::new(RETRY);
+        Self { queues: BTreeMap::new(), last: 0, retry_at: Time::ZERO, backoff }
     }
 }
 
-impl Node {
-    /// Queues refused writes to be sent, until they have so many bytes.
-    fn release_refused(&mut self, mut bytes: usize, parts: &Slab<Part>) {
-        while bytes > 0
-            && let Some(entry) = self.refused.queue.pop_front()
-        {
-            if let Some(part) = queued(parts, entry) {
-                bytes = bytes.saturating_sub(part.content_bytes());
-                self.ready.push_back(entry);
-            }
-        }
+impl RefusedWrites {
+    /// Takes out the entries of parts that have left, and returns those that are `wanted`.
+    pub(crate) fn extract(
+        &mut self,
+        parts: &Slab<Part>,
+        wanted: impl Fn(&Part) -> bool,
+    ) -> Vec<(u16, u64)> {
+        let mut taken = Vec::new();
+        self.queues.retain(|_, queue| {
+            queue.retain(|entry| {
+                let is_wanted = queued(parts, *entry).map(&wanted);
+                taken.extend((is_wanted == Some(true)).then_some(*entry));
+                is_wanted == Some(false)
+            });
+            !queue.is_empty()
+        });
+        taken
+    }
+
+    /// Takes the first write of each queue whose turn it is.
+    fn next_attempt(&mut self) -> Vec<(u16, u64)> {
+        let (before, after): (Vec<StoreSet>, Vec<StoreSet>) =
+            self.queues.keys().partition(|set| **set <= self.last);
+        let turns = after.into_iter().chain(before).take(RETRIES_MAX);
+        let first = turns.filter_map(|set| {
+            self.last = set;
+            self.queues.get_mut(&set)?.pop_front()
+        });
+        first.collect()
     }
 }
 
 impl VolumeCore {
+    fn store_set(&self, index: ChunkIndex) -> StoreSet {
+        let config = self.find_chunk(index).and_then(|chunk| chunk.config.as_ref());
+        let stores = config.into_iter().flat_map(|config| &config.in_sync);
+        stores.fold(0, |set, replica| set.wrapping_add(replica.store.0))
+    }
+
     /// A write in flight was refused for lack of room.
     pub(crate) fn keep_refused(&mut self, now: Time, slot: u16, out: &mut Outbox) {
-        let Part { op, state: PartState::InFlight { node, .. }, .. } = *self.parts.get(slot) else {
+        let Part { op, chunk, state: PartState::InFlight { node, .. }, .. } = *self.parts.get(slot)
+        else {
             unreachable!("a refusal of a part that is not in flight")
         };
         self.take_back(slot);
         if self.is_reported(op) {
             return self.end_part(now, slot, out);
         }
-        let ticket = self.ticket_next;
+        let (ticket, set) = (self.ticket_next, self.store_set(chunk));
         self.ticket_next += 1;
         let part = self.parts.get_mut(slot);
         (part.state, part.was_refused) = (PartState::Ready { node, ticket }, true);
-        self.node_mut(node).refused.queue.push_back((slot, ticket));
+        self.node_mut(node).refused.queues.entry(set).or_default().push_back((slot, ticket));
     }
 
-    /// A node has accepted so many bytes that were refused before.
-    pub(crate) fn on_refused_done(&mut self, id: NodeId, bytes: usize) {
-        let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
-        node.refused.backoff.reset();
-        node.release_refused(2 * bytes, &self.parts);
+    /// A node has accepted content for a chunk that it had refused before.
+    pub(crate) fn on_refused_done(&mut self, id: NodeId, chunk: ChunkIndex) {
+        let set = self.store_set(chunk);
+        let Node { refused, ready, .. } = self.node_mut(id);
+        refused.backoff.reset();
+        if let Some(queue) = refused.queues.get_mut(&set) {
+            ready.extend(queue.drain(..queue.len().min(2)));
+        }
     }
 
     /// Queues the refused writes of a node whose turn it is, if an attempt is due.
     pub(crate) fn retry_refused(&mut self, now: Time, id: NodeId) {
         let refused = &mut self.node_mut(id).refused;
-        if refused.queue.is_empty() || now < refused.retry_at {
+        if refused.queues.is_empty() || now < refused.retry_at {
             return;
         }
-        for entry in core::mem::take(&mut refused.queue) {
-            if queued(&self.parts, entry).is_some_and(|part| self.is_trimmed_next(part)) {
-                let part = self.parts.get_mut(entry.0);
-                part.content = PartContent::Write(BlockData::holes(part.range));
-                self.node_mut(id).ready.push_back(entry);
-            } else {
-                self.node_mut(id).refused.queue.push_back(entry);
-            }
+        let mut refused = core::mem::take(refused);
+        refused.retry_at = now + refused.backoff.next_wait((self.dice)());
+        let mut due = refused.extract(&self.parts, |part| self.is_trimmed_next(part));
+        for (slot, _) in &due {
+            let part = self.parts.get_mut(*slot);
+            part.content = PartContent::Write(BlockData::holes(part.range));
         }
-        let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
-        node.refused.retry_at = now + node.refused.backoff.next_wait((self.dice)());
-        node.release_refused(RETRY_BYTES, &self.parts);
+        due.extend(refused.next_attempt());
+        let node = self.node_mut(id);
+        node.ready.extend(due);
+        node.refused = refused;
     }
 
     /// Whether the first write that waits for this one makes holes of all its blocks.

@@ -205,8 +205,8 @@ impl VolumeCore {
             return;
         }
         let (id, index, skipped_blocks) = (part.op, part.chunk, part.skipped_blocks);
-        if part.was_refused {
-            self.on_refused_done(node, part.content_bytes());
+        if part.was_refused && part.content_bytes() > 0 {
+            self.on_refused_done(node, index);
         }
         self.chunk_mut(index).lookup = None;
         match (&mut self.op_mut(id).kind, answer) {

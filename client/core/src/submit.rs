@@ -333,7 +333,7 @@ fn positions(
 ) -> Result<Vec<PartPosition>, OpError> {
     let mut positions = Vec::new();
     for part in geometry.split(first, count).map_err(OpError::Range)? {
-        for range in part.range.pieces(blocks_max) {
+        for range in cut_like_zeroings(part.range).flat_map(|range| range.pieces(blocks_max)) {
             if positions.len() >= PARTS_PER_REQUEST_MAX {
                 return Err(OpError::TooLarge);
             }
@@ -342,6 +342,14 @@ fn positions(
         }
     }
     Ok(positions)
+}
+
+/// Cuts a range of a chunk where zeroings are cut, so that a trim of a whole write covers each of its parts with one of
+/// its own (`refused.rs`).
+fn cut_like_zeroings(range: BlockRange) -> impl Iterator<Item = BlockRange> {
+    let step = u32::try_from(ZERO_PART_BYTES / BLOCK).unwrap_or(u32::MAX);
+    let steps = range.first / step..range.end().div_ceil(step);
+    steps.filter_map(move |nth| BlockRange::new(nth * step, step).intersection(range))
 }
 
 fn write_parts(
@@ -373,4 +381,17 @@ fn write_parts(
 pub(crate) fn with_sums(checksum: Checksum, range: BlockRange, data: Bytes) -> BlockData {
     let sums = data.chunks(BLOCK_SIZE).map(checksum).collect();
     BlockData { range, sums: Sums::Full(sums), data }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_part_of_a_write_lies_in_two_parts_of_a_zeroing() {
+        let geometry = Geometry::new(1 << 30, 1 << 30).unwrap();
+        let parts = positions(geometry, ZERO_PART_BYTES / BLOCK - 1, 3, IO_BLOCKS_MAX).unwrap();
+        let parts: Vec<_> = parts.iter().map(|at| (at.skipped_blocks, at.range.count)).collect();
+        assert_eq!(parts, [(0, 1), (1, 2)]);
+    }
 }

@@ -97,6 +97,16 @@ pub fn health(
     if seen.says_unfit(config.chunk, primary, config.epoch) {
         return Health::Stuck(lost_primary(config, state, seen, usable));
     }
+    let short: Vec<NodeId> = config
+        .in_sync
+        .iter()
+        .filter(|r| seen.node(r.node).is_some_and(|node| node.is_short_of_space(r.store)))
+        .map(|replica| replica.node)
+        .collect();
+    if !short.is_empty() {
+        return Health::Stuck(no_space(short));
+    }
+    // After space, because an opening may wait for that.
     let opening = seen
         .report(config.chunk, primary)
         .is_some_and(|report| report.state == ReplicaState::Opening);
@@ -107,15 +117,6 @@ pub fn health(
             next_action: "the primary hears every in-sync replica, or has silent ones removed"
                 .into(),
         });
-    }
-    let short: Vec<NodeId> = config
-        .in_sync
-        .iter()
-        .filter(|r| seen.node(r.node).is_some_and(|node| node.is_short_of_space(r.store)))
-        .map(|replica| replica.node)
-        .collect();
-    if !short.is_empty() {
-        return Health::Stuck(no_space(short));
     }
     if in_sync < usize::from(config.copies_wanted) { Health::Degraded } else { Health::Whole }
 }

@@ -30,6 +30,7 @@ pub(crate) struct AgendaState {
 
 impl AgendaState {
     /// Whether it is on the agenda.
+    #[cfg(debug_assertions)]
     pub(crate) const fn is_due(self) -> bool {
         self.is_next || self.has_turn
     }

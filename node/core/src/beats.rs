@@ -225,15 +225,21 @@ impl BeatCore {
                     path.on_packets(sent, resent);
                 }
             }
-            BeatInput::Order(order) => self.on_order(order, out),
+            BeatInput::Order(order) => self.on_order(now, order, out),
         }
     }
 
-    fn on_order(&mut self, order: BeatOrder, out: &mut Vec<BeatEffect>) {
+    fn on_order(&mut self, now: Time, order: BeatOrder, out: &mut Vec<BeatEffect>) {
         match order {
             BeatOrder::Progress { at, short_of_space, has_control } => {
                 self.progress = self.progress.max(at);
+                let is_news = self.short_of_space != short_of_space;
                 (self.short_of_space, self.has_control) = (short_of_space, has_control);
+                if is_news {
+                    // Primaries must hear of a full store before it acknowledges what its spare slots take.
+                    self.last_beat = now;
+                    self.beat(now, out);
+                }
             }
             BeatOrder::Except { number, peer, chunk, epoch } => {
                 let given = self.given.entry(peer).or_default();

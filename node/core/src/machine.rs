@@ -287,9 +287,7 @@ impl DataCore {
             Input::ControlLost => self.uplink.lost(),
             Input::Control(order) => self.on_order(now, order, out),
             Input::Space { store, capacity_bytes, used_bytes } => {
-                if let Some(part) = self.stores.get_mut(store) {
-                    part.space = (capacity_bytes, used_bytes);
-                }
+                self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
         }
         if let Some(store) = self.stores.first() {
@@ -365,6 +363,15 @@ impl DataCore {
     #[must_use]
     pub fn durable(&self, chunk: ChunkId) -> Option<&ReplicaDurable> {
         self.replicas.get(&chunk).map(|replica| &replica.durable)
+    }
+
+    fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut Outbox) {
+        let Some(part) = self.stores.get_mut(store) else { return };
+        let was_short = part.is_short_of_space();
+        part.space = space;
+        if part.is_short_of_space() != was_short {
+            self.order_beats(now, out);
+        }
     }
 
     fn on_beats(&mut self, now: Time, news: BeatNews, out: &mut Outbox) {

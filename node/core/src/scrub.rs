@@ -7,7 +7,8 @@
 //! Pace: an idle node scrubs at its full rate; one with work to do only as fast as the cycle needs. A
 //! cycle that is done early rests until the next is due. One read is under way at a time.
 //!
-//! A replica that is not in use when it has its turn, as many are just after a start, is read once it is.
+//! A replica that is not in use when it has its turn, as many are just after a start, is read in the rest that follows,
+//! once it is.
 
 use crate::timing::Timing;
 use alloc::collections::VecDeque;

@@ -146,6 +146,29 @@ fn chunks_that_wait_behind_a_slow_store_propose_its_removal_as_well() {
 }
 
 #[test]
+fn of_two_disks_that_hang_the_one_is_left_that_a_waiting_chunk_has() {
+    let mut hands = serving_all(&[[2, 3], [2, 4]]);
+    write_parts(&mut hands, 0, 0..15);
+    hands.sync();
+    assert_eq!(write_parts(&mut hands, 1, 0..1), 0);
+    for _ in 0..12 {
+        for peer in 2..=4 {
+            hands.peer_says(peer, beat());
+        }
+        // They have received the writes.
+        for (to, message) in hands.tick_after(Duration::from_millis(100)) {
+            if let DataMessage::Confirm { chunk, term, round, .. } = message {
+                hands.peer_says(to.0, DataMessage::Confirmed { chunk, term, round });
+            }
+        }
+    }
+    let [Change::RemoveSecondary { replica: left, .. }, ..] = hands.proposed.as_slice() else {
+        panic!("{:?}", hands.proposed)
+    };
+    assert_eq!(*left, replica(2));
+}
+
+#[test]
 fn a_primary_that_is_replaced_gives_its_share_back() {
     let mut hands = serving_all(&[[2, 3], [2, 3]]);
     write_parts(&mut hands, 0, 0..13);

@@ -8,8 +8,8 @@ use ashlar_node_core::{Input, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, NotReady, Refusal};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, RequestId, StaleInfo, StartNumber,
-    StoreId, Sums,
+    BlockData, BlockRange, ChunkConfig, Epoch, Generation, Lsn, NodeId, RequestId, StaleInfo,
+    StartNumber, StoreId, Sums,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -168,7 +168,51 @@ fn a_learner_takes_no_content_while_its_store_is_full() {
         hands.journal.iter().filter_map(Record::content).count()
     };
     assert_eq!(taken_at(CAPACITY + 1), 0);
+    assert_eq!(taken_at(CAPACITY + 1), 1, "a write that comes again uncommitted is waited for");
     assert_eq!(taken_at(CAPACITY), 2);
+}
+
+#[test]
+fn peers_hear_at_once_that_a_store_is_full() {
+    let mut hands = serving(config(1));
+    let (capacity_bytes, used_bytes) = (CAPACITY, CAPACITY + 1);
+    let sent = hands.feed(Input::Space { store: StoreId(1), capacity_bytes, used_bytes });
+    let says_so = |m: &DataMessage| matches!(m, DataMessage::Beat { short_of_space, .. } if short_of_space == &[StoreId(1)]);
+    assert!(is_sent(&sent, 2, says_so));
+}
+
+/// [`with_full_secondary`], whose primary knows that the chunk is empty.
+fn full_and_empty() -> Hands {
+    let mut hands = with_full_secondary();
+    hands.client_says(write(1, 1, block(7, 1)));
+    hands.tick_after(Duration::from_millis(50));
+    assert_eq!(refused(&hands.answer_reads(0)), [1]);
+    hands
+}
+
+#[test]
+fn a_write_that_is_wrong_in_any_case_is_told_that_and_not_to_wait_for_space() {
+    let mut hands = full_and_empty();
+    let refusal = |sent: Vec<(NodeId, DataMessage)>| match sent.as_slice() {
+        [(_, DataMessage::Refused { refusal, .. })] => refusal.clone(),
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(refusal(hands.client_says(write(2, 1, block(5_000, 1)))), Refusal::BadRequest);
+    let current = Generation(2);
+    let taken = ChunkConfig { blocks: 1_024, generation: current, ..config(2) };
+    hands.feed(order(ControlDown::Configs(vec![taken])));
+    let fenced = hands.client_says(write(3, 1, block(7, 1)));
+    assert_eq!(refusal(fenced), Refusal::WrongGeneration { current });
+}
+
+#[test]
+fn a_write_is_kept_while_it_waits_for_replicas_too_so_that_the_chunk_is_urgent() {
+    let mut hands = full_and_empty();
+    for _ in 0..25 {
+        hands.tick_after(Duration::from_millis(100));
+    }
+    assert_eq!(refused(&hands.client_says(write(2, 1, block(7, 1)))), []);
+    assert_eq!(hands.core.backlogs().map(|(_, backlog)| backlog.waiting).sum::<usize>(), 1);
 }
 
 #[test]

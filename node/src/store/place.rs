@@ -195,6 +195,15 @@ impl State {
         self.periods.iter().any(|p| p.claims.get(&slot).is_some_and(|c| c.bits.meets(bits)))
     }
 
+    /// Whether records before these have claimed slots that no map page names yet.
+    pub(super) fn has_claims_beside(&self, made: &[NewClaim]) -> bool {
+        let mut claims = self.periods.iter().flat_map(|period| &period.claims);
+        claims.any(|(slot, claim)| {
+            !self.map.has(claim.part, *slot)
+                && !made.iter().any(|new| new.fresh && new.slot == *slot)
+        })
+    }
+
     /// Whether any period has a claim on the slot.
     pub(crate) fn has_claim(&self, slot: u32) -> bool {
         self.periods.iter().any(|p| p.claims.contains_key(&slot))

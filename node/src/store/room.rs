@@ -66,6 +66,11 @@ impl Shared {
         if let Err(none) = self.make_room(state, needed, kept) {
             let carried = kept && none != NoSpace::Soon && !takes_slots;
             if !(carried && state.may_carry(records)) {
+                // Large first writes have their slots only after a checkpoint; writes over them wait for it.
+                if none != NoSpace::Soon && state.has_claims_beside(made) {
+                    state.checkpoint_wanted = true;
+                    self.journal_wake.notify();
+                }
                 return Err(none);
             }
         }

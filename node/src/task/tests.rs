@@ -28,7 +28,7 @@ fn order(message: ControlDown) -> Order {
 #[derive(Debug, Default)]
 struct Scripted {
     full: bool,
-    /// Blocks of reserve, for what an erasure waits behind.
+    /// Blocks of reserve.
     kept: usize,
     contents: Vec<(ChunkId, usize)>,
     taken: Vec<JournalSeq>,
@@ -182,6 +182,9 @@ impl Rig {
     }
 
     fn write(&mut self, index: u32) {
+        // As another node's primary would, which has not heard yet that the store is full.
+        let space = Input::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
+        self.machine.inputs.push(space);
         let block = vec![7; BLOCK_SIZE];
         let sums = Sums::Full(vec![crc32c::crc32c(&block)]);
         let data = BlockData { range: BlockRange::new(0, 1), sums, data: Bytes::from(block) };
@@ -233,10 +236,10 @@ fn an_erasure_gets_through_a_full_store_with_what_is_kept_for_it() {
     rig.write(1);
     rig.write(0);
     rig.write(0);
-    rig.machine.round();
-    assert_eq!(rig.machine.stores[0].store.writes, 0, "what is kept is not for writes alone");
     rig.machine.on_control(ControlEvent::Down(order(ControlDown::Erase(vec![(chunk(0), ME)]))));
     rig.machine.round();
+    assert_eq!(rig.machine.stores[0].store.writes, 0, "primaries may not know yet that it is full");
+    wait_a_second(&mut rig);
     assert!(rig.machine.stores[0].full.records.is_empty(), "the erasure still waits");
     // In order: what the other chunk wrote, and only holes for the erased one.
     assert_eq!(rig.machine.stores[0].store.contents, [(chunk(1), 1), (chunk(0), 0), (chunk(0), 0)]);
@@ -276,6 +279,17 @@ fn trims_and_erasures_pass_content_of_other_chunks_for_which_even_the_reserve_is
         let last = *queue.store.taken.last().unwrap();
         assert_eq!(queue.full.durable(last), last);
     }
+}
+
+#[test]
+fn a_store_that_lacks_room_for_a_record_counts_as_full_at_once_whatever_it_says() {
+    let mut rig = Rig::new();
+    rig.machine.stores[0].store.full = true;
+    rig.write(0);
+    let data = BlockData::holes(BlockRange::new(0, 1));
+    let data = BlockData { sums: Sums::Full(vec![0]), data: vec![0; BLOCK_SIZE].into(), ..data };
+    rig.ask(|id, stamp| DataMessage::Write { id, stamp, data }, 1);
+    assert_eq!(rig.machine.stores[0].full.records.len(), 1, "the second one has a position");
 }
 
 /// Lets the store's patience run out.

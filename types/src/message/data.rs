@@ -607,7 +607,7 @@ pub enum NotReady {
     /// Not all replicas of the new term have answered.
     #[error("the primary is taking over")]
     OpeningTerm,
-    /// The queue of waiting requests is full.
+    /// The queue of waiting requests is full, or a write needs space in a full store.
     #[error("too many requests are waiting for this chunk")]
     QueueFull,
     /// The replica has writes that it does not know to be committed. Only in answer to an `Inspect`.

@@ -154,7 +154,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "writes wait for space before they have a position",
-        changes: &[("node/core/src/primary/requests.rs", "&& «!held(&request)»", "true")],
+        changes: &[("node/core/src/primary/requests.rs", "«!held(&request)» &&", "true")],
         noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
     },
     Mutant {

@@ -6,7 +6,6 @@ use super::window::{CHUNK_BYTES, CHUNKS, with_large_writes};
 use super::zone::{BLOCKS, CELLS};
 use crate::Io;
 use alloc::vec::Vec;
-use ashlar_types::limit::IO_BYTES_MAX;
 use ashlar_types::message::data::DataMessage;
 
 /// Refuses these writes, and all that follow them at once. Returns their bytes.
@@ -64,8 +63,8 @@ fn little_is_sent_again_while_there_is_no_room() {
         let sent = bench.tick();
         refuse_all(&mut bench, sent)
     });
-    let mibs_in_10_s = again.sum::<usize>() / IO_BYTES_MAX;
-    assert!((40..120).contains(&mibs_in_10_s), "{mibs_in_10_s}");
+    let writes_in_10_s = again.sum::<usize>() as u64 / CHUNK_BYTES;
+    assert!((40..120).contains(&writes_in_10_s), "{writes_in_10_s}");
 }
 
 #[test]
@@ -77,7 +76,18 @@ fn all_follow_within_a_few_round_trips_once_one_is_accepted() {
         sent = sent.iter().flat_map(|write| bench.done(write)).collect();
     }
     assert_eq!(done, CHUNKS as usize - 1);
-    assert!(round_trips <= 6, "{round_trips}");
+    assert!(round_trips <= 10, "{round_trips}");
+}
+
+#[test]
+fn a_write_to_other_stores_has_its_turn_however_many_others_wait() {
+    let (mut bench, sent) = with_large_writes();
+    bench.move_last_replica(0);
+    refuse_all(&mut bench, sent);
+    let other = bench.submit(2, write_chunk(0));
+    refuse_all(&mut bench, other);
+    let is_other = |write: &DataMessage| matches!(write, DataMessage::Write { stamp, .. } if stamp.chunk.index.0 == 0);
+    assert!(bench.tick().iter().any(is_other));
 }
 
 #[test]

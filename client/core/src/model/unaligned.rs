@@ -72,6 +72,14 @@ impl Bench {
         self.answer(DataMessage::Refused { id: write_id(write), refusal })
     }
 
+    /// The last replica of a chunk is on another store now.
+    pub(super) fn move_last_replica(&mut self, index: usize) {
+        let mut config = self.zone.core.configs().nth(index).unwrap().clone();
+        config.epoch = config.epoch.next();
+        config.in_sync.last_mut().unwrap().store.0 += 100;
+        self.handle(Input::Map { configs: vec![config] });
+    }
+
     pub(super) fn tick(&mut self) -> Vec<DataMessage> {
         self.zone.now = self.zone.now + crate::volume::TICK;
         self.handle(Input::Tick)

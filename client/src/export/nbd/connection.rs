@@ -23,13 +23,18 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio_util::sync::CancellationToken;
 
 /// Limit of requests in progress for one connection.
 const REQUESTS_MAX: usize = 512;
 /// Limit of bytes in progress for one connection (payloads of writes, results of reads).
 const BYTES_MAX: usize = 64 << 20;
+/// Bytes of one loan.
+const LOAN_BYTES: usize = 52 << 20;
+/// More room for writes, shared by all connections of the process. Requests come in order, so nothing else would be read
+/// behind 256 writes of 1 MiB that wait for space. With all loans a connection still leaves room in its volume.
+static LOANS: Semaphore = Semaphore::const_new(4);
 /// Longest range of one block status reply, from whose end the client asks again. It takes some tens of requests to
 /// nodes.
 const STATUS_BYTES_MAX: u32 = 1 << 30;
@@ -72,6 +77,8 @@ async fn serve(
         open: Requests::default(),
         replies: Replies::default(),
         bytes: 0,
+        write_bytes: 0,
+        loans: Vec::new(),
         leaving: false,
     };
     let late = async {
@@ -95,6 +102,9 @@ struct Connection {
     replies: Replies,
     /// Bytes of requests in progress.
     bytes: usize,
+    /// Of these, the payloads of writes.
+    write_bytes: usize,
+    loans: Vec<SemaphorePermit<'static>>,
     /// Takes no more requests, and ends once those in progress are answered: the client has sent NBD_CMD_DISC or
     /// closed its side, or the server or the device ends.
     leaving: bool,
@@ -175,7 +185,17 @@ impl Connection {
     }
 
     fn has_room(&self) -> bool {
-        self.open.len < REQUESTS_MAX && self.bytes + self.replies.bytes < BYTES_MAX
+        let lent = self.write_bytes.min(self.loans.len() * LOAN_BYTES);
+        self.open.len < REQUESTS_MAX && self.bytes - lent + self.replies.bytes < BYTES_MAX
+    }
+
+    /// Borrows for the writes beyond half of the connection's own room, and gives back what it needs no more.
+    fn settle_loans(&mut self) {
+        let wanted = self.write_bytes.saturating_sub(BYTES_MAX / 2).div_ceil(LOAN_BYTES);
+        self.loans.truncate(wanted);
+        if self.loans.len() < wanted {
+            self.loans.extend(LOANS.try_acquire().ok());
+        }
     }
 
     fn parse(&mut self, input: &mut BytesMut) -> Result<Vec<Command>, ConnectionError> {
@@ -227,8 +247,11 @@ impl Connection {
             Io::Write { data, .. } => data.len(),
             Io::Survey { .. } | Io::Zero { .. } | Io::Flush => 0,
         };
+        let is_write = matches!(io, Io::Write { .. });
         self.bytes += bytes;
-        let tag = self.open.insert(OpenRequest { cookie: request.cookie, wanted, bytes });
+        self.write_bytes += if is_write { bytes } else { 0 };
+        self.settle_loans();
+        let tag = self.open.insert(OpenRequest { cookie: request.cookie, wanted, bytes, is_write });
         Some(Command { tag: tag | flag, io })
     }
 
@@ -236,6 +259,8 @@ impl Connection {
         for completion in completions {
             let Some(request) = self.open.remove(completion.tag & !TAKES_SPACE) else { continue };
             self.bytes -= request.bytes;
+            self.write_bytes -= if request.is_write { request.bytes } else { 0 };
+            self.settle_loans();
             let cookie = request.cookie;
             match (completion.result, request.wanted) {
                 // The client repeats it on its next connection.
@@ -340,6 +365,7 @@ struct OpenRequest {
     cookie: u64,
     wanted: ReplyKind,
     bytes: usize,
+    is_write: bool,
 }
 
 /// Requests in progress; the tag is the slot.

@@ -114,7 +114,7 @@ impl DataCore {
     }
 
     /// Tells the beat core that the data core is alive, and what beats are to report.
-    fn order_beats(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn order_beats(&mut self, now: Time, out: &mut Outbox) {
         let (short_of_space, has_control) = (self.stores.short_of_space(), self.uplink.is_open());
         out.order(BeatOrder::Progress { at: now, short_of_space, has_control });
         let replicas = &self.replicas;

@@ -48,7 +48,7 @@ impl Primary {
 
     /// Whether fewer of the replicas in sync answer than a write needs. The control plane removes none of them whose
     /// node lives. It has had the time to find out whether that is so.
-    fn too_few_answer(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    pub(super) fn too_few_answer(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let (config, patience) = (&durable.config, context.timing.silence * 2);
         let is_lost = |follower: &&Follower| {
             let node = follower.replica.node;

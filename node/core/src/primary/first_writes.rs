@@ -1,8 +1,8 @@
 //! A primary's share of the first writes that its node has in flight (`allocations.rs`).
 //!
 //! Each required replica's store is booked for the parts that it has not acknowledged. So a store that hangs holds up
-//! no writes to other stores. Learners are not booked: no write waits for them, and they take nothing while their
-//! store is full (`replica/secondary.rs`).
+//! no writes to other stores. Other learners are not booked: no write waits for them, and they take nothing while
+//! their store is full (`replica/secondary.rs`).
 
 use super::Primary;
 use crate::context::Context;
@@ -100,16 +100,23 @@ impl Primary {
         self.first_writes.booked.iter().copied()
     }
 
-    /// Notes whether first writes wait for others; if so, the chunk is in the node's queue.
+    fn waits_for_slow_store(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+        let mut stores = self.required(durable).map(|(replica, _)| replica.store);
+        stores.any(|store| context.allocations.waits_for_slow(context.now, store))
+    }
+
+    /// Notes whether first writes wait for others; if so, the chunk is in the node's queue. Behind a slow store it
+    /// tries with each tick instead, so that it takes no turns from chunks on other stores.
     pub(super) fn note_first_writes_wait(
         &mut self,
         wait: bool,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
+        let queues = wait && !self.waits_for_slow_store(durable, context);
         let FirstWrites { is_queued, waits_since, .. } = &mut self.first_writes;
         *waits_since = wait.then(|| waits_since.unwrap_or(context.now));
-        if wait && !core::mem::replace(is_queued, true) {
+        if queues && !core::mem::replace(is_queued, true) {
             context.allocations.queue.push_back(durable.config.chunk);
         }
     }
@@ -125,7 +132,9 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) -> bool {
-        if self.first_writes.waits_since.is_some() && !self.may_allocate(durable, context) {
+        let is_busy =
+            self.first_writes.waits_since.is_some() && !self.may_allocate(durable, context);
+        if is_busy && !self.waits_for_slow_store(durable, context) {
             return false;
         }
         self.first_writes.is_queued = false;

@@ -406,7 +406,7 @@ impl Primary {
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.note_stuck(durable, context);
         self.tick_shared_clock(durable, context);
-        self.note_slow_store(durable, context);
+        self.note_slow_stores(durable, context);
         self.tick_followers(durable, context);
         self.tick_opening(durable, context);
         self.reads.tick(context.now, context.timing.retry);

@@ -9,7 +9,7 @@ use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
 use ashlar_types::limit::{IO_BLOCKS_MAX, SURVEY_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
-use ashlar_types::{BlockData, BlockRange, RequestId};
+use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
 
 /// A client's request that waits for the chunk.
 #[derive(Debug)]
@@ -18,6 +18,41 @@ pub(super) struct WaitingRequest {
     pub(super) id: RequestId,
     pub(super) stamp: Stamp,
     pub(super) what: Request,
+}
+
+impl WaitingRequest {
+    /// Why it cannot be carried out under a configuration.
+    fn objection(&self, config: &ChunkConfig) -> Option<Refusal> {
+        let range = match &self.what {
+            Request::Read(range) | Request::Survey(range) => *range,
+            Request::Write(data) => data.range,
+        };
+        let surveys = matches!(self.what, Request::Survey(_));
+        let stamp = self.stamp;
+        let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
+        if is_former {
+            Some(Refusal::WrongGeneration { current: config.generation })
+        } else if stamp.generation > config.generation || stamp.epoch > config.epoch {
+            // The client knows a configuration that has not arrived here yet.
+            Some(Refusal::NotReady(NotReady::OpeningTerm))
+        } else if stamp.epoch < config.epoch {
+            Some(Refusal::WrongEpoch(Box::new(config.clone())))
+        } else if range.count == 0
+            || range.end() > config.blocks
+            || (surveys && range.count > SURVEY_BLOCKS_MAX)
+            || self.what.is_too_long()
+        {
+            Some(Refusal::BadRequest)
+        } else {
+            None
+        }
+    }
+
+    /// It finds no room. A client that is fenced, or has an old configuration, must learn that instead.
+    fn turn_away(&self, config: &ChunkConfig, context: &mut Context<'_>) {
+        let refusal = self.objection(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
+        context.reply(self.connection, DataMessage::Refused { id: self.id, refusal });
+    }
 }
 
 #[derive(Debug)]
@@ -67,10 +102,11 @@ impl Primary {
         let request = WaitingRequest { connection, id, stamp, what };
         let room = self.room(durable, context);
         let held = |request: &WaitingRequest| self.is_held(&request.what, room);
-        let first = self.waiting.iter().all(held) && !held(&request);
+        let first = !held(&request) && self.waiting.iter().all(held);
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
         } else if !self.is_out_of_space(&request.what, room)
+            && request.objection(&durable.config) != Some(Refusal::BadRequest)
             && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
@@ -80,8 +116,7 @@ impl Primary {
             self.waiting_bytes += request.what.bytes();
             self.waiting.push_back(request);
         } else {
-            let refusal = Refusal::NotReady(NotReady::QueueFull);
-            context.reply(connection, DataMessage::Refused { id, refusal });
+            request.turn_away(&durable.config, context);
         }
     }
 
@@ -102,31 +137,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let range = match &request.what {
-            Request::Read(range) | Request::Survey(range) => *range,
-            Request::Write(data) => data.range,
-        };
-        let surveys = matches!(request.what, Request::Survey(_));
-        let config = &durable.config;
-        let stamp = request.stamp;
-        let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
-        let refusal = if is_former {
-            Some(Refusal::WrongGeneration { current: config.generation })
-        } else if stamp.generation > config.generation || stamp.epoch > config.epoch {
-            // The client knows a configuration that has not arrived here yet.
-            Some(Refusal::NotReady(NotReady::OpeningTerm))
-        } else if stamp.epoch < config.epoch {
-            Some(Refusal::WrongEpoch(Box::new(config.clone())))
-        } else if range.count == 0
-            || range.end() > config.blocks
-            || (surveys && range.count > SURVEY_BLOCKS_MAX)
-            || request.what.is_too_long()
-        {
-            Some(Refusal::BadRequest)
-        } else {
-            None
-        };
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = request.objection(&durable.config) {
             context.reply(request.connection, DataMessage::Refused { id: request.id, refusal });
             return;
         }
@@ -185,8 +196,7 @@ impl Primary {
             };
             self.waiting_bytes -= request.what.bytes();
             if is_refused {
-                let (id, refusal) = (request.id, Refusal::NotReady(NotReady::QueueFull));
-                context.reply(request.connection, DataMessage::Refused { id, refusal });
+                request.turn_away(&durable.config, context);
             } else {
                 self.begin(request, durable, context);
                 known_room = None;

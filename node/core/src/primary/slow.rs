@@ -66,6 +66,27 @@ struct Lag {
     own: bool,
 }
 
+fn owes_answer(follower: &Follower, context: &Context<'_>) -> bool {
+    follower.trail.owes_answer_since(context.now - context.timing.retry)
+}
+
+/// Whether a follower's answers wait behind much content of its own.
+fn is_backed_up(follower: &Follower, context: &Context<'_>) -> bool {
+    owes_answer(follower, context) && context.peers.sends_bulk(context.now, follower.replica.node)
+}
+
+/// Whether a follower has had the write for long: then it is not the network.
+fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
+    let (long, trail) = (context.timing.slow / 4, &follower.trail);
+    lag.write.is_some_and(|write| {
+        if is_backed_up(follower, context) {
+            trail.had_when_asked(write, long)
+        } else {
+            trail.had(write, context.now - long)
+        }
+    })
+}
+
 impl Primary {
     pub(super) fn tick_shared_clock(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
         // A chunk that rested has had no ticks.
@@ -97,11 +118,18 @@ impl Primary {
         Some(Change::RemoveSecondary { replica, reason: RemovalReason::Slow { millis } })
     }
 
-    /// Tells other chunks of a store for which first writes of this one have waited too long.
-    pub(super) fn note_slow_store(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        if self.first_writes.any_in_flight()
-            && let Some((replica, _)) = self.slow_replica(durable, context)
-        {
+    /// Tells other chunks of the stores for which first writes of this one have waited too long. If several are behind,
+    /// that may be this node's network: then only those count whose disk is known to be the cause.
+    pub(super) fn note_slow_stores(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        if !self.first_writes.any_in_flight() {
+            return;
+        }
+        let Some(lag) = self.overdue(durable, context) else { return };
+        let is_alone = !lag.own && lag.behind.len() == 1;
+        let behind = self.followers.iter().filter(|f| lag.behind.contains(&f.replica));
+        let slow = behind.filter(|follower| is_alone || is_disk(follower, &lag, context));
+        let slow = slow.map(|follower| follower.replica).chain(lag.own.then_some(durable.replica));
+        for replica in slow.collect::<Vec<_>>() {
             context.allocations.note_slow(context.now, replica.store, context.timing.slow);
         }
     }
@@ -124,6 +152,19 @@ impl Primary {
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> Option<(ReplicaId, Time)> {
+        let lag = self.overdue(durable, context)?;
+        match lag.behind.as_slice() {
+            [] if lag.own => Some((durable.replica, lag.since)),
+            [replica] if !lag.own && durable.config.is_in_sync(*replica) => {
+                Some((*replica, lag.since))
+            }
+            // Several are behind, or a promotion is not decided: nobody is slower than the others.
+            _ => None,
+        }
+    }
+
+    /// The lag if it is too long, from the time on that counts.
+    fn overdue(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Lag> {
         let config = &durable.config;
         let mut lag = self.lag(durable, context)?;
         let kept_until = |r: &ReplicaId| context.networks.waited(context.now, r.node, config.chunk);
@@ -135,12 +176,7 @@ impl Primary {
         if waited < lag.bound + self.time_on_the_way(&lag, context) {
             return None;
         }
-        match lag.behind.as_slice() {
-            [] if lag.own => Some((durable.replica, since)),
-            [replica] if !lag.own && config.is_in_sync(*replica) => Some((*replica, since)),
-            // Several are behind, or a promotion is not decided: nobody is slower than the others.
-            _ => None,
-        }
+        Some(Lag { since, ..lag })
     }
 
     /// How long messages to and from followers that are behind may have been under way.
@@ -150,20 +186,10 @@ impl Primary {
     }
 
     fn time_of(&self, follower: &Follower, lag: &Lag, context: &Context<'_>) -> Duration {
-        let (now, long, trail) = (context.now, context.timing.slow / 4, &follower.trail);
-        let owes_answer = trail.owes_answer_since(now - context.timing.retry);
-        let is_backed_up = owes_answer && context.peers.sends_bulk(now, follower.replica.node);
-        let is_disk = lag.write.is_some_and(|write| {
-            if is_backed_up {
-                trail.had_when_asked(write, long)
-            } else {
-                trail.had(write, now - long)
-            }
-        });
-        if is_disk {
+        if is_disk(follower, lag, context) {
             return Duration::ZERO;
         }
-        if is_backed_up {
+        if is_backed_up(follower, context) {
             return ON_A_SHARED_LINK_MAX;
         }
         let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
@@ -172,7 +198,8 @@ impl Primary {
         let for_writes =
             (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(ON_A_SHARED_LINK_MAX);
         // A disk that owes the content delays no question.
-        let is_sending = owes_answer && self.waits_for_content(follower.replica.node);
+        let is_sending =
+            owes_answer(follower, context) && self.waits_for_content(follower.replica.node);
         if is_sending { for_writes.max(ON_THE_WAY_MAX) } else { for_writes }
     }
 

@@ -30,12 +30,16 @@ pub(super) enum Room {
     /// Once others are acknowledged (`first_writes.rs`).
     Busy,
     Full,
+    /// A store is full, and too few replicas answer. Writes are kept, so that the chunk counts as waited for.
+    FullAndStuck,
 }
 
 impl Primary {
     pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Room {
         if self.is_short_of_space(durable, context) {
-            Room::Full
+            let is_stuck =
+                !durable.config.may_acknowledge() || self.too_few_answer(durable, context);
+            if is_stuck { Room::FullAndStuck } else { Room::Full }
         } else if self.may_allocate(durable, context) {
             Room::Free
         } else {

@@ -8,7 +8,7 @@
 //! - a learner never overwrites a block that a later write touched, and takes copies only for the
 //!   process and the fill that they were read for;
 //! - a learner ignores the opening of an earlier fill than its own, and names its fill in every acknowledgement;
-//! - a learner takes no content while its store is full.
+//! - a learner takes no content while its store is full, unless writes wait for it.
 
 use super::{Replica, Role};
 use crate::context::{Context, ReadFor};
@@ -38,6 +38,18 @@ struct Receiving {
     /// Last write to each block since the stream began.
     touched: Newest,
     blocks_done: u32,
+    /// The last write that was dropped because the store was full.
+    declined: Option<Lsn>,
+    is_required: bool,
+}
+
+impl Receiving {
+    /// Notes a write that would be declined. True once one has come again uncommitted: the primary has proposed the
+    /// promotion, waits for this replica, and sends it only what it would send a secondary.
+    fn is_waited_for(&mut self, lsn: Lsn, committed: Lsn) -> bool {
+        self.is_required |= self.declined.replace(lsn) == Some(lsn) && committed < lsn;
+        self.is_required
+    }
 }
 
 impl Secondary {
@@ -253,8 +265,13 @@ impl Replica {
             return Ok(());
         }
         if known != Some(base) {
-            secondary.receiving =
-                Some(Receiving { base, touched: Newest::default(), blocks_done: 0 });
+            secondary.receiving = Some(Receiving {
+                base,
+                touched: Newest::default(),
+                blocks_done: 0,
+                declined: None,
+                is_required: false,
+            });
             let chunk = config.chunk;
             self.in_sync_history.opens_fill(&self.durable);
             context.persist(&mut self.durable, Record::OpenFill { chunk, base });
@@ -280,11 +297,12 @@ impl Replica {
         if data.range.end() > self.durable.config.blocks {
             return Err(PeerRefusal::NotHeld);
         }
-        if self.declines(&data, context) {
-            return Ok(());
-        }
         if lsn == self.durable.last.next() {
+            let declines = self.declines(&data, context);
             if let Role::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role {
+                if declines && !receiving.is_waited_for(lsn, committed) {
+                    return Ok(());
+                }
                 receiving.touched.note(data.range, lsn);
             }
             self.note_for_absent(data.range);

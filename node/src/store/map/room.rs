@@ -48,7 +48,8 @@ impl SlotMap {
 
     /// Slots that the file keeps beyond those needed, as long as the file system has space: an
     /// eighth, so that a small store does not lose much. A file that is shorter than the capacity may not get any
-    /// longer, so it keeps what writes with a position may need, up to half of its slots.
+    /// longer, so it keeps what writes with a position may need, up to half of its slots. In a longer one no more can
+    /// be written than the capacity has left, which is less than the eighth by the time that it is needed.
     pub(crate) fn kept(&self) -> u32 {
         let bytes = spare_bytes(u64::from(self.capacity.min(self.grown)) * SLOT_BYTES);
         let share = u32::try_from(bytes / SLOT_BYTES).unwrap_or(u32::MAX).max(1);

@@ -82,6 +82,24 @@ fn only_a_file_that_is_shorter_than_the_capacity_keeps_slots_for_the_writes_of_a
 }
 
 #[test]
+fn a_write_over_a_large_one_that_took_the_last_slot_waits_only_for_a_checkpoint() {
+    let disk = MemDisk::new();
+    let options = StoreOptions { capacity_bytes: 1 << 30, ..PROMISED };
+    let mut rig = Rig::try_open(&disk, &options).unwrap();
+    disk.set_capacity(Some(u64::from(SLOTS + 5) << 20));
+    let last = SLOTS / 8 * 7 - 1;
+    (0..last).for_each(|nth| take(&mut rig, &slot(nth, 1)));
+    rig.checkpoint().unwrap();
+    take(&mut rig, &fill(last / 4, last % 4 * 256, 64, 1));
+    while rig.append([slot(last, 2)]) == Err(NoSpace::Soon) {
+        assert!(rig.grow());
+    }
+    assert!(rig.parts.shared.lock().checkpoint_wanted);
+    rig.settle().unwrap();
+    assert_eq!(rig.append([slot(last, 2)]), Ok(()));
+}
+
+#[test]
 fn a_store_is_filled_to_its_last_promised_slot_and_again_after_a_trim() {
     let disk = MemDisk::new();
     // When space is short, records of 1 MiB are journalled.

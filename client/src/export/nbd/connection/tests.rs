@@ -86,6 +86,35 @@ async fn what_was_given_up_by_force_has_failed() {
     assert_eq!(told, [simple_reply(1, NbdErrno::Io as u32), simple_reply(2, 0)].concat());
 }
 
+#[tokio::test]
+async fn a_trim_is_read_behind_256_writes_of_a_mib_that_wait() {
+    let (device, mut submissions) = device();
+    let (mut client, socket) = UnixStream::pair().unwrap();
+    let (socket, stop) = (Socket::Unix(socket), CancellationToken::new());
+    let served = run(device, agreed(), connected(), &socket, BytesMut::new(), &stop);
+    let sends = async {
+        let head = |command: u8| {
+            let kind = [0x25, 0x60, 0x95, 0x13, 0, 0, 0, command];
+            [&kind[..], &[0; 16], &(1_u32 << 20).to_be_bytes()].concat()
+        };
+        let write = [head(1), vec![7; 1 << 20]].concat();
+        for _ in 0..256 {
+            client.write_all(&write).await.unwrap();
+        }
+        client.write_all(&head(4)).await.unwrap();
+        std::future::pending::<()>().await;
+    };
+    let takes_trim = async {
+        let is_trim = |command: &Command| matches!(command.io, Io::Zero { .. });
+        while !submissions.recv().await.unwrap().commands.iter().any(is_trim) {}
+    };
+    tokio::select! {
+        ended = served => panic!("{ended:?}"),
+        () = sends => {}
+        taken = tokio::time::timeout(Duration::from_secs(120), takes_trim) => taken.unwrap(),
+    }
+}
+
 /// The daemon unmounts the volume's file before it ends the export. A disk of QEMU that connects again in between
 /// would stay read-only at the next daemon too.
 #[tokio::test]
