@@ -112,8 +112,10 @@ const TWO_STORES: &[(u64, &str)] = &[
 ];
 
 /// The same with the kinds that few seeds draw.
-const OF_RARE_KINDS: &[(u64, &str)] =
-    &[(1048, "a client that polled for its new size, and knew of no member but a follower")];
+const OF_RARE_KINDS: &[(u64, &str)] = &[
+    (1048, "a client that polled for its new size, and knew of no member but a follower"),
+    (39763, "reads that were confirmed before a slow disk had their content, and never answered"),
+];
 
 /// The same of the scene with 5 nodes.
 const ZONE: &[(u64, &str, u64, &str)] = &[(

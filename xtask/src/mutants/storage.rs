@@ -200,6 +200,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[REFUSED, Check::Scenario("full-stores-in-use")],
     },
     Mutant {
+        rule: "a read is answered whose content comes after its confirmations",
+        changes: &[(
+            "node/core/src/primary/read.rs",
+            "before the content.\n        «self.finish_reads(durable, context)»",
+            "if self.is_leased(durable, context) { self.finish_reads(durable, context) }",
+        )],
+        noticed_by: &[CORE],
+    },
+    Mutant {
         rule: "races: blocks are not overwritten while an earlier read looks at them",
         changes: &[(
             "node/src/store/apply.rs",

@@ -212,9 +212,9 @@ impl Reads {
 impl Primary {
     /// Answers what can be answered; asks, if reads wait for a proof and no lease gives it.
     pub(super) fn settle_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        if self.is_leased(durable, context) {
-            self.finish_reads(durable, context);
-        } else {
+        // Also without a lease: the answers to a question may have come before the content.
+        self.finish_reads(durable, context);
+        if !self.is_leased(durable, context) {
             self.ask_confirmation(durable, context);
         }
     }
