@@ -85,17 +85,32 @@ impl Cluster {
         Self::start_zones(Turn::shared(), netns, &[&["--zones", "1"], arguments].concat())
     }
 
+    /// Starts a cluster that was stored earlier; `fill` puts its files into the empty folder. It runs in a separate
+    /// network, because its ports were chosen then and may be in use here.
+    #[must_use]
+    pub fn start_stored(arguments: &[&str], fill: impl FnOnce(&Path)) -> Self {
+        let mut cluster = Self::stopped(Turn::shared(), Some(Netns::new()), arguments);
+        fs::create_dir(cluster.folder()).expect("create the cluster's folder");
+        fill(&cluster.folder());
+        cluster.start_again();
+        cluster
+    }
+
     fn start_zones(turn: Turn, netns: Option<Netns>, arguments: &[&str]) -> Self {
+        let mut cluster = Self::stopped(turn, netns, arguments);
+        cluster.start_again();
+        cluster
+    }
+
+    fn stopped(turn: Turn, netns: Option<Netns>, arguments: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("ashlar-test-").tempdir().expect("a folder");
-        let mut cluster = Self {
+        Self {
             folder,
             arguments: arguments.iter().map(|argument| (*argument).to_owned()).collect(),
             netns,
             dev: None,
             _turn: turn,
-        };
-        cluster.start_again();
-        cluster
+        }
     }
 
     /// Restarts the stopped cluster in its folder; returns the time until it was ready.

@@ -35,6 +35,7 @@ mod pauses;
 mod readers;
 mod real_sizes;
 mod recorded;
+mod released;
 mod remirror;
 mod removed_node;
 mod rescue;

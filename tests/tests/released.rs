@@ -1,0 +1,184 @@
+//! A zone that a release has stored (`tests/released/`) opens whole with today's binary, has all its volumes with their
+//! content, and keeps new writes over a restart.
+//!
+//! The stored zone and what is expected of it never change: if this test fails, an upgrade would.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use ashlar_tests::cluster::Cluster;
+use ashlar_tests::nbd::Attached;
+use ashlar_tests::needs::{self, Need};
+use ashlar_tests::{binary, wait};
+use serde_json::{Value, json};
+
+const NEEDS: &[Need] = &[
+    Need::Root,
+    Need::Tool("ip"),
+    Need::Tool("nsenter"),
+    Need::Tool("tar"),
+    Need::Tool("timeout"),
+    Need::Tool("sha256sum"),
+    Need::Tool("qemu-io"),
+];
+
+const WITHIN: Duration = Duration::from_secs(120);
+
+/// The store of each node. A node that had begun a new one would be filled by the others, and the zone be whole.
+const STORES: [&str; 4] = [
+    "eb6062f1fe0e4fd45002cab60fc20a40",
+    "bbb7c0bfa18daa196f5ecb85b5edc9b0",
+    "2282c159626f94b7f003d2c9fa637457",
+    "7c270fd957e8074739553508d02a0ec9",
+];
+
+/// The volumes that have content, and its SHA-256 as it was recorded with the release.
+const CONTENTS: [(&str, &str); 2] = [
+    ("kept", "b47902cb2551f8ebb9c61c56a23e9281b9822857c13dfdb7373d637d38a17d82"),
+    ("pair", "3a0cc8ce646360ff61768fd6c9ddd756b76686de622b9696fb0972346df7e9ea"),
+];
+
+/// The new write. It begins and ends inside blocks, whose other bytes must stay.
+const WRITE_OFFSET: usize = 512;
+const WRITE_BYTES: usize = 2 << 20;
+const WRITE_PATTERN: u8 = 0xa5;
+
+/// What `ashlar volume list` says of the stored volumes. It may have more fields.
+fn stored_volumes() -> [Value; 3] {
+    [
+        json!({
+            "name": "demo", "id": "vol-a-01a29410c5cb7f2d99e228203b3b4d57", "state": "in-use",
+            "size_bytes": 1_073_741_824, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 3, "copies_min": 2, "error_after_millis": 0,
+            "generation": 1, "created_unix_millis": 1_797_780_456_907_u64
+        }),
+        json!({
+            "name": "kept", "id": "vol-a-01a29410c7057a6f82956b382a6f793f", "state": "available",
+            "size_bytes": 67_108_864, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 3, "copies_min": 2, "error_after_millis": 0,
+            "generation": 2, "created_unix_millis": 1_797_780_457_221_u64
+        }),
+        json!({
+            "name": "pair", "id": "vol-a-01a29410c7b07f88bdd3c89d5772cccc", "state": "available",
+            "size_bytes": 10_485_760, "chunk_bytes": 67_108_864, "growing_to_bytes": 0,
+            "copies_wanted": 2, "copies_min": 1, "error_after_millis": 0,
+            "generation": 4, "created_unix_millis": 1_797_780_457_392_u64
+        }),
+    ]
+}
+
+/// A command for `program` that is killed after [`WITHIN`]: reads and writes of a volume wait without a limit.
+fn bounded(cluster: &Cluster, program: impl AsRef<Path>) -> Command {
+    let mut command = cluster.netns().command("timeout");
+    command.args(["--foreground", "--signal=KILL"]).arg(WITHIN.as_secs().to_string());
+    command.arg(program.as_ref()).env("ASHLAR_DEV_DIR", cluster.folder());
+    command
+}
+
+/// Runs a command that must succeed; returns its output.
+fn must(command: &mut Command) -> String {
+    let output = command.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {}: {said}{error}", output.status);
+    said
+}
+
+fn unpack(folder: &Path) {
+    let archive = File::open(binary::repository().join("tests/released/69206d0.tar.zst")).unwrap();
+    let mut tar = Command::new("tar")
+        .args(["--extract", "--no-same-owner", "--file", "-", "--directory"])
+        .arg(folder)
+        .stdin(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let decoded = zstd::stream::copy_decode(archive, tar.stdin.take().unwrap());
+    let status = tar.wait().unwrap();
+    assert!(decoded.is_ok() && status.success(), "unpack the zone: {decoded:?}, tar: {status}");
+}
+
+/// Waits until the zone is whole with the members, stores and chunks that it had.
+fn wait_whole(cluster: &Cluster) {
+    cluster.wait_whole(WITHIN);
+    wait::until_ok("the zone to be as it was stored", WITHIN, || {
+        let status = cluster.must_status();
+        let members = status["members"].as_array().unwrap().iter();
+        let reachable = members.filter(|member| member["reachable"] == true).count();
+        let nodes = status["nodes"].as_array().unwrap().iter();
+        let stores: Vec<&str> = nodes.filter_map(|node| node["stores"][0]["id"].as_str()).collect();
+        let is_as_stored = reachable == 3 && stores == STORES && status["chunks"]["whole"] == 18;
+        if is_as_stored { Ok(()) } else { Err(status.to_string()) }
+    });
+}
+
+fn check_listed(cluster: &Cluster) {
+    let list = cluster.must(&["volume", "list", "-o", "json"]);
+    let list: Value = serde_json::from_str(&list).unwrap();
+    let (listed, stored) = (list["volumes"].as_array().unwrap(), stored_volumes());
+    assert_eq!(listed.len(), stored.len(), "{list}");
+    for (found, wanted) in listed.iter().zip(&stored) {
+        for (field, value) in wanted.as_object().unwrap() {
+            assert_eq!(&found[field.as_str()], value, "{field} of {found}");
+        }
+    }
+}
+
+/// Writes the whole content of a volume to a new file; returns what the command says of it.
+fn export(cluster: &Cluster, volume: &str, file: &Path) -> Value {
+    let mut command = bounded(cluster, binary::ashlar());
+    command.args(["--timeout", "60", "volume", "export", volume]).arg(file);
+    serde_json::from_str(&must(command.args(["--form", "raw", "-o", "json"]))).unwrap()
+}
+
+/// Does the new write on an NBD socket (`write`), or checks that it is there (`read`).
+fn pattern(cluster: &Cluster, verb: &str, socket: &Path) {
+    let request = format!("{verb} -P {WRITE_PATTERN} {WRITE_OFFSET} {WRITE_BYTES}");
+    let uri = format!("nbd+unix:///?socket={}", socket.display());
+    must(bounded(cluster, "qemu-io").args(["-f", "raw", "-c"]).arg(request).arg(uri));
+}
+
+#[test]
+fn the_zone_that_69206d0_stored_opens_whole_and_keeps_new_writes() {
+    if !needs::has_all("released", NEEDS) {
+        return;
+    }
+    let exports = tempfile::tempdir().unwrap();
+    let before = |volume: &str| exports.path().join(format!("{volume}-before"));
+    let mut cluster = Cluster::start_stored(&["--no-mount"], unpack);
+    wait_whole(&cluster);
+    // Before the exports: each attaches its volume, which begins a generation.
+    check_listed(&cluster);
+
+    for (volume, sha256) in CONTENTS {
+        export(&cluster, volume, &before(volume));
+        let said = must(bounded(&cluster, "sha256sum").arg(before(volume)));
+        assert_eq!(said.split(' ').next(), Some(sha256), "the content of {volume}");
+    }
+    // It was never written.
+    let demo = export(&cluster, "demo", &before("demo"));
+    assert!(demo["size_bytes"] == 1_073_741_824 && demo["data_bytes"] == 0, "{demo}");
+
+    for (volume, _) in CONTENTS {
+        pattern(&cluster, "write", &Attached::new(&cluster, volume).socket);
+        cluster.must(&["detach", volume]);
+    }
+    // Through the attachment that the release made.
+    pattern(&cluster, "write", &cluster.socket());
+
+    cluster.stop();
+    cluster.start_again();
+    wait_whole(&cluster);
+    for (volume, _) in CONTENTS {
+        let mut wanted = fs::read(before(volume)).unwrap();
+        wanted[WRITE_OFFSET..WRITE_OFFSET + WRITE_BYTES].fill(WRITE_PATTERN);
+        let after = exports.path().join(format!("{volume}-after"));
+        export(&cluster, volume, &after);
+        let is_same = fs::read(after).unwrap() == wanted;
+        assert!(is_same, "{volume} is not what it was with the new write on top");
+    }
+    pattern(&cluster, "read", &cluster.socket());
+    cluster.stop();
+}
