@@ -102,9 +102,8 @@ impl WrittenContent {
         for cell in cells {
             let word = (self.word(block, cell) | version).to_le_bytes();
             let len = bytes_in(&(cell..cell + 1));
-            let words = core::iter::repeat_n(word, len.div_ceil(WORD));
             let end = to.len() + len;
-            to.extend(words.flatten());
+            to.extend_from_slice(&word.repeat(len.div_ceil(WORD)));
             to.truncate(end);
         }
     }
