@@ -122,12 +122,16 @@ fn nobody_is_slow_for_a_network_that_all_share() {
     }
     hands.sync();
     hands.ack(2, lsn(term(1, 1), 1_024));
-    pass(&mut hands, 6_000);
+    let asked = confirmations(pass(&mut hands, 600));
+    pass(&mut hands, 4_400);
+    // They have arrived. A sync may take a moment, and an acknowledgement may have to be sent again.
+    reads_done(&mut hands, asked);
+    pass(&mut hands, 1_000);
+    let asked = confirmations(pass(&mut hands, 600));
     assert_eq!(hands.proposed, []);
-    let sent = pass(&mut hands, 1_000);
-    // It has had them for long, says the secondary: its disk is at fault.
-    lacks(&mut hands, &sent, (3, Network::Primary), lsn(term(1, 1), 1_024));
-    pass(&mut hands, 400);
+    // It has had them for long: its disk is at fault.
+    reads_done(&mut hands, asked);
+    pass(&mut hands, 100);
     assert!(!hands.proposed.is_empty());
 }
 

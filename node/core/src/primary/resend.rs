@@ -52,6 +52,8 @@ pub(super) struct ReceiveProgress {
     pub(super) resent: u64,
     /// It has read all up to this write, which is known since then.
     read: Option<(Lsn, Time)>,
+    /// How long the answer took that showed it.
+    pub(super) read_round_trip: Duration,
     /// The newest write that it has read, or that was lost on the way.
     upto: Lsn,
 }
@@ -154,7 +156,7 @@ impl Primary {
         (trail.upto, trail.answered_asked) = (upto, asked);
         // The first write that was read and is not acknowledged tells how long its disk has taken.
         if trail.read.is_none_or(|(known, _)| follower.acked >= known) {
-            trail.read = Some((upto, now));
+            (trail.read, trail.read_round_trip) = (Some((upto, now)), now.since(asked));
         }
         if let Some(fill) = &mut follower.fill {
             fill.note_read(asked, now);

@@ -76,13 +76,16 @@ fn is_backed_up(follower: &Follower, context: &Context<'_>) -> bool {
 }
 
 /// Whether a follower has had the write for long: then it is not the network.
+///
+/// Where answers take long, the write may have arrived only just before it was known to, and one lost packet delays the
+/// acknowledgement by much. There the disk gets all its time from then on, and a later answer must have overtaken it.
 fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
-    let (long, trail) = (context.timing.slow / 4, &follower.trail);
+    let (slow, trail) = (context.timing.slow, &follower.trail);
     lag.write.is_some_and(|write| {
-        if is_backed_up(follower, context) {
-            trail.had_when_asked(write, long)
+        if is_backed_up(follower, context) || trail.read_round_trip > slow / 10 {
+            trail.had_when_asked(write, slow)
         } else {
-            trail.had(write, context.now - long)
+            trail.had(write, context.now - slow / 4)
         }
     })
 }
