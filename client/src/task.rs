@@ -36,7 +36,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 const EVENTS_MAX: usize = 256;
 /// Content held for requests in progress; beyond it, submitters wait. More than 256 writes of 1 MiB, so that a trim
 /// gets past a queue of that depth that waits for space.
-const BYTES_IN_PROGRESS_MAX: usize = 288 << 20;
+pub(crate) const BYTES_IN_PROGRESS_MAX: usize = 320 << 20;
 /// Most batches taken in one turn, so that answers do not wait behind an endless stream of input.
 const BATCHES_PER_TURN_MAX: usize = 64;
 /// Time-out of one request for the map. The core decides whether to ask again.

@@ -1,6 +1,7 @@
 //! A request, and its parts: one part is what one frame carries.
 
 use crate::content::Content;
+use crate::refused::StoreSet;
 use crate::unaligned::UnalignedWrite;
 use crate::{OpError, OpId};
 use alloc::boxed::Box;
@@ -103,8 +104,8 @@ pub(crate) struct Part {
     pub(crate) backoff: Backoff,
     /// How often the primary has refused the range as unreadable.
     pub(crate) unreadable: u8,
-    /// It has been refused for lack of space.
-    pub(crate) was_refused: bool,
+    /// It has been refused for lack of space, last by these stores.
+    pub(crate) refused_by: Option<StoreSet>,
 }
 
 #[derive(Debug)]

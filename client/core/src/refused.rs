@@ -26,7 +26,7 @@ const RETRY: BackoffPolicy =
 const RETRIES_MAX: usize = 4;
 
 /// Stands for the stores of a chunk's in-sync replicas. Their ids are random, so other stores have another sum.
-type StoreSet = u128;
+pub(crate) type StoreSet = u128;
 
 /// The refused writes of one node.
 #[derive(Debug)]
@@ -98,13 +98,12 @@ impl VolumeCore {
         let (ticket, set) = (self.ticket_next, self.store_set(chunk));
         self.ticket_next += 1;
         let part = self.parts.get_mut(slot);
-        (part.state, part.was_refused) = (PartState::Ready { node, ticket }, true);
+        (part.state, part.refused_by) = (PartState::Ready { node, ticket }, Some(set));
         self.node_mut(node).refused.queues.entry(set).or_default().push_back((slot, ticket));
     }
 
-    /// A node has accepted content for a chunk that it had refused before.
-    pub(crate) fn on_refused_done(&mut self, id: NodeId, chunk: ChunkIndex) {
-        let set = self.store_set(chunk);
+    /// A node has accepted content that was refused by these stores, which need not be the chunk's any more.
+    pub(crate) fn on_refused_done(&mut self, id: NodeId, set: StoreSet) {
         let Node { refused, ready, .. } = self.node_mut(id);
         refused.backoff.reset();
         if let Some(queue) = refused.queues.get_mut(&set) {

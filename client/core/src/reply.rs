@@ -205,8 +205,8 @@ impl VolumeCore {
             return;
         }
         let (id, index, skipped_blocks) = (part.op, part.chunk, part.skipped_blocks);
-        if part.was_refused && part.content_bytes() > 0 {
-            self.on_refused_done(node, index);
+        if let Some(set) = part.refused_by.filter(|_| part.content_bytes() > 0) {
+            self.on_refused_done(node, set);
         }
         self.chunk_mut(index).lookup = None;
         match (&mut self.op_mut(id).kind, answer) {

@@ -162,7 +162,7 @@ impl VolumeCore {
                 state: PartState::Ordered,
                 backoff: Backoff::new(PART_RETRY),
                 unreadable: 0,
-                was_refused: false,
+                refused_by: None,
             };
             let writes = part.is_write();
             let slot = self.parts.insert(part);

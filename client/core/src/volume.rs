@@ -251,7 +251,7 @@ impl VolumeCore {
         let looked_up = (0_u32..).map(ChunkIndex).zip(&self.chunks).filter_map(|(index, chunk)| {
             chunk.lookup.as_ref().filter(|_| chunk.parts > 0).map(|lookup| (index, lookup.since))
         });
-        let refused = self.parts.iter().filter(|(_, part)| part.was_refused);
+        let refused = self.parts.iter().filter(|(_, part)| part.refused_by.is_some());
         let refused =
             refused.filter_map(|(_, part)| Some((part.chunk, self.ops.get(&part.op)?.submitted)));
         let doubtful: BTreeMap<ChunkIndex, Time> = refused.chain(looked_up).collect();

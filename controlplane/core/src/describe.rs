@@ -103,13 +103,14 @@ pub fn health(
         .filter(|r| seen.node(r.node).is_some_and(|node| node.is_short_of_space(r.store)))
         .map(|replica| replica.node)
         .collect();
-    if !short.is_empty() {
-        return Health::Stuck(no_space(short));
-    }
-    // After space, because an opening may wait for that.
     let opening = seen
         .report(config.chunk, primary)
         .is_some_and(|report| report.state == ReplicaState::Opening);
+    // An opening may wait for space, too.
+    let all_answer = config.secondaries().all(|replica| usable(replica.node));
+    if !short.is_empty() && (!opening || all_answer) {
+        return Health::Stuck(no_space(short));
+    }
     if opening {
         return Health::Stuck(Stuck {
             cause: "the primary is taking over".into(),

@@ -196,7 +196,8 @@ impl Member {
             return;
         }
         if let Some(start) = start {
-            let last = lead.starts.entry(node).or_insert(start);
+            let registered = self.state.node(node).map_or(start, |record| record.start);
+            let last = lead.starts.entry(node).or_insert(registered);
             if start < *last {
                 tracing::debug!(%node, %by, "ignored a relayed message of an earlier process");
                 return;

@@ -90,7 +90,11 @@ impl Allocations {
 
     /// Whether first writes wait because this store is slow.
     pub(crate) fn waits_for_slow(&self, now: Time, store: StoreId) -> bool {
-        self.slow.get(&store).is_some_and(|until| now < *until) && !self.has_room(store)
+        self.is_slow(now, store) && !self.has_room(store)
+    }
+
+    pub(crate) fn is_slow(&self, now: Time, store: StoreId) -> bool {
+        self.slow.get(&store).is_some_and(|until| now < *until)
     }
 
     /// Whether the queue is to have its turns now.

@@ -155,6 +155,14 @@ struct PeerGrant {
     except: BTreeMap<ChunkId, Epoch>,
 }
 
+/// The stores that a beat has named as full.
+#[derive(Debug, Default)]
+struct PeerSpace {
+    number: u64,
+    heard: Time,
+    short_of_space: Vec<StoreId>,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub struct BeatCore {
@@ -169,6 +177,7 @@ pub struct BeatCore {
     number: u64,
     sent: VecDeque<(u64, Time)>,
     given: BTreeMap<NodeId, PeerGrant>,
+    space: BTreeMap<NodeId, PeerSpace>,
     /// Adopted epochs that the next beats report to the granters of exceptions.
     settled: BTreeMap<NodeId, Exceptions>,
     /// When the data core ran last.
@@ -191,6 +200,7 @@ impl BeatCore {
             number: 0,
             sent: VecDeque::new(),
             given: BTreeMap::new(),
+            space: BTreeMap::new(),
             settled: BTreeMap::new(),
             progress: now,
             short_of_space: Vec::new(),
@@ -299,6 +309,7 @@ impl BeatCore {
                 let reply = DataMessage::BeatReply { number, start, clock, granted, except };
                 out.push(BeatEffect::Send(node, network, reply));
                 let at = now - Duration::from_millis(behind_millis.into());
+                let short_of_space = self.newest_space(now, node, number, short_of_space);
                 let news = BeatNews::Heard { node, network, at, short_of_space, has_control };
                 out.push(BeatEffect::Tell(news));
             }
@@ -317,6 +328,22 @@ impl BeatCore {
             }
             _not_a_beat => {}
         }
+    }
+
+    /// What a peer has said last of its stores: a beat on one network may be overtaken by later ones on the other.
+    /// Numbers begin anew with each process, so a higher one counts for a moment only.
+    fn newest_space(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        number: u64,
+        short_of_space: Vec<StoreId>,
+    ) -> Vec<StoreId> {
+        let last = self.space.entry(peer).or_default();
+        if number >= last.number || now.since(last.heard) >= self.timing.silence {
+            *last = PeerSpace { number, heard: now, short_of_space };
+        }
+        last.short_of_space.clone()
     }
 
     /// Renews a peer's lease. Returns whether it was renewed, and the chunks that it does not cover.

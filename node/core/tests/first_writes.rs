@@ -145,27 +145,41 @@ fn chunks_that_wait_behind_a_slow_store_propose_its_removal_as_well() {
     assert_eq!(hands.proposed.len(), 3, "one of them has no write in flight");
 }
 
-#[test]
-fn of_two_disks_that_hang_the_one_is_left_that_a_waiting_chunk_has() {
-    let mut hands = serving_all(&[[2, 3], [2, 4]]);
-    write_parts(&mut hands, 0, 0..15);
-    hands.sync();
-    assert_eq!(write_parts(&mut hands, 1, 0..1), 0);
-    for _ in 0..12 {
+/// So many tenths of a second, in which the secondaries receive everything and acknowledge nothing.
+fn pass_while_questions_are_answered(hands: &mut Hands, tenths: u32) {
+    for _ in 0..tenths {
         for peer in 2..=4 {
             hands.peer_says(peer, beat());
         }
-        // They have received the writes.
         for (to, message) in hands.tick_after(Duration::from_millis(100)) {
             if let DataMessage::Confirm { chunk, term, round, .. } = message {
                 hands.peer_says(to.0, DataMessage::Confirmed { chunk, term, round });
             }
         }
     }
+}
+
+#[test]
+fn of_two_disks_that_hang_the_one_is_left_that_a_waiting_chunk_has() {
+    let mut hands = serving_all(&[[2, 3], [2, 4]]);
+    write_parts(&mut hands, 0, 0..15);
+    hands.sync();
+    assert_eq!(write_parts(&mut hands, 1, 0..1), 0);
+    pass_while_questions_are_answered(&mut hands, 12);
     let [Change::RemoveSecondary { replica: left, .. }, ..] = hands.proposed.as_slice() else {
         panic!("{:?}", hands.proposed)
     };
     assert_eq!(*left, replica(2));
+}
+
+#[test]
+fn when_all_disks_stall_chunks_that_wait_propose_nothing() {
+    let mut hands = serving_all(&[[2, 3], [2, 4], [3, 4]]);
+    write_parts(&mut hands, 0, 0..7);
+    write_parts(&mut hands, 1, 0..6);
+    assert_eq!(write_parts(&mut hands, 2, 0..1), 0);
+    pass_while_questions_are_answered(&mut hands, 30);
+    assert_eq!(hands.proposed, []);
 }
 
 #[test]

@@ -181,6 +181,23 @@ fn peers_hear_at_once_that_a_store_is_full() {
     assert!(is_sent(&sent, 2, says_so));
 }
 
+#[test]
+fn a_beat_that_was_overtaken_does_not_take_back_that_a_store_is_full() {
+    let mut hands = with_full_secondary();
+    let DataMessage::Beat { adopted, short_of_space, has_control, behind_millis, .. } = beat()
+    else {
+        unreachable!()
+    };
+    let earlier =
+        DataMessage::Beat { number: 0, adopted, short_of_space, has_control, behind_millis };
+    hands.peer_says(2, earlier.clone());
+    assert!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))).is_empty());
+    // It is of another process.
+    hands.now = hands.now + Duration::from_secs(1);
+    hands.peer_says(2, earlier);
+    assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(50))), [1]);
+}
+
 /// [`with_full_secondary`], whose primary knows that the chunk is empty.
 fn full_and_empty() -> Hands {
     let mut hands = with_full_secondary();

@@ -131,7 +131,7 @@ impl Waiting {
             ControlUp::Configs(held) => self.configs = Some(held),
             ControlUp::Relayed(Relayed { node, store, start, message }) => {
                 let (known, process, waiting) = self.relayed.entry(node).or_default();
-                if start.zip(*process).is_some_and(|(new, before)| new != before) {
+                if start.is_some() && start != *process {
                     // What the process before said must not pass as this one's.
                     *waiting = Self::default();
                 }

@@ -186,6 +186,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[CORE, Check::Scenario("first-writes-and-a-disk-that-hangs")],
     },
     Mutant {
+        rule: "a learner takes the writes that wait for it, although its store is full",
+        changes: &[(
+            "node/core/src/replica/secondary.rs",
+            "!receiving.is_waited_for(lsn, committed)",
+            "true",
+        )],
+        noticed_by: &[CORE, Check::Scenario("full-store-while-promoting")],
+    },
+    Mutant {
+        rule: "refused writes follow one that is accepted",
+        changes: &[("client/core/src/refused.rs", "queue.len().min(2)", "0")],
+        noticed_by: &[REFUSED, Check::Scenario("full-stores-and-a-lost-secondary")],
+    },
+    Mutant {
         rule: "a short file keeps slots for the first writes of all nodes",
         changes: &[("node/src/store/map/room.rs", "in_flight.min(self.grown / 2)", "0")],
         noticed_by: &[FULL],

@@ -68,8 +68,9 @@ fn little_is_sent_again_while_there_is_no_room() {
 }
 
 #[test]
-fn all_follow_within_a_few_round_trips_once_one_is_accepted() {
+fn all_follow_within_a_few_round_trips_once_one_is_accepted_also_by_other_stores() {
     let mut bench = with_refused_writes();
+    (0..CHUNKS as usize).for_each(|chunk| bench.move_last_replica(chunk));
     let (mut sent, mut done, mut round_trips) = (bench.tick(), 0, 0);
     while !sent.is_empty() {
         (done, round_trips) = (done + sent.len(), round_trips + 1);

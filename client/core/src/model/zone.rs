@@ -139,7 +139,7 @@ impl Zone {
         let mut out = Outbox::new();
         self.core.handle(self.now, input, &mut out);
         let (progress, status) = (self.core.progress(), self.core.status());
-        if !self.core.parts.iter().any(|(_, part)| part.was_refused) {
+        if self.core.parts.iter().all(|(_, part)| part.refused_by.is_none()) {
             assert_eq!(progress.is_settled, status.doubtful_chunks.is_empty());
         }
         assert_eq!(progress.oldest.is_some(), status.waiting_since.is_some());

@@ -13,6 +13,8 @@ use super::{ConnectionError, READ_BYTES, Socket};
 use crate::device::{
     BlockDevice, ChannelSink, Command, Completion, Content, Io, IoError, Sink, Submission,
 };
+use crate::task::BYTES_IN_PROGRESS_MAX;
+use ashlar_client_core::nbd_wire::PAYLOAD_BYTES_MAX;
 use ashlar_client_core::nbd_wire::{
     Extent, HandshakeResult, NbdCommand, NbdErrno, NbdRequest, Parsed, data_head, error_chunk,
     error_reply, hole_chunk, next_request, simple_reply, status_chunk,
@@ -33,8 +35,15 @@ const BYTES_MAX: usize = 64 << 20;
 /// Bytes of one loan.
 const LOAN_BYTES: usize = 52 << 20;
 /// More room for writes, shared by all connections of the process. Requests come in order, so nothing else would be read
-/// behind 256 writes of 1 MiB that wait for space. With all loans a connection still leaves room in its volume.
-static LOANS: Semaphore = Semaphore::const_new(4);
+/// behind 256 writes of 1 MiB that wait for space.
+static LOANS: Semaphore = Semaphore::const_new(LOANS_MAX);
+const LOANS_MAX: usize = 4;
+
+// With all loans, and the largest request on top, a connection still leaves room in its volume.
+const _: () = assert!(
+    BYTES_MAX + LOANS_MAX * LOAN_BYTES + (PAYLOAD_BYTES_MAX as usize) < BYTES_IN_PROGRESS_MAX
+);
+
 /// Longest range of one block status reply, from whose end the client asks again. It takes some tens of requests to
 /// nodes.
 const STATUS_BYTES_MAX: u32 = 1 << 30;
@@ -148,6 +157,7 @@ impl Connection {
                 return Ok(());
             }
             let reads = !self.leaving && self.has_room();
+            let borrows = !reads && self.loans.len() < self.loans_wanted();
             tokio::select! {
                 biased;
                 () = &mut stopped, if !self.leaving => self.leaving = true,
@@ -157,6 +167,7 @@ impl Connection {
                         self.answer(completions);
                     }
                 }
+                Ok(loan) = LOANS.acquire(), if borrows => self.loans.push(loan),
                 ready = socket.writable(), if !written => ready?,
                 ready = socket.readable(), if reads => {
                     ready?;
@@ -191,11 +202,14 @@ impl Connection {
 
     /// Borrows for the writes beyond half of the connection's own room, and gives back what it needs no more.
     fn settle_loans(&mut self) {
-        let wanted = self.write_bytes.saturating_sub(BYTES_MAX / 2).div_ceil(LOAN_BYTES);
-        self.loans.truncate(wanted);
-        if self.loans.len() < wanted {
+        self.loans.truncate(self.loans_wanted());
+        if self.loans.len() < self.loans_wanted() {
             self.loans.extend(LOANS.try_acquire().ok());
         }
+    }
+
+    const fn loans_wanted(&self) -> usize {
+        self.write_bytes.saturating_sub(BYTES_MAX / 2).div_ceil(LOAN_BYTES)
     }
 
     fn parse(&mut self, input: &mut BytesMut) -> Result<Vec<Command>, ConnectionError> {

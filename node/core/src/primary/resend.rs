@@ -184,7 +184,9 @@ impl Primary {
             if self.after(from).next().is_some() {
                 self.send_writes(at, from, durable, context);
                 let number = self.ask_how_far(at, durable, context);
-                self.followers[at].trail.resent = number;
+                let trail = &mut self.followers[at].trail;
+                // What was lost has not waited for its disk.
+                (trail.resent, trail.read) = (number, None);
             }
         }
     }

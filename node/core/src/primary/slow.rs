@@ -131,7 +131,8 @@ impl Primary {
         let is_alone = !lag.own && lag.behind.len() == 1;
         let behind = self.followers.iter().filter(|f| lag.behind.contains(&f.replica));
         let slow = behind.filter(|follower| is_alone || is_disk(follower, &lag, context));
-        let slow = slow.map(|follower| follower.replica).chain(lag.own.then_some(durable.replica));
+        let own = (lag.own && lag.behind.is_empty()).then_some(durable.replica);
+        let slow = slow.map(|follower| follower.replica).chain(own);
         for replica in slow.collect::<Vec<_>>() {
             context.allocations.note_slow(context.now, replica.store, context.timing.slow);
         }
@@ -144,9 +145,10 @@ impl Primary {
         context: &Context<'_>,
     ) -> Option<(ReplicaId, Time)> {
         let since = self.first_writes_wait_since()?;
-        let is_slow = |r: &&ReplicaId| context.allocations.waits_for_slow(context.now, r.store);
+        let is_slow = |r: &&ReplicaId| context.allocations.is_slow(context.now, r.store);
         let mut slow = durable.config.in_sync.iter().filter(is_slow);
-        slow.next().filter(|_| slow.next().is_none()).map(|replica| (*replica, since))
+        let only = *slow.next().filter(|_| slow.next().is_none())?;
+        context.allocations.waits_for_slow(context.now, only.store).then_some((only, since))
     }
 
     /// The one replica that all others have waited for too long, and since when.
