@@ -437,8 +437,9 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
     // Small pieces, so that small chunks are copied in several, too.
     let is_small = options.scenario.map_or(swarm.chunk_bytes(), |s| s.chunk_bytes) < LARGE_CHUNK;
     let copy_blocks = if is_small { 4 } else { Timing::default().copy_blocks };
+    let readopt_window = options.scenario.and_then(|scenario| scenario.readopt_window);
     let timing = Timing {
-        readopt_window: Duration::from_secs(3),
+        readopt_window: readopt_window.unwrap_or(Duration::from_secs(3)),
         ended_asked: Duration::from_secs(3),
         copy_blocks,
         // So that chunks wait for their turn, though there are few.

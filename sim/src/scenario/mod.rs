@@ -65,6 +65,8 @@ pub struct Scenario {
     pub(crate) ceilings: bool,
     /// Length of a scrub cycle, if nodes scrub at all.
     pub(crate) scrub: Option<Duration>,
+    /// How long a stale replica or a silent learner is waited for, if not as briefly as in a swarm.
+    pub(crate) readopt_window: Option<Duration>,
     pub(crate) load: Load,
     pub(crate) steps: Vec<ScenarioStep>,
     pub(crate) expect: Expect,

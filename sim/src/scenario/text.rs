@@ -147,6 +147,7 @@ struct File {
     #[serde(default)]
     ceilings: bool,
     scrub: Option<String>,
+    readopt_window: Option<String>,
     #[serde(default)]
     load: LoadText,
     step: Vec<StepText>,
@@ -295,6 +296,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<Scenario, String> {
         replication_bytes: file.replication_mbit.map(bytes_per_second),
         ceilings: file.ceilings,
         scrub: file.scrub.as_deref().map(span).transpose()?,
+        readopt_window: file.readopt_window.as_deref().map(span).transpose()?,
         load,
         steps,
         expect: Expect { lines, at_least, at_most },
