@@ -490,6 +490,7 @@ impl World {
     fn member_output(&mut self, id: u64, life: u64, output: Output) {
         match output {
             Output::Raft { to, bytes } => {
+                self.note_order_of_elections(&bytes);
                 let lost = self.net.conditions.loss_one_in;
                 let lost = lost > 0 && self.dice.chance(1, lost);
                 let lost = lost || !self.control.replacements.can_send(id, to);
@@ -510,6 +511,7 @@ impl World {
                 self.control_in(wait, ControlEvent::Answered { call, result });
             }
             Output::Node { session, term, message } => {
+                self.note_relayed_order(&message);
                 let Some(known) = self.control.sessions.get(&session).copied() else { return };
                 if self.is_cut_between(Host::Member(id), Host::Node(known.node)) {
                     self.control_in(REDIAL_MAX, ControlEvent::Close { session, leader: None });

@@ -22,7 +22,9 @@ pub(crate) mod ceilings;
 pub(crate) mod effects;
 mod end;
 pub(crate) mod erased;
+mod order;
 pub(crate) mod racks;
+mod traffic;
 pub(crate) mod watch;
 
 use crate::net::Host;

@@ -428,6 +428,7 @@ impl World {
                     self.note_sent(&message);
                     self.note_mirrored(to, &message);
                     self.note_copy(id, &message);
+                    self.note_to_peer(to, network, &message);
                     self.note_data(id, Endpoint::Peer(to, network), &message);
                     self.transmit(wire, message);
                 }

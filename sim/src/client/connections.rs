@@ -42,6 +42,7 @@ impl World {
             DataMessage::Write { id, stamp, data } => {
                 let mark = mark_of(data);
                 self.note_sent_again(message, mark);
+                self.note_unanswered(connection, message);
                 (id, stamp.chunk, Some(mark))
             }
             _neither => return,
@@ -69,6 +70,7 @@ impl World {
             return;
         }
         self.judge_answer(id, connection, &message);
+        self.note_answered(connection.0, &message);
         let Some((client, back)) = asked_by else {
             self.answer_observer(message);
             return;

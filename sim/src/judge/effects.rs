@@ -1,6 +1,7 @@
 //! Counts effects of faults. A scenario states which counts it needs (`[expect.at-least]`, `[expect.at-most]`),
 //! because without an effect it would test nothing. The counts are not rules.
 
+use super::traffic::Traffic;
 use crate::net::Host;
 use crate::node::store::SimStore;
 use crate::node::{SimNode, WriteMark};
@@ -8,7 +9,7 @@ use crate::world::World;
 use ashlar_node_core::Record;
 use ashlar_types::limit::ROOM_BLOCKS;
 use ashlar_types::message::data::DataMessage;
-use ashlar_types::{BlockRange, ChunkId, Lsn, NodeId, ReplicaId, StoreId, Term, Time};
+use ashlar_types::{BlockRange, ChunkConfig, ChunkId, Lsn, NodeId, ReplicaId, StoreId, Term, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,6 +24,7 @@ pub(crate) struct Effects {
     sent: BTreeSet<(ChunkId, WriteMark)>,
     /// The newest write of each chunk that was mirrored to each node.
     mirrored: BTreeMap<(ChunkId, NodeId), Lsn>,
+    pub(super) traffic: Traffic,
 }
 
 /// Counts about a client's requests.
@@ -132,6 +134,21 @@ impl World {
             self.tally.note("copies for an awaited chunk");
         } else if !awaited.is_empty() {
             self.tally.note("copies ahead of an awaited chunk");
+        }
+    }
+
+    /// Counts learners that a change gives up, and those that it promotes before the load ends.
+    pub(crate) fn note_learners(&mut self, known: &ChunkConfig, config: &ChunkConfig) {
+        if self.script.is_none() {
+            return;
+        }
+        let is_loaded = self.client().is_some_and(|client| !client.resting);
+        for learner in known.learners.iter().filter(|learner| !config.is_learner(**learner)) {
+            if !config.is_in_sync(*learner) {
+                self.tally.note("learners given up");
+            } else if is_loaded {
+                self.tally.note("promotions under load");
+            }
         }
     }
 

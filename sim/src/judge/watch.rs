@@ -140,6 +140,7 @@ impl World {
         }
         self.note_for_salvage(&known, &config);
         self.note_moved(&known, &config);
+        self.note_learners(&known, &config);
         let config_keeps = config.is_in_sync(known.primary);
         let chunk = config.chunk;
         let changes = self.watch.role_changes.entry(chunk).or_default();
@@ -193,6 +194,7 @@ impl World {
     /// Counts placement attempts in a node's proposals.
     pub(crate) fn note_proposals(&mut self, node: NodeId, message: &ControlUp) {
         let ControlUp::Propose(proposals) = message else { return };
+        self.note_order_of_searches(node, proposals);
         for proposal in proposals {
             match &proposal.change {
                 Change::SeekLearner => self.note_placement(node, proposal.chunk),
