@@ -209,4 +209,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         )],
         noticed_by: &[CORE],
     },
+    Mutant {
+        rule: "what a peer relays for a node that is heard itself is void",
+        changes: &[(
+            "controlplane/src/member/relay.rs",
+            "verdict::is_fresh(now.time, node, &lead.seen)",
+            "false",
+        )],
+        noticed_by: &[
+            Check::Unit { folder: "controlplane", name: "what_a_peer_relays" },
+            Check::Scenario("relayed-late-beside-a-stream"),
+        ],
+    },
 ];

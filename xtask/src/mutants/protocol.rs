@@ -9,6 +9,7 @@ const CUTS: Check =
 const SECONDARY: &str = "node/core/src/replica/secondary.rs";
 const WRITE: &str = "node/core/src/primary/write.rs";
 const OPENING: &str = "node/core/src/primary/opening.rs";
+const WINDOW: &str = "client/core/src/window.rs";
 const LEASE: &str = "node/core/src/lease.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -206,7 +207,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "if «peer.primary.is_beginning(now, since, timing)»",
             "false",
         )],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("nodes-meet-on-the-primary-net")],
     },
     Mutant {
         rule: "nobody is slow for a network that all share",
@@ -258,5 +259,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a lease counts only from the process that has acknowledged the term",
         changes: &[(LEASE, "held.start == start", "true")],
         noticed_by: &[NODE, Check::Scenario("leases-of-empty-stores")],
+    },
+    Mutant {
+        rule: "an opening fetches several ranges at once",
+        changes: &[(OPENING, "«FETCHES_MAX».min(left.len())", "1")],
+        noticed_by: &[Check::Scenario("take-over-of-many-writes")],
+    },
+    Mutant {
+        rule: "an opening does not ask again for content that is on its way",
+        changes: &[(OPENING, "(«has_answered» && again.is_due", "true")],
+        noticed_by: &[Check::Scenario("take-over-of-many-writes")],
+    },
+    Mutant {
+        rule: "a client's writes leave bytes of a connection to reads and trims",
+        changes: &[(WINDOW, "self.bytes += bytes", ""), (WINDOW, "self.bytes -= bytes", "")],
+        noticed_by: &[Check::Scenario("large-writes-wait-in-the-client")],
+    },
+    Mutant {
+        rule: "a client's writes leave requests of a connection to reads and trims",
+        changes: &[
+            (WINDOW, "self.writes += usize::from(bytes > 0)", ""),
+            (WINDOW, "self.writes -= usize::from(bytes > 0)", ""),
+        ],
+        noticed_by: &[Check::Scenario("small-writes-wait-in-the-client")],
     },
 ];

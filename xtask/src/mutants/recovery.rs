@@ -7,6 +7,7 @@ const NODE: Check = Check::package("node/core");
 const CONTROL: Check = Check::package("controlplane/core");
 const LACKS: &str = "node/core/src/primary/fill/lacks.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
+const TAIL: &str = "node/core/src/primary/fill/tail.rs";
 const COPIES: &str = "node/core/src/primary/fill/copies.rs";
 const CHOOSE: &str = "node/core/src/primary/choose.rs";
 const BACKLOG: &str = "node/core/src/primary/backlog.rs";
@@ -37,6 +38,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a replica that has less than it acknowledged is filled with everything",
         changes: &[(LACKS, "history.last >= lacks.complete_to.unwrap_or(self.base)", "true")],
         noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "a replica that returns is filled with no more than it lacks",
+        changes: &[(LACKS, "history.last >= lacks.complete_to.unwrap_or(self.base)", "false")],
+        noticed_by: &[Check::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
         rule: "what a replica does not know to be committed is copied to it",
@@ -106,22 +112,41 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "Reverse(«info.last_in_sync»)",
             "ashlar_types::Epoch(u64::MAX - info.last_in_sync.0)",
         )],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
         rule: "a learner that says nothing keeps no place from others",
         changes: &[(FILL, "is_behind || «hangs»", "false")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("silent-learners-keep-no-places")],
     },
     Mutant {
         rule: "a learner that says nothing makes way for another while writes wait",
         changes: &[(CHOOSE, "follower.silence.lasts_for(patience)", "false")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("silent-learner-makes-way")],
+    },
+    Mutant {
+        rule: "a learner that stays silent is given up for another home",
+        changes: &[(CHOOSE, "!f.in_sync && «f.silence.lasts_for(patience)»", "false")],
+        noticed_by: &[Check::Scenario("silent-learner-and-another-home")],
     },
     Mutant {
         rule: "writes do not wait for a learner that lacks far more than another",
         changes: &[(CHOOSE, "has_far_more(follower)", "false")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("learner-far-behind-makes-way")],
+    },
+    Mutant {
+        rule: "at the end of a fill writes wait for the learner more and more",
+        changes: &[(TAIL, "self.kept_for(at).len() <= max", "true")],
+        noticed_by: &[Check::Scenario("fill-ends-under-load")],
+    },
+    Mutant {
+        rule: "a fill that was cut off goes on where it was",
+        changes: &[(
+            LACKS,
+            "self.lacks.push(MissedWrites { replica, by_secondary, complete_to, pieces, copied })",
+            "",
+        )],
+        noticed_by: &[Check::Scenario("fill-is-cut-off-and-goes-on")],
     },
     Mutant {
         rule: "a learner is not cut off because another one's promotion is undecided",
@@ -130,16 +155,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "fill.tail_since.or(may_end.then_some(context.now)).filter(|_| may_end)",
             "fill.tail_since.or(fill.is_copied().then_some(context.now))",
         )],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("two-learners-wait-for-the-control-plane")],
     },
     Mutant {
         rule: "the fill of a learner that lags by many writes is cut off, also when they have no bytes",
-        changes: &[(
-            "node/core/src/primary/fill/tail.rs",
-            "kept.len() > context.timing.learner_lag_max",
-            "false",
-        )],
-        noticed_by: &[NODE],
+        changes: &[(TAIL, "kept.len() > context.timing.learner_lag_max", "false")],
+        noticed_by: &[NODE, Check::Scenario("learner-hangs-under-many-trims")],
     },
     Mutant {
         rule: "what is kept for a learner is bounded in number between two ticks too",
@@ -158,7 +179,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a learner whose store has become full is sent nothing more",
         changes: &[(FILL, "|| «context.is_short_of_space(replica)»", "false")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("full-learner-and-another-home")],
     },
     Mutant {
         rule: "a learner whose store stays full makes way for another home",
@@ -167,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "context.now.since(since) >= patience",
             "false",
         )],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("full-learner-and-another-home")],
     },
     Mutant {
         rule: "no other change waits for a removal that is refused",
@@ -220,7 +241,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "the most urgent chunk gets the next search or fill",
         changes: &[("node/core/src/machine/ticks.rs", "first.sort_unstable()", "")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("stuck-chunks-search-first")],
     },
     Mutant {
         rule: "an urgent chunk searches while the others wait",
@@ -234,7 +255,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "(!attached, !attached && has_two, since.unwrap_or(Time::ZERO))",
             "(false, false, since.unwrap_or(Time::ZERO))",
         )],
-        noticed_by: &[CONTROL],
+        noticed_by: &[CONTROL, Check::Scenario("urgent-elections-come-first")],
     },
     Mutant {
         rule: "holes are not copied piece by piece",
