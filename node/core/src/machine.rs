@@ -5,6 +5,7 @@
 //! its effects in order.
 
 use crate::agenda::Agenda;
+use crate::allocations::Allocations;
 use crate::beats::BeatNews;
 use crate::context::{Context, NodeContext, NodeIdentity, Tickets};
 use crate::durable::{DurableState, ReplicaDurable};
@@ -44,6 +45,7 @@ const QUIET_CHANGES_PER_SECOND: u32 = 500;
 const QUIET_CHANGES_AT_ONCE: u32 = 256;
 
 mod clients;
+mod first_writes;
 mod holding;
 mod inspect;
 mod reads;
@@ -68,6 +70,7 @@ pub struct DataCore {
     next_fills: VecDeque<ChunkId>,
     /// Which primaries open their terms first.
     openings: Openings,
+    allocations: Allocations,
     /// Bytes of content in flight, or kept for learners, of all chunks that this node is primary of.
     in_flight_bytes: usize,
     networks: Networks,
@@ -116,6 +119,7 @@ impl DataCore {
             fills: Fills::default(),
             next_fills: VecDeque::new(),
             openings: Openings::default(),
+            allocations: Allocations::default(),
             in_flight_bytes: 0,
             networks: Networks::new(&timing),
             searches: Searches::default(),
@@ -170,6 +174,7 @@ impl DataCore {
             dirty: &mut self.dirty,
             fills: &mut self.fills,
             openings: &mut self.openings,
+            allocations: &mut self.allocations,
             in_flight_bytes: &mut self.in_flight_bytes,
             networks: &mut self.networks,
             searches: &mut self.searches,
@@ -282,9 +287,7 @@ impl DataCore {
             Input::ControlLost => self.uplink.lost(),
             Input::Control(order) => self.on_order(now, order, out),
             Input::Space { store, capacity_bytes, used_bytes } => {
-                if let Some(part) = self.stores.get_mut(store) {
-                    part.space = (capacity_bytes, used_bytes);
-                }
+                self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
         }
         if let Some(store) = self.stores.first() {
@@ -317,6 +320,7 @@ impl DataCore {
             fills.enter(place);
         }
         assert!(fills == self.fills, "fills are miscounted");
+        self.allocations.check(self.replicas.values().flat_map(Replica::booked));
         let places = self.replicas.values().filter(|replica| replica.has_place()).count();
         assert!(places == self.openings.taken(), "places of openings are miscounted");
         let unserved = self.replicas.values().filter(|replica| replica.is_unserved()).count();
@@ -359,6 +363,15 @@ impl DataCore {
     #[must_use]
     pub fn durable(&self, chunk: ChunkId) -> Option<&ReplicaDurable> {
         self.replicas.get(&chunk).map(|replica| &replica.durable)
+    }
+
+    fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut Outbox) {
+        let Some(part) = self.stores.get_mut(store) else { return };
+        let was_short = part.is_short_of_space();
+        part.space = space;
+        if part.is_short_of_space() != was_short {
+            self.order_beats(now, out);
+        }
     }
 
     fn on_beats(&mut self, now: Time, news: BeatNews, out: &mut Outbox) {
@@ -418,7 +431,10 @@ impl DataCore {
         match message {
             // Without a stream the message is dropped: the peer chooses another relay.
             DataMessage::Relay { store, message } if self.uplink.is_open() => {
-                let relayed = Relayed { node: from, store, message };
+                // Without a connection to it, the process that was known last may be an earlier one.
+                let process = self.peers.process(from).filter(|_| self.peers.reachable(from));
+                let start = process.map(|process| process.start);
+                let relayed = Relayed { node: from, store, start, message };
                 out.push(Effect::Control(ControlUp::Relayed(relayed)));
             }
             DataMessage::Relayed { order } => {
@@ -542,6 +558,7 @@ impl DataCore {
                 context.dirty.insert(chunk);
             }
         }
+        self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }
 
@@ -557,6 +574,7 @@ impl DataCore {
         }
         self.begin_next_openings(now, out);
         self.begin_next_fills(now, out);
+        self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }
 

@@ -1,13 +1,15 @@
 //! Requests of clients: refused at once, carried out, or kept until the chunk can carry them out.
 
 use super::Primary;
+use super::parts::PartState;
+use super::space::Room;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
 use ashlar_types::limit::{IO_BLOCKS_MAX, SURVEY_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
-use ashlar_types::{BlockData, BlockRange, RequestId};
+use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
 
 /// A client's request that waits for the chunk.
 #[derive(Debug)]
@@ -16,6 +18,41 @@ pub(super) struct WaitingRequest {
     pub(super) id: RequestId,
     pub(super) stamp: Stamp,
     pub(super) what: Request,
+}
+
+impl WaitingRequest {
+    /// Why it cannot be carried out under a configuration.
+    fn objection(&self, config: &ChunkConfig) -> Option<Refusal> {
+        let range = match &self.what {
+            Request::Read(range) | Request::Survey(range) => *range,
+            Request::Write(data) => data.range,
+        };
+        let surveys = matches!(self.what, Request::Survey(_));
+        let stamp = self.stamp;
+        let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
+        if is_former {
+            Some(Refusal::WrongGeneration { current: config.generation })
+        } else if stamp.generation > config.generation || stamp.epoch > config.epoch {
+            // The client knows a configuration that has not arrived here yet.
+            Some(Refusal::NotReady(NotReady::OpeningTerm))
+        } else if stamp.epoch < config.epoch {
+            Some(Refusal::WrongEpoch(Box::new(config.clone())))
+        } else if range.count == 0
+            || range.end() > config.blocks
+            || (surveys && range.count > SURVEY_BLOCKS_MAX)
+            || self.what.is_too_long()
+        {
+            Some(Refusal::BadRequest)
+        } else {
+            None
+        }
+    }
+
+    /// It finds no room. A client that is fenced, or has an old configuration, must learn that instead.
+    fn turn_away(&self, config: &ChunkConfig, context: &mut Context<'_>) {
+        let refusal = self.objection(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
+        context.reply(self.connection, DataMessage::Refused { id: self.id, refusal });
+    }
 }
 
 #[derive(Debug)]
@@ -63,18 +100,23 @@ impl Primary {
             return context.reply(connection, DataMessage::Refused { id, refusal });
         }
         let request = WaitingRequest { connection, id, stamp, what };
-        let held = |request: &WaitingRequest| self.is_held(&request.what, durable, context);
-        let first = self.waiting.iter().all(held) && !held(&request);
+        let room = self.room(durable, context);
+        let held = |request: &WaitingRequest| self.is_held(&request.what, room);
+        let first = !held(&request) && self.waiting.iter().all(held);
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
-        } else if self.waiting.len() < context.timing.waiting_max
+        } else if !self.is_out_of_space(&request.what, room)
+            && request.objection(&durable.config) != Some(Refusal::BadRequest)
+            && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
+            if room == Room::Busy && self.lacks_room(&request.what, room) {
+                self.note_first_writes_wait(true, durable, context);
+            }
             self.waiting_bytes += request.what.bytes();
             self.waiting.push_back(request);
         } else {
-            let refusal = Refusal::NotReady(NotReady::QueueFull);
-            context.reply(connection, DataMessage::Refused { id, refusal });
+            request.turn_away(&durable.config, context);
         }
     }
 
@@ -95,31 +137,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let range = match &request.what {
-            Request::Read(range) | Request::Survey(range) => *range,
-            Request::Write(data) => data.range,
-        };
-        let surveys = matches!(request.what, Request::Survey(_));
-        let config = &durable.config;
-        let stamp = request.stamp;
-        let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
-        let refusal = if is_former {
-            Some(Refusal::WrongGeneration { current: config.generation })
-        } else if stamp.generation > config.generation || stamp.epoch > config.epoch {
-            // The client knows a configuration that has not arrived here yet.
-            Some(Refusal::NotReady(NotReady::OpeningTerm))
-        } else if stamp.epoch < config.epoch {
-            Some(Refusal::WrongEpoch(Box::new(config.clone())))
-        } else if range.count == 0
-            || range.end() > config.blocks
-            || (surveys && range.count > SURVEY_BLOCKS_MAX)
-            || request.what.is_too_long()
-        {
-            Some(Refusal::BadRequest)
-        } else {
-            None
-        };
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = request.objection(&durable.config) {
             context.reply(request.connection, DataMessage::Refused { id: request.id, refusal });
             return;
         }
@@ -137,40 +155,54 @@ impl Primary {
                 context.read_as_primary(self.term, chunk, range, PrimaryRead::Survey(number));
             }
             Request::Write(data) => {
+                let is_new = |part: &PartState| *part != PartState::Allocated;
+                let new_parts = self.parts.written_by(&data).filter(is_new).count();
                 self.assign(data, Some((request.connection, request.id)), durable, context);
+                if new_parts > 0 {
+                    self.note_first_write(new_parts, durable, context);
+                }
             }
         }
     }
 
     /// Whether a request waits for something that others do not wait for.
-    fn is_held(&self, what: &Request, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    fn is_held(&self, what: &Request, room: Room) -> bool {
         let repaired = matches!(what, Request::Write(data) if self.repairs.hold(data.range));
-        repaired || self.waits_for_space(what, durable, context)
+        repaired || self.lacks_room(what, room)
     }
 
-    /// Begins waiting requests in order. Writes that wait for space are skipped, since a trim behind them may free
-    /// that space. So are writes over a range that is being repaired. This is safe, as a client has no two
-    /// overlapping requests in progress.
+    /// Begins waiting requests in order. First writes that wait are skipped, and so are writes over a range that is
+    /// being repaired. This is safe, as a client has no two overlapping requests in progress.
     pub(super) fn begin_waiting(
         &mut self,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let mut held = 0;
+        let (mut held, mut first_writes_wait) = (0, false);
+        let mut known_room = None;
         while let Some(next) = self.waiting.get(held) {
-            if self.is_held(&next.what, durable, context) {
+            let room = *known_room.get_or_insert_with(|| self.room(durable, context));
+            let is_refused = self.is_out_of_space(&next.what, room);
+            if !is_refused && self.is_held(&next.what, room) {
+                first_writes_wait |= room == Room::Busy && self.lacks_room(&next.what, room);
                 held += 1;
                 continue;
             }
-            if !self.may_begin(&next.what, durable, context) {
-                return;
+            if !is_refused && !self.may_begin(&next.what, durable, context) {
+                break;
             }
             let Some(request) = self.waiting.remove(held) else {
                 unreachable!("the request was looked at just now")
             };
             self.waiting_bytes -= request.what.bytes();
-            self.begin(request, durable, context);
+            if is_refused {
+                request.turn_away(&durable.config, context);
+            } else {
+                self.begin(request, durable, context);
+                known_room = None;
+            }
         }
+        self.note_first_writes_wait(first_writes_wait, durable, context);
     }
 
     /// A client's connection is gone: nobody waits for its answers. Writes that have a position

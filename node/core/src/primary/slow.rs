@@ -19,6 +19,9 @@
 //! An opening waits for the same disks, since each answer of a follower rests on a record in its journal. The limit is
 //! longer there by one lease, as followers wait for leases to expire. On an idle chunk, a read that the store here has
 //! not answered for long counts as the lag of its disk.
+//!
+//! A chunk whose first writes wait for those of other chunks (`allocations.rs`) follows their verdict about a store.
+//! Otherwise only a few chunks each second would find out that it hangs.
 
 use super::opening::OpeningPhase;
 use super::{Follower, InFlight, Primary};
@@ -63,6 +66,27 @@ struct Lag {
     own: bool,
 }
 
+fn owes_answer(follower: &Follower, context: &Context<'_>) -> bool {
+    follower.trail.owes_answer_since(context.now - context.timing.retry)
+}
+
+/// Whether a follower's answers wait behind much content of its own.
+fn is_backed_up(follower: &Follower, context: &Context<'_>) -> bool {
+    owes_answer(follower, context) && context.peers.sends_bulk(context.now, follower.replica.node)
+}
+
+/// Whether a follower has had the write for long: then it is not the network.
+fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
+    let (long, trail) = (context.timing.slow / 4, &follower.trail);
+    lag.write.is_some_and(|write| {
+        if is_backed_up(follower, context) {
+            trail.had_when_asked(write, long)
+        } else {
+            trail.had(write, context.now - long)
+        }
+    })
+}
+
 impl Primary {
     pub(super) fn tick_shared_clock(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
         // A chunk that rested has had no ticks.
@@ -84,6 +108,64 @@ impl Primary {
         if config.in_sync.len() <= usize::from(config.copies_min) {
             return None;
         }
+        let (replica, since) = self
+            .slow_replica(durable, context)
+            .or_else(|| self.slow_for_others(durable, context))?;
+        let millis = u32::try_from(context.now.since(since).as_millis()).unwrap_or(u32::MAX);
+        if replica == durable.replica {
+            return Some(Change::StepDown { millis });
+        }
+        Some(Change::RemoveSecondary { replica, reason: RemovalReason::Slow { millis } })
+    }
+
+    /// Tells other chunks of the stores for which first writes of this one have waited too long. If several are behind,
+    /// that may be this node's network: then only those count whose disk is known to be the cause.
+    pub(super) fn note_slow_stores(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        if !self.first_writes.any_in_flight() {
+            return;
+        }
+        let Some(lag) = self.overdue(durable, context) else { return };
+        let is_alone = !lag.own && lag.behind.len() == 1;
+        let behind = self.followers.iter().filter(|f| lag.behind.contains(&f.replica));
+        let slow = behind.filter(|follower| is_alone || is_disk(follower, &lag, context));
+        let slow = slow.map(|follower| follower.replica).chain(lag.own.then_some(durable.replica));
+        for replica in slow.collect::<Vec<_>>() {
+            context.allocations.note_slow(context.now, replica.store, context.timing.slow);
+        }
+    }
+
+    /// The one replica whose store other chunks have found slow, and since when writes here have waited for them.
+    fn slow_for_others(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<(ReplicaId, Time)> {
+        let since = self.first_writes_wait_since()?;
+        let is_slow = |r: &&ReplicaId| context.allocations.waits_for_slow(context.now, r.store);
+        let mut slow = durable.config.in_sync.iter().filter(is_slow);
+        slow.next().filter(|_| slow.next().is_none()).map(|replica| (*replica, since))
+    }
+
+    /// The one replica that all others have waited for too long, and since when.
+    fn slow_replica(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<(ReplicaId, Time)> {
+        let lag = self.overdue(durable, context)?;
+        match lag.behind.as_slice() {
+            [] if lag.own => Some((durable.replica, lag.since)),
+            [replica] if !lag.own && durable.config.is_in_sync(*replica) => {
+                Some((*replica, lag.since))
+            }
+            // Several are behind, or a promotion is not decided: nobody is slower than the others.
+            _ => None,
+        }
+    }
+
+    /// The lag if it is too long, from the time on that counts.
+    fn overdue(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Lag> {
+        let config = &durable.config;
         let mut lag = self.lag(durable, context)?;
         let kept_until = |r: &ReplicaId| context.networks.waited(context.now, r.node, config.chunk);
         let kept = lag.behind.iter().map(kept_until).max();
@@ -94,16 +176,7 @@ impl Primary {
         if waited < lag.bound + self.time_on_the_way(&lag, context) {
             return None;
         }
-        let millis = u32::try_from(waited.as_millis()).unwrap_or(u32::MAX);
-        match lag.behind.as_slice() {
-            [] if lag.own => Some(Change::StepDown { millis }),
-            [replica] if !lag.own && config.is_in_sync(*replica) => {
-                let (replica, reason) = (*replica, RemovalReason::Slow { millis });
-                Some(Change::RemoveSecondary { replica, reason })
-            }
-            // Several are behind, or a promotion is not decided: nobody is slower than the others.
-            _ => None,
-        }
+        Some(Lag { since, ..lag })
     }
 
     /// How long messages to and from followers that are behind may have been under way.
@@ -113,20 +186,10 @@ impl Primary {
     }
 
     fn time_of(&self, follower: &Follower, lag: &Lag, context: &Context<'_>) -> Duration {
-        let (now, long, trail) = (context.now, context.timing.slow / 4, &follower.trail);
-        let owes_answer = trail.owes_answer_since(now - context.timing.retry);
-        let is_backed_up = owes_answer && context.peers.sends_bulk(now, follower.replica.node);
-        let is_disk = lag.write.is_some_and(|write| {
-            if is_backed_up {
-                trail.had_when_asked(write, long)
-            } else {
-                trail.had(write, now - long)
-            }
-        });
-        if is_disk {
+        if is_disk(follower, lag, context) {
             return Duration::ZERO;
         }
-        if is_backed_up {
+        if is_backed_up(follower, context) {
             return ON_A_SHARED_LINK_MAX;
         }
         let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
@@ -135,7 +198,8 @@ impl Primary {
         let for_writes =
             (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(ON_A_SHARED_LINK_MAX);
         // A disk that owes the content delays no question.
-        let is_sending = owes_answer && self.waits_for_content(follower.replica.node);
+        let is_sending =
+            owes_answer(follower, context) && self.waits_for_content(follower.replica.node);
         if is_sending { for_writes.max(ON_THE_WAY_MAX) } else { for_writes }
     }
 
