@@ -88,7 +88,8 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     zone.apply(Action::Change { changes }).outcomes[0].result.unwrap();
     zone.stop(proposer.node.0);
     zone.probe(proposer.node.0, REFUSED);
-    assert_eq!(zone.elections()[0].chunk, chunk);
+    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    assert_eq!(elections(zone.now, &zone.state, &zone.seen, &verdicts).changes[0].chunk, chunk);
 }
 
 /// Volumes of so many chunks on three of four nodes, of which the first is dead. It leads them all.
