@@ -221,4 +221,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             Check::Scenario("relayed-late-beside-a-stream"),
         ],
     },
+    Mutant {
+        rule: "what a peer relays of an earlier process is void",
+        changes: &[("controlplane/src/member/relay.rs", "start < *last", "false")],
+        noticed_by: &[Check::Unit { folder: "controlplane", name: "what_a_peer_relays" }],
+    },
+    Mutant {
+        rule: "a chunk that lacks a replica does not wait for its turn among thousands of idle ones",
+        changes: &[("controlplane/core/src/elect.rs", "quiet.len() > QUIET_AT_ONCE", "false")],
+        noticed_by: &[CORE],
+    },
 ];

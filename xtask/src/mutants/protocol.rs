@@ -174,7 +174,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "only holes may be longer than a frame",
-        changes: &[("node/core/src/primary/requests.rs", "request.what.is_too_long()", "false")],
+        changes: &[("node/core/src/primary/requests.rs", "self.what.is_too_long()", "false")],
         noticed_by: &[NODE],
     },
     Mutant {
@@ -263,7 +263,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "an opening fetches several ranges at once",
         changes: &[(OPENING, "«FETCHES_MAX».min(left.len())", "1")],
-        noticed_by: &[Check::Scenario("take-over-of-many-writes")],
+        noticed_by: &[NODE, Check::Scenario("take-over-of-many-writes")],
     },
     Mutant {
         rule: "an opening does not ask again for content that is on its way",
