@@ -497,7 +497,11 @@ impl World {
     fn sync(&mut self, id: NodeId, store: StoreId) {
         let known = self.nodes.get(&id).and_then(|node| node.store(store));
         let newest = known.and_then(SimStore::newest_appended);
+        let is_stalled = known.is_some_and(|store| self.now < store.disk.stalled_until);
         if let Some(seq) = newest {
+            if is_stalled && self.script.is_some() {
+                self.tally.note("syncs of a stalled disk");
+            }
             let life = self.life(id);
             let wait = Duration::from_micros(80) + self.draw(Duration::from_micros(400));
             let at = self.disk_done(id, store, self.now + wait);

@@ -220,7 +220,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "before the content.\n        «self.finish_reads(durable, context)»",
             "if self.is_leased(durable, context) { self.finish_reads(durable, context) }",
         )],
-        noticed_by: &[CORE],
+        noticed_by: &[CORE, Check::Scenario("late-reads-without-leases")],
+    },
+    Mutant {
+        rule: "on a slow link a disk gets its time from the arrival of a write",
+        changes: &[("node/core/src/primary/slow.rs", "trail.read_round_trip > slow / 10", "false")],
+        noticed_by: &[CORE, Check::Scenario("bulk-and-a-disk-that-stutters")],
     },
     Mutant {
         rule: "races: blocks are not overwritten while an earlier read looks at them",
