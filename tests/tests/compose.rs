@@ -4,6 +4,7 @@
 //! its image from this host (`docker/offline.sh`), so it needs no network.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Read;
 use std::process::{Command, Output, Stdio};
@@ -16,23 +17,51 @@ use serde_json::Value;
 /// From nothing to a mounted volume; the goal is 60 s on a quiet host.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// One zone under a name of its own, on networks that nobody else should have.
-struct Project(String);
+/// One zone under a name of its own, on networks that nobody else has.
+struct Project {
+    name: String,
+    /// Its networks are 10.N and the next one.
+    network: u8,
+    /// The engine has failed to remove a network without containers.
+    keeps_network: Cell<bool>,
+}
+
+/// The lines that `docker` prints; none without an engine.
+fn docker(arguments: &[&str]) -> Vec<String> {
+    let said = Command::new("docker").args(arguments).output().map(|output| output.stdout);
+    String::from_utf8_lossy(&said.unwrap_or_default()).lines().map(str::to_owned).collect()
+}
 
 impl Project {
+    fn new() -> Self {
+        let inspect = |id: &String| docker(&["network", "inspect", "-f", "{{.IPAM.Config}}", id]);
+        let taken = docker(&["network", "ls", "-q"]).iter().flat_map(inspect).collect::<String>();
+        let is_free = |n: &u8| [*n, n + 1].iter().all(|n| !taken.contains(&format!("10.{n}.")));
+        let network = (213..250).step_by(2).find(is_free).unwrap();
+        let name = format!("ashlar-test-{}", std::process::id());
+        Self { name, network, keeps_network: Cell::new(false) }
+    }
+
+    /// Ids of its containers, networks or volumes.
+    fn list(&self, kind: &str) -> Vec<String> {
+        let label = format!("label=com.docker.compose.project={}", self.name);
+        let quiet = if kind == "container" { "-aq" } else { "-q" };
+        docker(&[kind, "ls", quiet, "-f", &label])
+    }
+
     fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command
             .current_dir(binary::repository())
-            .env("COMPOSE_PROJECT_NAME", &self.0)
+            .env("COMPOSE_PROJECT_NAME", &self.name)
             // By default a call to the engine fails after a minute. One that ends or removes containers on a busy disk,
             // all at once, may take longer.
             .env("COMPOSE_HTTP_TIMEOUT", "300")
             .env("COMPOSE_PROFILES", "none")
-            .env("ASHLAR_IMAGE", format!("{}:test", self.0))
+            .env("ASHLAR_IMAGE", format!("{}:test", self.name))
             .env("ASHLAR_ZONES", "a")
-            .env("ASHLAR_PRIMARY", "10.213")
-            .env("ASHLAR_REPLICATION", "10.214")
+            .env("ASHLAR_PRIMARY", format!("10.{}", self.network))
+            .env("ASHLAR_REPLICATION", format!("10.{}", self.network + 1))
             .env("ASHLAR_SIZE", "256MiB")
             .stdin(Stdio::null());
         command
@@ -55,6 +84,15 @@ impl Project {
             let output = self.compose(&["down", "-v", "-t", "20"]);
             if !output.status.success() {
                 eprintln!("docker-compose down: {}", errors(&output));
+            }
+            // Now and then the engine miscounts a network's containers until it is restarted (moby issue 43286).
+            if errors(&output).contains("has active endpoints") && self.list("container").is_empty()
+            {
+                for kind in ["network", "volume"] {
+                    self.list(kind).iter().for_each(|id| drop(docker(&[kind, "rm", id])));
+                }
+                self.keeps_network.set(true);
+                return Some(());
             }
             output.status.success().then_some(())
         });
@@ -85,7 +123,7 @@ impl Drop for Project {
             eprintln!("{}", String::from_utf8_lossy(&logs.stdout));
         }
         self.compose(&["down", "-v", "-t", "10"]);
-        let image = format!("{}:test", self.0);
+        let image = format!("{}:test", self.name);
         Command::new("docker").args(["rmi", "-f", &image]).output().ok();
     }
 }
@@ -228,17 +266,13 @@ fn come_back_after_a_killed_run(project: &Project) {
 
 /// Containers, networks and disks of the project, and loop devices over a volume's file.
 fn leftovers(project: &Project) -> Vec<String> {
-    let label = format!("label=com.docker.compose.project={}", project.0);
-    let listed = |list: &[&str]| {
-        let output = project.command("docker").args(list).args(["-q", "-f", &label]).output();
-        String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
-    };
-    let lists = [&["ps", "-a"], &["network", "ls"], &["volume", "ls"]].map(|list| listed(list));
+    let networks = (!project.keeps_network.get()).then_some("network");
+    let listed =
+        ["container", "volume"].into_iter().chain(networks).flat_map(|kind| project.list(kind));
     let devices = fs::read_dir("/sys/block").unwrap().flatten();
     let files = devices
         .filter_map(|device| fs::read_to_string(device.path().join("loop/backing_file")).ok());
-    let all = lists.into_iter().chain(files);
-    all.flat_map(|text| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect()
+    listed.chain(files).collect()
 }
 
 /// A client is killed while it writes, comes back with what it had synced, and the zone ends without a trace.
@@ -291,10 +325,10 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     }
     // Containers that start have the mounts of other tests for a moment, which these then cannot end.
     let _alone = Turn::alone();
-    // Its networks are there once on a host: another run of the tests has them first.
+    // Another run of the tests would choose the same networks.
     let turn = File::open(std::env::temp_dir()).unwrap();
     turn.lock().unwrap();
-    let project = Project(format!("ashlar-test-{}", std::process::id()));
+    let project = Project::new();
     let file = project.must(&["config"]);
     assert_eq!(file.matches(" build:").count(), 1, "one image is built side by side");
     let parts = file.matches("\n    pull_policy: never\n").count();
