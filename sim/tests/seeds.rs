@@ -158,7 +158,7 @@ fn real_chunks_bulk_full_stores_and_salvages_are_part_of_the_swarm() {
     for (kind, shows, least) in [
         (FaultKind::RealChunks, "zeroed blocks that are holes at the end", 10_000),
         (FaultKind::Bulk, "most requests in progress", 64),
-        (FaultKind::FullStores, "most requests held for a chunk", 100),
+        (FaultKind::FullStores, "requests refused for now", 100),
         (FaultKind::Salvage, "chunks salvaged", 1),
     ] {
         let (kinds, storm) = (Kinds::NONE.with(kind), Duration::from_secs(4));
