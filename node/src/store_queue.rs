@@ -8,9 +8,8 @@
 //! All records already have a position, so none of them may be dropped, and a trim further back may
 //! free the space that they need. So they wait only until all primaries have learned that the store
 //! is full and stop assigning positions to writes that need new space. Then they get the space that
-//! the store keeps in reserve. That is too little only on a very small file system, or beside primaries of a release
-//! that does not limit its first writes. Then records that follow no content of their chunk go first
-//! (`Backlog::let_others_pass`).
+//! the store keeps in reserve. Where that is too little (`docs/limits.md` says when), records that
+//! follow no content of their chunk go first (`Backlog::let_others_pass`).
 
 use crate::log_line::log_line;
 use crate::store::{NoSpace, Numbered, ReadDone, ReadRequest, Space};
