@@ -331,7 +331,8 @@ impl BeatCore {
     }
 
     /// What a peer has said last of its stores: a beat on one network may be overtaken by later ones on the other.
-    /// Numbers begin anew with each process, so a higher one counts for a moment only.
+    /// Numbers begin anew with each process, so a higher one counts for a moment only, and only against the news that a
+    /// store has room.
     fn newest_space(
         &mut self,
         now: Time,
@@ -342,6 +343,10 @@ impl BeatCore {
         let last = self.space.entry(peer).or_default();
         if number >= last.number || now.since(last.heard) >= self.timing.silence {
             *last = PeerSpace { number, heard: now, short_of_space };
+        } else {
+            last.short_of_space.retain(|store| !short_of_space.contains(store));
+            last.short_of_space.extend(short_of_space);
+            last.short_of_space.sort_unstable();
         }
         last.short_of_space.clone()
     }

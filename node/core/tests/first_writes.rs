@@ -183,6 +183,21 @@ fn when_all_disks_stall_chunks_that_wait_propose_nothing() {
 }
 
 #[test]
+fn a_chunk_leaves_its_primary_whose_disk_hangs_beside_one_of_another_chunk() {
+    let mut hands = serving_all(&[[2, 3], [3, 4]]);
+    write_parts(&mut hands, 0, 0..15);
+    ack(&mut hands, 3, 0, 13);
+    ack(&mut hands, 3, 0, 15);
+    assert_eq!(write_parts(&mut hands, 1, 0..1), 0);
+    pass_while_questions_are_answered(&mut hands, 60);
+    assert!(
+        matches!(hands.proposed.first(), Some(Change::StepDown { .. })),
+        "{:?}",
+        hands.proposed
+    );
+}
+
+#[test]
 fn a_primary_that_is_replaced_gives_its_share_back() {
     let mut hands = serving_all(&[[2, 3], [2, 3]]);
     write_parts(&mut hands, 0, 0..13);

@@ -198,6 +198,21 @@ fn a_beat_that_was_overtaken_does_not_take_back_that_a_store_is_full() {
     assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(50))), [1]);
 }
 
+#[test]
+fn a_process_that_has_just_started_is_believed_that_its_store_is_full() {
+    let mut hands = serving(config(1));
+    let says = |number, short_of_space| DataMessage::Beat {
+        number,
+        adopted: vec![],
+        short_of_space,
+        has_control: false,
+        behind_millis: 0,
+    };
+    hands.peer_says(2, says(50_000, vec![]));
+    hands.peer_says(2, says(1, vec![StoreId(2)]));
+    assert!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))).is_empty());
+}
+
 /// [`with_full_secondary`], whose primary knows that the chunk is empty.
 fn full_and_empty() -> Hands {
     let mut hands = with_full_secondary();

@@ -100,7 +100,9 @@ impl Primary {
             return context.reply(connection, DataMessage::Refused { id, refusal });
         }
         let request = WaitingRequest { connection, id, stamp, what };
-        let room = self.room(durable, context);
+        // Most reads meet no write that waits, and need not ask all stores.
+        let is_lone_read = self.waiting.is_empty() && !matches!(request.what, Request::Write(_));
+        let room = if is_lone_read { Room::Free } else { self.room(durable, context) };
         let held = |request: &WaitingRequest| self.is_held(&request.what, room);
         let first = !held(&request) && self.waiting.iter().all(held);
         if first && self.may_begin(&request.what, durable, context) {

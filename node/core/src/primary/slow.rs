@@ -122,7 +122,8 @@ impl Primary {
     }
 
     /// Tells other chunks of the stores for which first writes of this one have waited too long. If several are behind,
-    /// that may be this node's network: then only those count whose disk is known to be the cause.
+    /// that may be this node's network: then only those count whose disk is known to be the cause. The disk here counts
+    /// later then: all disks may stall for a moment.
     pub(super) fn note_slow_stores(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if !self.first_writes.any_in_flight() {
             return;
@@ -131,7 +132,8 @@ impl Primary {
         let is_alone = !lag.own && lag.behind.len() == 1;
         let behind = self.followers.iter().filter(|f| lag.behind.contains(&f.replica));
         let slow = behind.filter(|follower| is_alone || is_disk(follower, &lag, context));
-        let own = (lag.own && lag.behind.is_empty()).then_some(durable.replica);
+        let is_long = context.now.since(lag.since) >= context.timing.slow_read;
+        let own = (lag.own && (lag.behind.is_empty() || is_long)).then_some(durable.replica);
         let slow = slow.map(|follower| follower.replica).chain(own);
         for replica in slow.collect::<Vec<_>>() {
             context.allocations.note_slow(context.now, replica.store, context.timing.slow);
