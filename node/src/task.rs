@@ -194,7 +194,13 @@ impl<S: Storage + 'static> Machine<S> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut events = Vec::new();
+        let mut yielded = self.last_tick;
         loop {
+            if std::mem::replace(&mut yielded, self.last_tick) != self.last_tick {
+                // While rounds are long, other threads always have something new, and nothing below would ever wait:
+                // no connection would have its turn.
+                tokio::task::yield_now().await;
+            }
             if self.inputs.is_empty() {
                 tokio::select! {
                     biased;

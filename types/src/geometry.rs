@@ -4,7 +4,8 @@ use crate::blocks::{BLOCK_SIZE, BlockRange};
 use crate::byte_size::ByteSize;
 use crate::id::ChunkIndex;
 use crate::limit::{
-    CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, CHUNKS_MAX, VOLUME_BYTES_MAX,
+    CHUNK_BYTES_FLOOR, CHUNK_BYTES_MAX, CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, CHUNKS_MAX,
+    VOLUME_BYTES_MAX,
 };
 use thiserror::Error;
 
@@ -19,9 +20,10 @@ pub enum GeometryError {
     TooLarge,
     /// The chunk size is not a power of two, or out of bounds for this volume.
     #[error(
-        "chunk size must be a power of two of at least {} that divides the volume into at most \
+        "chunk size must be a power of two from {} to {} that divides the volume into at most \
          {CHUNKS_MAX} chunks",
-        ByteSize(CHUNK_BYTES_FLOOR)
+        ByteSize(CHUNK_BYTES_FLOOR),
+        ByteSize(CHUNK_BYTES_MAX)
     )]
     ChunkSize,
     /// A request that reaches past the end.
@@ -76,8 +78,7 @@ impl Geometry {
             return Err(GeometryError::TooLarge);
         }
         let fits = chunk_bytes.is_power_of_two()
-            && chunk_bytes >= CHUNK_BYTES_FLOOR
-            && chunk_bytes / (BLOCK_SIZE as u64) <= u64::from(u32::MAX)
+            && (CHUNK_BYTES_FLOOR..=CHUNK_BYTES_MAX).contains(&chunk_bytes)
             && size_bytes.div_ceil(chunk_bytes) <= CHUNKS_MAX;
         if !fits {
             return Err(GeometryError::ChunkSize);

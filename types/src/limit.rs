@@ -10,6 +10,8 @@ pub const CHUNK_BYTES_MIN: u64 = 64 << 20;
 /// Smallest chunk that the protocol supports, in bytes: for simulation, and for zones whose
 /// configuration allows it for tests (`small_chunks`).
 pub const CHUNK_BYTES_FLOOR: u64 = 64 << 10;
+/// Largest chunk, in bytes: the numbers of its blocks fit 32 bits.
+pub const CHUNK_BYTES_MAX: u64 = 8 << 40;
 /// Most chunks of a new volume (design.md section 3).
 pub const CHUNKS_AT_CREATION_MAX: u64 = 1_024;
 /// Most chunks that a volume may grow to.
@@ -102,6 +104,7 @@ const _: () = assert!(CHUNK_BYTES_MIN.is_power_of_two() && CHUNK_BYTES_FLOOR.is_
 const _: () = assert!(CHUNK_BYTES_FLOOR <= CHUNK_BYTES_MIN);
 const _: () =
     assert!(VOLUME_BYTES_MAX / CHUNKS_AT_CREATION_MAX / (BLOCK_SIZE as u64) < u32::MAX as u64);
+const _: () = assert!(CHUNK_BYTES_MAX / (BLOCK_SIZE as u64) <= u32::MAX as u64);
 const _: () = assert!(GROWTH_CHUNKS_MAX <= CHUNKS_MAX);
 const _: () = assert!(WRITES_IN_FLIGHT_PER_CHUNK_MAX * 3 < UNCOMMITTED_RANGES_MAX);
 const _: () = assert!((IO_BYTES_MAX as u64) <= CHUNK_BYTES_MIN);

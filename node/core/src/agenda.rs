@@ -2,22 +2,24 @@
 //!
 //! Most replicas of a node are idle, and time gives them nothing to do. A tick looks only at those on the agenda:
 //! - a secondary is never there, unless it owes an answer;
-//! - whatever reaches another replica puts it there (`machine.rs`), and the next tick looks at it;
-//! - while a look finds that it does not rest ([`Replica::rests`]), it stays. If somebody waits for it, each tick looks at
-//!   it; otherwise it has its turn, as one tick looks at a limited number. After the loss of a node all replicas have
-//!   something to do, and a tick that took longer than the time to the next one would leave none for anything else;
+//! - whatever reaches another replica puts it there (`machine.rs`), and it stays until a look finds that it rests
+//!   ([`Replica::rests`]);
+//! - if somebody waits for it, each tick looks at it; otherwise it has its turn, as one tick looks at a limited number.
+//!   After the loss of a node all replicas have something to do, and a tick that took longer than the time to the next
+//!   one would leave none for anything else;
 //! - a peer that is connected or falls silent puts the primaries there that its replicas follow (`shared.rs`). They may
 //!   be many, and have their turn.
 //!
 //! In debug builds each tick checks that all others do rest.
 
 use crate::replica::Replica;
-use alloc::collections::{BTreeMap, VecDeque};
+use crate::replicas::Replicas;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use ashlar_types::ChunkId;
 
-/// Replicas that have their turn in one tick: some 5 ms of its 50.
-const TURNS_MAX: usize = 4_096;
+/// Replicas that have their turn in one tick: some 3 ms of its 50, as none of them is in the processor's caches.
+const TURNS_MAX: usize = 1_024;
 
 /// Where a replica stands on the agenda.
 #[derive(Clone, Copy, Debug, Default)]
@@ -50,9 +52,14 @@ pub(crate) struct Agenda {
 impl Agenda {
     /// Something has reached the replica.
     pub(crate) fn wake(&mut self, replica: &mut Replica) {
-        if !replica.due.is_next && replica.may_be_due() {
+        if replica.due.is_next || !replica.may_be_due() {
+            return;
+        }
+        if replica.is_waited_for() {
             replica.due.is_next = true;
             self.next.push(replica.durable.config.chunk);
+        } else {
+            self.give_turn(replica);
         }
     }
 
@@ -70,7 +77,7 @@ impl Agenda {
     }
 
     /// Takes out what this tick looks at, in order of chunk.
-    pub(crate) fn take(&mut self, replicas: &mut BTreeMap<ChunkId, Replica>) -> Vec<ChunkId> {
+    pub(crate) fn take(&mut self, replicas: &mut Replicas) -> Vec<ChunkId> {
         if core::mem::take(&mut self.all) {
             for replica in replicas.values_mut().filter(|replica| replica.may_be_due()) {
                 self.give_turn(replica);
@@ -92,13 +99,8 @@ impl Agenda {
     pub(crate) fn looked_at(&mut self, replica: &mut Replica, rests: bool) {
         self.looks += 1;
         replica.due.is_next = false;
-        if rests {
-            return;
-        }
-        if replica.is_waited_for() && self.next.len() < TURNS_MAX {
+        if !rests {
             self.wake(replica);
-        } else {
-            self.give_turn(replica);
         }
     }
 

@@ -65,11 +65,6 @@ impl<V: Clone> ByChunk<V> {
         self.volumes.values().flat_map(|table| table.values()).map(Arc::as_ref)
     }
 
-    pub(crate) fn into_values(self) -> impl Iterator<Item = V> {
-        let tables = self.volumes.into_values().map(Arc::unwrap_or_clone);
-        tables.flat_map(BTreeMap::into_values).map(Arc::unwrap_or_clone)
-    }
-
     /// What differs from an earlier clone: the present values, and `None` for chunks that only the clone has. Volumes
     /// that nobody has changed cost nothing.
     pub(crate) fn changes<'a>(
@@ -151,6 +146,6 @@ mod tests {
         assert_eq!((before.len(), map.len()), (12, 10));
         assert_eq!(before.get(chunk(1, 2)), Some(&2));
         assert_eq!(map.values().count(), 10);
-        assert_eq!(map.into_values().sum::<u32>(), 30);
+        assert_eq!(map.values().sum::<u32>(), 30);
     }
 }

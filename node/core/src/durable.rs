@@ -13,7 +13,6 @@
 use crate::by_chunk::ByChunk;
 use crate::erased::ErasedNotes;
 use crate::record::Record;
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire, decode, encode};
@@ -338,13 +337,6 @@ impl DurableState {
     /// ended has the highest epoch, for chunk 0.
     pub fn erased(&self) -> impl Iterator<Item = (ChunkId, Epoch)> + '_ {
         self.erased.iter()
-    }
-
-    /// Hands the replicas out.
-    #[must_use]
-    pub fn into_replicas(self) -> BTreeMap<ChunkId, ReplicaDurable> {
-        let replicas = self.replicas.into_values();
-        replicas.map(|replica| (replica.config.chunk, replica)).collect()
     }
 
     /// How many replicas.

@@ -190,6 +190,11 @@ impl ErasedReplicas {
         self.notes.len()
     }
 
+    /// The volumes with notes.
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.told_at.keys().copied()
+    }
+
     /// Volumes that the control plane is to be told of now.
     pub(crate) fn tell(&mut self, now: Time, timing: &Timing) -> Vec<NotedVolume> {
         let mut told = Vec::new();

@@ -9,47 +9,37 @@ use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::ErasedNotes;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use ashlar_types::{ChunkId, Epoch, StoreId};
+use ashlar_types::{ChunkId, StoreId};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct FoundReplicas {
-    pub(crate) replicas: BTreeMap<ChunkId, ReplicaDurable>,
+pub(crate) struct FoundReplicas<'a> {
+    pub(crate) replicas: BTreeMap<ChunkId, &'a ReplicaDurable>,
     /// Of all stores.
     pub(crate) erased: ErasedNotes,
     /// Replicas to be erased, with their stores.
     pub(crate) left_over: Vec<(ChunkId, StoreId)>,
 }
 
-impl FoundReplicas {
+impl<'a> FoundReplicas<'a> {
     /// Adds the replicas of one store.
-    pub(crate) fn take(&mut self, store: StoreId, state: DurableState) {
+    pub(crate) fn take(&mut self, store: StoreId, state: &'a DurableState) {
         for (chunk, epoch) in state.erased() {
             self.erased.merge(chunk, epoch);
         }
-        for (chunk, found) in state.into_replicas() {
+        for (chunk, found) in state.iter() {
             // Only a defect can put another store's replica there. It is ignored, and kept for whoever looks into it.
             if found.replica.store != store {
                 continue;
             }
-            let given_up = match self.replicas.remove(&chunk) {
-                None => None,
-                Some(known) if stays(&known, &found) => {
-                    let given_up = (found.replica.store, found.refused_once_erased());
-                    self.replicas.insert(chunk, known);
-                    self.give_up(chunk, given_up);
-                    continue;
-                }
-                Some(known) => Some((known.replica.store, known.refused_once_erased())),
-            };
-            self.replicas.insert(chunk, found);
-            given_up.into_iter().for_each(|given_up| self.give_up(chunk, given_up));
+            let Some(mut other) = self.replicas.insert(*chunk, found) else { continue };
+            if stays(other, found) {
+                self.replicas.insert(*chunk, other);
+                other = found;
+            }
+            self.left_over.push((*chunk, other.replica.store));
+            self.erased.merge(*chunk, other.refused_once_erased());
         }
-    }
-
-    fn give_up(&mut self, chunk: ChunkId, (store, epoch): (StoreId, Epoch)) {
-        self.left_over.push((chunk, store));
-        self.erased.merge(chunk, epoch);
     }
 }
 

@@ -35,6 +35,7 @@ mod quality;
 mod ranges;
 mod relay;
 mod replica;
+mod replicas;
 mod scrub;
 mod search;
 mod search_times;

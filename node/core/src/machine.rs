@@ -21,6 +21,7 @@ use crate::primary::Backlog;
 use crate::record::JournalSeq;
 use crate::relay::{Uplink, tell_replicas};
 use crate::replica::{Replica, Role};
+use crate::replicas::Replicas;
 use crate::search::Searches;
 use crate::shared::{SharedChunks, peers_of};
 use crate::stores::Stores;
@@ -39,10 +40,11 @@ use ashlar_types::{
 /// Learners that may begin to be filled when a fill has ended. Not all of them can.
 const TRIES_PER_PLACE: usize = 4;
 /// How fast a node that is away leaves the in-sync sets of chunks that nobody uses and that have two other replicas,
-/// and returns to them. Each change costs all members and the chunk's nodes some 100 µs, and a node that is only
-/// restarted should cost none.
+/// and returns to them. Each change costs all members and the chunk's nodes some 100 µs.
 const QUIET_CHANGES_PER_SECOND: u32 = 500;
-const QUIET_CHANGES_AT_ONCE: u32 = 256;
+pub(crate) const QUIET_CHANGES_AT_ONCE: u32 = 256;
+/// A debug build checks a node with so few replicas after each input, and others after each tick.
+const ALWAYS_CHECKED_MAX: usize = 32;
 
 mod clients;
 mod first_writes;
@@ -58,7 +60,7 @@ pub(crate) use inspect::Inspection;
 pub struct DataCore {
     me: NodeIdentity,
     timing: Timing,
-    replicas: BTreeMap<ChunkId, Replica>,
+    replicas: Replicas,
     peers: Peers,
     leases: Leases,
     shared: SharedChunks,
@@ -109,7 +111,7 @@ impl DataCore {
         let mut core = Self {
             me,
             timing,
-            replicas: BTreeMap::new(),
+            replicas: Replicas::default(),
             peers: Peers::default(),
             leases: Leases::new(now),
             shared: SharedChunks::default(),
@@ -134,10 +136,11 @@ impl DataCore {
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
         };
+        let recovered: Vec<(StoreId, DurableState)> = recovered.into_iter().collect();
         let mut found = FoundReplicas::default();
-        for (store, state) in recovered {
-            core.stores.add(now, store, state.has_gaps());
-            found.take(store, state);
+        for (store, state) in &recovered {
+            core.stores.add(now, *store, state.has_gaps());
+            found.take(*store, state);
         }
         let FoundReplicas { replicas, erased, left_over } = found;
         core.erased = ErasedReplicas::found(now, erased, &core.timing);
@@ -150,7 +153,7 @@ impl DataCore {
             core.shared.enter(me.node, &durable.config);
             let (_, mut common) = core.split(now, out);
             let mut context = common.at(durable.replica.store);
-            let replica = Replica::recovered(durable, &mut context);
+            let replica = Replica::recovered(durable.clone(), &mut context);
             core.replicas.insert(chunk, replica);
         }
         core
@@ -161,7 +164,7 @@ impl DataCore {
         &'a mut self,
         now: Time,
         out: &'a mut Outbox,
-    ) -> (&'a mut BTreeMap<ChunkId, Replica>, NodeContext<'a>) {
+    ) -> (&'a mut Replicas, NodeContext<'a>) {
         let common = NodeContext {
             now,
             me: self.me,
@@ -210,7 +213,7 @@ impl DataCore {
         mut act: impl FnMut(&mut crate::primary::Primary, &mut ReplicaDurable, &mut Context<'_>),
     ) {
         let (replicas, mut common) = self.split(now, out);
-        for (_, replica) in replicas.range_mut(chunks_of(volume)) {
+        for replica in replicas.range_mut(chunks_of(volume)) {
             let store = replica.store();
             if let Role::Primary(primary) = &mut replica.role {
                 common.agenda.note_look();
@@ -244,6 +247,7 @@ impl DataCore {
     /// Handles one input. Spurious inputs are harmless.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
         let before = out.len();
+        let is_tick = matches!(input, Input::Tick);
         match input {
             Input::Tick => self.on_tick(now, out),
             Input::Frame { from: Endpoint::Client(connection), message } => {
@@ -294,8 +298,9 @@ impl DataCore {
             self.uplink.route(before, store, &self.peers, out);
         }
         self.networks.pace(now, before, out);
-        #[cfg(debug_assertions)]
-        self.check();
+        if cfg!(debug_assertions) && (is_tick || self.replicas.len() <= ALWAYS_CHECKED_MAX) {
+            self.check();
+        }
     }
 
     /// Panics if an invariant of the node does not hold.
@@ -305,7 +310,7 @@ impl DataCore {
     pub fn check(&self) {
         self.stores.iter().for_each(|part| part.gate.check());
         self.networks.check();
-        for (chunk, replica) in &self.replicas {
+        for (chunk, replica) in self.replicas.iter() {
             assert!(*chunk == replica.durable.config.chunk, "{chunk}: filed under another name");
             assert!(self.stores.has(replica.store()), "{chunk}: lives on a store that has failed");
             replica.check();
@@ -340,6 +345,12 @@ impl DataCore {
     /// Reports of all replicas, for the status and for the simulator's checks.
     pub fn reports(&self) -> impl Iterator<Item = ReplicaReport> + '_ {
         self.replicas.values().map(Replica::report)
+    }
+
+    /// The same of one replica.
+    #[must_use]
+    pub fn report(&self, chunk: ChunkId) -> Option<ReplicaReport> {
+        self.replicas.get(&chunk).map(Replica::report)
     }
 
     /// Chunks that this node is primary of and does not serve yet.

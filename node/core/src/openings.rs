@@ -6,11 +6,11 @@
 //! would be repeated for nothing, replicas would count as slow, and clients would wait for chunks that nobody uses. So
 //! few ask at a time, and the others wait for their turn (`primary/turn.rs`):
 //! - a chunk that a client asks for waits for no turn;
-//! - a primary that asks has a place until it serves, or until an answer is overdue. It goes on without a place then,
-//!   because another node may be away, or its disk may hang.
+//! - a primary that asks has a place until it serves, or until an answer is overdue and no other chunk has come to
+//!   serve meanwhile. It goes on without a place then, because another node may be away, or its disk may hang.
 
 use alloc::collections::BTreeSet;
-use ashlar_types::ChunkId;
+use ashlar_types::{ChunkId, Time};
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -18,6 +18,8 @@ pub(crate) struct Openings {
     /// Primaries that do not serve yet.
     unserved: usize,
     taken: usize,
+    /// When one of them began to serve last. While some do, nodes are only busy, and more questions would not help.
+    pub(crate) served: Time,
     /// Some of the chunks may have been asked for since, or be gone.
     waiting: BTreeSet<ChunkId>,
 }

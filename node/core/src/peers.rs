@@ -419,6 +419,12 @@ impl Peers {
         newly_lost
     }
 
+    /// For how long nothing has come from a peer, whether or not this node has listened.
+    pub(crate) fn unheard_for(&self, now: Time, node: NodeId) -> Duration {
+        let heard = |peer: &Peer| peer.primary.heard.max(peer.replication.heard);
+        now.since(self.peers.get(&node).map_or(Time::ZERO, heard))
+    }
+
     /// How often anything has changed about a peer that the control plane may judge it by: its connections, its stores,
     /// its stream to the control plane, its silence. It never goes back.
     #[must_use]

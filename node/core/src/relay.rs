@@ -18,9 +18,9 @@
 use crate::outbox::{Effect, Endpoint, Outbox};
 use crate::peers::Peers;
 use crate::replica::Replica;
+use crate::replicas::Replicas;
 use crate::timing::Timing;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlUp, ReplicaReport};
 use ashlar_types::message::data::DataMessage;
@@ -94,7 +94,7 @@ impl Uplink {
     pub(crate) fn repeat(
         &mut self,
         now: Time,
-        replicas: &BTreeMap<ChunkId, Replica>,
+        replicas: &Replicas,
         timing: &Timing,
     ) -> Vec<ReplicaReport> {
         if self.relay.is_none() {
@@ -137,7 +137,7 @@ impl Round {
     fn next_reports(
         &mut self,
         (now, every): (Time, Duration),
-        replicas: &BTreeMap<ChunkId, Replica>,
+        replicas: &Replicas,
         most: usize,
         is_wanted: impl Fn(&Replica) -> bool,
     ) -> Vec<ReplicaReport> {

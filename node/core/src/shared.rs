@@ -33,6 +33,11 @@ impl SharedChunks {
         self.0.get(&peer).into_iter().flatten().copied()
     }
 
+    /// How many they are.
+    pub(crate) fn count_with(&self, peer: NodeId) -> usize {
+        self.0.get(&peer).map_or(0, BTreeSet::len)
+    }
+
     /// With how many peers chunks are shared.
     pub(crate) fn peers(&self) -> usize {
         self.0.values().filter(|chunks| !chunks.is_empty()).count()

@@ -7,10 +7,10 @@ use crate::common::*;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{ConnectionId, Input, Process, Record};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
-use ashlar_types::message::data::{DataMessage, Network, PeerRefusal, Stamp};
+use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Stamp};
 use ashlar_types::{
-    BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, NodeId, RequestId, SessionId, StartNumber,
-    StoreId, VolumeId,
+    BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Lsn, NodeId, RequestId, SessionId,
+    StartNumber, StoreId, VolumeId,
 };
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ fn with_idle_primaries() -> Hands {
     }
     let (mut hands, _) = Hands::new(1, 1, found);
     // They serve once no lease of an earlier process can be valid.
-    for _ in 0..20 {
+    for _ in 0..45 {
         hands.sync();
         hands.tick_after(TICK * 4);
     }
@@ -146,29 +146,82 @@ fn a_secondary_whose_ports_refuse_is_proposed_for_removal_at_once() {
     assert_eq!(hands.proposed, [Change::RemoveSecondary { replica, reason }]);
 }
 
-/// A node that is only restarted is soon back, so few of its replicas leave while nobody waits for that.
-#[test]
-fn a_removal_that_a_client_waits_for_does_not_wait_for_hundreds_of_others() {
-    let nth = |index| ChunkId { index: ChunkIndex(index), ..chunk() };
+fn nth(index: u32) -> ChunkId {
+    ChunkId { index: ChunkIndex(index), ..chunk() }
+}
+
+/// Node 1 leads so many chunks with these secondaries, and has found that node 3 is gone.
+fn without_node_3(chunks: u32, secondaries: &[u32], serves: bool) -> Hands {
+    let in_sync: Vec<_> = [1].iter().chain(secondaries).copied().map(replica).collect();
     let mut found = DurableState::default();
-    for index in 0..1_000 {
-        let config = ChunkConfig { chunk: nth(index), ..config(1) };
+    for index in 0..chunks {
+        let config = ChunkConfig { chunk: nth(index), in_sync: in_sync.clone(), ..config(1) };
         found.apply(&Record::Adopt { replica: replica(1), config });
     }
     let (mut hands, _) = Hands::new(1, 1, found);
     hands.link_up(2, 1);
+    if serves {
+        hands.link_up(3, 1);
+        pass(&mut hands, 600, &[2, 3]);
+        let (epoch, term, start) = (Epoch(1), term(1, 1), StartNumber(1));
+        let lsn = Lsn::opening(term);
+        let collected =
+            |chunk| DataMessage::Collected { chunk, epoch, term, history: History::default() };
+        let opened = |chunk| DataMessage::MirrorAck { chunk, epoch, lsn, start, fill: None };
+        for answer in [&collected as &dyn Fn(ChunkId) -> DataMessage, &opened] {
+            for peer in secondaries {
+                (0..chunks).for_each(|index| drop(hands.peer_says(*peer, answer(nth(index)))));
+            }
+            hands.sync();
+        }
+        assert_eq!(hands.core.unserved(), 0);
+    }
     for network in [Network::Primary, Network::Replication] {
         hands.feed(Input::LinkDown { node: NodeId(3), network, refused: true });
     }
     hands.tick_after(TICK);
-    let at_once = hands.proposed.len();
-    assert!((1..200).contains(&at_once), "{at_once} of 1,000");
-    hands.tick_after(Duration::ZERO);
-    assert_eq!(hands.proposed.len(), at_once, "the others wait");
-    let (id, stamp) = (RequestId(1), Stamp { chunk: nth(999), ..stamp(1) });
+    hands
+}
+
+/// Few replicas of a node leave at a time while nobody waits for that.
+#[test]
+fn a_removal_that_a_client_waits_for_does_not_wait_for_hundreds_of_others() {
+    for secondaries in [&[2, 3][..], &[3]] {
+        let mut hands = without_node_3(1_000, secondaries, false);
+        let at_once = hands.proposed.len();
+        assert!((1..200).contains(&at_once), "{at_once} of 1,000");
+        hands.tick_after(Duration::ZERO);
+        assert_eq!(hands.proposed.len(), at_once, "the others wait");
+        let (id, stamp) = (RequestId(1), Stamp { chunk: nth(999), ..stamp(1) });
+        hands.client_says(DataMessage::Write { id, stamp, data: block(0, 1) });
+        hands.tick_after(Duration::ZERO);
+        assert_eq!(hands.proposed.len(), at_once + 1);
+    }
+}
+
+#[test]
+fn a_node_with_many_replicas_may_restart_without_a_change_of_those_that_nobody_uses() {
+    let mut hands = without_node_3(300, &[2, 3], true);
+    pass(&mut hands, 14_000, &[2]);
+    assert_eq!(hands.proposed, []);
+    let (id, stamp) = (RequestId(1), Stamp { chunk: nth(299), ..stamp(1) });
     hands.client_says(DataMessage::Write { id, stamp, data: block(0, 1) });
-    hands.tick_after(Duration::ZERO);
-    assert_eq!(hands.proposed.len(), at_once + 1);
+    pass(&mut hands, 50, &[2]);
+    assert_eq!(hands.proposed.len(), 1, "a client waits for this one");
+    pass(&mut hands, 1_000, &[2]);
+    assert!(hands.proposed.len() > 100, "it has not come back");
+}
+
+/// Otherwise the more messages come, the longer ticks take, and the more come meanwhile.
+#[test]
+fn messages_for_thousands_of_chunks_that_nobody_uses_do_not_make_a_tick_longer() {
+    let mut hands = without_node_3(2_500, &[2, 3], false);
+    let configs = (0..2_500).map(|index| ChunkConfig { chunk: nth(index), ..config(1) });
+    pass(&mut hands, 500, &[2]);
+    hands.feed(order(ControlDown::Configs(configs.collect())));
+    let before = hands.core.looks();
+    hands.tick_after(TICK);
+    assert!(hands.core.looks() - before <= 1_024);
 }
 
 #[test]
@@ -332,5 +385,5 @@ fn a_tick_looks_at_few_of_twenty_thousand_that_wait_and_at_those_with_clients_ea
     let before = hands.core.looks();
     pass(&mut hands, 500, &[]);
     let looks = hands.core.looks() - before;
-    assert!((20_000..10 * 4_200).contains(&looks), "{looks} looks in ten ticks");
+    assert!((10_000..10 * 1_100).contains(&looks), "{looks} looks in ten ticks");
 }

@@ -414,3 +414,36 @@ fn a_control_plane_that_reads_nothing_for_a_minute_keeps_its_stream() {
     assert!((5..10).contains(&said), "{said} messages of a minute");
     assert_eq!(messages.try_recv().err(), Some(mpsc::error::TryRecvError::Empty));
 }
+
+/// Each reading shows a tick's time more: all rounds are long.
+#[derive(Debug)]
+struct Overloaded(Arc<ManualClock>);
+
+impl Clock for Overloaded {
+    fn now_nanos(&self) -> u64 {
+        self.0.advance(TICK.as_nanos().try_into().unwrap());
+        self.0.now_nanos()
+    }
+
+    fn wall_millis(&self) -> u64 {
+        0
+    }
+}
+
+/// Otherwise no heartbeat leaves, and the node is taken for dead because it has much to do.
+#[tokio::test]
+async fn other_tasks_run_between_long_rounds_however_many_events_wait() {
+    let Rig { mut machine, clock, .. } = Rig::new();
+    machine.clock = Arc::new(Overloaded(clock.clone()));
+    let (events, control) = mpsc::channel(1_000);
+    (0..1_000).for_each(|_| events.try_send(ControlEvent::Closed).unwrap());
+    let ((_net, net), (_beats, beats)) = (mpsc::channel(1), mpsc::channel(1));
+    let sources = EventSources { net, control, store: Arc::default(), beats };
+    let other = ashlar_env::task::spawn_named("other", async move { clock.now_nanos() });
+    let ran_at = tokio::select! {
+        biased;
+        ran_at = other => Duration::from_nanos(ran_at.unwrap()),
+        _ = machine.run(sources, std::future::pending()) => unreachable!(),
+    };
+    assert!(ran_at <= TICK * 2, "after {ran_at:?}");
+}

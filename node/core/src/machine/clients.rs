@@ -38,7 +38,7 @@ impl DataCore {
             // Clients send nothing else.
             _other => return,
         };
-        if !self.replicas.contains_key(&stamp.chunk) {
+        if !self.replicas.contains(&stamp.chunk) {
             out.push(reply(DataMessage::Refused { id, refusal: Refusal::UnknownChunk }));
             return;
         }

@@ -43,7 +43,7 @@ impl DataCore {
         let chunk = config.chunk;
         if self.erased.refuses(chunk, named) {
             // A control plane that was rescued may count on it.
-            if config.is_in_sync(named) && !self.replicas.contains_key(&chunk) {
+            if config.is_in_sync(named) && !self.replicas.contains(&chunk) {
                 self.report_gone(chunk, named, out);
             }
             return;
@@ -168,6 +168,11 @@ impl DataCore {
     #[must_use]
     pub fn erased_notes(&self) -> usize {
         self.erased.len()
+    }
+
+    /// The volumes of these chunks.
+    pub fn noted_volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.erased.volumes()
     }
 
     /// A store has failed. Its replicas are dropped at once, and nothing that rests on its journal is sent any more.

@@ -136,6 +136,8 @@ impl Followers {
     }
 
     pub(super) fn push(&mut self, follower: Follower) {
+        // A vector would begin with room for four, and most chunks have two.
+        self.0.reserve_exact(1);
         self.0.push(follower);
     }
 }

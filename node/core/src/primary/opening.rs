@@ -382,6 +382,7 @@ impl Primary {
         self.phase = OpeningPhase::Serving;
         self.leave_place(context);
         context.openings.end();
+        context.openings.served = context.now;
         context.dirty.insert(durable.config.chunk);
         self.begin_waiting(durable, context);
         self.begin_fills(durable, context);

@@ -20,12 +20,14 @@ use super::follower::Follower;
 use super::proposal_backoff::{ProposalBackoff, dice, salt};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
+use crate::machine::QUIET_CHANGES_AT_ONCE;
 use crate::outbox::Effect;
 use alloc::collections::VecDeque;
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal, RemovalReason};
+use ashlar_types::pace::RESTART_AWAITED;
 use ashlar_types::{ChunkConfig, Epoch, ReplicaId, Time};
 use core::time::Duration;
 
@@ -231,9 +233,13 @@ impl Primary {
                 durable.config.is_in_sync(follower.replica)
                     && removal_reason(follower, context).is_none()
             };
-            let has_another = self.followers.iter().any(answers);
-            let kept = if has_another { KEPT_FOR_LAST_REPLICAS } else { 0 };
-            if context.quiet_changes.left(now) <= kept {
+            // None of the last replicas that writes need is removed, unless its node says that it is gone.
+            let is_in_vain = durable.config.in_sync.len() <= usize::from(durable.config.copies_min);
+            let can_wait = is_in_vain || self.followers.iter().any(answers);
+            let kept = if can_wait { KEPT_FOR_LAST_REPLICAS } else { 0 };
+            // Until it serves, somebody may wait for a new volume.
+            let is_early = can_wait && self.is_serving() && awaits_restart(&change, context);
+            if is_early || context.quiet_changes.left(now) <= kept {
                 return;
             }
             context.quiet_changes.take(now, 1);
@@ -288,17 +294,17 @@ impl Primary {
         context.out.push(Effect::Control(ControlUp::Propose(vec![proposal])));
     }
 
-    /// Whether nobody waits for a change, and no replica is in danger without it: a replica leaves because its node is
-    /// away, or returns.
+    /// Whether nobody waits for a change that a node's absence brings about for all its chunks: a replica leaves, or
+    /// returns to three others.
     fn is_quiet(&self, change: &Change, durable: &ReplicaDurable) -> bool {
         let is_about_absence = match change {
             Change::RemoveSecondary { reason, .. } => {
                 matches!(reason, RemovalReason::Silent { .. } | RemovalReason::Refused)
             }
-            Change::ReadoptStale { .. } => true,
+            Change::ReadoptStale { .. } => durable.config.in_sync.len() > 2,
             _other => false,
         };
-        is_about_absence && durable.config.in_sync.len() > 2 && !self.may_have_clients(durable)
+        is_about_absence && !self.may_have_clients(durable)
     }
 
     /// Whether a client waits here, or may wait for another primary, as it does not reach this one.
@@ -423,6 +429,15 @@ impl Primary {
         // back if no other home is to be had.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }
     }
+}
+
+/// Whether a change would remove a replica of a node that has many, and that may only be restarting.
+fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
+    let Change::RemoveSecondary { replica: ReplicaId { node, .. }, .. } = *change else {
+        return false;
+    };
+    context.shared.count_with(node) > QUIET_CHANGES_AT_ONCE as usize
+        && context.peers.unheard_for(context.now, node) < RESTART_AWAITED
 }
 
 /// Whether a replica's node is away, or has its store.

@@ -81,7 +81,8 @@ impl Primary {
     /// Time has passed, or a client may have come.
     pub(super) fn tick_turn(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let retry = context.timing.retry;
-        if self.place_since.is_some_and(|since| context.now.since(since) >= retry) {
+        let served = context.openings.served;
+        if self.place_since.is_some_and(|since| context.now.since(since.max(served)) >= retry) {
             self.leave_place(context);
         }
         if !self.waits_for_turn() {
