@@ -21,6 +21,7 @@ use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::Time;
 use ashlar_types::message::cluster::{ControlUp, Order, Registration};
+use ashlar_zone_raft::Outgoing;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -104,7 +105,7 @@ pub(crate) struct Leadership {
 pub(crate) struct Dial {
     pub(crate) peer: u64,
     pub(crate) address: String,
-    pub(crate) messages: mpsc::Receiver<Bytes>,
+    pub(crate) messages: mpsc::Receiver<Outgoing>,
 }
 
 /// Where the member's outputs go.
@@ -432,7 +433,7 @@ impl Machine {
 
     fn carry_out(&mut self, output: Output) -> Option<Input> {
         match output {
-            Output::Raft { to, bytes } => self.peers.send(to, bytes),
+            Output::Raft { to, bytes } => self.peers.send(to, bytes.into()),
             Output::Answer { call, result } => {
                 if let Some(answer) = self.calls.remove(&call) {
                     // The caller may have gone.

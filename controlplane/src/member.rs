@@ -45,6 +45,7 @@ use crate::errors::api_error;
 use ashlar_controlplane_core::apply::{Applied, ChangeOutcome};
 use ashlar_controlplane_core::clock::CommandClock;
 use ashlar_controlplane_core::command::{Command, CommandError};
+use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::observe::ProbeResult;
 use ashlar_controlplane_core::snapshot::SnapshotDraft;
 use ashlar_controlplane_core::state::{Key, StateError, ZoneState};
@@ -429,7 +430,9 @@ impl Member {
             let raft = self.raft.settle()?;
             (self.role, self.log) = (raft.role, raft.log);
             self.known.told = raft.told;
-            out.extend(raft.messages.into_iter().map(|(to, bytes)| Output::Raft { to, bytes }));
+            for (to, message) in raft.messages {
+                out.push(Output::Raft { to, bytes: message.into_bytes() });
+            }
             if let Some((index, data)) = raft.snapshot {
                 self.install(index, &data)?;
             }
@@ -480,7 +483,7 @@ impl Member {
             if let Some(applied) = applied {
                 self.changes += applied.changed.len();
                 self.draft.iter_mut().for_each(|draft| draft.on_changed(&applied.changed));
-                self.note_deleted(index, &applied.changed);
+                self.note_for_watchers(index, &applied.changed);
                 let is_member = |key: &Key| matches!(key, Key::Member(_));
                 self.members_due |= applied.changed.iter().any(is_member);
                 changed = union(changed, self.on_applied(now, (index, term), applied, out));
@@ -613,6 +616,18 @@ impl Member {
     #[must_use]
     pub const fn id(&self) -> u64 {
         self.options.raft.id
+    }
+
+    /// What it has seen since it leads, if it does.
+    #[must_use]
+    pub fn observations(&self) -> Option<&Observations> {
+        self.lead.as_ref().map(|lead| &lead.seen)
+    }
+
+    /// Entries of Raft's log that it holds.
+    #[must_use]
+    pub const fn log_entries(&self) -> usize {
+        self.log.entries
     }
 
     /// Raft, for a thread that serves it.

@@ -13,7 +13,7 @@ use ashlar_proto::v1::{ExchangeSummary, MessagePart, RaftEnvelope};
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use ashlar_types::ZoneId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
-use ashlar_zone_raft::PAYLOAD_VERSION;
+use ashlar_zone_raft::{Outgoing, PAYLOAD_VERSION};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +71,7 @@ impl Pair {
 pub(crate) async fn send(
     pair: Pair,
     (reach, endpoint): (Arc<dyn Reach>, Endpoint),
-    mut messages: mpsc::Receiver<Bytes>,
+    mut messages: mpsc::Receiver<Outgoing>,
     member: Handle,
     mut dice: impl Dice,
 ) {
@@ -113,7 +113,7 @@ enum ConnectionEnd {
 async fn stream(
     pair: &Pair,
     channel: Channel,
-    messages: &mut mpsc::Receiver<Bytes>,
+    messages: &mut mpsc::Receiver<Outgoing>,
 ) -> ConnectionEnd {
     let (sender, envelopes) = mpsc::channel(ENVELOPES_IN_FLIGHT);
     let mut client =
@@ -171,21 +171,22 @@ fn is_removed(me: u64, status: &Status) -> bool {
 }
 
 /// Packs small messages into one envelope and splits large ones.
-fn pack(pair: &Pair, messages: impl Iterator<Item = Bytes>) -> Vec<RaftEnvelope> {
+fn pack(pair: &Pair, messages: impl Iterator<Item = Outgoing>) -> Vec<RaftEnvelope> {
     let mut envelopes = Vec::new();
     let mut whole = pair.envelope();
     let mut whole_bytes = 0;
     for message in messages {
-        if whole_bytes + message.len() > PART_BYTES && !whole.messages.is_empty() {
+        let len: usize = message.0.iter().map(Bytes::len).sum();
+        if whole_bytes + len > PART_BYTES && !whole.messages.is_empty() {
             envelopes.push(std::mem::replace(&mut whole, pair.envelope()));
             whole_bytes = 0;
         }
-        if message.len() <= PART_BYTES {
-            whole_bytes += message.len();
-            whole.messages.push(message);
+        if len <= PART_BYTES {
+            whole_bytes += len;
+            whole.messages.push(message.into_bytes());
             continue;
         }
-        let total = message.len() as u64;
+        let total = len as u64;
         if total > MESSAGE_BYTES_MAX {
             // Raft makes it again and again, and the peer stays behind.
             tracing::error!(
@@ -196,12 +197,13 @@ fn pack(pair: &Pair, messages: impl Iterator<Item = Bytes>) -> Vec<RaftEnvelope>
             continue;
         }
         let mut offset = 0;
-        let mut rest = message;
-        while !rest.is_empty() {
-            let data = rest.split_to(PART_BYTES.min(rest.len()));
-            let part = MessagePart { offset, total, data };
-            offset += part.data.len() as u64;
-            envelopes.push(RaftEnvelope { part: Some(part), ..pair.envelope() });
+        for mut rest in message.0 {
+            while !rest.is_empty() {
+                let data = rest.split_to(PART_BYTES.min(rest.len()));
+                let part = MessagePart { offset, total, data };
+                offset += part.data.len() as u64;
+                envelopes.push(RaftEnvelope { part: Some(part), ..pair.envelope() });
+            }
         }
     }
     if !whole.messages.is_empty() {
@@ -324,7 +326,9 @@ mod tests {
     #[test]
     fn large_messages_survive_being_taken_apart_between_small_ones() {
         let large = Bytes::from((0..=255).cycle().take(PART_BYTES * 2 + 7).collect::<Vec<u8>>());
-        let sent = vec![Bytes::from_static(b"one"), large, Bytes::from_static(b"two")];
+        let small = |text| Outgoing::from(Bytes::from_static(text));
+        let sent =
+            vec![small(b"one"), Outgoing([Bytes::from_static(b"head"), large]), small(b"two")];
         let mut received = Vec::new();
         let mut assembly = Assembly::default();
         for envelope in pack(&pair(), sent.clone().into_iter()) {
@@ -334,7 +338,7 @@ mod tests {
             }
         }
         received.sort_by_key(Bytes::len);
-        let mut sent = sent;
+        let mut sent: Vec<Bytes> = sent.into_iter().map(Outgoing::into_bytes).collect();
         sent.sort_by_key(Bytes::len);
         assert_eq!(received, sent);
     }

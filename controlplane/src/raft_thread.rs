@@ -8,7 +8,7 @@ use crate::peers::PEER_QUEUE;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
-use bytes::Bytes;
+use ashlar_zone_raft::Outgoing;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ const INPUTS_MAX: usize = 1_024;
 const BATCH_MAX: usize = 64;
 
 /// By member: its address, and the queue to it.
-type Queues = BTreeMap<u64, (String, mpsc::Sender<Bytes>)>;
+type Queues = BTreeMap<u64, (String, mpsc::Sender<Outgoing>)>;
 
 /// The queues to the other members.
 #[derive(Clone, Debug, Default)]
@@ -35,9 +35,9 @@ impl PeerQueues {
     }
 
     /// Sends to a member. Dropped if its queue is full: Raft sends again.
-    pub(crate) fn send(&self, to: u64, bytes: Bytes) {
+    pub(crate) fn send(&self, to: u64, message: Outgoing) {
         if let Some((_, queue)) = self.queues().get(&to) {
-            queue.try_send(bytes).ok();
+            queue.try_send(message).ok();
         }
     }
 
@@ -46,7 +46,7 @@ impl PeerQueues {
         &self,
         me: u64,
         members: &Members,
-        dial: impl Fn(u64, &str, mpsc::Receiver<Bytes>) -> bool,
+        dial: impl Fn(u64, &str, mpsc::Receiver<Outgoing>) -> bool,
     ) {
         let mut queues = self.queues();
         queues.retain(|peer, (address, _)| members.addresses.get(peer) == Some(address));
@@ -77,7 +77,7 @@ impl RaftThread {
         wake: impl Fn() + Send + 'static,
     ) -> std::io::Result<(Self, SyncSender<RaftInput>)> {
         let (inputs, inbox) = sync_channel(INPUTS_MAX);
-        raft.serve_apart(move |to, bytes| queues.send(to, bytes));
+        raft.serve_apart(move |to, message| queues.send(to, message));
         let shared = raft.clone();
         let thread = spawn_thread("zone-raft", move || run(&shared, &inbox, wake))?;
         Ok((Self { raft, thread }, inputs))

@@ -58,6 +58,10 @@ impl Adoption {
         }
     }
 
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        self.0.keys().copied()
+    }
+
     pub(crate) fn forget(&mut self, volume: VolumeId) {
         self.0.remove(&volume);
     }

@@ -12,7 +12,7 @@ use crate::removal::Obstacle;
 use crate::salvage::SalvageRefusal;
 use crate::state::{
     Attachment, CHUNKS_PER_ZONE_MAX, Chunk, Fenced, Key, TOKEN_LIFE_MILLIS, TOKENS_MAX,
-    TokenRecord, VOLUMES_MAX, Volume, ZoneState, may_have,
+    TokenRecord, VOLUMES_MAX, Volume, ZoneState,
 };
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -447,7 +447,7 @@ impl ZoneState {
             return Err(Refusal::NameTaken { by: *by });
         }
         let count = geometry.chunk_count() as usize;
-        if !may_have(self.volumes.len() + 1, self.chunks.len() + count) {
+        if !self.may_add(1, count) {
             return Err(Refusal::TooManyVolumes);
         }
         if placement.0.len() != count || self.volumes.contains_key(id) {

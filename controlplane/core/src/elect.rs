@@ -13,16 +13,18 @@
 
 use crate::balance::{self, Levels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, Evidence};
-use crate::index::in_turn;
+use crate::index::{chunks_of, in_turn};
 use crate::observe::{
     Observations, QUIET_ELECTIONS_AT_ONCE, SILENT_DOUBT_MILLIS, SILENT_VOTE_MILLIS, is_down,
 };
-use crate::state::ZoneState;
+use crate::state::{Volume, ZoneState};
 use crate::verdict::{self, Verdict, Verdicts};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use ashlar_types::pace::RESTART_AWAITED;
 use ashlar_types::{ChunkConfig, ChunkId, Epoch, NodeId, ReplicaId, Time, VolumeId};
 use core::cell::OnceCell;
+use core::ops::Bound;
 use core::time::Duration;
 
 /// How long a primary that lives and is connected may take to agree, where another can be elected
@@ -184,7 +186,8 @@ impl<'a> Primaries<'a> {
     pub(crate) fn in_question(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
         let (state, seen) = (self.state, self.seen);
         let (mut used, mut quiet) = (Vec::new(), Vec::new());
-        for of_volume in self.in_doubt().chunk_by(|one, other| one.volume == other.volume) {
+        let awaited = self.awaited();
+        for of_volume in self.in_doubt(awaited).chunk_by(|one, other| one.volume == other.volume) {
             let is_used = of_volume.first().is_some_and(|chunk| self.is_used(chunk.volume));
             let part = if is_used { &mut used } else { &mut quiet };
             part.extend_from_slice(of_volume);
@@ -193,7 +196,8 @@ impl<'a> Primaries<'a> {
             quiet.clear();
         }
         // Where not all have their turn, those that lack a replica already need not wait for it.
-        let short_max = if quiet.len() > QUIET_AT_ONCE { QUIET_AT_ONCE } else { 0 };
+        let short_max =
+            if awaited.is_some() || quiet.len() > QUIET_AT_ONCE { QUIET_AT_ONCE } else { 0 };
         let short = in_turn(state.short().iter(), seen.turn(), short_max);
         let used = in_turn(used.iter(), seen.turn(), USED_AT_ONCE);
         let quiet = in_turn(quiet.iter(), seen.turn(), QUIET_AT_ONCE);
@@ -201,27 +205,66 @@ impl<'a> Primaries<'a> {
         due.chain(state.configs_with_spare()).map(|config| (config.chunk, config)).collect()
     }
 
+    fn is_well(&self, node: NodeId) -> bool {
+        let seems_well = match self.verdicts.get(&node) {
+            Some(Verdict::Up { cut }) => !cut,
+            Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
+            // No replica is elected in the place of one that is not judged.
+            Some(Verdict::Relayed { .. } | Verdict::Unknown { .. }) | None => true,
+        };
+        let alone =
+            || self.seen.node(node).is_some_and(|view| view.hears_nobody(SILENT_DOUBT_MILLIS));
+        seems_well && !alone()
+    }
+
+    /// A node that leads many chunks and may only be restarting: it keeps those that nobody uses. None if something is
+    /// wrong with a second node, as chunks may be down to one replica then.
+    fn awaited(&self) -> Option<NodeId> {
+        let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_well(*node));
+        let node = unwell.next().filter(|_| unwell.next().is_none())?;
+        // Its stream has ended, or is so new that its peers may not have found it yet.
+        let changed =
+            self.seen.node(node).map_or(self.seen.leads_since(), |view| view.connection_changed);
+        let is_many = self.state.primaries_on(node) > QUIET_ELECTIONS_AT_ONCE;
+        (is_many && self.now.since(changed) < RESTART_AWAITED).then_some(node)
+    }
+
+    /// Whether a volume can do without its primaries for a while: nobody uses it or waits for new chunks, and two
+    /// other replicas are left.
+    fn can_wait(&self, id: VolumeId) -> bool {
+        let is_settled = |volume: &Volume| volume.ready && volume.copies_wanted > 2;
+        self.state.volume(id).is_some_and(is_settled)
+            && self.state.grows_to(id).is_none()
+            && !self.is_used(id)
+    }
+
+    /// Those of some chunks that cannot wait.
+    fn pressing(&self, chunks: &BTreeSet<ChunkId>) -> Vec<ChunkId> {
+        let (mut pressing, mut next) = (Vec::new(), chunks.first());
+        while let Some(ChunkId { volume, .. }) = next {
+            let all = chunks_of(*volume);
+            next = chunks.range((Bound::Excluded(all.end()), Bound::Unbounded)).next();
+            if !self.can_wait(*volume) {
+                pressing.extend(chunks.range(all));
+            }
+        }
+        pressing
+    }
+
     /// Chunks whose primary is on a node or a store with which something is wrong, or says so of itself. Their ids
     /// alone, which cost little however many there are.
-    fn in_doubt(&self) -> Vec<ChunkId> {
-        let (state, seen) = (self.state, self.seen);
-        let is_well = |node: NodeId| {
-            let seems_well = match self.verdicts.get(&node) {
-                Some(Verdict::Up { cut }) => !cut,
-                Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
-                // No replica is elected in the place of one that is not judged.
-                Some(Verdict::Relayed { .. } | Verdict::Unknown { .. }) | None => true,
-            };
-            let alone =
-                || seen.node(node).is_some_and(|view| view.hears_nobody(SILENT_DOUBT_MILLIS));
-            seems_well && !alone()
-        };
-        let unwell = state
-            .held()
-            .filter(|(node, store, _)| !is_well(*node) || state.is_gone(*node, *store))
-            .flat_map(|(_, _, held)| held.leads.iter().copied());
-        let unfit = seen.primaries_in_doubt(..).filter(|(_, says)| says.is_unfit());
-        unwell.chain(unfit.map(|(chunk, _)| chunk)).collect()
+    fn in_doubt(&self, awaited: Option<NodeId>) -> Vec<ChunkId> {
+        let mut chunks = Vec::new();
+        for (node, store, held) in self.state.held() {
+            if self.state.is_gone(node, store) || (awaited != Some(node) && !self.is_well(node)) {
+                chunks.extend(&held.leads);
+            } else if awaited == Some(node) {
+                chunks.extend(self.pressing(&held.leads));
+            }
+        }
+        let unfit = self.seen.primaries_in_doubt(..).filter(|(_, says)| says.is_unfit());
+        chunks.extend(unfit.map(|(chunk, _)| chunk));
+        chunks
     }
 
     /// What is due about a chunk's primary.

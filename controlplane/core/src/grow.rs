@@ -10,7 +10,7 @@
 
 use crate::apply::{Answer, Refusal};
 use crate::command::Placement;
-use crate::state::{Chunk, Key, Volume, ZoneState, may_have};
+use crate::state::{Chunk, Key, Volume, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX};
@@ -159,7 +159,7 @@ impl ZoneState {
         };
         let had = volume.geometry.chunk_count();
         let more = to.chunk_count().saturating_sub(had) as usize;
-        if !may_have(self.volumes.len(), self.chunks.len() + more) {
+        if !self.may_add(0, more) {
             return Err(Refusal::TooManyVolumes);
         }
         if placement.0.len() != more {

@@ -58,6 +58,27 @@ impl Key {
         matches!(self, Self::Chunk(_) | Self::Node(_) | Self::Token(_) | Self::Erase(..))
     }
 
+    /// The volume that the entry belongs to.
+    #[must_use]
+    pub const fn volume(&self) -> Option<VolumeId> {
+        match self {
+            Self::Volume(id) | Self::Fenced(id) | Self::ErrorAfter(id) | Self::Growth(id) => {
+                Some(*id)
+            }
+            Self::Chunk(chunk) | Self::Erase(chunk, _) | Self::Salvaged(chunk) => {
+                Some(chunk.volume)
+            }
+            Self::Clock
+            | Self::Node(_)
+            | Self::Token(_)
+            | Self::ZoneKey
+            | Self::Member(_)
+            | Self::Revoked(_)
+            | Self::Draining(_)
+            | Self::Rescue => None,
+        }
+    }
+
     /// The key's bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -184,6 +184,17 @@ impl Observations {
         self.asked_for.remove(&volume);
     }
 
+    /// The volume of everything that is kept about volumes or their chunks, for the simulator's checks.
+    pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {
+        let timed = self.proposed.keys().chain(self.electing.keys()).chain(self.asked.keys());
+        let chunks = self.in_doubt.keys().chain(self.stuck_since.keys()).chain(self.agreed.keys());
+        let chunks = chunks.chain(timed).copied().chain(self.reports.chunks());
+        let chunks = chunks.chain(self.erased().map(|(chunk, _)| chunk));
+        let chunks = chunks.chain(self.proposals(usize::MAX, |_| true).map(|one| one.chunk));
+        let volumes = self.clients.keys().chain(self.asked_for.keys()).chain(self.unserved.keys());
+        chunks.map(|chunk| chunk.volume).chain(volumes.copied()).chain(self.adoption.volumes())
+    }
+
     /// A command that places replicas was handed to Raft as this entry: what it takes is taken, though
     /// nothing committed says so yet.
     pub fn on_placing(&mut self, index: u64, placing: Vec<Placing>) {

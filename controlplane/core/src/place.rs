@@ -123,14 +123,18 @@ struct Home {
     stores: Vec<Room>,
     /// The one with most left, and how much that is.
     best: Option<(StoreId, u64)>,
+    /// Replicas that it has or gets, and how many it may have.
+    replicas: usize,
+    replicas_max: usize,
 }
 
 impl Home {
     fn fits(&self, bytes: u64) -> bool {
-        self.best.is_some_and(|(_, free)| free >= bytes)
+        self.replicas < self.replicas_max && self.best.is_some_and(|(_, free)| free >= bytes)
     }
 
     fn claim(&mut self, store: StoreId, bytes: u64) {
+        self.replicas += 1;
         for room in self.stores.iter_mut().filter(|room| room.store == store) {
             room.free = room.free.saturating_sub(bytes);
         }
@@ -144,6 +148,9 @@ impl Home {
 
     /// Why a store with so much left cannot take the `next` or the `last` chunk of a volume.
     fn no_room(&self, left: u64, bytes: u64, chunk: &str) -> String {
+        if left >= bytes {
+            return format!("a node takes at most {} replicas; add nodes", self.replicas_max);
+        }
         let beside =
             if self.headroom() > 0 { " beside what is kept for lost replicas" } else { "" };
         let (left, needed) = (ByteSize(left), ByteSize(bytes));
@@ -176,7 +183,9 @@ impl<'a> Space<'a> {
                 label => *racks.entry(label).or_insert(number),
             };
             let node = record.node;
-            let mut home = Home { node, rack, stores: Vec::new(), best: None };
+            let (replicas, replicas_max) = (state.replicas_on(node), usize::MAX);
+            let mut home =
+                Home { node, rack, stores: Vec::new(), best: None, replicas, replicas_max };
             match why_unusable(node, state, seen, verdicts) {
                 Some(why) => unusable.push(Rejected { node, why }),
                 None => home.stores = free_stores(node, state, seen),
@@ -197,6 +206,13 @@ impl<'a> Space<'a> {
     #[must_use]
     pub fn with_peers_max(self, peers_max: usize) -> Self {
         Self { peers_max, ..self }
+    }
+
+    /// The same where no node gets more than so many replicas.
+    #[must_use]
+    pub fn with_replicas_max(mut self, replicas_max: usize) -> Self {
+        self.homes.iter_mut().for_each(|home| home.replicas_max = replicas_max);
+        self
     }
 
     /// Which nodes share chunks, found out when first needed.
@@ -403,7 +419,7 @@ impl<'a> Space<'a> {
                     node,
                     why: "holds a replica of the chunk, or its primary does not reach it".into(),
                 });
-            } else if free < bytes {
+            } else if !home.fits(bytes) {
                 rejected.push(Rejected { node, why: home.no_room(free, bytes, "next") });
             }
         }
@@ -675,7 +691,7 @@ fn place_more(
             giving_back: Vec::new(),
         });
     }
-    places.iter().for_each(|place| space.claim(*place, bytes));
+    places.iter().filter(|_| bytes > 0).for_each(|place| space.claim(*place, bytes));
     place_chunks(had, to, usize::from(volume.copies_wanted), space)
 }
 

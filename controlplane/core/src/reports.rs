@@ -41,6 +41,11 @@ impl Reports {
         }
     }
 
+    /// The chunk of each report.
+    pub(crate) fn chunks(&self) -> impl Iterator<Item = ChunkId> {
+        self.0.values().flat_map(|of_node| of_node.keys().map(|(chunk, _)| *chunk))
+    }
+
     /// A node says everything anew.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.0.remove(&node);

@@ -38,6 +38,9 @@ pub const SNAPSHOT_VERSION: u16 = 1;
 pub const VOLUMES_MAX: usize = 10_000;
 /// Most chunks of a zone: some 300 bytes each in every member's memory.
 pub const CHUNKS_PER_ZONE_MAX: usize = 1_000_000;
+/// Most replicas that a node gets of new volumes and growths: each takes 4 KB of its memory, and time when it starts.
+/// Replicas that are rebuilt or move may go beyond.
+pub const REPLICAS_PER_NODE_MAX: usize = 300_000;
 /// Most nodes of a zone. Three times a second each of them says something of all others, and the leader reads that.
 pub const NODES_MAX: usize = 256;
 /// Most client tokens remembered at a time; more calls than that in 24 hours are throttled.
@@ -48,6 +51,14 @@ pub const TOKEN_LIFE_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 /// Whether a zone may have so many volumes and chunks.
 pub(crate) const fn may_have(volumes: usize, chunks: usize) -> bool {
     volumes <= VOLUMES_MAX && chunks <= CHUNKS_PER_ZONE_MAX
+}
+
+impl ZoneState {
+    /// Whether it may have so many more volumes and chunks.
+    #[must_use]
+    pub fn may_add(&self, volumes: usize, chunks: usize) -> bool {
+        may_have(self.volumes.len() + volumes, self.chunks.len() + chunks)
+    }
 }
 
 /// A volume.

@@ -14,7 +14,7 @@
 
 use crate::compaction::{Compaction, WrittenSnapshot};
 use crate::logger::logger;
-use crate::message::{self, MemberChange, MessageError, Note, WireSnapshot};
+use crate::message::{self, MemberChange, MessageError, Note, Outgoing, WireSnapshot};
 use crate::persistent::PersistentState;
 use crate::storage::{RaftStorage, Start, StorageError};
 use ashlar_env::dice::Dice;
@@ -150,7 +150,7 @@ impl From<Entry> for Committed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outbox {
     /// For other members, in order.
-    pub messages: Vec<(u64, Bytes)>,
+    pub messages: Vec<(u64, Outgoing)>,
     /// A snapshot that replaces the caller's state, with its index. Comes before `committed`.
     pub snapshot: Option<(u64, Bytes)>,
     /// To be applied, in order.

@@ -21,7 +21,7 @@ pub use driver::{
     ChangeError, Committed, Confirmed, Driver, DriverError, Outbox, ProposeError, RaftOptions,
     RaftStatus,
 };
-pub use message::{MemberChange, MessageError, PAYLOAD_VERSION};
+pub use message::{MemberChange, MessageError, Outgoing, PAYLOAD_VERSION};
 pub use persistent::PersistentState;
 pub use storage::{Start, StorageError};
 

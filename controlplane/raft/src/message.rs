@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use raft::prelude as eraft;
 use raft::prelude::{EntryType, MessageType};
 use thiserror::Error;
@@ -244,9 +245,41 @@ impl From<WireSnapshot> for eraft::Snapshot {
     }
 }
 
+/// The bytes of a message, in two pieces. The second one is the state in a snapshot: a copy of a large one would take
+/// longer than heartbeats can wait.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outgoing(pub [Bytes; 2]);
+
+impl Outgoing {
+    /// Both pieces as one.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        let [head, state] = self.0;
+        if state.is_empty() { head } else { [head, state].concat().into() }
+    }
+}
+
+impl From<Bytes> for Outgoing {
+    fn from(bytes: Bytes) -> Self {
+        Self([bytes, Bytes::new()])
+    }
+}
+
+/// Appends all but the content of another field `snapshot` that has only `data`. A reader of protocol buffers merges
+/// it with the first one.
+fn announce_state(len: usize, head: &mut Vec<u8>) {
+    let (snapshot, data) = (10, 4);
+    let field = key_len(data) + encoded_len_varint(len as u64) + len;
+    for (tag, len) in [(snapshot, field), (data, len)] {
+        encode_key(tag, WireType::LengthDelimited, head);
+        encode_varint(len as u64, head);
+    }
+}
+
 /// A message as it travels, with what its sender says of itself.
-pub(crate) fn encode(mut message: eraft::Message, note: Note) -> Bytes {
-    let snapshot = message.has_snapshot().then(|| message.take_snapshot().into());
+pub(crate) fn encode(mut message: eraft::Message, note: Note) -> Outgoing {
+    let mut snapshot = message.has_snapshot().then(|| WireSnapshot::from(message.take_snapshot()));
+    let state = snapshot.as_mut().map(|snapshot| std::mem::take(&mut snapshot.data));
     let wire = WireMessage {
         kind: message.msg_type as i32,
         to: message.to,
@@ -266,7 +299,9 @@ pub(crate) fn encode(mut message: eraft::Message, note: Note) -> Bytes {
         committed: note.committed,
         reads: note.reads,
     };
-    wire.encode_to_vec().into()
+    let mut head = wire.encode_to_vec();
+    state.iter().for_each(|state| announce_state(state.len(), &mut head));
+    Outgoing([head.into(), state.unwrap_or_default()])
 }
 
 /// A message from `peer`, checked, and what `peer` says of itself.
@@ -362,7 +397,7 @@ mod tests {
     #[test]
     fn messages_survive_the_wire() {
         let note = Note { committed: 9, reads: 13 };
-        assert_eq!(decode(2, 1, encode(append(), note)), Ok((append(), note)));
+        assert_eq!(decode(2, 1, encode(append(), note).into_bytes()), Ok((append(), note)));
         let mut snapshot = eraft::Message::default();
         snapshot.set_msg_type(MessageType::MsgSnapshot);
         (snapshot.from, snapshot.to) = (1, 2);
@@ -371,15 +406,17 @@ mod tests {
             term: 3,
             voters: vec![1, 2, 3],
             learners: vec![104],
-            data: Bytes::from_static(b"state"),
+            data: vec![7; 1_000].into(),
         };
-        snapshot.set_snapshot(wire.into());
-        assert_eq!(decode(2, 1, encode(snapshot.clone(), note)), Ok((snapshot, note)));
+        snapshot.set_snapshot(wire.clone().into());
+        let sent = encode(snapshot.clone(), note);
+        assert_eq!(sent.0[1].as_ptr(), wire.data.as_ptr(), "the state is not copied");
+        assert_eq!(decode(2, 1, sent.into_bytes()), Ok((snapshot, note)));
     }
 
     #[test]
     fn local_kinds_wrong_addresses_and_gaps_are_refused() {
-        let encode = |message| encode(message, Note::default());
+        let encode = |message| encode(message, Note::default()).into_bytes();
         for kind in [MessageType::MsgHup, MessageType::MsgPropose, MessageType::MsgReadIndex] {
             let mut message = append();
             message.set_msg_type(kind);

@@ -104,7 +104,7 @@ impl Member {
         if driver.entry_count() > 30 || driver.snapshot_wanted() {
             driver.compact(self.applied, pack(&self.state), 5).unwrap();
         }
-        out.messages
+        out.messages.into_iter().map(|(to, message)| (to, message.into_bytes())).collect()
     }
 }
 

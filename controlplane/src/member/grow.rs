@@ -53,6 +53,7 @@ impl Member {
     }
 
     fn place_growth(&self, now: Now, volume: &Volume, to: Geometry) -> Result<Placement, ApiError> {
+        self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);

@@ -22,7 +22,7 @@ use ashlar_controlplane_core::place::{self, Space};
 use ashlar_controlplane_core::plan::{Plan, plan};
 use ashlar_controlplane_core::replaced;
 use ashlar_controlplane_core::spread::Spreading;
-use ashlar_controlplane_core::state::{Key, ZoneState};
+use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
 use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlDown, Proposal};
@@ -198,7 +198,7 @@ impl Lead {
         options: &MemberOptions,
     ) -> Space<'a> {
         let space = self.space(state, verdicts, options.peers_per_node_max);
-        space.without_headroom(options.headroom_percent)
+        space.without_headroom(options.headroom_percent).with_replicas_max(REPLICAS_PER_NODE_MAX)
     }
 
     /// Whether the process that a node had before still speaks. One that has just ended may not be known to have, so it

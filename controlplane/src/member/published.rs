@@ -74,6 +74,8 @@ pub(super) struct PublishedStates {
     number: u64,
     /// The last published state, and when it was made.
     published: Option<(Time, Arc<PublishedZone>)>,
+    /// Volumes that entries have changed since. `None`: any may have changed.
+    changed: Option<BTreeSet<VolumeId>>,
     deleted_after: u64,
     deleted: VecDeque<(u64, VolumeId)>,
     removed: VecDeque<(u64, NodeId)>,
@@ -108,6 +110,7 @@ impl PublishedStates {
     /// Deletions up to this entry are not remembered.
     pub(super) fn begin_after(&mut self, index: u64) {
         self.deleted_after = index;
+        self.changed = None;
         self.deleted.clear();
         self.removed.clear();
     }
@@ -141,8 +144,11 @@ impl Member {
         self.watched.until = Some(now.time + WATCHED_FOR);
     }
 
-    /// Remembers which volumes an entry deleted, and which nodes it removed.
-    pub(super) fn note_deleted(&mut self, index: u64, changed: &BTreeSet<Key>) {
+    /// Remembers which volumes an entry changed or deleted, and which nodes it removed.
+    pub(super) fn note_for_watchers(&mut self, index: u64, changed: &BTreeSet<Key>) {
+        if let Some(volumes) = &mut self.watched.changed {
+            volumes.extend(changed.iter().filter_map(Key::volume));
+        }
         for key in changed {
             let forgotten = match key {
                 Key::Volume(id) if self.state.volume(*id).is_none() => {
@@ -160,6 +166,7 @@ impl Member {
     /// Publishes the state if that is due.
     pub(super) fn publish_state(&mut self, now: Now, out: &mut Vec<Output>) {
         if !self.is_serving() || self.watched.until.is_none_or(|until| until <= now.time) {
+            self.watched.changed = None;
             if self.watched.published.take().is_some() {
                 out.push(Output::Published(None));
             }
@@ -177,20 +184,29 @@ impl Member {
         self.watched.number += 1;
         let published = Arc::new(self.published(now, before.as_deref()));
         self.watched.published = Some((now.time, Arc::clone(&published)));
+        self.watched.changed = Some(BTreeSet::new());
         out.push(Output::Published(Some(published)));
     }
 
     fn published(&self, now: Now, before: Option<&PublishedZone>) -> PublishedZone {
         let number = self.watched.number;
         let view = View::of_many(now, self);
+        let is_unchanged = |id| self.watched.changed.as_ref().is_some_and(|ids| !ids.contains(&id));
         let volumes = self.state.volumes().map(|volume| {
+            let known = before.and_then(|published| published.volumes.get(&volume.id));
+            // Without a log entry a volume changes only in what waits.
+            if let Some(known) = known.filter(|known| !shows_waiting(&known.value))
+                && is_unchanged(volume.id)
+                && !view.is_waiting(volume)
+            {
+                return (volume.id, Arc::clone(known));
+            }
             // For how long its client has been silent always differs.
             let still = |volume: &mut v1::Volume| {
                 if let Some(attachment) = &mut volume.attachment {
                     (attachment.heard_millis_ago, attachment.unheard_millis) = (None, 0);
                 }
             };
-            let known = before.and_then(|published| published.volumes.get(&volume.id));
             (volume.id, shown(number, known, view.whole_volume(volume), still))
         });
         let nodes = view.nodes().into_iter().map(|node| {
@@ -216,7 +232,13 @@ impl Member {
     }
 }
 
-/// Least time between two published states of a zone with so many volumes: all of them are shown anew each time.
+/// Whether a volume is shown with a stuck chunk, or an attachment that waits.
+fn shows_waiting(volume: &v1::Volume) -> bool {
+    volume.chunks.is_some_and(|chunks| chunks.stuck > 0)
+        || volume.attachment.as_ref().is_some_and(|attachment| attachment.waits.is_some())
+}
+
+/// Least time between two published states of a zone with so many volumes: each has an entry for all of them.
 fn publish_every(volumes: usize) -> Duration {
     PUBLISH_EVERY * u32::try_from(1 + volumes / 2_000).unwrap_or(u32::MAX)
 }

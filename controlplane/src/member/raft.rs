@@ -14,7 +14,7 @@ use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
 use ashlar_zone_raft::{
     ChangeError, Committed, Compaction, Confirmed, Driver, DriverError, MessageError, Outbox,
-    ProposeError, RaftStatus,
+    Outgoing, ProposeError, RaftStatus,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +60,7 @@ pub(super) struct Role {
 pub(super) struct Turn {
     pub(super) role: Role,
     /// For other members; none, if another thread sends them.
-    pub(super) messages: Vec<(u64, Bytes)>,
+    pub(super) messages: Vec<(u64, Outgoing)>,
     pub(super) snapshot: Option<(u64, Bytes)>,
     pub(super) committed: Vec<Committed>,
     pub(super) confirmed: Option<Confirmed>,
@@ -78,7 +78,7 @@ pub(super) struct LogSize {
     pub(super) snapshot_wanted: bool,
 }
 
-type Send = Box<dyn Fn(u64, Bytes) + std::marker::Send>;
+type Send = Box<dyn Fn(u64, Outgoing) + std::marker::Send>;
 
 /// What the lock guards.
 struct LockedRaft {
@@ -130,7 +130,7 @@ impl LockedRaft {
         }
         self.driver.settle(&mut self.out)?;
         if let Some(send) = &self.send {
-            self.out.messages.drain(..).for_each(|(to, bytes)| send(to, bytes));
+            self.out.messages.drain(..).for_each(|(to, message)| send(to, message));
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl SharedRaft {
     }
 
     /// From now on another thread calls [`Self::serve`], and messages go this way.
-    pub(crate) fn serve_apart(&self, send: impl Fn(u64, Bytes) + std::marker::Send + 'static) {
+    pub(crate) fn serve_apart(&self, send: impl Fn(u64, Outgoing) + std::marker::Send + 'static) {
         self.lock().send = Some(Box::new(send));
     }
 

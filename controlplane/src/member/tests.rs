@@ -21,6 +21,7 @@ mod stored;
 mod streams;
 mod stuck;
 mod threads;
+mod watches;
 
 use super::*;
 use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
@@ -166,7 +167,9 @@ impl World {
         if self.apart {
             host.sent = Arc::default();
             let sent = Arc::clone(&host.sent);
-            member.raft.serve_apart(move |to, bytes| sent.lock().unwrap().push((to, bytes)));
+            member.raft.serve_apart(move |to, message| {
+                sent.lock().unwrap().push((to, message.into_bytes()))
+            });
         }
         host.member = Some(member);
         Ok(())

@@ -107,6 +107,12 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Whether a chunk of a volume is stuck, or its attachment waits.
+    pub(super) fn is_waiting(&self, volume: &Volume) -> bool {
+        let waits = |made| self.attach_waits(volume, made).is_some();
+        self.counts(volume).stuck > 0 || volume.attachment.as_ref().is_some_and(waits)
+    }
+
     /// How long ago the client of an attachment called, or for how long it could have and did not.
     fn client_silence(&self, volume: &Volume) -> (Option<u64>, u64) {
         let (Some(seen), Some(made)) = (self.seen, &volume.attachment) else { return (None, 0) };

@@ -48,6 +48,7 @@ impl Member {
             let refusal = Refusal::NameTaken { by: taken.id };
             return Err(errors::refusal(&refusal, None));
         }
+        self.check_size_of_zone(1, geometry.chunk_count())?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
@@ -80,6 +81,14 @@ impl Member {
             error_after,
         };
         Ok(CallStep::commit(action, Self::created))
+    }
+
+    /// Refuses at once, and in a dry run, what would be refused when it is applied.
+    pub(super) fn check_size_of_zone(&self, volumes: usize, chunks: u32) -> Result<(), ApiError> {
+        if self.state.may_add(volumes, chunks as usize) {
+            return Ok(());
+        }
+        Err(errors::refusal(&Refusal::TooManyVolumes, None))
     }
 
     /// There is no lack of space if nodes will have some in a moment, or may have.

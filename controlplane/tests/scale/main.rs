@@ -1,10 +1,10 @@
 //! A trial of a zone's control plane at its promised size (docs/limits.md): three members, each a process of its own,
 //! and nodes that are simulated.
 //!
-//! Volumes of three replicas are made, grown and attached. A node is lost until all its chunks do without it, and
-//! returns. The leader is killed, the next one is told to end, and both come back. The largest volume is deleted.
-//! Somebody reads a volume and asks for the status all the time. Each step prints what it took; one that does not end
-//! within a generous time fails the test.
+//! Volumes of three replicas are made and grown while a member is away, and attached. A node is lost until all its
+//! chunks do without it, and returns. The leader is killed, the next one is told to end, and both come back. The
+//! largest volume is deleted. Somebody reads a volume and asks for the status all the time. Each step prints what it
+//! took; one that does not end within a generous time fails the test.
 //!
 //! 1,200 chunks; a million with `ASHLAR_NIGHTLY=1`, a quarter of that with 4. Any other size:
 //!
@@ -121,7 +121,9 @@ async fn a_zone_of_its_promised_size_outlives_a_node_and_two_leaders() {
     let size = Size::from_environment();
     println!("{size:?}\n   STEP s  READ ms  STATUS ms TERMS");
     let mut trial = Trial::start(size).await;
+    let away = trial.end_a_follower().await;
     trial.make_volumes().await;
+    trial.catch_up(away, "a member that missed all that has caught up").await;
     trial.attach_some().await;
     trial.lose_a_node().await;
     trial.replace_leader(Signal::SIGKILL, "v1").await;
@@ -157,6 +159,26 @@ impl Trial {
             self.step_began.1.saturating_sub(term),
             self.members.memory()
         );
+    }
+
+    async fn end_a_follower(&mut self) -> u64 {
+        let follower = self.observer.status().leader % 3 + 1;
+        self.members.end(follower, Signal::SIGKILL).await;
+        follower
+    }
+
+    /// Starts a member again. Of a large zone it gets a snapshot, which must not hold up the leader's heartbeats.
+    async fn catch_up(&mut self, id: u64, step: &str) {
+        let applied = self.observer.status().applied_index;
+        self.members.start(id);
+        let mut member = Api::new(&[self.members.address(id)]);
+        let caught_up = async {
+            while member.applied().await < applied {
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(self.size.patience(), caught_up).await.expect("the member catches up");
+        self.end_step(step);
     }
 
     async fn make_volumes(&mut self) {
@@ -221,16 +243,7 @@ impl Trial {
         self.end_step(&format!("the leader ended by {signal}, and another one has all nodes"));
         self.api.attach(volume).await;
         self.end_step("it has attached a volume");
-        let applied = self.observer.status().applied_index;
-        self.members.start(leader);
-        let mut member = Api::new(&[self.members.address(leader)]);
-        let caught_up = async {
-            while member.applied().await < applied {
-                sleep(Duration::from_millis(50)).await;
-            }
-        };
-        timeout(size.patience(), caught_up).await.expect("the member catches up");
-        self.end_step("the former leader is back, and has caught up");
+        self.catch_up(leader, "the former leader is back, and has caught up").await;
     }
 
     async fn delete_the_largest(&mut self) {

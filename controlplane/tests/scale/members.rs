@@ -49,9 +49,12 @@ impl Members {
         let peer = |(id, address): (&u64, &String)| format!("{id} = \"{address}\"");
         let peers: Vec<String> = self.addresses.iter().map(peer).collect();
         let data_dir = self.folder.path().join(id.to_string());
+        // So that a small zone needs snapshots too.
+        let is_night = std::env::var_os("ASHLAR_NIGHTLY").is_some();
+        let timing = if is_night { "" } else { "[timing]\ncompact_after_entries = 16\n" };
         let text = format!(
             "zone = \"a\"\nmember = {id}\ndata_dir = \"{}\"\nlisten = \"{}\"\nbootstrap = true\n\
-             [peers]\n{}\n",
+             [peers]\n{}\n{timing}",
             data_dir.display(),
             self.addresses[&id],
             peers.join("\n")

@@ -55,6 +55,22 @@ fn a_zone_takes_a_million_chunks() {
     assert_eq!([1_000_000, 1_000_001].map(|chunks| may_have(10_000, chunks)), [true, false]);
 }
 
+#[test]
+fn nodes_take_no_more_replicas_of_new_volumes_than_they_may_have() {
+    let mut zone = Zone::of((1..=4).map(record));
+    let place = |zone: &Zone, chunks| {
+        let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+        let space = Space::of(&zone.state, &zone.seen, &verdicts).with_replicas_max(6);
+        place_volume(geometry(chunks), 3, space)
+    };
+    assert_eq!(place(&zone, 9).unwrap_err().chunk, ChunkIndex(8));
+    let placement = place(&zone, 8).unwrap();
+    zone.create_at(geometry(8), placement);
+    let refused = place(&zone, 1).unwrap_err().candidates;
+    let named = refused.iter().filter(|node| node.why.contains("at most 6 replicas"));
+    assert_eq!(named.count(), 4, "{refused:?}");
+}
+
 /// Plans are made twenty times a second, and what each of 256 nodes says of all others comes three times a second.
 #[test]
 fn what_256_nodes_say_of_each_other_costs_as_much_as_it_changes() {

@@ -79,6 +79,7 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     for _ in 0..4 {
         fill(&mut zone, 1_000, 64 * MIB, Some(&nodes[..3]));
     }
+    zone.apply(Action::MarkReady { volumes: (1..=5).map(volume_id).collect() });
     let chunk = ChunkId { volume: volume_id(5), index: ChunkIndex(999) };
     let config = zone.state.config(chunk).unwrap().clone();
     let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
@@ -157,6 +158,29 @@ fn elections_that_nobody_waits_for_are_not_looked_at_beyond_the_quota_and_all_ha
     zone.seen.note_quiet_elections(zone.now, 1_024);
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 10));
     assert!(cost < 50, "{cost}");
+}
+
+#[test]
+fn a_node_that_leads_many_chunks_may_restart_without_an_election_that_nobody_waits_for() {
+    let mut zone = led_by_the_dead(&[2_000, 10, 5]);
+    // The third volume is still being created.
+    zone.apply(Action::MarkReady { volumes: [1, 2].map(volume_id).into() });
+    zone.seen.on_asked_for(zone.now, volume_id(2));
+    zone.run(14_000);
+    let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 10 + 5));
+    assert!(cost < 50, "{cost}");
+    zone.run(1_000);
+    assert_eq!(elected(&zone).changes.len(), 10 + 1_024);
+}
+
+#[test]
+fn no_node_is_waited_for_once_a_second_one_is_dead() {
+    let mut zone = led_by_the_dead(&[2_000]);
+    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    assert_eq!(elected(&zone).changes, []);
+    zone.stop(2);
+    zone.probe(2, REFUSED);
+    assert_eq!(elected(&zone).changes.len(), 1_024);
 }
 
 #[test]

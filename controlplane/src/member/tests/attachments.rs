@@ -135,3 +135,16 @@ fn a_client_that_calls_no_more_is_seen_to_be_silent() {
     assert_eq!(generation(world.ask(&forced)), 2);
     assert_eq!(show(&mut world, 0).heard_millis_ago, None, "this was the former client");
 }
+
+#[test]
+fn a_leader_whose_clock_is_set_back_gives_no_token_that_has_expired() {
+    let mut world = World::new(4);
+    let years = 10 * 365 * 24 * 3_600_000;
+    world.wall_ahead = years;
+    world.settle();
+    world.create("v").unwrap();
+    world.wall_ahead = 0;
+    let Reply::AttachVolume(attached) = world.attach("v", "t").unwrap() else { panic!() };
+    let zone = TokenVerifier::from_public(&TokenSigner::from_secret(&[7; 32]).public()).unwrap();
+    assert!(zone.read(&attached.token).unwrap().expires * 1_000 > years + world.millis);
+}

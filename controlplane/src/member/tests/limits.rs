@@ -4,7 +4,8 @@
 use super::*;
 use crate::member::salvage::check_count;
 use crate::member::volumes::{check_name, copies_wanted, error_after, geometry};
-use ashlar_controlplane_core::command::{Action, NodeRecord, TokenUse};
+use ashlar_controlplane_core::command::{Action, NodeRecord, Placement, StoreLocation, TokenUse};
+use ashlar_types::VolumeId;
 
 /// What is said of a value that is beyond its limit.
 fn refused<T>(field: &str, result: Result<T, ApiError>) -> String {
@@ -31,6 +32,15 @@ fn a_volume_has_64_tib_and_begins_with_1024_chunks() {
     let chunks = |count: u64| geometry(count * 64 * MIB, 64 * MIB, false);
     assert_eq!(chunks(1_024).unwrap().chunk_count(), 1_024);
     assert!(refused("chunk_bytes", chunks(1_025)).contains("1024 chunks; name a larger size"));
+}
+
+#[test]
+fn a_chunk_has_64_mib_to_8_tib() {
+    let of = |chunk_bytes| geometry(64 << 40, chunk_bytes, false);
+    assert_eq!(of(8 << 40).unwrap().chunk_count(), 8);
+    assert!(refused("chunk_bytes", of(16 << 40)).contains("8 TiB"));
+    assert_eq!(geometry(MIB, 64 * MIB, false).unwrap().chunk_count(), 1);
+    assert!(refused("chunk_bytes", geometry(MIB, 32 * MIB, false)).contains("at least 64 MiB"));
 }
 
 #[test]
@@ -127,6 +137,32 @@ fn a_zone_that_remembers_no_more_calls_says_for_how_long_and_lets_volumes_be_tak
     let Request::AttachVolume(plain) = attach("data", "next") else { panic!() };
     let forced = v1::AttachVolumeRequest { force: true, ..plain };
     assert!(generation(world.ask(&Request::AttachVolume(forced))) > 1);
+}
+
+#[test]
+fn a_zone_with_all_its_volumes_refuses_another_one_also_in_a_dry_run() {
+    let mut world = World::new(95);
+    world.settle();
+    world.create("first").unwrap();
+    let leader = world.serving().unwrap();
+    let state = &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().state;
+    let first = state.volumes().next().unwrap().id;
+    let place = StoreLocation::of(state.configs().next().unwrap().primary);
+    for uuid in 2..=10_000 {
+        let action = Action::CreateVolume {
+            token: None,
+            volume: VolumeId { uuid, ..first },
+            name: String::new(),
+            geometry: geometry(64 * MIB, 0, false).unwrap(),
+            copies_wanted: 1,
+            copies_min: 1,
+            placement: Placement(vec![vec![place]]),
+            error_after: error_after(0).unwrap(),
+        };
+        state.apply(&Command { at_millis: 0, action }).answer.unwrap();
+    }
+    let create = v1::CreateVolumeRequest { size_bytes: MIB, dry_run: true, ..Default::default() };
+    assert_eq!(world.refusal(Request::CreateVolume(create)).reason, Reason::VolumeLimitExceeded);
 }
 
 #[test]
