@@ -14,9 +14,10 @@ use ashlar_proto::client::{
 };
 use ashlar_proto::reach::Tcp;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
-use ashlar_proto::v1;
+use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::region_service_client::RegionServiceClient;
 use ashlar_proto::within::BoundedChannel;
+use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
@@ -259,6 +260,15 @@ fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
     let gone = status.code() == Code::Unavailable || is_broken(status);
     // It had a part of the time, and the next try is the same call.
     gone || (status.code() == Code::DeadlineExceeded && left > WORTH_ASKING)
+}
+
+/// Asks for the status of a zone. It has every volume, and may be longer than gRPC allows by default.
+pub(crate) async fn status(
+    channel: BoundedChannel,
+    request: v1::GetStatusRequest,
+) -> Result<Response<v1::GetStatusResponse>, Status> {
+    let client = ClusterServiceClient::new(channel);
+    client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX).get_status(request).await
 }
 
 /// A runtime for a command or a daemon whose work is one task.

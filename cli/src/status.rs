@@ -9,7 +9,6 @@ use std::time::Duration;
 use ashlar_client::daemon::DaemonStatus;
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use crate::connect::{self, Zone};
@@ -109,8 +108,7 @@ async fn status_of(
         v1::GetStatusRequest { zone: zone.to_owned(), consistency: options.consistency() };
     control
         .call(&format!("show the status of zone {zone}"), within, |channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).get_status(request).await }
+            connect::status(channel, request.clone())
         })
         .await
 }

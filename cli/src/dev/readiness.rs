@@ -5,10 +5,9 @@
 use std::time::Duration;
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 
 use super::layout::ZoneEntry;
-use crate::connect::Zone;
+use crate::connect::{self, Zone};
 use crate::failure::{Failure, Kind};
 
 /// Time limit for a cluster to start. It takes less than 5 s on two idle cores; a loaded host may
@@ -53,8 +52,8 @@ pub(crate) async fn wait(entry: &ZoneEntry, held: usize) -> Result<(), Failure> 
 }
 
 async fn status(zone: &Zone) -> Result<v1::GetStatusResponse, Failure> {
-    zone.call("get the status of the cluster", QUESTION_WITHIN, |channel| async move {
-        ClusterServiceClient::new(channel).get_status(v1::GetStatusRequest::default()).await
+    zone.call("get the status of the cluster", QUESTION_WITHIN, |channel| {
+        connect::status(channel, v1::GetStatusRequest::default())
     })
     .await
 }

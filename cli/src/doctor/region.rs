@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
-use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::region_service_client::RegionServiceClient;
 use futures::future::join_all;
 
@@ -122,8 +121,7 @@ async fn status_of(
     let request = v1::GetStatusRequest { zone: zone.to_owned(), ..Default::default() };
     control
         .call(&format!("show the status of zone {zone}"), within, |channel| {
-            let request = request.clone();
-            async move { ClusterServiceClient::new(channel).get_status(request).await }
+            connect::status(channel, request.clone())
         })
         .await
 }
