@@ -1,6 +1,7 @@
 //! Faults. Each heals by itself. A swarm of them stays within what Ashlar promises to survive: at least one
 //! complete in-sync replica is never touched. `faults/swarm.rs` draws which ones occur.
 
+mod age;
 pub(crate) mod beyond;
 pub(crate) mod descriptors;
 pub(crate) mod kinds;
@@ -128,8 +129,8 @@ pub(crate) enum Fault {
     JumpClock { member: u64, seconds: i64, length: Duration },
     /// A node's clock gains so many thousandths from now on.
     Drift { node: NodeId, permille: i64 },
-    /// Another volume is created, and deleted after so long.
-    ShortLived { length: Duration },
+    /// Another volume of so many chunks is created, and deleted after so long.
+    ShortLived { chunks: u64, length: Duration },
     /// A client's volume is deleted, and another one with the same name is created.
     NameAgain { client: usize },
     /// A loss beyond what Ashlar promises to survive.
@@ -263,7 +264,7 @@ impl World {
             Fault::Drain { node, cancel } => self.begin_drain(node, cancel),
             Fault::RemoveNode { node } => self.begin_removal(node),
             Fault::Grow { chunks } => self.begin_growth(chunks),
-            Fault::ShortLived { length } => self.begin_passing(length),
+            Fault::ShortLived { chunks, length } => self.begin_passing(chunks, length),
             Fault::NameAgain { client } => self.begin_renewal(client),
             of_a_disk @ (Fault::RotEverywhere
             | Fault::SpoilWrite { .. }

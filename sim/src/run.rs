@@ -256,9 +256,10 @@ impl Options {
         if self.scene != Scene::Busy || self.ceilings {
             kinds = FaultKind::LOADS.into_iter().fold(kinds, Kinds::without);
         }
-        // It has losses and salvages of its own.
+        // It has losses and salvages of its own, of the first volume.
         if self.beyond {
-            kinds = kinds.without(FaultKind::Salvage);
+            let others = [FaultKind::Salvage, FaultKind::ManyChunks, FaultKind::Churn];
+            kinds = others.into_iter().fold(kinds, Kinds::without);
         }
         Swarm::draw(&mut SeededDice::stream(self.seed, "kinds"), kinds)
     }
@@ -507,6 +508,7 @@ impl World {
                     let at = self.draw_fault_time(options.storm / 2);
                     self.schedule_in(at, Event::Fault(Fault::Strand));
                 }
+                self.schedule_age(options.storm);
                 if options.beyond {
                     self.schedule_loss(options.seed, options.storm);
                 }
@@ -549,6 +551,7 @@ impl World {
         }
         self.judge_end();
         self.judge_rest();
+        self.judge_kept();
         self.note_answers();
         if let Some(scenario) = options.scenario.filter(|_| self.script.is_some()) {
             self.judge_script(scenario);
@@ -581,6 +584,9 @@ impl World {
             node.heal_disk();
         }
         // The scheduled ends of faults were removed together with the faults.
+        for member in self.control.ids() {
+            self.control.set_wall_clock(member, 0);
+        }
         for node in core::mem::take(&mut self.short_of_space) {
             self.tell_space(node);
         }

@@ -2,7 +2,7 @@
 //! world, what they say about it does not. `all` stands for the kinds of faults that there were: `Kinds::COMMON`.
 
 use crate::size::is_night;
-use ashlar_sim::{Kinds, Options, Scene, run};
+use ashlar_sim::{FaultKind, Kinds, Options, Scene, run};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -161,7 +161,8 @@ fn no_seed_that_failed_once_fails_again() {
         passes(Options { kinds, storm, ..Options::of_scene(Scene::Zone, *seed) }, found);
     }
     for (seed, found) in OF_RARE_KINDS {
-        passes(Options::of_many(*seed), found);
+        let kinds = FaultKind::OF_AGE.into_iter().fold(Kinds::ALL, Kinds::without);
+        passes(Options { kinds, ..Options::of_many(*seed) }, found);
     }
     for (seed, found) in TWO_STORES {
         if findings.want(found) {

@@ -154,15 +154,18 @@ fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
 
 /// What few seeds draw: each up to the first seed that shows it.
 #[test]
-fn real_chunks_bulk_full_stores_and_salvages_are_part_of_the_swarm() {
+fn loads_salvages_age_and_size_are_part_of_the_swarm() {
     for (kind, shows, least) in [
         (FaultKind::RealChunks, "zeroed blocks that are holes at the end", 10_000),
         (FaultKind::Bulk, "most requests in progress", 64),
         (FaultKind::FullStores, "requests refused for now", 100),
         (FaultKind::Salvage, "chunks salvaged", 1),
+        (FaultKind::ManyChunks, "replicas erased", 3 * 64),
+        (FaultKind::Churn, "deleted volumes that a node forgets", 3 * 20),
+        (FaultKind::YearsWrong, "years-wrong", 2),
     ] {
         let (kinds, storm) = (Kinds::NONE.with(kind), Duration::from_secs(4));
-        let all = (0..100).map(|seed| Options { kinds, storm, ..Options::of_many(seed) });
+        let all = (0..400).map(|seed| Options { kinds, storm, ..Options::of_many(seed) });
         let seen = all.filter(|options| options.enabled_kinds() == kinds).any(|options| {
             let outcome = run(options);
             assert_eq!(outcome.violations, [], "{} --log", options.replay_command());

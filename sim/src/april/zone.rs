@@ -32,7 +32,7 @@ impl World {
         }
         while idle > 0 {
             let some = idle.min(AT_ONCE);
-            (0..some).for_each(|_| self.begin_passing(KEPT_FOR));
+            (0..some).for_each(|_| self.begin_passing(1, KEPT_FOR));
             idle -= some;
             self.wait_until_created()?;
         }

@@ -22,6 +22,14 @@ pub(crate) const MEMBERS: u64 = 3;
 const TEAR_WITHIN: u64 = 4;
 /// Wall clock at the beginning of every run; the value does not matter.
 const WALL_MILLIS: u64 = 1_300_000_000_000;
+/// Entries of a log after which it is cut, and those that stay: few, so that snapshots are sent within a run.
+pub(crate) const COMPACT_AFTER: usize = 40;
+pub(crate) const KEEP_ENTRIES: u8 = 8;
+
+/// What a wall clock shows that is right, in milliseconds since 1970.
+pub(crate) const fn right_wall_millis(now: Time) -> u64 {
+    WALL_MILLIS + now.as_nanos() / 1_000_000
+}
 
 /// One member.
 #[derive(Debug)]
@@ -90,8 +98,8 @@ impl SimMember {
             small_chunks: true,
             peers_per_node_max: PEERS_PER_NODE_MAX,
             headroom_percent: self.headroom_percent,
-            compact_after: 40,
-            keep_entries: 8,
+            compact_after: COMPACT_AFTER,
+            keep_entries: KEEP_ENTRIES.into(),
         }
     }
 
@@ -172,8 +180,7 @@ impl SimMember {
 
     /// Its wall clock, milliseconds since 1970.
     pub(super) const fn wall_millis(&self, now: Time) -> u64 {
-        let right = WALL_MILLIS + now.as_nanos() / 1_000_000;
-        right.saturating_add_signed(self.wall_wrong_seconds * 1_000)
+        right_wall_millis(now).saturating_add_signed(self.wall_wrong_seconds * 1_000)
     }
 
     /// Gives the process an input if it runs.

@@ -91,6 +91,12 @@ pub enum FaultKind {
     FullStores,
     /// All in-sync replicas of a chunk are lost while it has a stale one, and an operator salvages the volume; once.
     Salvage,
+    /// An idle volume has up to some hundreds of chunks.
+    ManyChunks,
+    /// Dozens of volumes are created and deleted, several at a time.
+    Churn,
+    /// Wall clocks of members are wrong by up to ten years for some seconds.
+    YearsWrong,
 }
 
 /// The node's log line when it goes on without a store.
@@ -106,7 +112,7 @@ const OF_A_SALVAGE: &[&str] = &[
 
 impl FaultKind {
     /// All kinds, in the order of their declaration.
-    pub const ALL: [Self; 42] = [
+    pub const ALL: [Self; 45] = [
         Self::CrashNode,
         Self::CrashMember,
         Self::CrashAll,
@@ -149,7 +155,13 @@ impl FaultKind {
         Self::Bulk,
         Self::FullStores,
         Self::Salvage,
+        Self::ManyChunks,
+        Self::Churn,
+        Self::YearsWrong,
     ];
+
+    /// Kinds that give a zone its size and age (`age.rs`).
+    pub const OF_AGE: [Self; 3] = [Self::ManyChunks, Self::Churn, Self::YearsWrong];
 
     /// Kinds that replace the usual load (`loads.rs`). A seed has one at most.
     pub(crate) const LOADS: [Self; 3] = [Self::RealChunks, Self::Bulk, Self::FullStores];
@@ -209,6 +221,9 @@ impl FaultKind {
             Self::Bulk => "bulk",
             Self::FullStores => "full-stores",
             Self::Salvage => "salvage",
+            Self::ManyChunks => "many-chunks",
+            Self::Churn => "churn",
+            Self::YearsWrong => "years-wrong",
         }
     }
 
@@ -293,7 +308,11 @@ impl FaultKind {
             // These are in effect during the whole run if they are enabled.
             Self::Loss | Self::SeveralVolumes | Self::AddNode | Self::RealChunks | Self::Bulk => 0,
             // These have times of their own.
-            Self::FullStores | Self::Salvage => 0,
+            Self::FullStores
+            | Self::Salvage
+            | Self::ManyChunks
+            | Self::Churn
+            | Self::YearsWrong => 0,
         }
     }
 }

@@ -4,7 +4,7 @@
 use crate::client::attached::FIRST;
 use crate::client::connections::wire_to;
 use crate::faults::kinds::{FaultKind, Kinds};
-use crate::faults::{Fault, both_ways};
+use crate::faults::{Fault, age, both_ways};
 use crate::net::{Host, Wire};
 use crate::node::disk::WriteFault;
 use crate::run::Options;
@@ -62,7 +62,7 @@ impl Swarm {
         if dice.chance(1, SALVAGE_ONE_IN) {
             kinds = kinds.with(FaultKind::Salvage);
         }
-        Self { kinds: kinds.and(allowed), calm_max, away_max }
+        Self { kinds: age::with_drawn(kinds, dice).and(allowed), calm_max, away_max }
     }
 
     /// Draws one of the enabled kinds, by weight.
@@ -92,7 +92,7 @@ impl World {
     }
 
     /// Draws a member, usually the leader.
-    fn any_member(&mut self) -> u64 {
+    pub(super) fn any_member(&mut self) -> u64 {
         match self.control.leader() {
             Some(leader) if self.fault_dice.chance(2, 3) => leader,
             _ => {
@@ -278,7 +278,7 @@ impl World {
                 Some(Fault::Drain { node, cancel })
             }
             FaultKind::BadDisk => self.spoil(node, away),
-            FaultKind::ShortLived => Some(Fault::ShortLived { length: away }),
+            FaultKind::ShortLived => Some(Fault::ShortLived { chunks: 1, length: away }),
             FaultKind::TurnAway => Some(Fault::TurnAway { node, length: away }),
             FaultKind::Partition => self.part(away),
             FaultKind::LateReads => Some(Fault::LateReads { node, length: away }),
@@ -288,7 +288,7 @@ impl World {
             }
             FaultKind::NameAgain => self.renewable().map(|client| Fault::NameAgain { client }),
             FaultKind::Grow => self.may_grow().then_some(Fault::Grow { chunks: 1 }),
-            _drawn_before => None,
+            of_age => self.fault_of_age(of_age, away),
         }
     }
 

@@ -25,10 +25,8 @@ impl World {
         let primary = self.nodes.get(&config.primary.node).and_then(SimNode::core);
         config.may_acknowledge()
             && primary.is_some_and(|core| {
-                core.reports().any(|report| {
-                    report.chunk == config.chunk
-                        && report.state == ReplicaState::Serving
-                        && report.adopted == config.epoch
+                core.report(config.chunk).is_some_and(|report| {
+                    report.state == ReplicaState::Serving && report.adopted == config.epoch
                 })
             })
     }

@@ -42,6 +42,11 @@ impl Watch {
         self.rarer = rarer;
     }
 
+    /// So many more chunks come: all of them are checked the more rarely.
+    pub(crate) fn look_rarely(&mut self, chunks: u64) {
+        self.rarer = self.rarer.max((chunks / 8).max(1).ilog2());
+    }
+
     /// Checks configurations again, beginning with all that there are.
     pub(crate) const fn resume(&mut self) {
         self.applied = 0;

@@ -18,8 +18,8 @@ const NEXT_CALL: Duration = Duration::from_millis(300);
 /// A requested change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WantedCall {
-    /// Create a volume, to be deleted after so long.
-    For(Duration),
+    /// Create a volume of so many chunks, to be deleted after so long.
+    Create { chunks: u64, length: Duration },
     /// Delete it.
     Gone,
 }
@@ -38,7 +38,7 @@ pub(crate) struct VolumeChurn {
 impl VolumeChurn {
     /// How many volumes are still to be created.
     pub(crate) fn waiting(&self) -> usize {
-        self.wanted.values().filter(|wanted| matches!(wanted, WantedCall::For(_))).count()
+        self.wanted.values().filter(|wanted| matches!(wanted, WantedCall::Create { .. })).count()
     }
 
     /// Notes that the zone has confirmed the deletion of a volume.
@@ -53,11 +53,12 @@ impl VolumeChurn {
 }
 
 impl World {
-    /// Creates another volume, to be deleted after so long.
-    pub(crate) fn begin_passing(&mut self, length: Duration) {
+    /// Creates another volume of so many chunks, to be deleted after so long.
+    pub(crate) fn begin_passing(&mut self, chunks: u64, length: Duration) {
         self.passing.turn += 1;
+        self.watch.look_rarely(chunks);
         let name = format!("passing-{}", self.passing.turn);
-        self.passing.wanted.insert(name.clone(), WantedCall::For(length));
+        self.passing.wanted.insert(name.clone(), WantedCall::Create { chunks, length });
         self.passing_again(name);
     }
 
@@ -65,10 +66,10 @@ impl World {
         let Some(wanted) = self.passing.wanted.get(&name).copied() else { return };
         self.control.find_leader();
         self.ask(match wanted {
-            WantedCall::For(_) => Request::CreateVolume(v1::CreateVolumeRequest {
+            WantedCall::Create { chunks, .. } => Request::CreateVolume(v1::CreateVolumeRequest {
                 client_token: format!("create-{name}"),
                 name,
-                size_bytes: CHUNK_BYTES_FLOOR,
+                size_bytes: chunks * CHUNK_BYTES_FLOOR,
                 copies: 3,
                 chunk_bytes: CHUNK_BYTES_FLOOR,
                 ..Default::default()
@@ -94,7 +95,9 @@ impl World {
         };
         match result {
             Some(Ok(Reply::CreateVolume(_))) => {
-                if let Some(WantedCall::For(length)) = self.passing.wanted.get(&name).copied() {
+                if let Some(WantedCall::Create { length, .. }) =
+                    self.passing.wanted.get(&name).copied()
+                {
                     self.tally.note("volumes made beside");
                     self.passing.wanted.insert(name.clone(), WantedCall::Gone);
                     self.schedule_in(length, Event::PassingAgain { name });

@@ -163,7 +163,7 @@ impl World {
             Verb::Salvage => vec![Fault::Salvage],
             Verb::LookAtStatus => vec![Fault::LookAtStatus],
             Verb::Grow => vec![Fault::Grow { chunks: step.amount }],
-            Verb::ShortLived => vec![Fault::ShortLived { length }],
+            Verb::ShortLived => vec![Fault::ShortLived { chunks: step.amount, length }],
             Verb::CutOff => vec![Fault::CutOff { length }],
             Verb::CancelDrain => {
                 self.drains.nodes().map(|node| Fault::Drain { node, cancel: true }).collect()

@@ -101,7 +101,7 @@ pub(crate) enum Verb {
     CancelDrain,
     /// An operator grows the volume by `amount` chunks: repeats the call until the zone agrees.
     Grow,
-    /// Another volume is created, and deleted after `for`.
+    /// Another volume, of `amount` chunks or one, is created, and deleted after `for`.
     ShortLived,
     /// The nodes of `late` join.
     Join,
@@ -351,7 +351,7 @@ fn step_of(text: StepText) -> Result<ScenarioStep, String> {
             WayText::Out => CutDirection::Out,
             WayText::In => CutDirection::In,
         },
-        amount: text.amount.unwrap_or(10),
+        amount: text.amount.unwrap_or(if text.fault == Verb::ShortLived { 1 } else { 10 }),
         delay: time(text.delay, 0)?,
         bytes_per_second: text.mbit.map(bytes_per_second),
         times: text.times.unwrap_or(1),
