@@ -37,7 +37,7 @@ const TESTS: &[LongTest] = &[
     test("outages", 12, &["-p", "ashlar-tests", "--test", "live", "outages::"]),
     test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
     test("real-sizes", 7, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
-    test("many-chunks", 85, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
+    test("many-chunks", 95, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
     test("compose", 10, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
     test("mounts", 3, &["-p", "ashlar-client", "--test", "mount"]),
     test("simulation", 25, &["-p", "ashlar-sim", "--test", "simulation"]),

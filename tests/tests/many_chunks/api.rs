@@ -1,0 +1,151 @@
+//! The control plane's API, as a program uses it.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_proto::client::{CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member};
+use ashlar_proto::reach::Tcp;
+use ashlar_proto::reason::ApiError;
+use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
+use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
+use ashlar_proto::within::BoundedChannel;
+use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
+use ashlar_types::limit::CHUNK_BYTES_MIN;
+use futures::StreamExt;
+use tokio::time::{sleep, timeout};
+use tonic::{Response, Status};
+
+use super::within;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+/// How long one member may take for a call, before the next one is tried.
+const TRY_WITHIN: Duration = Duration::from_secs(60);
+/// Between two questions whether something has come about.
+const ASK_EVERY: Duration = Duration::from_millis(100);
+/// Calls that create volumes at the same time.
+const CREATORS: usize = 32;
+
+/// Carries out what a client does.
+pub(super) fn run<T>(client: impl Future<Output = T>) -> T {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(client)
+}
+
+/// The control plane as a client calls it, who keeps the connection and repeats what could not be done at the moment.
+#[derive(Clone)]
+pub(super) struct Api(ControlPlaneClient);
+
+impl Api {
+    /// Must be called by what [`run`] carries out.
+    pub(super) fn new(members: &[String]) -> Self {
+        let member = |address: &String| Member::at(address, &Tcp, CONNECT_WITHIN).unwrap();
+        let members = members.iter().map(member).collect();
+        Self(ControlPlaneClient::new(members, || SeededDice::system().next_u64()))
+    }
+
+    async fn call<T, F, R>(&mut self, call: F) -> T
+    where
+        F: Fn(BoundedChannel) -> R,
+        R: Future<Output = Result<Response<T>, Status>>,
+    {
+        let limits = CallLimits { within: within(), each: EachWithin::AtMost(TRY_WITHIN) };
+        let may_ask_next = |failed: &FailedTry<'_>| {
+            let error = failed.status.and_then(ApiError::from_status);
+            error.is_none_or(|error| error.reason.is_transient())
+        };
+        self.0.call(limits, may_ask_next, call).await.unwrap()
+    }
+
+    pub(super) async fn status(&mut self) -> v1::GetStatusResponse {
+        let asked = self.call(|channel| async move {
+            let client = ClusterServiceClient::new(channel);
+            let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+            client.get_status(v1::GetStatusRequest::default()).await
+        });
+        asked.await
+    }
+
+    /// Creates a volume with so many chunks.
+    pub(super) async fn create(&mut self, volume: &str, chunks: u64) {
+        let request = v1::CreateVolumeRequest {
+            name: volume.to_owned(),
+            size_bytes: chunks * CHUNK_BYTES_MIN,
+            client_token: format!("create-{volume}"),
+            ..Default::default()
+        };
+        let asked = self.call(|channel| {
+            let request = request.clone();
+            async move { VolumeServiceClient::new(channel).create_volume(request).await }
+        });
+        asked.await;
+    }
+
+    /// Creates volumes of one chunk, several at a time.
+    pub(super) async fn create_many(&self, numbers: Range<u64>) {
+        let create = async |number| self.clone().create(&format!("other-{number}"), 1).await;
+        futures::stream::iter(numbers).for_each_concurrent(CREATORS, create).await;
+    }
+
+    pub(super) async fn get(&mut self, volume: &str) -> v1::GetVolumeResponse {
+        let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
+        let asked = self.call(|channel| {
+            let request = request.clone();
+            async move { VolumeServiceClient::new(channel).get_volume(request).await }
+        });
+        asked.await
+    }
+
+    /// The first page of the list of volumes.
+    pub(super) async fn list(&mut self, page_size: u32) -> v1::ListVolumesResponse {
+        let asked = self.call(|channel| async move {
+            let request = v1::ListVolumesRequest { page_size, ..Default::default() };
+            VolumeServiceClient::new(channel).list_volumes(request).await
+        });
+        asked.await
+    }
+
+    /// Returns when the status shows something. Asks seldom, as the leader has more to do than this.
+    pub(super) async fn until(
+        &mut self,
+        what: &str,
+        shows: impl Fn(&v1::GetStatusResponse) -> bool,
+    ) {
+        let asked = async {
+            while !shows(&self.status().await) {
+                sleep(ASK_EVERY).await;
+            }
+        };
+        assert!(timeout(within(), asked).await.is_ok(), "waited in vain for {what}");
+    }
+
+    /// Returns when all chunks of a new volume serve.
+    pub(super) async fn until_available(&mut self, volume: &str) {
+        let asked = async {
+            while self.get(volume).await.volume.unwrap().state() == v1::VolumeState::Creating {
+                sleep(ASK_EVERY / 10).await;
+            }
+        };
+        assert!(timeout(within(), asked).await.is_ok(), "{volume} does not serve");
+    }
+
+    pub(super) async fn delete(&mut self, volume: &str) {
+        let request = v1::DeleteVolumeRequest {
+            volume: volume.to_owned(),
+            client_token: format!("delete-{volume}"),
+            ..Default::default()
+        };
+        let asked = self.call(|channel| {
+            let request = request.clone();
+            async move { VolumeServiceClient::new(channel).delete_volume(request).await }
+        });
+        asked.await;
+    }
+}
+
+/// Whether all nodes are up and no chunk lacks a replica.
+pub(super) fn is_whole(status: &v1::GetStatusResponse) -> bool {
+    let chunks = status.chunks.unwrap_or_default();
+    chunks.whole == chunks.total
+        && status.nodes.iter().all(|node| node.state() == v1::NodeState::Up)
+}
