@@ -1,6 +1,7 @@
 //! Zones with very many chunks and volumes, by real processes (docs/performance.md, "Size").
 //!
-//! Prints times and judges none of them, but for hangs. The zone must be whole in the end, and at night keep its leader.
+//! Prints times and judges none of them, but for hangs. The zone must be whole in the end, and at night keep its
+//! leader.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -80,7 +81,8 @@ fn create_idle(cluster: &Cluster, name: &str, replicas: u64) {
     cluster.wait_whole(within());
 }
 
-/// Whether a node is not up, or a chunk lacks a replica or is not served. Volumes that are about to be deleted do not count.
+/// Whether a node is not up, or a chunk lacks a replica or is not served. Volumes that are about to be deleted do not
+/// count.
 fn lacks_anything(status: &v1::GetStatusResponse) -> bool {
     let volumes = status.volumes.iter().filter(|volume| !volume.name.starts_with(SHORT_LIVED));
     volumes.filter_map(|volume| volume.chunks).any(|chunks| chunks.whole != chunks.total)

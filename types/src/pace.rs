@@ -5,8 +5,8 @@
 use crate::Time;
 use core::time::Duration;
 
-/// How long a node with many chunks is waited for before those change that nobody uses and that have two other replicas:
-/// longer than a restart takes. Thousands of changes, and as many to undo them, would delay its return.
+/// How long a node with many chunks is waited for before those change that nobody uses and that have two other
+/// replicas: longer than a restart takes. Thousands of changes, and as many to undo them, would delay its return.
 pub const RESTART_AWAITED: Duration = Duration::from_secs(15);
 
 /// See the module.

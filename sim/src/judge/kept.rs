@@ -12,8 +12,8 @@ const FORGOTTEN_WITHIN: Duration = Duration::from_secs(60);
 const CLOCK_AHEAD_MAX_MILLIS: u64 = 24 * 3_600 * 1_000;
 
 impl World {
-    /// Checks that nothing is kept of deleted volumes, that logs are cut, and that the zone's clock has followed no wrong
-    /// one: it would make all remembered calls expire, and then none for years.
+    /// Checks that nothing is kept of deleted volumes, that logs are cut, and that the zone's clock has followed no
+    /// wrong one: it would make all remembered calls expire, and then none for years.
     pub(crate) fn judge_kept(&mut self) {
         if !self.judge.violations.is_empty() {
             return;
