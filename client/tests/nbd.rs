@@ -358,8 +358,35 @@ fn a_client_beyond_64_is_turned_away_until_another_one_leaves() {
     };
     let mut clients: Vec<UnixStream> = (0..64).map(|_| connected().unwrap()).collect();
     assert!(connected().is_none(), "65 are served");
+    assert_told_the_limit(UnixStream::connect(server.socket()).unwrap());
     drop(clients.pop());
     wait_for("a place", || connected().is_some());
+}
+
+#[test]
+fn at_one_address_for_many_volumes_each_has_64_clients() {
+    let (full, other) = (Server::start(1 << 20, false), Server::named("else", 1 << 20, false));
+    let (address, _end) = front(&[&full, &other]);
+    let connected = |name: &[u8]| {
+        let mut client = TcpStream::connect(address).unwrap();
+        client.write_all(&[b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x04", name].concat()).unwrap();
+        client.read_exact(&mut [0; 18 + 10]).unwrap();
+        client
+    };
+    let _clients: Vec<TcpStream> = (0..64).map(|_| connected(b"demo")).collect();
+    assert_told_the_limit(TcpStream::connect(address).unwrap());
+    connected(b"else");
+}
+
+/// Chooses the export `demo` by GO, which can be answered with an error.
+fn assert_told_the_limit(mut client: impl Read + Write) {
+    client.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x0a\0\0\0\x04demo\0\0").unwrap();
+    let mut head = [0; 18 + 20];
+    client.read_exact(&mut head).unwrap();
+    assert_eq!(head[18 + 12..18 + 16], [0x80, 0, 0, 2], "not refused by policy");
+    let mut why = String::new();
+    client.read_to_string(&mut why).unwrap();
+    assert!(why.contains("at most 64 connections"), "{why}");
 }
 
 #[test]

@@ -30,8 +30,12 @@ pub use front::{Offer, serve_front};
 pub use socket::Listener;
 use socket::Socket;
 
-/// Limit of connections for a listener; further ones are closed at once.
+/// Limit of connections for a listener.
 const CONNECTIONS_MAX: usize = 64;
+/// What further ones are told.
+const TOO_MANY: &str = "too many NBD clients: at most 64 connections are served at a time";
+/// How many are told so at a time; others are closed at once.
+const REFUSALS_MAX: usize = 16;
 /// Timeout of a handshake, so that a silent client does not use up the limit.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// Buffer space for one read of a socket.
@@ -71,13 +75,14 @@ pub async fn serve_on(
     clients: &Clients,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let each = |client| {
+    let each = |client, refusal| {
         let (device, clients, stop) = (device.clone(), clients.clone(), stop.clone());
         async move {
             let mut out = BytesMut::new();
             let handshake = Handshake::new(exports_of(&device, &clients).await, &mut out);
             let input = BytesMut::with_capacity(READ_BYTES);
-            one_client(device, client, (handshake, input, out), &clients, stop).await
+            let begun = (handshake.refusing(refusal), input, out);
+            one_client(device, client, begun, &clients, stop).await
         }
     };
     accept_all(&listener, &stop, each).await;
@@ -94,12 +99,13 @@ pub async fn serve_given(
     clients: &Clients,
     stop: CancellationToken,
 ) -> io::Result<()> {
-    let each = |front| {
+    let each = |front, refusal| {
         let (device, clients, stop) = (device.clone(), clients.clone(), stop.clone());
         async move {
             let (client, greeted, input) = handover::take(front).await?;
             let handshake = Handshake::resume(exports_of(&device, &clients).await, greeted);
-            one_client(device, client, (handshake, input, BytesMut::new()), &clients, stop).await
+            let begun = (handshake.refusing(refusal), input, BytesMut::new());
+            one_client(device, client, begun, &clients, stop).await
         }
     };
     accept_all(&listener, &stop, each).await;
@@ -131,12 +137,17 @@ async fn one_client(
     }
 }
 
-/// Accepts clients and starts a task for each, until `stop` is cancelled.
-async fn accept_all<R>(listener: &Listener, stop: &CancellationToken, each: impl Fn(Socket) -> R)
-where
+/// Accepts clients and starts a task for each, until `stop` is cancelled. One that has no place comes with the reason to
+/// refuse it.
+async fn accept_all<R>(
+    listener: &Listener,
+    stop: &CancellationToken,
+    each: impl Fn(Socket, Option<&'static str>) -> R,
+) where
     R: Future<Output = Result<(), ConnectionError>> + Send + 'static,
 {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let refusals = Arc::new(Semaphore::new(REFUSALS_MAX));
     loop {
         let accepted = tokio::select! {
             () = stop.cancelled() => return,
@@ -150,11 +161,15 @@ where
                 continue;
             }
         };
-        let Ok(place) = places.clone().try_acquire_owned() else {
-            tracing::warn!(limit = CONNECTIONS_MAX, "too many NBD clients");
-            continue;
+        let (place, refusal) = match places.clone().try_acquire_owned() {
+            Ok(place) => (place, None),
+            Err(_full) => {
+                tracing::warn!(limit = CONNECTIONS_MAX, "too many NBD clients");
+                let Ok(place) = refusals.clone().try_acquire_owned() else { continue };
+                (place, Some(TOO_MANY))
+            }
         };
-        let connection = each(socket);
+        let connection = each(socket, refusal);
         spawn_named("client-nbd", async move {
             let _place = place;
             match connection.await {

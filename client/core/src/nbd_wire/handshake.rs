@@ -87,6 +87,8 @@ pub struct Handshake {
     hands_over: bool,
     /// The client knows no more than the first version of this handshake: it may only choose an export by EXPORT_NAME.
     only_chooses: bool,
+    /// Why the client may have no export.
+    refusal: Option<&'static str>,
     greeted: Option<NegotiatedOptions>,
 }
 
@@ -96,7 +98,7 @@ impl Handshake {
         out.put_u64(GREETING_MAGIC);
         out.put_u64(OPTION_MAGIC);
         out.put_u16(FLAG_FIXED_NEWSTYLE | FLAG_NO_ZEROES);
-        Self { exports, hands_over: false, only_chooses: false, greeted: None }
+        Self { exports, hands_over: false, only_chooses: false, refusal: None, greeted: None }
     }
 
     /// The same, for a server whose exports are served by other processes.
@@ -107,7 +109,20 @@ impl Handshake {
     /// Goes on with a handshake that such a server has begun.
     #[must_use]
     pub const fn resume(exports: Vec<Export>, greeted: NegotiatedOptions) -> Self {
-        Self { exports, hands_over: false, only_chooses: false, greeted: Some(greeted) }
+        Self {
+            exports,
+            hands_over: false,
+            only_chooses: false,
+            refusal: None,
+            greeted: Some(greeted),
+        }
+    }
+
+    /// With a reason, the handshake ends when the client asks for an export. It is told the reason, unless it asks by
+    /// EXPORT_NAME.
+    #[must_use]
+    pub fn refusing(self, refusal: Option<&'static str>) -> Self {
+        Self { refusal, ..self }
     }
 
     /// The process that serves the chosen export does not answer: removes the option from the front of `input` and
@@ -162,6 +177,14 @@ impl Handshake {
             let Some((option, data)) = next_option(input)? else { return Ok(HandshakeStep::More) };
             if self.only_chooses && option != OPTION_EXPORT_NAME {
                 return Err(NbdError::NoReplies(option));
+            }
+            match (self.refusal, option) {
+                (Some(_), OPTION_EXPORT_NAME) => return Ok(HandshakeStep::Closed),
+                (Some(why), OPTION_INFO | OPTION_GO) => {
+                    reply(out, option, ERROR_POLICY, why.as_bytes());
+                    return Ok(HandshakeStep::Closed);
+                }
+                _other => {}
             }
             if let Some(name) = self.chosen(option, &data).filter(|_| self.hands_over) {
                 put_back(option, &data, input);

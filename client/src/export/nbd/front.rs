@@ -34,12 +34,13 @@ pub async fn serve_front(
     stop: CancellationToken,
 ) -> io::Result<()> {
     let offers = Arc::new(offers);
-    let each = |client| {
+    let each = |client, refusal| {
         let offers = offers.clone();
         async move {
             // Files of this host: read away from the others' connections.
             let offers = tokio::task::spawn_blocking(move || offers()).await.unwrap_or_default();
-            let greeted = tokio::time::timeout(HANDSHAKE_WITHIN, greet(&client, &offers)).await;
+            let greeting = greet(&client, &offers, refusal);
+            let greeted = tokio::time::timeout(HANDSHAKE_WITHIN, greeting).await;
             greeted.map_err(|_| ConnectionError::HandshakeTime)?
         }
     };
@@ -47,10 +48,14 @@ pub async fn serve_front(
     listener.end()
 }
 
-async fn greet(client: &Socket, offers: &[Offer]) -> Result<(), ConnectionError> {
+async fn greet(
+    client: &Socket,
+    offers: &[Offer],
+    refusal: Option<&'static str>,
+) -> Result<(), ConnectionError> {
     let (mut input, mut out) = (BytesMut::with_capacity(READ_BYTES), BytesMut::new());
     let exports = offers.iter().map(|offer| offer.export.clone()).collect();
-    let mut handshake = Handshake::of_front(exports, &mut out);
+    let mut handshake = Handshake::of_front(exports, &mut out).refusing(refusal);
     loop {
         match next_step(client, &mut handshake, (&mut input, &mut out)).await? {
             HandshakeStep::More | HandshakeStep::Again | HandshakeStep::Closed => return Ok(()),
