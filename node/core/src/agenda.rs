@@ -12,8 +12,7 @@
 //!
 //! In debug builds each tick checks that all others do rest.
 
-use crate::replica::Replica;
-use crate::replicas::Replicas;
+use crate::replica::{Replica, Replicas};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use ashlar_types::ChunkId;

@@ -171,6 +171,11 @@ impl Leases {
         self.drifts.entry(from).or_default().on_answer(now, sent, start, clock)
     }
 
+    /// A peer has none of its former stores. Its start numbers begin anew, from a wall clock that may be behind.
+    pub(crate) fn forget_peer(&mut self, peer: NodeId) {
+        self.held.remove(&peer);
+    }
+
     /// Forgets exceptions that this node has reported as settled.
     pub(crate) fn forget_settled(&mut self, peer: NodeId, settled: &[(ChunkId, Epoch)]) {
         let Some(held) = self.held.get_mut(&peer) else { return };

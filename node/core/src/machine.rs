@@ -20,8 +20,7 @@ use crate::peers::{Peers, RouteChange};
 use crate::primary::Backlog;
 use crate::record::JournalSeq;
 use crate::relay::{Uplink, tell_replicas};
-use crate::replica::{Replica, Role};
-use crate::replicas::Replicas;
+use crate::replica::{Replica, Replicas, Role};
 use crate::search::Searches;
 use crate::shared::{SharedChunks, peers_of};
 use crate::stores::Stores;
@@ -231,7 +230,7 @@ impl DataCore {
         out: &mut Outbox,
         mut act: impl FnMut(&mut crate::primary::Primary, &mut ReplicaDurable, &mut Context<'_>),
     ) {
-        let shared: Vec<ChunkId> = self.shared.with(peer).collect();
+        let shared: Vec<ChunkId> = self.shared.followed_by(peer).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
@@ -261,6 +260,9 @@ impl DataCore {
             Input::BatchEnd => self.on_batch_end(now, out),
             Input::LinkUp { node, network, process } => {
                 self.networks.forget(Endpoint::Peer(node, network));
+                if self.peers.process(node).is_some_and(|former| process.replaces(former)) {
+                    self.leases.forget_peer(node);
+                }
                 self.peers.linked(now, node, network, process);
                 if network == self.peers.via(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
@@ -311,7 +313,7 @@ impl DataCore {
         self.stores.iter().for_each(|part| part.gate.check());
         self.networks.check();
         for (chunk, replica) in self.replicas.iter() {
-            assert!(*chunk == replica.durable.config.chunk, "{chunk}: filed under another name");
+            assert!(chunk == replica.durable.config.chunk, "{chunk}: filed under another name");
             assert!(self.stores.has(replica.store()), "{chunk}: lives on a store that has failed");
             replica.check();
         }
@@ -361,7 +363,7 @@ impl DataCore {
 
     /// Unfinished requests of the chunks that this node is primary of.
     pub fn backlogs(&self) -> impl Iterator<Item = (ChunkId, Backlog)> + '_ {
-        self.replicas.iter().map(|(chunk, replica)| (*chunk, replica.backlog()))
+        self.replicas.iter().map(|(chunk, replica)| (chunk, replica.backlog()))
     }
 
     /// The configuration that this node has adopted for a chunk.
@@ -621,15 +623,13 @@ impl DataCore {
 
     /// The connection to a primary is new: answers may have been lost, and are sent again.
     fn answer_again(&mut self, now: Time, node: NodeId, out: &mut Outbox) {
-        let shared: Vec<ChunkId> = self.shared.with(node).collect();
+        let shared: Vec<ChunkId> = self.shared.led_by(node).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
-            if replica.durable.config.primary.node == node {
-                let store = replica.store();
-                replica.answer_again(&mut common.at(store));
-                common.agenda.wake(replica);
-            }
+            let store = replica.store();
+            replica.answer_again(&mut common.at(store));
+            common.agenda.wake(replica);
         }
     }
 

@@ -9,7 +9,7 @@
 //! - a primary that asks has a place until it serves, or until an answer is overdue and no other chunk has come to
 //!   serve meanwhile. It goes on without a place then, because another node may be away, or its disk may hang.
 
-use alloc::collections::BTreeSet;
+use crate::chunk_pages::ChunkSet;
 use ashlar_types::{ChunkId, Time};
 
 /// See the module.
@@ -21,7 +21,7 @@ pub(crate) struct Openings {
     /// When one of them began to serve last. While some do, nodes are only busy, and more questions would not help.
     pub(crate) served: Time,
     /// Some of the chunks may have been asked for since, or be gone.
-    waiting: BTreeSet<ChunkId>,
+    waiting: ChunkSet,
 }
 
 impl Openings {

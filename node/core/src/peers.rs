@@ -82,6 +82,11 @@ pub struct Process {
 }
 
 impl Process {
+    /// Whether it has no store of a former one: the node was emptied, or is another machine.
+    pub(crate) fn replaces(&self, former: &Self) -> bool {
+        !self.stores.iter().any(|store| former.stores.contains(store))
+    }
+
     /// Whether it can hold a replica: the replica's store is one of its.
     #[must_use]
     pub fn has_store_of(&self, replica: ReplicaId) -> bool {

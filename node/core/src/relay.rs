@@ -17,8 +17,7 @@
 
 use crate::outbox::{Effect, Endpoint, Outbox};
 use crate::peers::Peers;
-use crate::replica::Replica;
-use crate::replicas::Replicas;
+use crate::replica::{Replica, Replicas};
 use crate::timing::Timing;
 use alloc::boxed::Box;
 use alloc::vec::Vec;

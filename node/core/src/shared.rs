@@ -4,48 +4,72 @@
 //! When a peer is connected or falls silent, only these are looked at. A node may have a hundred thousand chunks and a
 //! hundred peers, and all of them come back at once after a failure of their network.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use crate::chunk_pages::ChunkSet;
+use alloc::collections::BTreeMap;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct SharedChunks(BTreeMap<NodeId, BTreeSet<ChunkId>>);
+pub(crate) struct SharedChunks(BTreeMap<NodeId, WithPeer>);
+
+#[derive(Debug, Default)]
+struct WithPeer {
+    /// The primary is here.
+    led: ChunkSet,
+    /// The primary is there.
+    followed: ChunkSet,
+}
+
+impl WithPeer {
+    fn set_of(&mut self, me: NodeId, config: &ChunkConfig) -> &mut ChunkSet {
+        if config.primary.node == me { &mut self.led } else { &mut self.followed }
+    }
+
+    const fn len(&self) -> usize {
+        self.led.len() + self.followed.len()
+    }
+}
 
 impl SharedChunks {
     /// A replica of the node `me` has this configuration from now on.
     pub(crate) fn enter(&mut self, me: NodeId, config: &ChunkConfig) {
         for peer in peers_of(me, config) {
-            self.0.entry(peer).or_default().insert(config.chunk);
+            self.0.entry(peer).or_default().set_of(me, config).insert(config.chunk);
         }
     }
 
     /// It has another one, or is gone.
     pub(crate) fn leave(&mut self, me: NodeId, config: &ChunkConfig) {
         for peer in peers_of(me, config) {
-            if let Some(chunks) = self.0.get_mut(&peer) {
-                chunks.remove(&config.chunk);
+            if let Some(shared) = self.0.get_mut(&peer) {
+                shared.set_of(me, config).remove(config.chunk);
             }
         }
     }
 
-    /// The chunks that are shared with a peer.
-    pub(crate) fn with(&self, peer: NodeId) -> impl Iterator<Item = ChunkId> {
-        self.0.get(&peer).into_iter().flatten().copied()
+    /// The chunks whose primary is here, and followed by a peer.
+    pub(crate) fn followed_by(&self, peer: NodeId) -> impl Iterator<Item = ChunkId> {
+        self.0.get(&peer).into_iter().flat_map(|shared| shared.led.iter())
     }
 
-    /// How many they are.
+    /// The chunks whose primary is on a peer.
+    pub(crate) fn led_by(&self, peer: NodeId) -> impl Iterator<Item = ChunkId> {
+        self.0.get(&peer).into_iter().flat_map(|shared| shared.followed.iter())
+    }
+
+    /// How many both are.
     pub(crate) fn count_with(&self, peer: NodeId) -> usize {
-        self.0.get(&peer).map_or(0, BTreeSet::len)
+        self.0.get(&peer).map_or(0, WithPeer::len)
     }
 
     /// With how many peers chunks are shared.
     pub(crate) fn peers(&self) -> usize {
-        self.0.values().filter(|chunks| !chunks.is_empty()).count()
+        self.0.values().filter(|shared| shared.len() > 0).count()
     }
 
     /// How many chunks are shared with each peer, summed up.
     pub(crate) fn len(&self) -> usize {
-        self.0.values().map(BTreeSet::len).sum()
+        self.0.values().map(WithPeer::len).sum()
     }
 }
 

@@ -186,10 +186,10 @@ fn without_node_3(chunks: u32, secondaries: &[u32], serves: bool) -> Hands {
 /// Few replicas of a node leave at a time while nobody waits for that.
 #[test]
 fn a_removal_that_a_client_waits_for_does_not_wait_for_hundreds_of_others() {
-    for secondaries in [&[2, 3][..], &[3]] {
+    for (secondaries, most) in [(&[2, 3][..], 200), (&[3], 300)] {
         let mut hands = without_node_3(1_000, secondaries, false);
         let at_once = hands.proposed.len();
-        assert!((1..200).contains(&at_once), "{at_once} of 1,000");
+        assert!((1..most).contains(&at_once), "{at_once} of 1,000");
         hands.tick_after(Duration::ZERO);
         assert_eq!(hands.proposed.len(), at_once, "the others wait");
         let (id, stamp) = (RequestId(1), Stamp { chunk: nth(999), ..stamp(1) });
@@ -210,6 +210,11 @@ fn a_node_with_many_replicas_may_restart_without_a_change_of_those_that_nobody_u
     assert_eq!(hands.proposed.len(), 1, "a client waits for this one");
     pass(&mut hands, 1_000, &[2]);
     assert!(hands.proposed.len() > 100, "it has not come back");
+}
+
+#[test]
+fn chunks_that_are_down_to_their_last_replica_wait_for_no_restart() {
+    assert!(without_node_3(300, &[3], true).proposed.len() > 200);
 }
 
 /// Otherwise the more messages come, the longer ticks take, and the more come meanwhile.

@@ -3,11 +3,11 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::Input;
+use ashlar_node_core::{Input, Process};
 use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::message::data::{DataMessage, Stamp};
+use ashlar_types::message::data::{DataMessage, Network, Stamp};
 use ashlar_types::{
-    BlockRange, ChunkConfig, ChunkId, Epoch, Lsn, NodeId, RequestId, StartNumber, Time,
+    BlockRange, ChunkConfig, ChunkId, Epoch, Lsn, NodeId, RequestId, StartNumber, StoreId, Time,
 };
 use std::time::Duration;
 
@@ -60,6 +60,22 @@ fn leased() -> (Hands, u64) {
     hands.peer_says(2, grant(number, 1, &[]));
     hands.peer_says(3, grant(number, 1, &[]));
     (hands, number)
+}
+
+/// A node takes its first start number from its wall clock, which may have been years ahead.
+#[test]
+fn leases_of_a_node_that_was_emptied_count_although_its_start_number_is_lower() {
+    for (former_store, counts) in [(77, true), (2, false)] {
+        let (mut hands, number) = beating();
+        let former = Process { stores: vec![StoreId(former_store)], start: StartNumber(1 << 32) };
+        hands.feed(Input::LinkUp { node: NodeId(2), network: Network::Primary, process: former });
+        hands.peer_says(2, grant(number, 1 << 32, &[]));
+        hands.link_up(2, 1);
+        let (number, _) = beat_to(&hands.tick_after(Duration::from_millis(150)), 2).unwrap();
+        hands.peer_says(2, grant(number, 1, &[]));
+        hands.peer_says(3, grant(number, 1, &[]));
+        assert_eq!(!asks(&hands.client_says(read(1, 1))), counts, "store {former_store}");
+    }
 }
 
 #[test]

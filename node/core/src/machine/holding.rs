@@ -183,7 +183,7 @@ impl DataCore {
             return;
         }
         let on_it =
-            |(chunk, replica): (&ChunkId, &Replica)| (replica.store() == store).then_some(*chunk);
+            |(chunk, replica): (ChunkId, &Replica)| (replica.store() == store).then_some(chunk);
         let chunks: Vec<ChunkId> = self.replicas.iter().filter_map(on_it).collect();
         for chunk in &chunks {
             self.end_replica(now, *chunk, out, Replica::lost);

@@ -16,7 +16,7 @@ impl DataCore {
         let after = |last: Option<ChunkId>| {
             let mut behind =
                 replicas.range((last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
-            behind.find(|(_, replica)| replica.store() == store).map(|(chunk, _)| *chunk)
+            behind.find(|(_, replica)| replica.store() == store).map(|(chunk, _)| chunk)
         };
         let look = |chunk| match replicas.get(&chunk).filter(|replica| replica.store() == store) {
             Some(replica) if replica.is_scrubbed() => Scrubbed::Now(replica.durable.config.blocks),

@@ -233,9 +233,8 @@ impl Primary {
                 durable.config.is_in_sync(follower.replica)
                     && removal_reason(follower, context).is_none()
             };
-            // None of the last replicas that writes need is removed, unless its node says that it is gone.
-            let is_in_vain = durable.config.in_sync.len() <= usize::from(durable.config.copies_min);
-            let can_wait = is_in_vain || self.followers.iter().any(answers);
+            // A last replica gets another one only once the others are removed.
+            let can_wait = self.followers.iter().any(answers);
             let kept = if can_wait { KEPT_FOR_LAST_REPLICAS } else { 0 };
             // Until it serves, somebody may wait for a new volume.
             let is_early = can_wait && self.is_serving() && awaits_restart(&change, context);

@@ -17,6 +17,7 @@ mod secondary;
 mod suspect;
 
 use crate::agenda::AgendaState;
+use crate::chunk_pages::ChunkMap;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
@@ -44,6 +45,9 @@ pub(crate) enum Role {
     /// The primary.
     Primary(Box<Primary>),
 }
+
+/// The replicas of a node.
+pub(crate) type Replicas = ChunkMap<Replica>;
 
 /// One replica.
 #[derive(Debug)]
