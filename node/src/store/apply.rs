@@ -225,7 +225,8 @@ impl Applier {
             shared.lock().progress = (bytes * STATE_PROGRESS / all).min(STATE_PROGRESS);
             shared.journal_wake.notify();
         })?;
-        self.state_files.reserve(end.whole)?;
+        // The next whole has all that has come since the last one.
+        self.state_files.reserve(end.whole.max(all))?;
         self.begun = self.shared.lock().progress;
         Ok(Some(end))
     }

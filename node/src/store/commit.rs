@@ -10,8 +10,8 @@
 //! previous one is applied, which spreads one long delay over many short ones.
 //!
 //! The state of the replicas is part of a checkpoint in the journal as long as it fits an eighth of
-//! the ring. A larger one is handed to the apply thread, which writes it to files of its own
-//! (`outgrown.rs`), while records go on being journalled. While the file system has no room for
+//! the ring, and 4 MiB. A larger one is handed to the apply thread, which writes it to files of its
+//! own (`outgrown.rs`), while records go on being journalled. While the file system has no room for
 //! these files, it stays in the journal up to a third of the ring, as in earlier releases.
 
 use std::sync::Arc;
@@ -29,6 +29,9 @@ use super::{Reporter, StoreEvent, StoreFailure};
 
 /// Most bytes of replica states in one group of a checkpoint.
 const CHECKPOINT_PART: usize = 256 << 10;
+
+/// Most bytes of replica states in a checkpoint, however large the journal: all writes wait while they are written.
+const SHARE_MAX: u64 = 4 << 20;
 
 /// How much of a period may be written before the previous one is applied at all, in thousandths.
 const HEAD_START: u64 = 400;
@@ -97,7 +100,7 @@ impl Committer {
     ) -> Self {
         // Replayed records count as part of the first period.
         let period_start = journal.cursor().end - journal.used();
-        let (share, share_at_need) = (journal.size() / 8, journal.size() / 3);
+        let (share, share_at_need) = ((journal.size() / 8).min(SHARE_MAX), journal.size() / 3);
         let mut committer = Self {
             shared,
             journal,

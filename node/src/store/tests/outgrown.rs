@@ -41,6 +41,31 @@ fn again(disk: &MemDisk, rig: Rig) -> Rig {
 }
 
 #[test]
+fn writes_wait_for_no_large_state_however_large_the_journal_is() {
+    let disk = MemDisk::new();
+    let mut rig = Rig::try_open(&disk, &StoreOptions { journal_bytes: 64 << 20, ..SMALL }).unwrap();
+    // Less than an eighth of this journal.
+    for first in (0..24_000).step_by(8_000) {
+        rig.append((first..first + 8_000).map(|n| adopt(n, 1, 1))).unwrap();
+        rig.checkpoint().unwrap();
+    }
+    rig.checkpoint().unwrap();
+    assert!(state_end(&rig).is_some_and(|end| end.whole < 8 << 20));
+}
+
+#[test]
+fn room_is_taken_for_a_state_as_it_is_and_not_as_it_was_written_whole() {
+    let disk = MemDisk::new();
+    let mut rig = with_many(&disk);
+    for first in (MANY..8 * MANY).step_by(40) {
+        rig.append((first..first + 40).map(|n| adopt(n, 1, 1))).unwrap();
+        rig.checkpoint().unwrap();
+        let bytes = rig.parts.committer.state().about_bytes() as u64;
+        assert!(rig.parts.applier.state_files.reserved >= 2 * bytes, "{first} replicas");
+    }
+}
+
+#[test]
 fn chunks_that_came_and_went_do_not_end_the_store() {
     let disk = MemDisk::new();
     let mut rig = Rig::open(&disk);
