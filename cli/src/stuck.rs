@@ -18,7 +18,8 @@ const CREATING_MAX_MILLIS: u64 = 60_000;
 
 /// Whether the volume is being created, and not for too long.
 pub(crate) fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
-    let age_millis = now_unix_millis.saturating_sub(volume.created_unix_millis);
+    // The zone's clock may be years ahead: the volume would be new until then.
+    let age_millis = now_unix_millis.abs_diff(volume.created_unix_millis);
     volume.state() == v1::VolumeState::Creating && age_millis <= CREATING_MAX_MILLIS
 }
 
@@ -224,5 +225,6 @@ mod tests {
         status.volumes[0].created_unix_millis = NOW - 5_000;
         assert_eq!(StuckChunks::of(&status, NOW).count, 0);
         assert_eq!(StuckChunks::of(&status, NOW + 60_000).count, 1);
+        assert_eq!(StuckChunks::of(&status, 0).count, 1, "by a clock that is far ahead");
     }
 }

@@ -65,6 +65,7 @@ impl Calls {
         let Ok(_slot) = self.slots.try_acquire() else {
             return Err(api_error::throttled("too many calls are under way").into());
         };
+        let had = until.saturating_duration_since(Instant::now());
         let mut leadership = self.member.leadership();
         loop {
             // Only changes from here on count.
@@ -89,7 +90,7 @@ impl Calls {
                 }
                 _ => Err(error.to_status()),
             };
-            let last = again.map_err(|status| named(status, &request))?;
+            let last = again.map_err(|status| named(status, &request, had))?;
             if Instant::now() + LEADER_POLL >= until {
                 return Err(last);
             }
@@ -165,12 +166,15 @@ fn leaders_word(said: Status, not_leader: ApiError) -> Status {
     if ApiError::from_status(&said).is_some() { said } else { not_leader.into() }
 }
 
-/// The typed error of a call that the leader did not answer.
-fn named(status: Status, request: &Request) -> Status {
+/// The typed error of a call that the leader did not answer in the time that it `had`.
+fn named(status: Status, request: &Request, had: Duration) -> Status {
+    let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
     match ApiError::from_status(&status) {
         None if is_silence(&status) && request.client_token().is_some() => {
             api_error::deadline().into()
         }
+        // A call with little time learns nothing about the leader from that.
+        None if is_late && had < api_error::ELECTION_WAIT => api_error::no_time().into(),
         None if is_silence(&status) => api_error::silent_leader().into(),
         Some(_) | None => status,
     }
@@ -228,6 +232,8 @@ mod tests {
         let mut waiting: Vec<_> = (0..1_024).map(|_| ask()).collect();
         assert!(waiting.iter_mut().all(|call| call.now_or_never().is_none()));
         assert_eq!(reason(&ask().await.unwrap_err()), Reason::Throttled);
+        let forwarded = calls.answer(Request::ListNodes(Default::default()), until, true);
+        assert_eq!(reason(&forwarded.await.unwrap_err()), Reason::Throttled);
         drop(waiting.pop());
         assert!(ask().now_or_never().is_none(), "one has ended, and left its place");
     }
@@ -249,6 +255,15 @@ mod tests {
         let last = |said: Status| reason(&leaders_word(said, not_leader()));
         assert_eq!(last(api_error::no_quorum().into()), Reason::NoQuorum);
         assert_eq!(last(Status::unavailable("refused")), Reason::NotLeader);
+    }
+
+    #[test]
+    fn a_forwarded_read_without_enough_time_does_not_blame_the_leader() {
+        let read = Request::ListNodes(v1::ListNodesRequest::default());
+        let after = |status, millis| reason(&named(status, &read, Duration::from_millis(millis)));
+        assert_eq!(after(Status::cancelled("timeout"), 12), Reason::DeadlineExceeded);
+        assert_eq!(after(Status::cancelled("timeout"), 5_000), Reason::NoQuorum);
+        assert_eq!(after(Status::unavailable("refused"), 12), Reason::NoQuorum);
     }
 
     #[test]

@@ -21,7 +21,7 @@ pub(crate) mod api_error {
     use ashlar_controlplane_core::state::TOKENS_MAX;
 
     /// How long a caller should wait for an election.
-    const ELECTION_WAIT: Duration = Duration::from_millis(500);
+    pub(crate) const ELECTION_WAIT: Duration = Duration::from_millis(500);
     /// The same for nodes that give back room: they do so twice a second.
     const ROOM_WAIT: Duration = Duration::from_secs(1);
 

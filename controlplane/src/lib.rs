@@ -28,6 +28,7 @@ mod conventions;
 mod errors;
 mod hop;
 mod join;
+mod keep_alive;
 mod machine;
 pub mod member;
 mod methods;

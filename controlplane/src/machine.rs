@@ -146,7 +146,9 @@ impl Handle {
     /// Hands over a message of another member. False if the queue is full or the member has stopped.
     pub(crate) fn raft(&self, peer: u64, bytes: Bytes) -> bool {
         match &self.raft {
-            Some(raft) => raft.try_send(RaftInput::Message { peer, bytes }).is_ok(),
+            Some(raft) => {
+                raft.try_send(RaftInput::Message { peer, bytes, came: now().time }).is_ok()
+            }
             None => self.input(Input::Raft { peer, bytes }),
         }
     }

@@ -44,16 +44,17 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
         let session = self.member.node_opened(registration, sender).await?;
         let (member, stop) = (self.member.clone(), self.stop.clone());
-        let still = CancellationToken::new();
-        let told_still = still.clone().cancelled_owned();
+        // Neither a member that is stalled nor one that writes its state before it ends closes the stream itself, and the
+        // node has to find the next leader.
+        let left = self.stop.child_token();
+        let (told_left, stopped) = (left.clone().cancelled_owned(), self.stop.clone());
         let task = spawn_named("node-stream", async move {
             tokio::select! {
                 () = listen(&mut stream, session, &member) => {}
                 () = stop.cancelled() => {}
                 () = member.stands_still() => {
                     tracing::warn!("node stream closed: this member is stalled");
-                    // It cannot close it itself, and the node has to find the next leader.
-                    still.cancel();
+                    left.cancel();
                 }
             }
             member.of_node(Input::NodeClosed { session }).await;
@@ -61,7 +62,9 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         drop(task);
         let messages = ReceiverStream::new(messages);
         let messages = messages.map(|order| order.map(|order| v1::NodeDown::from(&order)));
-        Ok(Response::new(Box::pin(messages.take_until(told_still))))
+        let last = std::iter::once_with(move || stopped.is_cancelled().then(|| Err(stopping())));
+        let messages = messages.take_until(told_left).chain(futures::stream::iter(last.flatten()));
+        Ok(Response::new(Box::pin(messages)))
     }
 }
 

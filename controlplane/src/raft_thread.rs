@@ -1,7 +1,7 @@
 //! The thread that serves Raft: ticks, messages of other members, and what is sent to them.
 //!
 //! It shares the driver with the member (`member/raft.rs`) and does nothing else, so that no work of the member
-//! delays a heartbeat or a vote.
+//! delays a heartbeat or a vote. While it waits for the disk, another one stands in (`keep_alive.rs`).
 
 use crate::member::{Members, RaftInput, Served, SharedRaft, TICK_MILLIS};
 use crate::peers::PEER_QUEUE;
@@ -77,9 +77,15 @@ impl RaftThread {
         wake: impl Fn() + Send + 'static,
     ) -> std::io::Result<(Self, SyncSender<RaftInput>)> {
         let (inputs, inbox) = sync_channel(INPUTS_MAX);
-        raft.serve_apart(move |to, message| queues.send(to, message));
-        let shared = raft.clone();
-        let thread = spawn_thread("zone-raft", move || run(&shared, &inbox, wake))?;
+        let send = move |to, message| queues.send(to, message);
+        raft.serve_apart(send.clone());
+        let (shared, keep_alives) = (raft.clone(), raft.keep_alives());
+        let (runs, stop) = sync_channel(0);
+        spawn_thread("zone-keep-alive", move || keep_alives.run(&stop, send))?;
+        let thread = spawn_thread("zone-raft", move || {
+            run(&shared, &inbox, wake);
+            drop(runs);
+        })?;
         Ok((Self { raft, thread }, inputs))
     }
 
@@ -112,7 +118,7 @@ fn run(raft: &SharedRaft, inbox: &Receiver<RaftInput>, wake: impl Fn()) {
             // One tick after a stall, not many.
             next_tick = now + tick;
         }
-        match raft.serve(now, inputs.drain(..), is_due) {
+        match raft.serve(inputs.drain(..), is_due) {
             Served::Quiet => {}
             Served::News => wake(),
             Served::Stop => return,

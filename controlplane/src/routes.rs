@@ -51,11 +51,42 @@ impl Service<http::Request<Body>> for Routes {
     fn call(&mut self, request: http::Request<Body>) -> Answer {
         let name = request.uri().path().split('/').nth(1).unwrap_or_default();
         match self.routes.get(name) {
-            Some(route) => route(request),
+            Some(route) => {
+                let answer = route(request);
+                Box::pin(async move { answer.await.map(with_plain_blanks) })
+            }
             None => {
                 let text = format!("unknown service {name:?}");
                 Box::pin(async move { Ok(Status::unimplemented(text).into_http()) })
             }
+        }
+    }
+}
+
+/// tonic writes the blanks of an error as `%20`, which gRPC does not ask for. Python's client was seen to show them so
+/// when the error came together with its own deadline.
+fn with_plain_blanks(mut response: http::Response<Body>) -> http::Response<Body> {
+    if let Some(text) = response.headers_mut().get_mut(Status::GRPC_MESSAGE)
+        && let Ok(plain) = text.to_str().map(|text| text.replace("%20", " "))
+        // No header may begin or end with a blank.
+        && plain.trim() == plain
+        && let Ok(plain) = plain.try_into()
+    {
+        *text = plain;
+    }
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_can_be_read_without_decoding_and_stay_what_they_are() {
+        let sent = |text: &str| with_plain_blanks(Status::not_found(text).into_http());
+        assert_eq!(sent("no such volume").headers()[Status::GRPC_MESSAGE], "no such volume");
+        for text in ["no volume a%20b, 100 %", " at both ends ", "größer als", ""] {
+            assert_eq!(Status::from_header_map(sent(text).headers()).unwrap().message(), text);
         }
     }
 }

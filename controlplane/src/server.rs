@@ -36,7 +36,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, watch};
-use tokio_stream::wrappers::TcpListenerStream;
+use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_stream::{Stream, StreamExt};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
@@ -343,8 +343,25 @@ where
         // Before anybody can ask: by itself the health service says that the whole member serves, and knows no services.
         begin_health(&reporter, &mut leadership).await;
         drop(spawn_named("health", keep_health(reporter, leadership, stop.clone())));
+        let incoming = accept_until(stop.clone(), incoming);
         server.serve_with_incoming_shutdown(routes, incoming, stop.cancelled_owned()).await
     })
+}
+
+/// Closes the listener at `stop`. tonic would keep it open and answer nobody, while a large state is written.
+fn accept_until<C: Send + 'static>(
+    stop: CancellationToken,
+    incoming: impl Stream<Item = C> + Send + 'static,
+) -> ReceiverStream<C> {
+    let (accepted, connections) = mpsc::channel(1);
+    let accept = async move {
+        let mut incoming = std::pin::pin!(incoming);
+        while let Some(connection) = incoming.next().await
+            && accepted.send(connection).await.is_ok()
+        {}
+    };
+    drop(spawn_named("accept", async move { stop.run_until_cancelled(accept).await }));
+    ReceiverStream::new(connections)
 }
 
 /// Services that answer calls while a leader is known: this member leads, or forwards them. The empty name stands

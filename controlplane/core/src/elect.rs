@@ -35,6 +35,8 @@ pub const AGREE_WITHIN: Duration = Duration::from_millis(300);
 const USED_AT_ONCE: usize = CHANGES_PER_COMMAND_MAX;
 /// The same of chunks that nobody uses: as many as may be elected for at once.
 const QUIET_AT_ONCE: usize = QUIET_ELECTIONS_AT_ONCE as usize;
+/// How long a node is waited for that ends again after each start.
+const RESTARTS_AWAITED: Duration = Duration::from_secs(60);
 
 /// What to do about primaries now, the most urgent first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -223,8 +225,12 @@ impl<'a> Primaries<'a> {
         let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_well(*node));
         let node = unwell.next().filter(|_| unwell.next().is_none())?;
         // Its stream has ended, or is so new that its peers may not have found it yet.
-        let changed =
-            self.seen.node(node).map_or(self.seen.leads_since(), |view| view.connection_changed);
+        let view = self.seen.node(node);
+        let changed = view.map_or(self.seen.leads_since(), |view| view.connection_changed);
+        let unsteady = view.and_then(|view| view.unsteady_since);
+        if unsteady.is_some_and(|since| self.now.since(since) >= RESTARTS_AWAITED) {
+            return None;
+        }
         let is_many = self.state.primaries_on(node) > QUIET_ELECTIONS_AT_ONCE;
         (is_many && self.now.since(changed) < RESTART_AWAITED).then_some(node)
     }

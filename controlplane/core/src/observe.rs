@@ -364,10 +364,9 @@ impl Observations {
     pub fn on_connected(&mut self, now: Time, node: NodeId) {
         self.forget_vote(node);
         let view = self.nodes.entry(node).or_default();
-        view.connected = true;
+        view.on_connection(now, true);
         view.last_contact = Some(now);
         view.heard_since = now;
-        view.connection_changed = now;
         view.relayed = None;
         // The observations of an earlier process no longer count.
         view.evidence.clear();
@@ -390,8 +389,7 @@ impl Observations {
     /// A node's stream ended.
     pub fn on_disconnected(&mut self, now: Time, node: NodeId) {
         let view = self.nodes.entry(node).or_default();
-        view.connected = false;
-        view.connection_changed = now;
+        view.on_connection(now, false);
         view.probe_asked = None;
     }
 

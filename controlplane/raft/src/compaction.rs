@@ -30,7 +30,7 @@ impl Compaction {
     /// Writes the state that the caller had at the index for which this was begun.
     ///
     /// # Errors
-    /// The storage failed: the member must stop.
+    /// The storage failed: the member must stop, unless there was only no space.
     pub fn write(self, state: Vec<u8>) -> Result<WrittenSnapshot, StorageError> {
         let Self { files, snapshot, keep_from } = self;
         let snapshot = WireSnapshot { data: state.into(), ..snapshot };

@@ -13,6 +13,7 @@
 //!   driver reports a failure, and Raft sends it again.
 
 use crate::compaction::{Compaction, WrittenSnapshot};
+use crate::keep_alive::keep_alives;
 use crate::logger::logger;
 use crate::message::{self, MemberChange, MessageError, Note, Outgoing, WireSnapshot};
 use crate::persistent::PersistentState;
@@ -40,6 +41,8 @@ const BYTES_PER_TICK: usize = 256 << 10;
 /// End of the range from which raft-rs draws election time-outs, see the head of this file: one draw in 2^40 would be
 /// taken for ours.
 const ELECTION_TICKS_MAX: usize = 1 << 40;
+/// With ticks of 50 ms, 10 s.
+const COMPACTION_POSTPONED_TICKS: usize = 200;
 /// Longest entry. A create of the largest volume takes about a third of it.
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 
@@ -204,6 +207,8 @@ pub struct Driver {
     ticks: usize,
     /// By member: the tick at which it was last heard.
     heard: BTreeMap<u64, usize>,
+    /// No compaction begins before this tick.
+    compacts_from: usize,
     /// A tick has passed: what was synced last is to be sealed.
     seal_due: bool,
     /// Tells the leader that entries are gone which this member had acknowledged.
@@ -265,6 +270,7 @@ impl Driver {
             snapshot_waits: BTreeMap::new(),
             ticks: 0,
             heard: BTreeMap::new(),
+            compacts_from: 0,
             seal_due: false,
             confession: None,
             lost_log: BTreeSet::new(),
@@ -417,6 +423,12 @@ impl Driver {
         self.round += 1;
         self.node.read_index(self.round.to_be_bytes().into());
         self.round
+    }
+
+    /// See [`crate::keep_alive`].
+    #[must_use]
+    pub fn keep_alives(&self) -> Vec<(u64, Outgoing)> {
+        keep_alives(&self.node.raft, self.reads)
     }
 
     /// Commit index of the leader in its last message; 0 if it did not send one.
@@ -687,7 +699,14 @@ impl Driver {
     /// nothing to do now.
     #[must_use]
     pub fn begin_compaction(&self, index: u64, keep: u64) -> Option<Compaction> {
-        self.node.store().begin_compaction(index, (index + 1).saturating_sub(keep))
+        let compaction =
+            self.node.store().begin_compaction(index, (index + 1).saturating_sub(keep));
+        compaction.filter(|_| self.ticks >= self.compacts_from)
+    }
+
+    /// A snapshot could not be written, and may be in a while.
+    pub const fn postpone_compaction(&mut self) {
+        self.compacts_from = self.ticks + COMPACTION_POSTPONED_TICKS;
     }
 
     /// The last part.

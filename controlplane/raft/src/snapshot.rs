@@ -71,6 +71,13 @@ impl SnapshotFiles {
         Ok(self.disk.sync_dir()?)
     }
 
+    /// Frees the space of snapshots that an earlier process has begun.
+    pub(crate) fn remove_unfinished(&self) -> Result<(), StorageError> {
+        let names = self.disk.list()?;
+        let mut unfinished = names.iter().filter(|name| name.starts_with(UNFINISHED));
+        unfinished.try_for_each(|name| self.remove(name))
+    }
+
     /// Writes a leader's snapshot; on return it is durable and older ones are gone.
     pub(crate) fn write(&self, snapshot: &WireSnapshot) -> Result<(), StorageError> {
         self.write_by(UNFINISHED, snapshot)
@@ -83,15 +90,16 @@ impl SnapshotFiles {
 
     fn write_by(&self, unfinished: &str, snapshot: &WireSnapshot) -> Result<(), StorageError> {
         let body = snapshot.encode_to_vec();
-        let mut bytes = Vec::with_capacity(HEAD + body.len());
-        bytes.extend(MAGIC);
-        bytes.extend(crc32c::crc32c(&body).to_le_bytes());
-        bytes.extend((body.len() as u64).to_le_bytes());
-        bytes.extend(body);
+        let (crc, len) = (crc32c::crc32c(&body).to_le_bytes(), (body.len() as u64).to_le_bytes());
+        let head = [&MAGIC[..], &crc, &len].concat();
         self.remove(unfinished)?;
         let file: Arc<dyn DiskFile> = self.disk.open(unfinished, OpenHow::CREATE)?;
-        file.write_at(&bytes, 0)?;
-        file.sync_data()?;
+        let written = file.write_at(&head, 0).and_then(|()| file.write_at(&body, HEAD as u64));
+        if let Err(error) = written.and_then(|()| file.sync_data()) {
+            // It may hold the last space, which the log needs.
+            self.remove(unfinished)?;
+            return Err(error.into());
+        }
         let name = format!("{PREFIX}{:020}", snapshot.index);
         self.disk.rename(unfinished, &name)?;
         self.disk.sync_dir()?;
@@ -157,6 +165,8 @@ mod tests {
             let files = SnapshotFiles::new(Arc::new(disk));
             let found = files.newest().unwrap().unwrap();
             assert!(found == snapshot(20) || (!written && found == snapshot(10)), "stop {stop}");
+            files.remove_unfinished().unwrap();
+            assert!(files.disk.list().unwrap().iter().all(|name| name.starts_with(PREFIX)));
         }
     }
 

@@ -244,6 +244,7 @@ impl RaftStorage {
 
     /// Finishes what a crash left half-done, and reads the entries.
     fn recover(&mut self) -> Result<(), StorageError> {
+        self.files.remove_unfinished()?;
         if let Some(newest) = self.files.newest()? {
             let known = self.term_in_log(newest.index)?;
             if newest.index > self.remembered.base.0 && known != Some(newest.term) {

@@ -2,6 +2,7 @@
 
 mod compaction;
 mod damage;
+mod keep_alive;
 mod members;
 mod points;
 

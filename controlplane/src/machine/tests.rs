@@ -59,6 +59,30 @@ async fn raft_can_speak_before_the_member_has_done_anything() {
     ended.await.unwrap().unwrap();
 }
 
+#[tokio::test]
+async fn other_members_hear_of_one_whose_raft_waits_for_the_disk() {
+    let member = member();
+    let raft = member.shared_raft();
+    let (dials, mut dialled) = mpsc::channel(8);
+    let ways = OutputChannels { me: 1, dials, probes: mpsc::channel(8).0 };
+    let (handle, ended) = start(member, ways, Drive::Thread).unwrap();
+    let Dial { peer, mut messages, .. } = dialled.try_recv().unwrap();
+    let (keep_alives, alive) = (raft.keep_alives(), Outgoing::from(Bytes::from_static(b"alive")));
+    let (go_on, stalled) = std::sync::mpsc::channel::<RaftInput>();
+    let prepared = vec![(peer, alive.clone())];
+    // Inputs that do not come keep the lock, as a sync does.
+    let stall = std::iter::once_with(move || keep_alives.prepare(prepared));
+    let stall = stall.filter_map(move |()| stalled.recv().ok());
+    let holder = spawn_thread("stalled", move || raft.serve(stall, false)).unwrap();
+    let heard = async { while messages.recv().await.unwrap() != alive {} };
+    let heard = timeout(Duration::from_secs(60), heard).await;
+    drop(go_on);
+    holder.join().unwrap();
+    heard.unwrap();
+    handle.stop().await;
+    ended.await.unwrap().unwrap();
+}
+
 /// What a node says of as many replicas as fit into a message.
 fn reports() -> ControlUp {
     let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };

@@ -220,7 +220,7 @@ impl Member {
     ) -> Option<Vec<u8>> {
         let signs = self.key.signs(&self.state)?;
         // By a wall clock that is set back, it would have expired already. That it lasts too long where the zone's
-        // clock is ahead does less harm: its generation ends it.
+        // clock is ahead does less harm (docs/limits.md).
         let millis = now.wall_millis.max(self.state.clock_millis());
         Some(signs.sign(&Grant {
             volume: volume.id,

@@ -3,11 +3,12 @@
 //! Few messages are on the way at a time. Everything else waits here, as ids, of which a node that has just come needs
 //! none: it is told of all its chunks in their order, a quarter of a million in a large zone, and then of all that it is to
 //! erase. What changes meanwhile goes first, as the node may have been elected. A node that was only restarted knows nearly
-//! everything, and says so at once: from then on it is told the rest.
+//! everything, and reports its replicas in the same order. If they are many, it is told only as far as it has reported.
 
+use ashlar_controlplane_core::observe::HEARTBEAT_TIMEOUT;
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_types::message::cluster::ControlDown;
-use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId};
+use ashlar_types::message::cluster::{ControlDown, ReplicaReport};
+use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time};
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
@@ -15,6 +16,8 @@ use std::ops::Bound;
 const CONFIGS_PER_MESSAGE_MAX: usize = 256;
 /// Most erasures in one message.
 const ERASURES_PER_MESSAGE_MAX: usize = 1_024;
+/// A node with so few replicas is told of all at once: that takes less than to wait for its reports.
+const TOLD_UNASKED_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
 
 /// A replica that is to be erased.
 type Erasure = (ChunkId, ReplicaId);
@@ -26,6 +29,8 @@ pub(super) struct Due {
     pub(super) configs: BTreeSet<ChunkId>,
     /// Where the node's other chunks go on of which it is to be told; none: there are no more.
     rest: Option<Bound<ChunkId>>,
+    /// While these wait for the node's reports: the last chunk that it has reported, and since when it has not come further.
+    reported: Option<(Option<ChunkId>, Time)>,
     /// Replicas that are to be erased since.
     pub(super) erase: BTreeSet<Erasure>,
     /// The same of the others that it is to erase.
@@ -39,9 +44,30 @@ impl Due {
         Self {
             configs: BTreeSet::new(),
             rest: Some(Bound::Unbounded),
+            reported: None,
             erase: BTreeSet::new(),
             rest_to_erase: Some(Bound::Unbounded),
         }
+    }
+
+    /// The same for a node that has just opened its stream.
+    pub(super) fn for_new_stream(now: Time, state: &ZoneState, node: NodeId) -> Self {
+        let has_many = state.replicas_on(node) > TOLD_UNASKED_MAX;
+        Self { reported: has_many.then_some((None, now)), ..Self::everything() }
+    }
+
+    /// The node has reported replicas.
+    pub(super) fn on_reports(&mut self, now: Time, reports: &[ReplicaReport]) {
+        let Some((upto, since)) = &mut self.reported else { return };
+        let last = reports.iter().map(|report| report.chunk).max();
+        if last > *upto {
+            (*upto, *since) = (last, now);
+        }
+    }
+
+    /// Time passes. A node whose reports come no further may not know the chunks that follow.
+    pub(super) fn on_time(&mut self, now: Time) {
+        self.reported.take_if(|(_, since)| now.since(*since) >= HEARTBEAT_TIMEOUT);
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -105,9 +131,11 @@ impl Due {
             return first_of(&mut self.configs, most);
         }
         let Some(from) = self.rest else { return Vec::new() };
-        let chunks = state.chunks_of_node_from(node, from);
-        let chunks: Vec<ChunkId> = chunks.take(most).collect();
-        self.rest = chunks.last().map(|last| Bound::Excluded(*last));
+        let mut all = state.chunks_of_node_from(node, from).peekable();
+        let is_due = |chunk: &ChunkId| self.reported.is_none_or(|(upto, _)| Some(*chunk) <= upto);
+        let chunks: Vec<ChunkId> = std::iter::from_fn(|| all.next_if(is_due)).take(most).collect();
+        let next = chunks.last().map_or(from, |last| Bound::Excluded(*last));
+        self.rest = all.peek().map(|_| next);
         chunks
     }
 

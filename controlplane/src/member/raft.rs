@@ -9,12 +9,14 @@
 //! taken only if it still leads in that very term.
 
 use super::MemberError;
+use crate::keep_alive::KeepAlives;
 use ashlar_controlplane_core::snapshot::SnapshotParts;
+use ashlar_env::disk::DiskError;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
 use ashlar_zone_raft::{
     ChangeError, Committed, Compaction, Confirmed, Driver, DriverError, MessageError, Outbox,
-    Outgoing, ProposeError, RaftStatus,
+    Outgoing, ProposeError, RaftStatus, StorageError,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,8 +32,8 @@ const STANDS_STILL: u32 = 200;
 /// What comes from other members.
 #[derive(Debug)]
 pub(crate) enum RaftInput {
-    /// Bytes of one of them.
-    Message { peer: u64, bytes: Bytes },
+    /// Bytes of one of them, and when they came: they may wait for seconds while the disk is slow.
+    Message { peer: u64, bytes: Bytes, came: Time },
     /// The connection to one is interrupted.
     Unreachable { peer: u64 },
 }
@@ -87,6 +89,7 @@ struct LockedRaft {
     out: Outbox,
     /// Where messages go, if another thread serves Raft.
     send: Option<Send>,
+    keep_alives: KeepAlives,
     /// The role that the member knows.
     known: Role,
     /// Ticks since it came last.
@@ -127,6 +130,9 @@ impl LockedRaft {
     fn settle(&mut self) -> Result<(), DriverError> {
         if let Some(error) = &self.failed {
             return Err(error.clone());
+        }
+        if self.send.is_some() {
+            self.keep_alives.prepare(self.driver.keep_alives());
         }
         self.driver.settle(&mut self.out)?;
         if let Some(send) = &self.send {
@@ -195,6 +201,7 @@ impl SharedRaft {
             driver,
             out: Outbox::default(),
             send: None,
+            keep_alives: KeepAlives::default(),
             known: Role::default(),
             awaited: 0,
             heard: BTreeMap::new(),
@@ -223,13 +230,13 @@ impl SharedRaft {
         self.lock().send = Some(Box::new(send));
     }
 
+    /// What is to be sent then while somebody holds the lock and waits for the disk.
+    pub(crate) fn keep_alives(&self) -> KeepAlives {
+        self.lock().keep_alives.clone()
+    }
+
     /// Takes what has come from other members, and lets a tick pass.
-    pub(crate) fn serve(
-        &self,
-        now: Time,
-        inputs: impl IntoIterator<Item = RaftInput>,
-        tick: bool,
-    ) -> Served {
+    pub(crate) fn serve(&self, inputs: impl IntoIterator<Item = RaftInput>, tick: bool) -> Served {
         let mut raft = self.lock();
         if raft.stopped || raft.failed.is_some() {
             return Served::Stop;
@@ -237,8 +244,8 @@ impl SharedRaft {
         for input in inputs {
             match input {
                 RaftInput::Unreachable { peer } => raft.driver.report_unreachable(peer),
-                RaftInput::Message { peer, bytes } => {
-                    if let Err(error) = raft.step(now, peer, bytes) {
+                RaftInput::Message { peer, bytes, came } => {
+                    if let Err(error) = raft.step(came, peer, bytes) {
                         tracing::warn!(peer, %error, "malformed Raft message");
                     }
                 }
@@ -401,7 +408,17 @@ impl SharedRaft {
     }
 
     fn write(&self, compaction: Compaction, state: SnapshotParts) -> Result<(), DriverError> {
-        let written = compaction.write(state.into_bytes())?;
-        self.lock().driver.finish_compaction(written)
+        match compaction.write(state.into_bytes()) {
+            // All members would end at about the same entry, and again after each start.
+            Err(error @ StorageError::Disk(DiskError::NoSpace { .. })) => {
+                tracing::warn!(%error, "no space for a snapshot: the log grows until there is some");
+                self.lock().driver.postpone_compaction();
+                Ok(())
+            }
+            written => {
+                let written = written?;
+                self.lock().driver.finish_compaction(written)
+            }
+        }
     }
 }

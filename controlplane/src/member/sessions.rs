@@ -286,7 +286,7 @@ impl Member {
             unreachable!("the stream of {node} is open")
         };
         session.active = true;
-        session.due = Due::everything();
+        session.due = Due::for_new_stream(now.time, &self.state, node);
         lead.relays.remove(&node);
         lead.starts.insert(node, session.registration.start);
         for message in std::mem::take(&mut session.waiting) {
@@ -326,6 +326,7 @@ impl Member {
                 lead.seen.on_heartbeat(now.time, node, beat);
             }
             ControlUp::Replicas(reports) => {
+                session.due.on_reports(now.time, &reports);
                 lead.plan_due |= lead.seen.on_reports(&self.state, node, reports);
                 lead.attachments_due = true;
             }
@@ -405,6 +406,7 @@ impl Member {
             }
             let (room, node) = (session.room.min(most), session.registration.node);
             let has_adopted = |config: &ChunkConfig| lead.seen.says_adopted(node, config);
+            session.due.on_time(now.time);
             session.room -= session.due.tell(&self.state, node, room, has_adopted, tell);
         }
         lead.relays.retain(|_, relay| relay.is_used(now));

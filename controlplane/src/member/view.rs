@@ -32,6 +32,8 @@ const FENCED: &str = "it is fenced, and starts only when its revoked disks are e
 /// The state at one moment, with the leader's observations and verdicts.
 pub(super) struct View<'a> {
     now: Now,
+    /// What the zone's clock shows, from which volumes and attachments have their times. It may be years ahead.
+    zone_millis: u64,
     zone: ZoneId,
     state: &'a ZoneState,
     seen: Option<&'a Observations>,
@@ -51,7 +53,18 @@ impl<'a> View<'a> {
             seen.map(|seen| verdict::judge_all(now.time, state, seen)).unwrap_or_default();
         let members = member.members().addresses.into_values().collect();
         let MemberOptions { zone, headroom_percent, .. } = member.options;
-        Self { now, zone, state, seen, verdicts, stuck: None, members, headroom_percent }
+        let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
+        Self {
+            now,
+            zone_millis,
+            zone,
+            state,
+            seen,
+            verdicts,
+            stuck: None,
+            members,
+            headroom_percent,
+        }
     }
 
     /// The same for many volumes: they are not looked through chunk by chunk.
@@ -119,7 +132,7 @@ impl<'a> View<'a> {
         if let Some(at) = seen.client_heard(volume.id, volume.generation) {
             return (Some(self.millis_since(at)), 0);
         }
-        let attached = self.now.wall_millis.saturating_sub(made.since_millis);
+        let attached = self.zone_millis.saturating_sub(made.since_millis);
         (None, self.millis_since(seen.leads_since()).min(attached).max(1))
     }
 
@@ -129,7 +142,7 @@ impl<'a> View<'a> {
         let stuck = describe::attach_stuck(volume, self.state, seen)?;
         Some(v1::AttachmentWaits {
             cause: stuck.cause,
-            since_millis: self.now.wall_millis.saturating_sub(made.since_millis),
+            since_millis: self.zone_millis.saturating_sub(made.since_millis),
             blocked_on: stuck.blocked_on.iter().map(|node| node.0).collect(),
             next_action: stuck.next_action,
         })

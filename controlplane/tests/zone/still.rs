@@ -1,25 +1,28 @@
 //! A member whose disk hangs: its thread stands still, and the process around it lives.
 
+use crate::address::free_address;
 use crate::harness::awaited;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
-use ashlar_controlplane::{Drive, MemberEnvironment, serve};
+use ashlar_controlplane::{Drive, MemberEnvironment, RunError, serve};
 use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::{MemStore, MetaBatch, MetaError, MetaStore, Pair};
 use ashlar_log::LogOptions;
 use ashlar_proto::reach::Tcp;
+use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_zone_raft::{RaftOptions, Start};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::CancellationToken;
-use tonic::Streaming;
+use tonic::{Status, Streaming};
 
 /// A store whose disk answers no write while it hangs.
 #[derive(Debug, Default)]
@@ -102,31 +105,73 @@ async fn open(address: &str, node: u32) -> (mpsc::Sender<v1::NodeUp>, Streaming<
     (sender, client.session(ReceiverStream::new(messages)).await.unwrap().into_inner())
 }
 
+/// A leader that waits for its disk, with the stream of a node.
+struct Stalled {
+    address: String,
+    meta: Arc<Hanging>,
+    shutdown: CancellationToken,
+    server: JoinHandle<Result<(), RunError>>,
+    stream: Streaming<v1::NodeDown>,
+    _others: Box<dyn Send>,
+}
+
+impl Stalled {
+    async fn start() -> Self {
+        let listener = TcpListener::bind(free_address()).await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let meta = Arc::new(Hanging::default());
+        let member = member(Arc::clone(&meta), address.clone());
+        let (reach, zones) = (Arc::new(Tcp), BTreeMap::new());
+        let ground = MemberEnvironment { reach, drive: Drive::Thread, zones };
+        let (incoming, shutdown) = (TcpListenerStream::new(listener), CancellationToken::new());
+        let server = tokio::spawn(serve(member, ground, incoming, shutdown.clone()));
+        // The first ones come before it leads.
+        let (up, stream) = awaited("a stream that a leader serves", async || {
+            let (up, mut stream) = open(&address, 1).await;
+            let told = stream.message().await;
+            matches!(told, Ok(Some(_))).then_some((up, stream))
+        })
+        .await;
+        let silent = TcpStream::connect(&address).await.unwrap();
+        meta.set(true);
+        // Something to write down.
+        let other = open(&address, 2).await;
+        Self { address, meta, shutdown, server, stream, _others: Box::new((up, silent, other)) }
+    }
+
+    /// How the node's stream ends; `None` if it does not.
+    async fn end_of_stream(&mut self) -> Option<Result<(), Status>> {
+        let ends = async {
+            while self.stream.message().await?.is_some() {}
+            Ok(())
+        };
+        timeout(Duration::from_secs(60), ends).await.ok()
+    }
+
+    async fn end(self) {
+        self.meta.set(false);
+        self.shutdown.cancel();
+        self.server.await.unwrap().unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_leave_a_member_that_stands_still() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    let meta = Arc::new(Hanging::default());
-    let member = member(Arc::clone(&meta), address.clone());
-    let ground =
-        MemberEnvironment { reach: Arc::new(Tcp), drive: Drive::Thread, zones: BTreeMap::new() };
-    let shutdown = CancellationToken::new();
-    let server =
-        tokio::spawn(serve(member, ground, TcpListenerStream::new(listener), shutdown.clone()));
-    // The first ones come before it leads.
-    let (_up, mut stream) = awaited("a stream that a leader serves", async || {
-        let (up, mut stream) = open(&address, 1).await;
-        let told = stream.message().await;
-        matches!(told, Ok(Some(_))).then_some((up, stream))
-    })
-    .await;
-    meta.set(true);
-    // Something to write down.
-    let _other = open(&address, 2).await;
-    let ends = async { while let Ok(Some(_)) = stream.message().await {} };
-    let ended = timeout(Duration::from_secs(60), ends).await;
-    meta.set(false);
-    ended.expect("the node would hear of no other leader");
-    shutdown.cancel();
-    server.await.unwrap().unwrap();
+    let mut member = Stalled::start().await;
+    let ended = member.end_of_stream().await;
+    member.end().await;
+    assert!(ended.is_some(), "the node would hear of no other leader");
+}
+
+/// A large state takes seconds to be written. The next leader would take all nodes for dead meanwhile.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_that_takes_long_to_end_sends_its_nodes_away_and_takes_no_new_ones() {
+    let mut member = Stalled::start().await;
+    member.shutdown.cancel();
+    let ended = member.end_of_stream().await;
+    let refused = async || TcpStream::connect(&member.address).await.err();
+    awaited("its port to be closed", refused).await;
+    member.end().await;
+    let said = ApiError::from_status(&ended.unwrap().unwrap_err()).unwrap();
+    assert_eq!(said.reason, Reason::ShuttingDown);
 }

@@ -6,6 +6,7 @@ use super::HEARTBEAT_TIMEOUT;
 use alloc::vec::Vec;
 use ashlar_types::limit::is_short_of_space;
 use ashlar_types::message::cluster::{NetworkUse, PathState, PeerEvidence, SearchTime, StoreState};
+use ashlar_types::pace::RESTART_AWAITED;
 use ashlar_types::{NodeId, StoreId, Time};
 use core::time::Duration;
 
@@ -27,6 +28,8 @@ pub struct NodeView {
     pub connected: bool,
     /// When the stream opened or closed last.
     pub connection_changed: Time,
+    /// Since when it has opened and closed, without a rest as long as a restart is waited for.
+    pub(crate) unsteady_since: Option<Time>,
     /// When the last heartbeat came.
     pub last_beat: Option<Time>,
     /// When it said anything last over its own stream.
@@ -60,6 +63,13 @@ pub struct NodeView {
 }
 
 impl NodeView {
+    /// Its stream has opened or closed.
+    pub(super) fn on_connection(&mut self, now: Time, connected: bool) {
+        let has_rested = now.since(self.connection_changed) >= RESTART_AWAITED;
+        self.unsteady_since = self.unsteady_since.filter(|_| !has_rested).or(Some(now));
+        (self.connected, self.connection_changed) = (connected, now);
+    }
+
     /// Whether both its ports refused the control plane after `since`.
     #[must_use]
     pub fn refused_since(&self, since: Time) -> bool {

@@ -174,6 +174,20 @@ fn a_node_that_leads_many_chunks_may_restart_without_an_election_that_nobody_wai
 }
 
 #[test]
+fn a_node_that_ends_after_each_start_is_waited_for_for_a_minute() {
+    let mut zone = led_by_the_dead(&[2_000]);
+    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    for round in 1..=6 {
+        zone.run(10_000);
+        zone.seen.on_connected(zone.now, NodeId(1));
+        zone.seen.on_disconnected(zone.now, NodeId(1));
+        zone.run(100);
+        zone.probe(1, REFUSED);
+        assert_eq!(elected(&zone).changes.is_empty(), round < 6, "round {round}");
+    }
+}
+
+#[test]
 fn no_node_is_waited_for_once_a_second_one_is_dead() {
     let mut zone = led_by_the_dead(&[2_000]);
     zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });

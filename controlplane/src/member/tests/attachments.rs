@@ -97,6 +97,23 @@ fn a_reader_gets_a_right_to_read_and_nothing_becomes_of_the_attachment() {
 }
 
 #[test]
+fn a_client_is_seen_to_be_silent_also_where_the_clock_of_the_zone_is_years_ahead() {
+    let mut world = World::new(10);
+    world.wall_ahead = 10 * 365 * 24 * 3_600_000;
+    world.settle();
+    world.create("v").unwrap();
+    world.wall_ahead = 0;
+    world.attach("v", "t").unwrap();
+    (0..100).for_each(|_| world.tick());
+    let request = v1::GetVolumeRequest { volume: "v".into(), ..Default::default() };
+    let Reply::GetVolume(reply) = world.ask(&Request::GetVolume(request)).unwrap() else {
+        panic!("another reply")
+    };
+    let unheard = reply.volume.unwrap().attachment.unwrap().unheard_millis;
+    assert!((5_000..10_000).contains(&unheard), "{unheard} ms");
+}
+
+#[test]
 fn a_client_that_calls_no_more_is_seen_to_be_silent() {
     let mut world = World::new(9);
     world.settle();

@@ -36,6 +36,17 @@ fn zone(chunks: u32) -> ZoneState {
     state
 }
 
+/// What the node says of a chunk that it knows.
+fn serving(config: &ChunkConfig) -> ReplicaReport {
+    ReplicaReport {
+        chunk: config.chunk,
+        replica: config.primary,
+        adopted: config.epoch,
+        generation: config.generation,
+        state: ReplicaState::Serving,
+    }
+}
+
 /// The chunks that the node is told of in so many messages, if it has said so much.
 fn told(due: &mut Due, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
     let mut chunks = Vec::new();
@@ -71,11 +82,8 @@ fn a_node_that_was_restarted_is_told_only_what_it_does_not_say_to_have_adopted()
     let report = |config: &ChunkConfig| {
         let is_missed = missed.contains(&config.chunk.index.0);
         ReplicaReport {
-            chunk: config.chunk,
-            replica: config.primary,
             adopted: if is_missed { Epoch(0) } else { config.epoch },
-            generation: config.generation,
-            state: ReplicaState::Serving,
+            ..serving(config)
         }
     };
     assert!(!seen.on_reports(&state, NodeId(1), state.configs().map(report).collect()));
@@ -85,6 +93,33 @@ fn a_node_that_was_restarted_is_told_only_what_it_does_not_say_to_have_adopted()
     let changed = state.configs().next().unwrap().chunk;
     due.configs.insert(changed);
     assert_eq!(told(&mut due, &state, &seen, 1), [0], "it may have been told before it said so");
+}
+
+#[test]
+fn a_node_with_many_replicas_is_told_no_further_than_it_has_reported_until_it_reports_no_more() {
+    let (mut state, mut seen) = (zone(1_000), Observations::new(Time::ZERO));
+    commit(&mut state, [creation(2, 1_000), creation(3, 5)]);
+    let at = Time::from_millis;
+    let mut due = Due::for_new_stream(at(0), &state, NodeId(1));
+    assert_eq!(told(&mut due, &state, &seen, 100), [0_u32; 0]);
+    due.configs.insert(state.configs().last().unwrap().chunk);
+    assert_eq!(told(&mut due, &state, &seen, 100), [4], "what changes waits for no report");
+    // The last volume was made while it was away, and so were two other replicas.
+    for (volume, lacks, millis) in [(1, 7, 1_000), (2, 300, 2_000)] {
+        let is_held = |config: &&ChunkConfig| {
+            config.chunk.volume.uuid == volume && config.chunk.index.0 != lacks
+        };
+        let reports: Vec<_> = state.configs().filter(is_held).map(serving).collect();
+        due.on_time(at(millis));
+        due.on_reports(at(millis), &reports);
+        assert!(!seen.on_reports(&state, NodeId(1), reports));
+        assert_eq!(told(&mut due, &state, &seen, 100), [lacks]);
+    }
+    due.on_time(at(3_499));
+    assert_eq!(told(&mut due, &state, &seen, 100), [0_u32; 0]);
+    due.on_time(at(3_500));
+    assert_eq!(told(&mut due, &state, &seen, 100), [0, 1, 2, 3, 4]);
+    assert!(due.is_empty());
 }
 
 /// Acknowledgements of writes take the same way, which may have 10 Mbit/s.

@@ -166,6 +166,18 @@ fn a_zone_with_all_its_volumes_refuses_another_one_also_in_a_dry_run() {
 }
 
 #[test]
+fn a_zone_refuses_by_name_what_would_make_it_more_than_a_million_chunks() {
+    let mut world = World::new(96);
+    world.settle();
+    world.create("v").unwrap();
+    let member = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
+    let left = 1_000_000 - u32::try_from(member.state.configs().count()).unwrap();
+    member.check_size_of_zone(0, left).unwrap();
+    let refused = member.check_size_of_zone(0, left + 1).unwrap_err();
+    assert_eq!(refused.reason, Reason::VolumeLimitExceeded);
+}
+
+#[test]
 fn a_zone_takes_256_nodes() {
     let mut world = World::new(94);
     world.settle();

@@ -9,10 +9,10 @@ impl World {
         let now = self.now().time;
         let (served, comes) = match input {
             Input::Raft { peer, bytes } => {
-                let served = raft.serve(now, [RaftInput::Message { peer, bytes }], false);
+                let served = raft.serve([RaftInput::Message { peer, bytes, came: now }], false);
                 (served, served == Served::News && self.dice.chance(2, 3))
             }
-            Input::Tick => (raft.serve(now, [], true), self.dice.chance(4, 5)),
+            Input::Tick => (raft.serve([], true), self.dice.chance(4, 5)),
             other => return Some(other),
         };
         self.collect(id);
@@ -33,7 +33,7 @@ impl World {
         self.millis += TICK_MILLIS;
         for id in 1..=3 {
             let Some(member) = &self.hosts[&id].member else { continue };
-            member.raft.serve(self.now().time, [], true);
+            member.raft.serve([], true);
             self.collect(id);
             if id != busy {
                 self.feed(id, Input::Tick);
@@ -41,7 +41,8 @@ impl World {
         }
         while let Some((peer, to, bytes)) = self.wire.pop_front() {
             let Some(member) = &self.hosts[&to].member else { continue };
-            member.raft.serve(self.now().time, [RaftInput::Message { peer, bytes }], false);
+            let now = self.now().time;
+            member.raft.serve([RaftInput::Message { peer, bytes, came: now }], false);
             self.collect(to);
         }
     }
@@ -73,6 +74,29 @@ fn a_leader_leads_on_while_its_member_is_busy_and_not_for_ever() {
     }
     assert!(!world.status(leader).is_leader, "nobody would decide anything");
     world.create("x").unwrap();
+}
+
+#[test]
+fn what_is_sent_while_raft_waits_for_the_disk_follows_the_role() {
+    let mut world = apart(54);
+    let receivers = |world: &World, id: u64| {
+        let keep_alives = world.hosts[&id].member.as_ref().unwrap().raft.keep_alives();
+        let sent = Mutex::new(BTreeSet::new());
+        for _ in 0..3 {
+            keep_alives.look(|to, _| {
+                sent.lock().unwrap().insert(to);
+            });
+        }
+        sent.into_inner().unwrap()
+    };
+    let leader = world.serving().unwrap();
+    let [one, other] = [1 + leader % 3, 1 + (leader + 1) % 3];
+    assert_eq!(receivers(&world, leader), [one, other].into());
+    assert_eq!(receivers(&world, one), [leader].into());
+    world.crash(leader);
+    world.crash(other);
+    (0..40).for_each(|_| world.tick_without(leader));
+    assert_eq!(receivers(&world, one), [].into(), "it has given that leader up");
 }
 
 #[test]
@@ -111,6 +135,23 @@ fn a_replaced_leader_that_has_not_heard_of_it_does_not_call_its_state_new() {
     let Some(Ok(Reply::GetVolume(reply))) = world.answers.remove(&call) else { panic!() };
     let behind = reply.revision.unwrap().behind_millis.unwrap();
     assert!(behind >= 4_000, "{behind} ms, and another one has led for 5 s");
+    assert_eq!(raft.confirm_lead(), None, "the others would refuse the question with a warning");
+}
+
+#[test]
+fn answers_that_have_waited_for_a_leader_do_not_tell_it_that_it_still_leads() {
+    let mut world = apart(55);
+    let leader = world.serving().unwrap();
+    let raft = world.hosts[&leader].member.as_ref().unwrap().raft.clone();
+    let (peer, came) = (1 + leader % 3, world.now().time);
+    let keep_alives = world.hosts[&peer].member.as_ref().unwrap().raft.keep_alives();
+    world.millis += 5_000;
+    for _ in 0..3 {
+        keep_alives.look(|_, message| {
+            raft.serve([RaftInput::Message { peer, bytes: message.into_bytes(), came }], false);
+        });
+    }
+    assert!(raft.voters_heard().contains(&(peer, Some(came))));
 }
 
 #[test]
@@ -126,12 +167,12 @@ fn a_member_proposes_nothing_in_a_term_that_it_has_not_heard_of() {
     for tick in 0..100 {
         world.millis += TICK_MILLIS;
         let now = world.now().time;
-        raft(&world, next).serve(now, [], true);
-        raft(&world, other).serve(now, [], tick < 10);
+        raft(&world, next).serve([], true);
+        raft(&world, other).serve([], tick < 10);
         world.collect(next);
         while let Some((peer, to, bytes)) = world.wire.pop_front() {
             if [next, other].contains(&to) {
-                raft(&world, to).serve(now, [RaftInput::Message { peer, bytes }], false);
+                raft(&world, to).serve([RaftInput::Message { peer, bytes, came: now }], false);
                 world.collect(to);
             }
         }
