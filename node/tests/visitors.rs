@@ -268,7 +268,7 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
     let zone = Zone::start(18, 1);
-    let [primary, _] = ports(&zone);
+    let [primary, replication] = ports(&zone);
     let mut open = vec![Client::open(primary)];
     let refusal = loop {
         let mut client = Client::connect(primary);
@@ -279,6 +279,8 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
         assert!(open.len() <= 1_024, "more connections than a node has room for");
     };
     assert_eq!((open.len(), refusal), (1_024, HelloRefusal::Full));
+    let other = Client::connect(replication).greet(&hello(as_node(9, Network::Replication)));
+    assert!(matches!(other, HelloReply::Welcome { .. }), "it has its own places: {other:?}");
     drop(open);
     until("a place", || {
         let reply = Client::connect(primary).greet(&hello(as_client(1)));

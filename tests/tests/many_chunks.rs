@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use ashlar_proto::v1;
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::{sized, wait};
+use ashlar_tests::{is_night, sized, wait};
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS_MAX};
 
 use api::{Api, run};
@@ -30,6 +30,8 @@ const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
 const CAPACITY_BYTES: u64 = 64 << 40;
 /// As in an installation. With the 30 s of `dev`, other nodes would make replicas that are about to return.
 const READOPT_WINDOW_SECONDS: u64 = 600;
+/// As in an installation, too.
+const JOURNAL_BYTES: u64 = 256 << 20;
 /// How long a node is away: longer than every time-out.
 const AWAY: Duration = Duration::from_secs(6);
 /// How names of volumes begin that are deleted soon.
@@ -47,9 +49,22 @@ fn empty_zone(nodes: usize) -> Cluster {
     cluster
 }
 
+/// Empties nodes, so that their next start makes stores with such a journal.
+fn set_journal(cluster: &Cluster, nodes: &[&str], bytes: u64) {
+    cluster.must(&[&["dev", "stop"], nodes].concat());
+    for node in nodes {
+        wait::until("the node to end", within(), || cluster.pid(node).is_none().then_some(()));
+        cluster.configure(node, "journal_bytes", bytes);
+        std::fs::remove_dir_all(cluster.folder().join("data").join(node)).unwrap();
+    }
+}
+
 /// A zone whose nodes have room for very many replicas.
 fn large_zone() -> Cluster {
     let cluster = empty_zone(NODES.len());
+    if is_night() {
+        set_journal(&cluster, &NODES, JOURNAL_BYTES);
+    }
     for node in NODES {
         cluster.configure(node, "readopt_window_seconds", READOPT_WINDOW_SECONDS);
     }

@@ -26,16 +26,16 @@ fn idle_load(cluster: &Cluster) -> f64 {
     each.max().unwrap().div_duration_f64(took)
 }
 
-/// Median and 99th percentile of writes of 4 KiB, one at a time.
-fn write(file: &Path) -> [Duration; 2] {
-    let count: u64 = sized(200, 10_000);
+/// Median, 99th percentile and longest of writes of 4 KiB, one at a time. At night they last for several checkpoints.
+fn write(file: &Path) -> [Duration; 3] {
+    let count: u64 = sized(200, 30_000);
     let writer = Writer::start(file, BLOCKS);
     wait::until("the writes", within(), || (writer.count() >= count).then_some(()));
     let seen = writer.finish();
     assert_eq!(seen.error, None);
     let mut times: Vec<Duration> = seen.times.iter().map(|(_, took)| *took).collect();
     times.sort_unstable();
-    [50, 99].map(|percent| times[times.len() * percent / 100])
+    [50, 99, 100].map(|percent| times[(times.len() - 1) * percent / 100])
 }
 
 fn print_row(what: &str, before: &str, with: &str) {
@@ -53,14 +53,15 @@ fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     let file = cluster.fuse_file("written");
     create_idle(&cluster, "few", if is_night() { 100 } else { 10 });
     let elections = Elections::watch(&cluster);
-    let (load_before, [median_before, most_before]) = (idle_load(&cluster), write(&file));
+    let (load_before, [median_before, most_before, longest_before]) =
+        (idle_load(&cluster), write(&file));
 
     let replicas: u64 = sized(100, 100_000);
     let began = Instant::now();
     create_idle(&cluster, "idle", replicas);
     let created = began.elapsed();
     elections.look(&cluster);
-    let (load, [median, most]) = (idle_load(&cluster), write(&file));
+    let (load, [median, most, longest]) = (idle_load(&cluster), write(&file));
     elections.look(&cluster);
     let restarted = return_of(&cluster, "node-1", Duration::ZERO);
     elections.look(&cluster);
@@ -75,6 +76,7 @@ fn a_zone_of_very_many_idle_chunks_keeps_its_leader_and_takes_its_nodes_back() {
     };
     print_time("a write of 4 KiB, median", Some(median_before), median);
     print_time("a write of 4 KiB, 99th percentile", Some(most_before), most);
+    print_time("a write of 4 KiB, longest", Some(longest_before), longest);
     print_time("until all replicas are created", None, created);
     print_time("from the start of a killed node until all are whole", None, restarted);
     print_time("the same after it was away for 6 s", None, returned);

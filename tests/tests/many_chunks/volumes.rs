@@ -9,7 +9,7 @@ use ashlar_tests::{sized, wait};
 use ashlar_types::limit::CHUNKS_AT_CREATION_MAX;
 
 use super::api::{Api, is_whole, run};
-use super::{CAPACITY_BYTES, NODES, empty_zone, large_zone, return_of, within};
+use super::{CAPACITY_BYTES, NODES, empty_zone, large_zone, return_of, set_journal, within};
 
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
 const VOLUMES_MAX: usize = 10_000;
@@ -84,13 +84,7 @@ fn memory_bytes(cluster: &Cluster, process: &str) -> u64 {
 fn nodes_with_the_smallest_journal_do_not_age_while_volumes_come_and_go() {
     let nodes = &NODES[..3];
     let cluster = empty_zone(nodes.len());
-    // A journal gets its size when its store is made.
-    cluster.must(&[&["dev", "stop"], nodes].concat());
-    for node in nodes {
-        wait::until("the node to end", within(), || cluster.pid(node).is_none().then_some(()));
-        cluster.configure(node, "journal_bytes", JOURNAL_BYTES_MIN);
-        fs::remove_dir_all(cluster.folder().join("data").join(node)).unwrap();
-    }
+    set_journal(&cluster, nodes, JOURNAL_BYTES_MIN);
     cluster.set_capacity(nodes, CAPACITY_BYTES, within());
     let members = cluster.members();
     let (parts, each): (u64, u64) = (sized(2, 10), sized(2, 100));

@@ -296,6 +296,19 @@ fn a_small_write_waits_for_its_part_of_a_long_zeroing_and_not_for_the_whole() {
 }
 
 #[test]
+fn a_trim_of_any_length_begins_with_64_parts_of_64_mib() {
+    let (mut bench, first) = Bench::new();
+    bench.done(&first);
+    bench.zone.core.settings.geometry = Geometry::new(8 << 40, 8 << 40).unwrap();
+    let sent = bench.submit(2, Io::Zero { offset: 0, len: 8 << 40 });
+    let blocks = |message: &DataMessage| match message {
+        DataMessage::Write { data, .. } => data.range.count as usize,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(sent.iter().map(blocks).collect::<Vec<_>>(), [(64 << 20) / BLOCK_SIZE; 64]);
+}
+
+#[test]
 fn many_long_zeroings_leave_room_for_other_requests() {
     let (mut bench, first) = Bench::new();
     bench.done(&first);
