@@ -23,7 +23,12 @@ impl Pace {
     /// So many a second, of which so many may begin at once.
     #[must_use]
     pub const fn new(per_second: u32, at_once: u32) -> Self {
-        let interval = Duration::from_nanos(1_000_000_000 / per_second as u64);
+        Self::every(Duration::from_nanos(1_000_000_000 / per_second as u64), at_once)
+    }
+
+    /// One in each interval, and so many at once.
+    #[must_use]
+    pub const fn every(interval: Duration, at_once: u32) -> Self {
         Self { interval, ahead: interval.saturating_mul(at_once), turn: Time::ZERO }
     }
 
@@ -38,6 +43,12 @@ impl Pace {
     pub fn left(&self, now: Time) -> usize {
         let room = (now + self.ahead).since(self.turn.max(now));
         usize::try_from(room.as_nanos() / self.interval.as_nanos().max(1)).unwrap_or(usize::MAX)
+    }
+
+    /// Whether one may begin if it takes the turn of one of so many later ones, which then wait for longer.
+    #[must_use]
+    pub fn may_borrow(&self, now: Time, turns: u32) -> bool {
+        self.left(now + self.interval.saturating_mul(turns)) > 0
     }
 
     /// So many begin.

@@ -8,17 +8,22 @@
 //!   After the loss of a node all replicas have something to do, and a tick that took longer than the time to the next
 //!   one would leave none for anything else;
 //! - a peer that is connected or falls silent puts the primaries there that its replicas follow (`shared.rs`). They may
-//!   be many, and have their turn.
+//!   be many, and have their turn. Just after a connection fewer do: one of the two nodes may have started, and has all
+//!   its terms to open first.
 //!
 //! In debug builds each tick checks that all others do rest.
 
 use crate::replica::{Replica, Replicas};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
-use ashlar_types::ChunkId;
+use ashlar_types::{ChunkId, Time};
+use core::time::Duration;
 
 /// Replicas that have their turn in one tick: some 3 ms of its 50, as none of them is in the processor's caches.
 const TURNS_MAX: usize = 1_024;
+/// The same for so long after a peer was connected.
+const TURNS_AFTER_LINK_MAX: usize = 256;
+const AFTER_LINK: Duration = Duration::from_secs(2);
 
 /// Where a replica stands on the agenda.
 #[derive(Clone, Copy, Debug, Default)]
@@ -44,6 +49,8 @@ pub(crate) struct Agenda {
     /// In the order in which they have their turn.
     turns: VecDeque<ChunkId>,
     all: bool,
+    /// Until when fewer have their turn.
+    yields_until: Time,
     /// Looks at replicas by all ticks, and at primaries for events that concern several.
     looks: u64,
 }
@@ -67,6 +74,11 @@ impl Agenda {
         self.all = true;
     }
 
+    /// A peer is connected.
+    pub(crate) fn on_link_up(&mut self, now: Time) {
+        self.yields_until = now + AFTER_LINK;
+    }
+
     /// Something has changed that the replica may have to react to, with many others.
     pub(crate) fn give_turn(&mut self, replica: &mut Replica) {
         if !replica.due.has_turn {
@@ -76,14 +88,15 @@ impl Agenda {
     }
 
     /// Takes out what this tick looks at, in order of chunk.
-    pub(crate) fn take(&mut self, replicas: &mut Replicas) -> Vec<ChunkId> {
+    pub(crate) fn take(&mut self, now: Time, replicas: &mut Replicas) -> Vec<ChunkId> {
         if core::mem::take(&mut self.all) {
             for replica in replicas.values_mut().filter(|replica| replica.may_be_due()) {
                 self.give_turn(replica);
             }
         }
         let mut due = core::mem::take(&mut self.next);
-        for chunk in self.turns.drain(..self.turns.len().min(TURNS_MAX)) {
+        let most = if now < self.yields_until { TURNS_AFTER_LINK_MAX } else { TURNS_MAX };
+        for chunk in self.turns.drain(..self.turns.len().min(most)) {
             if let Some(replica) = replicas.get_mut(&chunk) {
                 replica.due.has_turn = false;
             }

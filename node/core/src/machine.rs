@@ -264,6 +264,7 @@ impl DataCore {
                     self.leases.forget_peer(node);
                 }
                 self.peers.linked(now, node, network, process);
+                self.agenda.on_link_up(now);
                 if network == self.peers.via(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
                 } else {

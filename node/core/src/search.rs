@@ -3,12 +3,19 @@
 //! The control plane sets the limit. In a large interruption only chunks with a single replica left, or whose writes
 //! wait, may search. A node uses the limit that it was told last, and the full rate before that.
 //!
+//! Chunks that clients wait for may take some later turns at once: at one search a second, the tenth of them would
+//! otherwise wait for ten seconds.
+//!
 //! When the others may search again, by steps, that takes nothing from urgent chunks: they go on as often as before.
 
 use crate::search_times::SearchTimes;
+use crate::urgency::Urgency;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::pace::Pace;
 use ashlar_types::{ChunkId, Time};
+
+/// Turns that chunks may take early while clients wait for them.
+const BORROWED_MAX: u32 = 10;
 
 /// See the module.
 #[derive(Clone, Debug)]
@@ -56,9 +63,14 @@ impl Searches {
     }
 
     /// Whether one more search may begin now.
-    pub(crate) fn may(&self, now: Time, urgent: bool) -> bool {
-        let may_usual = || !self.only_urgent && self.usual.left(now) > 0;
-        self.pace.left(now) > 0 && (urgent || may_usual())
+    pub(crate) fn may(&self, now: Time, urgency: Urgency) -> bool {
+        match urgency {
+            Urgency::WritesWait => self.pace.may_borrow(now, BORROWED_MAX),
+            Urgency::Stuck | Urgency::SingleReplica => self.pace.left(now) > 0,
+            Urgency::Usual => {
+                !self.only_urgent && self.usual.left(now) > 0 && self.pace.left(now) > 0
+            }
+        }
     }
 
     /// A chunk searches, for the first time or again.
@@ -80,10 +92,10 @@ mod tests {
     fn in_ten_seconds(searches: &mut Searches, from: u64, urgent: bool) -> usize {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let chunk = ChunkId { volume, index: ChunkIndex(0) };
-        let mut begun = 0;
+        let (mut begun, urgency) = (0, if urgent { Urgency::Stuck } else { Urgency::Usual });
         for tick in 0..200 {
             let now = Time::from_millis(from + tick * 50);
-            while searches.may(now, urgent) {
+            while searches.may(now, urgency) {
                 searches.take(now, chunk, urgent);
                 begun += 1;
             }
@@ -103,6 +115,20 @@ mod tests {
         assert!((9..=11).contains(&in_ten_seconds(&mut searches, 30_000, true)));
         searches.set(Time::from_millis(41_000), SearchBudget::FULL);
         assert!((990..=1_011).contains(&in_ten_seconds(&mut searches, 41_000, false)));
+    }
+
+    #[test]
+    fn chunks_that_clients_wait_for_search_at_once_and_others_later_for_it() {
+        let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
+        let (chunk, now) = (ChunkId { volume, index: ChunkIndex(0) }, Time::from_millis(1_000));
+        let mut searches = Searches::default();
+        searches.set(now, SearchBudget { only_urgent: true, per_second: 1 });
+        while searches.may(now, Urgency::WritesWait) {
+            searches.take(now, chunk, true);
+        }
+        assert_eq!(searches.times.begun(), 11);
+        assert_eq!(in_ten_seconds(&mut searches, 1_000, true), 0);
+        assert!((9..=10).contains(&in_ten_seconds(&mut searches, 11_000, true)));
     }
 
     #[test]

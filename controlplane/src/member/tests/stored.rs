@@ -78,15 +78,15 @@ fn a_full_metadata_store_ends_no_member() {
 fn members_without_space_for_a_snapshot_go_on_and_write_it_when_there_is_some() {
     let mut world = large(66, 20);
     world.hosts.values().for_each(|host| host.snapshots.set_capacity(Some(100)));
-    (0..40).for_each(|number| drop(world.create(&format!("w{number}")).unwrap()));
-    assert!(leader(&world).log_entries() > 40);
+    (0..20).for_each(|number| drop(world.create(&format!("w{number}")).unwrap()));
+    assert!(leader(&world).log_entries() > 30);
     let is_unfinished = |name: &String| name.starts_with("unfinished");
     for host in world.hosts.values() {
         assert!(!ashlar_env::disk::Disk::list(&host.snapshots).unwrap().iter().any(is_unfinished));
         host.snapshots.set_capacity(None);
     }
     (0..220).for_each(|_| world.tick());
-    assert!(leader(&world).log_entries() < 30);
+    assert!(leader(&world).log_entries() < 25);
 }
 
 fn leader(world: &World) -> &Member {

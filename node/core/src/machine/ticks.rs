@@ -75,7 +75,7 @@ impl DataCore {
             // Their primaries propose to remove its replicas.
             self.with_followed_by(now, peer, out, |_, _, _| {});
         }
-        let due = self.agenda.take(&mut self.replicas);
+        let due = self.agenda.take(now, &mut self.replicas);
         let (replicas, mut common) = self.split(now, out);
         let (mut first, mut others) = (Vec::new(), Vec::new());
         let mut next_fills = VecDeque::new();

@@ -167,16 +167,15 @@ impl Primary {
         }
         let urgency = self.urgency(&durable.config);
         let (copy_blocks, fills_max) = (context.timing.copy_blocks, context.timing.fills_max);
-        let copies = self.copies_for(replica, durable.config.blocks, copy_blocks);
+        let is_small = self.lacks_little(replica, durable.config.blocks, copy_blocks);
         // Before the pieces are copied, for a fill that waits long for a place.
-        if !context.fills.has_place(urgency, (copies <= SMALL_COPIES_MAX).then_some(0), fills_max) {
+        if !context.fills.has_place(urgency, is_small.then_some(0), fills_max) {
             return;
         }
         let Some(missing) = self.missing_at(at, learner_start, durable, context) else { return };
         let FillPlan { pieces: missing, mut copied, complete_to } = missing;
         copied.by = learner_start;
-        let small = (missing.copies(copy_blocks) <= SMALL_COPIES_MAX)
-            .then(|| missing.blocks_read(durable.config.blocks));
+        let small = missing.fit(SMALL_COPIES_MAX).then(|| missing.blocks());
         let Some(place) = context.fills.take(urgency, small, fills_max) else { return };
         let (base, upto) = (self.committed, durable.last);
         assert!(base.term == self.term, "a fill starts in a term that is open");

@@ -32,6 +32,7 @@ mod repair;
 mod requests;
 mod resend;
 mod rest;
+mod search_backoff;
 mod silence;
 mod slow;
 mod space;

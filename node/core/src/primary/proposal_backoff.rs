@@ -73,22 +73,18 @@ impl ProposalBackoff {
         let before = self.0.take().filter(|last| last.is_still(change, known));
         let anew = Backoff::new(BackoffPolicy { first, max: WAIT_MAX });
         let mut backoff = before.map_or(anew, |last| last.backoff);
-        // Many volumes have a single chunk, with the same number.
-        let volume = u64::try_from(config.chunk.volume.uuid & u128::from(u64::MAX));
-        let salt = volume.unwrap_or_default() ^ salt(config, context);
-        let until = context.now + backoff.next_wait(dice(context.now, salt)).max(first);
+        let until = context.now + backoff.next_wait(dice(config, context)).max(first);
         self.0 = Some(Box::new(LastProposal { change: change.clone(), known, backoff, until }));
     }
 }
 
-/// Tells the chunks of a volume apart, and the primaries of a chunk.
-pub(super) fn salt(config: &ChunkConfig, context: &Context<'_>) -> u64 {
-    u64::from(config.chunk.index.0) ^ u64::from(context.me.node.0).rotate_left(16)
-}
-
-/// Many chunks may have lost a replica together, and a core has no random numbers: so the time and the chunk spread
-/// what their primaries do.
-pub(super) fn dice(now: Time, salt: u64) -> u64 {
-    let mixed = (now.as_nanos() ^ salt.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+/// Many chunks may have lost a replica together, and a core has no random numbers: so the time, the chunk and its primary
+/// spread what they do.
+pub(super) fn dice(config: &ChunkConfig, context: &Context<'_>) -> u64 {
+    // Many volumes have a single chunk, with the same number.
+    let volume = u64::try_from(config.chunk.volume.uuid & u128::from(u64::MAX)).unwrap_or_default();
+    let (index, node) = (u64::from(config.chunk.index.0), u64::from(context.me.node.0));
+    let salt = volume ^ index ^ node.rotate_left(16);
+    let mixed = (context.now.as_nanos() ^ salt.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed ^ (mixed >> 29)
 }

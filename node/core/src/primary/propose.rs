@@ -11,32 +11,25 @@
 //! A proposal that brings no later epoch is repeated after a while, since a time-out says nothing about its outcome:
 //! - a promotion, and whatever a client may wait for: as soon as an answer may have come;
 //! - everything else: ever more rarely, until something changes (`proposal_backoff.rs`);
-//! - searches for a new place: ever more rarely, and limited (section 7). Endless searches for space once brought a
+//! - searches for a new place: ever more rarely, and limited (`search_backoff.rs`). Endless searches for space once brought a
 //!   whole region down.
 
 use super::Primary;
 use super::choose::GivenUpLearners;
 use super::follower::Follower;
-use super::proposal_backoff::{ProposalBackoff, dice, salt};
+use super::proposal_backoff::{ProposalBackoff, dice};
+use super::search_backoff::SearchBackoff;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::machine::QUIET_CHANGES_AT_ONCE;
 use crate::outbox::Effect;
-use alloc::collections::VecDeque;
+use crate::urgency::Urgency;
 use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal, RemovalReason};
 use ashlar_types::pace::RESTART_AWAITED;
 use ashlar_types::{ChunkConfig, Epoch, ReplicaId, Time};
 use core::time::Duration;
-
-/// Backoff between searches that find no place (section 7).
-const SEARCH: BackoffPolicy =
-    BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(60) };
-/// Most searches of a chunk within [`SEARCHES_WITHIN`], whatever the dice say.
-const SEARCHES_MAX: usize = 12;
-const SEARCHES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Of the changes that nobody waits for, what others leave for chunks of which a single replica answers.
 const KEPT_FOR_LAST_REPLICAS: usize = 128;
@@ -50,17 +43,14 @@ struct Schedule {
 }
 
 /// When to propose.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Proposals {
     /// See [`is_removal`].
     removals: Schedule,
     /// All other changes.
     others: Schedule,
     degraded_since: Option<Time>,
-    search: Backoff,
-    search_at: Time,
-    /// The last searches, oldest first.
-    searches: VecDeque<Time>,
+    search: SearchBackoff,
     /// Secondaries that were too slow.
     slow: Vec<SlowSecondary>,
     /// Learners that were given up since as many as are wanted were in sync.
@@ -79,23 +69,6 @@ struct SlowSecondary {
     since: Time,
     /// How often it came back and was too slow again.
     relapses: u32,
-}
-
-impl Default for Proposals {
-    fn default() -> Self {
-        Self {
-            removals: Schedule::default(),
-            others: Schedule::default(),
-            degraded_since: None,
-            search: Backoff::new(SEARCH),
-            search_at: Time::ZERO,
-            searches: VecDeque::new(),
-            slow: Vec::new(),
-            given_up: GivenUpLearners::default(),
-            hurried: None,
-            new_ways: 0,
-        }
-    }
 }
 
 impl Proposals {
@@ -125,24 +98,8 @@ impl Proposals {
     fn note_returned(&mut self, context: &Context<'_>) {
         let new_ways = context.peers.new_ways();
         if core::mem::replace(&mut self.new_ways, new_ways) != new_ways {
-            self.search.reset();
-            self.search_at = context.now;
+            self.search.end(context.now);
         }
-    }
-
-    fn may_search(&self, now: Time) -> bool {
-        let used_up = self.searches.len() >= SEARCHES_MAX
-            && self.searches.front().is_some_and(|at| now.since(*at) <= SEARCHES_WITHIN);
-        now >= self.search_at && !used_up
-    }
-
-    /// Notes a search.
-    fn searched(&mut self, now: Time, salt: u64, retry: Duration) {
-        self.searches.push_back(now);
-        if self.searches.len() > SEARCHES_MAX {
-            self.searches.pop_front();
-        }
-        self.search_at = now + self.search.next_wait(dice(now, salt)).max(retry);
     }
 
     /// Notes that a secondary was too slow. A repeated proposal is no relapse; one after a rest is.
@@ -257,7 +214,7 @@ impl Primary {
         let (chunk, epoch, proposer) = (config.chunk, config.epoch, durable.replica);
         if change == Change::SeekLearner {
             context.searches.take(now, chunk, self.urgency(config).is_urgent());
-            self.proposals.searched(now, salt(config, context), retry);
+            self.proposals.search.take(now, dice(config, context), retry);
         } else {
             self.proposals.schedule_mut(&change).again.note(&change, config, context);
         }
@@ -403,9 +360,9 @@ impl Primary {
     /// A stale replica that is back and has room, or, after the re-adoption window, a new place.
     fn wanted_replica(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Change> {
         let config = &durable.config;
-        let urgent = self.urgency(config).is_urgent();
+        let (now, urgency) = (context.now, self.urgency(config));
         if !context.timing.prefers_former {
-            return context.searches.may(context.now, urgent).then_some(Change::SeekLearner);
+            return context.searches.may(now, urgency).then_some(Change::SeekLearner);
         }
         let back = self.best_of_returned(config, context);
         let readopt = back.map(|replica| Change::ReadoptStale { replica });
@@ -420,10 +377,11 @@ impl Primary {
             .is_some_and(|since| context.now.since(since) >= context.timing.readopt_window);
         // A replica whose node has come back without it is not waited for (design.md section 7).
         let none_returns = !config.stale.iter().any(|(replica, _)| may_return(*replica, context));
-        let wanted =
-            urgent || (!self.proposals.only_slow(config, context) && (waited || none_returns));
-        let may =
-            || self.proposals.may_search(context.now) && context.searches.may(context.now, urgent);
+        let wanted = urgency.is_urgent()
+            || (!self.proposals.only_slow(config, context) && (waited || none_returns));
+        // Only on turns that no other chunk needs more.
+        let hurries = urgency == Urgency::WritesWait && context.searches.may(now, Urgency::Usual);
+        let may = || self.proposals.search.may(now, hurries) && context.searches.may(now, urgency);
         // One whose store is full cannot be filled now, and one that was given up was silent or slow: they are taken
         // back if no other home is to be had.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }

@@ -24,7 +24,7 @@ impl Replica {
         self.absent.retain(|lacks| may_return(lacks.replica()));
         for replica in config.in_sync.iter().filter(|replica| next.is_sound_stale(**replica)) {
             let mut lacks =
-                MissedWrites::seen_by_secondary(*replica, self.durable.committed, config, context);
+                MissedWrites::seen_by_secondary(*replica, self.durable.committed, context);
             self.durable.uncommitted.iter().for_each(|entry| lacks.note(entry.range));
             self.absent.push(lacks);
         }

@@ -51,6 +51,7 @@ fn writes_wait_for_no_large_state_however_large_the_journal_is() {
     }
     rig.checkpoint().unwrap();
     assert!(state_end(&rig).is_some_and(|end| end.whole < 8 << 20));
+    assert!(rig.parts.applier.state_files.reserved >= 16 << 20, "as if it had outgrown an eighth");
 }
 
 #[test]

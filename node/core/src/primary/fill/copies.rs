@@ -36,7 +36,7 @@ const SPARSE_SURVEY_BLOCKS_MAX: u32 = 1 << 20;
 /// How much longer each of them is than the one before.
 const SPARSE_SURVEY_GROWTH: u32 = 8;
 /// Most short copies that are under way in the place of one of full length.
-const SHORT_COPIES_MAX: u32 = 8;
+pub(super) const SHORT_COPIES_MAX: u32 = 8;
 /// How long an answer may take at first, in stalls: 2 s by default. Disks under load take a second for a sync.
 const ANSWER_STALLS: u32 = 4;
 
@@ -209,6 +209,10 @@ impl Primary {
         let window = copies_max.saturating_mul(copy_blocks);
         let mut room = window.saturating_sub(fill.copies.weight(copy_blocks));
         while room > 0 {
+            if fill.place.is_awaited() {
+                // Clients wait: time counts for more than bytes.
+                fill.missing.close_first_gaps();
+            }
             let known = fill.known_data.pop_front();
             let next = || fill.missing.take(fill.survey_blocks, durable.config.blocks);
             let Some(range) = known.or_else(next) else { return };

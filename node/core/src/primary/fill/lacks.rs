@@ -12,7 +12,7 @@
 //!   of them, and its position would not show that.
 //! - The record is in memory. It is lost with a restart of the primary, and with another election.
 
-use super::{Fill, Pieces};
+use super::{Fill, Pieces, SMALL_COPIES_MAX};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
@@ -64,20 +64,15 @@ pub(in crate::primary) fn at_election(
         .filter(|(_, info)| !info.suspect && info.last_in_sync.next() >= config.elected);
     for (replica, _) in left_now {
         noted.retain(|lacks| lacks.replica != *replica);
-        noted.push(MissedWrites::of(*replica, None, config, context));
+        noted.push(MissedWrites::of(*replica, None, context));
     }
     noted
 }
 
 impl MissedWrites {
     /// Nothing yet.
-    fn of(
-        replica: ReplicaId,
-        complete_to: Option<Lsn>,
-        config: &ChunkConfig,
-        context: &Context<'_>,
-    ) -> Self {
-        let pieces = Pieces::none(config.blocks, context.timing.copy_blocks);
+    fn of(replica: ReplicaId, complete_to: Option<Lsn>, context: &Context<'_>) -> Self {
+        let pieces = Pieces::none(context.timing.copy_blocks);
         let copied = Copied { by: StartNumber(0), pieces: pieces.clone() };
         Self { replica, by_secondary: false, complete_to, pieces, copied }
     }
@@ -86,10 +81,9 @@ impl MissedWrites {
     pub(crate) fn seen_by_secondary(
         replica: ReplicaId,
         complete_to: Lsn,
-        config: &ChunkConfig,
         context: &Context<'_>,
     ) -> Self {
-        Self { by_secondary: true, ..Self::of(replica, Some(complete_to), config, context) }
+        Self { by_secondary: true, ..Self::of(replica, Some(complete_to), context) }
     }
 
     pub(crate) const fn replica(&self) -> ReplicaId {
@@ -130,7 +124,7 @@ impl Primary {
         let is_left = |replica: ReplicaId| config.is_sound_stale(replica);
         for follower in self.followers.iter().filter(|f| f.in_sync && is_left(f.replica)) {
             let complete_to = (follower.acked.term == self.term).then_some(follower.acked);
-            let mut lacks = MissedWrites::of(follower.replica, complete_to, config, context);
+            let mut lacks = MissedWrites::of(follower.replica, complete_to, context);
             for write in self.after(follower.acked) {
                 lacks.pieces.note(write.data.range);
             }
@@ -151,10 +145,11 @@ impl Primary {
         Some(self.lacks.iter().find(known)?.pieces.blocks())
     }
 
-    /// About how many copies a learner needs, if it is as is believed here.
-    pub(super) fn copies_for(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> u32 {
+    /// Whether the fill of a learner is small, if it is as is believed here.
+    pub(super) fn lacks_little(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> bool {
         let known = self.lacks.iter().find(|lacks| lacks.replica == learner);
-        known.map_or(blocks.div_ceil(copy_blocks.max(1)), |lacks| lacks.pieces.copies(copy_blocks))
+        let is_short = blocks <= SMALL_COPIES_MAX * copy_blocks;
+        known.map_or(is_short, |lacks| lacks.pieces.fit(SMALL_COPIES_MAX))
     }
 
     /// What a learner lacks, from its own history and the record here.
@@ -180,9 +175,8 @@ impl Primary {
                 return Some(FillPlan { pieces, copied: lacks.copied.clone(), complete_to });
             }
         }
-        let config = &durable.config;
         let MissedWrites { mut pieces, copied, .. } =
-            MissedWrites::of(follower.replica, None, config, context);
+            MissedWrites::of(follower.replica, None, context);
         pieces.note(BlockRange::new(0, durable.config.blocks));
         Some(FillPlan { pieces, copied, complete_to: Some(Lsn::ZERO) })
     }

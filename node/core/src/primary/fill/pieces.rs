@@ -1,33 +1,44 @@
-//! A bitmap of the parts of a chunk that are to be copied, with one bit per piece of some blocks. With ranges alone,
-//! small writes all over a chunk would lead to a copy of everything.
+//! A bitmap of the parts of a chunk that are to be copied. With ranges alone, small writes all over a chunk would lead
+//! to a copy of everything.
+//!
+//! It has a bit for each block, so that a replica that returns gets no more than was written. Only words with a bit set
+//! are kept. Where even these are too many, a bit stands for a piece of several blocks.
 
-use alloc::vec::Vec;
+use super::copies::SHORT_COPIES_MAX;
+use alloc::collections::BTreeMap;
 use ashlar_types::BlockRange;
-use core::iter;
 
 /// Pieces of a word.
 const WORD: u32 = u64::BITS;
-/// Most pieces of a chunk, unless they would be longer than a copy: 512 bytes for each replica that is away of
-/// a chunk of 64 MiB.
-const PIECES_MAX: u32 = 1 << 12;
-/// Small gaps between wanted pieces are copied too, up to this part of a copy: a separate copy would cost more.
-const GAP_OF_COPY: u32 = 8;
+/// Most words, unless pieces would be longer than a copy: all of a chunk of 1 GiB, in some 100 KB.
+const WORDS_MAX: usize = 1 << 12;
+/// The same for one range. No write is so long; a trim of a whole volume, or a full copy, must cost little.
+const WORDS_OF_RANGE_MAX: u32 = 16;
 
 /// A set of pieces of a chunk, each of some blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::primary) struct Pieces {
-    /// Blocks of a piece.
+    /// Blocks of a piece: a power of two.
     size: u32,
-    /// Pieces between others that are taken with them.
-    gap_max: u32,
-    bits: Vec<u64>,
+    copy_blocks: u32,
+    /// By their number. None of them is 0.
+    words: BTreeMap<u32, u64>,
+}
+
+/// So many bits of a word, at least one, from a certain one on.
+const fn bits(from: u32, count: u32) -> u64 {
+    u64::MAX >> (WORD - count) << from
+}
+
+/// How many groups of set bits a word has.
+const fn runs(word: u64) -> u32 {
+    (word & !(word << 1)).count_ones()
 }
 
 impl Pieces {
-    /// None of a chunk of so many blocks, of which copies have `copy_blocks`.
-    pub(in crate::primary) fn none(chunk_blocks: u32, copy_blocks: u32) -> Self {
-        let size = (chunk_blocks / PIECES_MAX).clamp(1, copy_blocks.max(1));
-        Self { size, gap_max: copy_blocks / GAP_OF_COPY / size, bits: Vec::new() }
+    /// None, for copies of so many blocks.
+    pub(in crate::primary) fn none(copy_blocks: u32) -> Self {
+        Self { size: 1, copy_blocks: copy_blocks.max(1), words: BTreeMap::new() }
     }
 
     /// Takes in every piece that a range touches.
@@ -35,85 +46,93 @@ impl Pieces {
         let Some(last_block) = range.end().checked_sub(1).filter(|_| range.count > 0) else {
             return;
         };
+        self.coarsen_while(|pieces| range.count / pieces.size / WORD > WORDS_OF_RANGE_MAX);
         let (first, last) = (range.first / self.size, last_block / self.size);
-        let (from, to) = ((first / WORD) as usize, (last / WORD) as usize);
-        if self.bits.len() <= to {
-            self.bits.resize(to + 1, 0);
+        for at in first / WORD..=last / WORD {
+            let (from, to) = (first.max(at * WORD), last.min(at * WORD + (WORD - 1)));
+            *self.words.entry(at).or_default() |= bits(from % WORD, to - from + 1);
         }
-        for (word, at) in self.bits.iter_mut().zip(0..).take(to + 1).skip(from) {
-            let behind = if at == from { u64::MAX << (first % WORD) } else { u64::MAX };
-            let before = if at == to { u64::MAX >> (WORD - 1 - last % WORD) } else { u64::MAX };
-            *word |= behind & before;
-        }
+        self.coarsen_while(|pieces| pieces.words.len() > WORDS_MAX);
     }
 
-    /// Takes in all of another set, with pieces of the same size.
+    /// Takes in all of another set.
     pub(in crate::primary) fn join(&mut self, other: &Self) {
-        if self.bits.len() < other.bits.len() {
-            self.bits.resize(other.bits.len(), 0);
+        let mut other = other.clone();
+        self.coarsen_while(|pieces| pieces.size < other.size);
+        other.coarsen_while(|pieces| pieces.size < self.size);
+        assert!(self.size == other.size, "sets for copies of different lengths");
+        for (at, word) in other.words {
+            *self.words.entry(at).or_default() |= word;
         }
-        self.bits.iter_mut().zip(&other.bits).for_each(|(word, more)| *word |= more);
+        self.coarsen_while(|pieces| pieces.words.len() > WORDS_MAX);
+    }
+
+    /// Makes pieces twice as long, again and again, while they fit into a copy.
+    fn coarsen_while(&mut self, is_too_fine: impl Fn(&Self) -> bool) {
+        while self.size <= self.copy_blocks / 2 && is_too_fine(self) {
+            self.size *= 2;
+            for (at, word) in core::mem::take(&mut self.words) {
+                let pairs = (0..WORD / 2).filter(|pair| word & bits(2 * pair, 2) != 0);
+                let half: u64 = pairs.map(|pair| bits(pair, 1)).sum();
+                *self.words.entry(at / 2).or_default() |= half << (at % 2 * WORD / 2);
+            }
+        }
     }
 
     pub(in crate::primary) fn is_empty(&self) -> bool {
-        self.bits.iter().all(|word| *word == 0)
+        self.words.is_empty()
     }
 
     /// How many blocks they have.
     pub(in crate::primary) fn blocks(&self) -> u32 {
-        let count: u32 = self.bits.iter().map(|word| word.count_ones()).sum();
+        let count: u32 = self.words.values().map(|word| word.count_ones()).sum();
         count.saturating_mul(self.size)
     }
 
-    fn has(&self, piece: u32) -> bool {
-        self.bits.get((piece / WORD) as usize).is_some_and(|word| word >> (piece % WORD) & 1 == 1)
+    /// Whether they take no longer than about so many copies of full length.
+    pub(in crate::primary) fn fit(&self, copies: u32) -> bool {
+        let shortest = self.copy_blocks.div_ceil(SHORT_COPIES_MAX);
+        let mut left = copies.saturating_mul(self.copy_blocks);
+        self.words.values().all(|word| {
+            let weight = (word.count_ones() * self.size).max(runs(*word) * shortest);
+            left.checked_sub(weight).map(|rest| left = rest).is_some()
+        })
     }
 
-    /// About how many copies they take.
-    pub(in crate::primary) fn copies(&self, copy_blocks: u32) -> u32 {
-        let of_word = |word: &u64| (word.count_ones() * self.size).div_ceil(copy_blocks.max(1));
-        self.bits.iter().map(of_word).sum()
-    }
-
-    /// How many blocks are read for them, with the gaps that are taken along.
-    pub(in crate::primary) fn blocks_read(&self, chunk_blocks: u32) -> u32 {
-        let mut rest = self.clone();
-        iter::from_fn(|| rest.take(chunk_blocks, chunk_blocks)).map(|range| range.count).sum()
-    }
-
-    /// How many pieces follow each other from there on, with small gaps.
-    fn run(&self, first: u32, count_max: u32) -> u32 {
-        let (mut count, mut gap) = (0, 0);
-        for nth in 0..count_max {
-            if self.has(first + nth) {
-                (count, gap) = (nth + 1, 0);
-            } else if gap == self.gap_max {
-                break;
-            } else {
-                gap += 1;
-            }
+    /// Takes in the gaps between the first ones, where one long copy is faster than the short ones.
+    pub(in crate::primary) fn close_first_gaps(&mut self) {
+        let Some(word) = self.words.values_mut().next() else { return };
+        let span = WORD - word.leading_zeros() - word.trailing_zeros();
+        if runs(*word) * self.copy_blocks.div_ceil(SHORT_COPIES_MAX) >= span * self.size {
+            *word = bits(word.trailing_zeros(), span);
         }
-        count
     }
 
-    /// Takes out the first ones that (nearly) follow each other: at most `blocks_max` blocks, and none behind
-    /// the end of the chunk.
+    /// Takes out the first ones that follow each other: at most `blocks_max` blocks, and none behind the end of the
+    /// chunk.
     pub(in crate::primary) fn take(
         &mut self,
         blocks_max: u32,
         chunk_blocks: u32,
     ) -> Option<BlockRange> {
-        let (at, word) =
-            self.bits.iter().zip(0_u32..).find_map(|(w, at)| (*w != 0).then_some((at, *w)))?;
-        let first = at * WORD + word.trailing_zeros();
-        let count = self.run(first, (blocks_max / self.size).max(1));
-        for piece in first..first + count {
-            if let Some(word) = self.bits.get_mut((piece / WORD) as usize) {
-                *word &= !(1 << (piece % WORD));
+        let (at, word) = self.words.first_key_value()?;
+        let (first, most) = (at * WORD + word.trailing_zeros(), (blocks_max / self.size).max(1));
+        let mut next = first;
+        while let Some(mut word) =
+            self.words.first_entry().filter(|word| *word.key() == next / WORD)
+        {
+            let count = (word.get() >> (next % WORD)).trailing_ones().min(most - (next - first));
+            if count == 0 {
+                break;
             }
+            *word.get_mut() &= !bits(next % WORD, count);
+            if *word.get() == 0 {
+                word.remove();
+            }
+            next += count;
         }
         let first_block = first * self.size;
-        let blocks = (count * self.size).min(chunk_blocks.checked_sub(first_block)?);
+        let blocks = ((next - first) * self.size).min(chunk_blocks.checked_sub(first_block)?);
         Some(BlockRange::new(first_block, blocks))
     }
 }
@@ -121,10 +140,27 @@ impl Pieces {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use alloc::collections::BTreeSet;
+    use alloc::vec::Vec;
+    use core::iter;
+
+    /// So many blocks all over a chunk, and the set of them.
+    fn scattered(count: u32, chunk_blocks: u32) -> (BTreeSet<u32>, Pieces) {
+        let block = |nth: u32| nth.wrapping_mul(2_654_435_761).rotate_left(13) % chunk_blocks;
+        let (blocks, mut pieces) =
+            ((0..count).map(block).collect::<BTreeSet<_>>(), Pieces::none(64));
+        blocks.iter().for_each(|at| pieces.note(BlockRange::new(*at, 1)));
+        (blocks, pieces)
+    }
+
+    fn taken(mut pieces: Pieces, chunk_blocks: u32) -> BTreeSet<u32> {
+        let ranges = iter::from_fn(|| pieces.take(4_096, chunk_blocks));
+        ranges.flat_map(|range| range.first..range.end()).collect()
+    }
 
     #[test]
     fn every_piece_that_was_touched_is_taken_once() {
-        let mut pieces = Pieces { size: 4, gap_max: 0, bits: Vec::new() };
+        let mut pieces = Pieces { size: 4, ..Pieces::none(64) };
         assert!(pieces.is_empty() && pieces.take(64, 1_000).is_none());
         pieces.note(BlockRange::new(5, 1));
         pieces.note(BlockRange::new(250, 20));
@@ -139,25 +175,50 @@ mod tests {
 
     #[test]
     fn a_whole_chunk_ends_where_it_ends() {
-        let mut pieces = Pieces::none(1 << 24, 64);
-        pieces.note(BlockRange::new(0, 1 << 24));
-        assert_eq!((pieces.size, pieces.blocks()), (64, 1 << 24));
-        let taken = iter::from_fn(|| pieces.take(4_096, 1 << 24));
-        assert_eq!(taken.map(|range| u64::from(range.count)).sum::<u64>(), 1 << 24);
-        pieces.note(BlockRange::new(0, 16));
-        assert_eq!(pieces.take(64, 16), Some(BlockRange::new(0, 16)));
+        for (blocks, size) in [(1 << 14, 16), (1 << 31, 64)] {
+            let mut pieces = Pieces::none(64);
+            pieces.note(BlockRange::new(0, blocks));
+            assert_eq!((pieces.size, pieces.blocks()), (size, blocks));
+            let taken = iter::from_fn(|| pieces.take(4_096, blocks));
+            assert_eq!(taken.map(|range| u64::from(range.count)).sum::<u64>(), blocks.into());
+            pieces.note(BlockRange::new(0, 8));
+            assert_eq!(pieces.take(64, 8), Some(BlockRange::new(0, 8)));
+        }
     }
 
     #[test]
-    fn pieces_far_from_each_other_are_taken_alone() {
-        let blocks = 1 << 14;
-        let mut pieces = Pieces::none(blocks, 64);
-        let wanted = [5, 7, 19, 40, 300, 16_383];
-        wanted.into_iter().for_each(|at| pieces.note(BlockRange::new(at, 1)));
-        assert_eq!((pieces.blocks(), pieces.copies(64)), (5 * 4, 3));
-        let taken: Vec<BlockRange> = iter::from_fn(|| pieces.take(4_096, blocks)).collect();
-        let expected =
-            [(4, 16), (40, 4), (300, 4), (16_380, 4)].map(|(f, c)| BlockRange::new(f, c));
-        assert_eq!(taken, expected);
+    fn of_scattered_writes_exactly_their_blocks_are_taken() {
+        for (count, chunk_blocks) in [(800, 1 << 14), (50_000, 1 << 18), (4_000, 1 << 24)] {
+            let (blocks, pieces) = scattered(count, chunk_blocks);
+            assert!(taken(pieces, chunk_blocks) == blocks, "{count} of {chunk_blocks}");
+        }
+    }
+
+    #[test]
+    fn too_many_of_them_take_no_more_memory_and_none_is_lost() {
+        let ((many, coarse), (few, fine)) = (scattered(12_000, 1 << 22), scattered(99, 1 << 21));
+        assert!(coarse.size > 1 && coarse.words.len() <= WORDS_MAX);
+        for (mut one, other) in [(coarse.clone(), &fine), (fine.clone(), &coarse)] {
+            one.join(other);
+            let all = taken(one, 1 << 24);
+            assert!(all.is_superset(&many) && all.is_superset(&few) && all.len() < 1 << 20);
+        }
+    }
+
+    #[test]
+    fn only_small_gaps_are_closed() {
+        for (step, first) in [(2, 63), (20, 1)] {
+            let mut pieces = Pieces::none(64);
+            (0..64).step_by(step).for_each(|at| pieces.note(BlockRange::new(at, 1)));
+            pieces.close_first_gaps();
+            assert_eq!(pieces.take(64, 64).map(|range| range.count), Some(first), "{step}");
+        }
+    }
+
+    #[test]
+    fn a_short_copy_counts_as_an_eighth_of_a_long_one() {
+        let mut pieces = Pieces::none(64);
+        (0..32).for_each(|nth| pieces.note(BlockRange::new(nth * 5, 1)));
+        assert!(pieces.fit(4) && !pieces.fit(3));
     }
 }
