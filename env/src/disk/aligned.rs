@@ -4,16 +4,12 @@
 //! without a copy (`Bytes::from_owner`).
 #![allow(unsafe_code, reason = "std has no safe aligned allocation")]
 
-use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
+use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
 use super::IO_ALIGN;
-
-/// From this size on, a buffer asks for huge pages: a journal that is read at the start has 65,536 small ones, and each
-/// costs a page fault.
-const HUGE_BYTES_MIN: usize = 64 << 20;
 
 /// An owned byte buffer whose address is a multiple of [`IO_ALIGN`].
 pub struct AlignedBuf {
@@ -37,14 +33,8 @@ impl AlignedBuf {
         let rounded = len.max(1).next_multiple_of(IO_ALIGN);
         let layout = Layout::from_size_align(rounded, IO_ALIGN).expect("buffer length is in range");
         // SAFETY: the layout has a non-zero size.
-        let start = unsafe { alloc(layout) };
+        let start = unsafe { alloc_zeroed(layout) };
         let Some(start) = NonNull::new(start) else { handle_alloc_error(layout) };
-        if rounded >= HUGE_BYTES_MIN {
-            // SAFETY: whole pages that this buffer owns. It is advice, which changes no content and may fail.
-            unsafe { libc::madvise(start.as_ptr().cast(), rounded, libc::MADV_HUGEPAGE) };
-        }
-        // SAFETY: so many bytes were just allocated there.
-        unsafe { start.write_bytes(0, rounded) };
         Self { start, layout }
     }
 

@@ -214,6 +214,12 @@ impl GroupHead {
         (head.store == store).then_some((head, entries, crc))
     }
 
+    /// What a page claims that begins like a header. Every header that [`Self::open`] accepts is among these.
+    pub(crate) fn unchecked(page: &[u8]) -> Option<Self> {
+        let fields = page.strip_prefix(&GROUP_MAGIC)?.get(size_of::<u32>()..)?;
+        Self::parse(&mut Reader::new(fields)).ok()
+    }
+
     fn parse(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         let head_bytes = u32::get(from)?;
         let payload_blocks = u32::get(from)?;

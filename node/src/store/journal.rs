@@ -276,12 +276,12 @@ pub(crate) struct ReplayEnd {
 /// Reads the journal from `mark` on, and passes on its items in order. `is_known`: the state at
 /// `mark` is not in the journal.
 pub(crate) fn replay(
-    content: AlignedBuf,
+    content: Bytes,
     store: StoreId,
     (mark, is_known): (Mark, bool),
     to: &mut dyn Replayer,
 ) -> Result<ReplayEnd, OpenError> {
-    let ring = Ring { size: as_u64(content.len()), content: Bytes::from_owner(content), store };
+    let ring = Ring { size: as_u64(content.len()), content, store };
     let mut cursor = mark;
     let mut start = StartNumber(0);
     let mut trailing = Vec::new();
@@ -378,7 +378,7 @@ fn after(head: &GroupHead, crc: u32) -> Cursor {
     Cursor { end: head.position + head.len(), number: head.number + 1, chain: crc }
 }
 
-/// The whole journal in memory.
+/// The journal in memory, without groups before the one that the replay begins with (`scan.rs`).
 struct Ring {
     content: Bytes,
     size: u64,

@@ -31,6 +31,7 @@ mod place;
 mod reader;
 mod room;
 mod rot;
+mod scan;
 mod shared;
 mod suspects;
 mod threads;

@@ -22,20 +22,21 @@ use ashlar_types::{ChunkId, ReplicaId, StartNumber, StoreId};
 
 use super::apply::{Applier, write_superblock};
 use super::commit::Committer;
-use super::format::{PAGE, SLOT_BYTES, Superblock, Unreadable, VERSION, as_u64, as_usize};
+use super::format::{PAGE, SLOT_BYTES, Superblock, Unreadable, VERSION, as_u64};
 use super::journal::{Cursor, Journal, ReplayEnd, Replayed, Replayer, replay, wipe};
 use super::map::{SlotMap, slots_of};
 use super::outgrown::{STATE, StateFiles, read_state};
 use super::overlay::Layer;
 use super::place::{Bits, Claims, add_claim, void_claims};
 use super::reader::Reader;
+use super::scan::groups_from;
 use super::shared::{Shared, note_record};
 use super::suspects::Suspects;
 use super::{OpenError, Owner, Reporter, StoreOptions};
 
 /// A period with several requests of 1 MiB must fit twice. Tests use a smaller one.
 const JOURNAL_BYTES_MIN: u64 = if cfg!(test) { 256 << 10 } else { 16 << 20 };
-/// Replay holds the whole journal in memory.
+/// Replay may hold most of the journal in memory.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
 
 const SUPER: &str = "super";
@@ -200,7 +201,11 @@ fn replay_journal(
     outgrown: Option<&DurableState>,
 ) -> Result<(Replay, ReplayEnd), OpenError> {
     let mut replayed = Replay { state: outgrown.cloned().unwrap_or_default(), ..Replay::default() };
-    let content = read_journal(file, sb.journal_bytes)?;
+    if file.size()? < sb.journal_bytes {
+        let why = "the file is truncated";
+        return Err(OpenError::Damaged { what: "journal", at: file.size()?, why });
+    }
+    let content = groups_from(file, sb.journal_bytes, (sb.store, sb.tail_number))?;
     let mark = Cursor { end: sb.tail, number: sb.tail_number, chain: sb.tail_chain };
     let end = replay(content, sb.store, (mark, outgrown.is_some()), &mut replayed)?;
     Ok((replayed, end))
@@ -389,16 +394,6 @@ fn check_owner(sb: &Superblock, owner: Owner) -> Result<(), OpenError> {
         zone: owner.zone,
         node: owner.node,
     })
-}
-
-fn read_journal(file: &dyn DiskFile, bytes: u64) -> Result<AlignedBuf, OpenError> {
-    if file.size()? < bytes {
-        let why = "the file is truncated";
-        return Err(OpenError::Damaged { what: "journal", at: file.size()?, why });
-    }
-    let mut content = AlignedBuf::zeroed(as_usize(bytes));
-    file.read_at(&mut content, 0)?;
-    Ok(content)
 }
 
 /// Writes the next start number to both copies, so that the loss of one does not bring back an old
