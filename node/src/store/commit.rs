@@ -33,6 +33,10 @@ const CHECKPOINT_PART: usize = 256 << 10;
 /// Most bytes of replica states in a checkpoint, however large the journal: all writes wait while they are written.
 const SHARE_MAX: u64 = 4 << 20;
 
+/// Records without content that end a period, unless there are so many replicas that a checkpoint costs more than to
+/// replay them. A million fit into a period, and each start of a node adds some for every replica.
+const SMALL_RECORDS_MAX: usize = 1 << 16;
+
 /// How much of a period may be written before the previous one is applied at all, in thousandths.
 const HEAD_START: u64 = 400;
 
@@ -66,6 +70,8 @@ pub(crate) struct Committer {
     written: JournalSeq,
     /// Where this period begins in the journal.
     period_start: u64,
+    /// Records without content in it.
+    pub(super) small_records: usize,
     /// Largest checkpoint that is written to the journal, in bytes.
     pub(super) share: u64,
     /// The same while there is no room elsewhere.
@@ -113,6 +119,7 @@ impl Committer {
             batch_placed: false,
             written: JournalSeq(0),
             period_start,
+            small_records: 0,
             share,
             share_at_need,
             outgrown,
@@ -219,6 +226,7 @@ impl Committer {
         self.write_group(&staged)?;
         for Queued { record, .. } in &self.batch {
             self.state.apply(record);
+            self.small_records += usize::from(record.content().is_none());
             // The state grows by less than four times the fields of a record.
             self.checkpoint_bound += 4 * as_u64(record_fields(record));
         }
@@ -313,13 +321,14 @@ impl Committer {
         }
     }
 
-    /// Closes the period if the journal is filling up or a checkpoint was requested. Returns the
-    /// end of a closed period once all of its records are written.
+    /// Closes the period if the journal is filling up, its replay would take long, or a checkpoint was requested.
+    /// Returns the end of a closed period once all of its records are written.
     fn boundary(&mut self) -> Option<JournalSeq> {
         let mut state = self.shared.lock();
         let first = usize::from(state.is_applying());
         let filling = self.period_bytes() > self.period_limit();
-        let wanted = state.checkpoint_wanted && first == 0;
+        let is_long = self.small_records > SMALL_RECORDS_MAX.max(2 * self.state.len());
+        let wanted = (state.checkpoint_wanted || is_long) && first == 0;
         if (filling || wanted) && state.periods.len() == first + 1 {
             state.checkpoint_wanted = false;
             state.close_period();
@@ -420,7 +429,7 @@ impl Committer {
             self.write_group(&staged)?;
         }
         let carried = self.carry_on(whole)?;
-        self.period_start = mark.end;
+        (self.period_start, self.small_records) = (mark.end, 0);
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
         // Before the state outgrows the journal, there is room for it elsewhere.

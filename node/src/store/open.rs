@@ -159,7 +159,7 @@ fn open_found(
 
     replayed.end_checkpoint();
     let ReplayEnd { cursor, .. } = end;
-    let Replay { mut state, replicas, layer, claims, .. } = replayed;
+    let Replay { mut state, replicas, layer, claims, small_records, .. } = replayed;
     suspects.mark(&mut state);
     let journal_bytes = superblock.journal_bytes;
     let shared = Shared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);
@@ -179,7 +179,8 @@ fn open_found(
     // A separate descriptor for the journal thread: see `place::write_placed`.
     let own = (part(disk, DATA)?, IoEngine::start(options.engine)?);
     let known = (state.clone(), outgrown.is_some());
-    let committer = Committer::new(shared.clone(), journal, own, known, reporter.clone());
+    let mut committer = Committer::new(shared.clone(), journal, own, known, reporter.clone());
+    committer.small_records = small_records;
     let applier = Applier {
         shared: shared.clone(),
         super_file,
@@ -220,6 +221,8 @@ struct Replay {
     /// Blocks of the data file used by large writes.
     claims: Claims,
     in_records: bool,
+    /// Records without content.
+    small_records: usize,
     /// Chunks with records whose content is damaged.
     damaged: BTreeSet<ChunkId>,
 }
@@ -249,6 +252,7 @@ impl Replayer for Replay {
             }),
             Replayed::Record(record) => {
                 self.end_checkpoint();
+                self.small_records += usize::from(record.content().is_none());
                 note_record(&mut self.layer, &mut self.replicas, &record, &[]);
                 let replaces = matches!(record, Record::Adopt { .. } | Record::Erase { .. });
                 if replaces && self.layer.is_cleared(record.chunk()) {

@@ -55,6 +55,21 @@ fn writes_wait_for_no_large_state_however_large_the_journal_is() {
 }
 
 #[test]
+fn starts_do_not_take_longer_and_longer_in_a_journal_that_is_far_from_full() {
+    let (disk, options) = (MemDisk::new(), StoreOptions { journal_bytes: 64 << 20, ..SMALL });
+    let mut replayed = Vec::new();
+    for start in 1..=4 {
+        let mut rig = Rig::try_open(&disk, &options).unwrap();
+        replayed.push(rig.parts.committer.small_records);
+        let term = Term { elected: Epoch(1), start: StartNumber(start) };
+        rig.append([adopt(0, 1, 1)]).unwrap();
+        rig.append((1..30_000).map(|_| Record::FollowTerm { chunk: chunk(0), term })).unwrap();
+        rig.settle().unwrap();
+    }
+    assert!(matches!(replayed[..], [0, 30_000, 60_000, ..30_000]), "{replayed:?}");
+}
+
+#[test]
 fn room_is_taken_for_a_state_as_it_is_and_not_as_it_was_written_whole() {
     let disk = MemDisk::new();
     let mut rig = with_many(&disk);
