@@ -213,6 +213,11 @@ fn chunks_of_which_one_copy_answers_do_not_wait_behind_those_with_two() {
     let another = |index| ChunkId { index: ChunkIndex(index), ..chunk() };
     let of = |index| ChunkConfig { chunk: another(index), ..config(1) };
     let last = ChunkConfig { in_sync: vec![replica(1), replica(3), replica(4)], ..of(1_999) };
+    // Until its connections are not new any more.
+    for peer in [2, 3].repeat(25) {
+        hands.feed(Input::Frame { from: beat_of(peer), message: heard() });
+        hands.tick_after(TICK);
+    }
     hands.feed(order(ControlDown::Configs((1..1_999).map(of).chain([last]).collect())));
     hands.sync();
     // Only node 2 answers, and the last chunk has no replica there. The others leave half for such.

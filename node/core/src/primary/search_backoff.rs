@@ -55,6 +55,8 @@ impl SearchBackoff {
     pub(super) fn take(&mut self, now: Time, dice: u64, retry: Duration) {
         self.pace.take(now, 1);
         self.has_news = false;
-        (self.searched, self.until) = (now, now + self.backoff.next_wait(dice).max(retry));
+        // Chunks that began together get their next turn together: the backoff spreads them after that.
+        let turn = if self.pace.left(now) > 1 { now } else { now + SEARCH_EVERY };
+        (self.searched, self.until) = (now, turn + self.backoff.next_wait(dice).max(retry));
     }
 }
