@@ -93,6 +93,7 @@ fn a_chunk_that_a_client_waits_for_finds_room_within_seconds_however_long_there_
     searches_in(&mut hands, 10, |_| ());
     hands.link_up(4, 2);
     assert_eq!(searches_in(&mut hands, 1, |_| ()), [0], "a node has come back");
+    assert_eq!(searches_in(&mut hands, 260, |_| ()).len(), 1, "that may have been too early");
 }
 
 #[test]

@@ -225,9 +225,10 @@ impl Applier {
             shared.lock().progress = (bytes * STATE_PROGRESS / all).min(STATE_PROGRESS);
             shared.journal_wake.notify();
         })?;
-        // The next whole has all that has come since the last one. A small state may grow to many times its size
-        // after the file system has filled up.
-        self.state_files.reserve(end.whole.max(all).max(self.superblock.journal_bytes / 8))?;
+        // The next whole has all that has come since the last one.
+        self.state_files.reserve(end.whole.max(all))?;
+        // More if there is room: a small state may grow to many times its size after the file system has filled up.
+        self.state_files.reserve(self.superblock.journal_bytes / 8)?;
         self.begun = self.shared.lock().progress;
         Ok(Some(end))
     }

@@ -175,7 +175,7 @@ impl Primary {
         let Some(missing) = self.missing_at(at, learner_start, durable, context) else { return };
         let FillPlan { pieces: missing, mut copied, complete_to } = missing;
         copied.by = learner_start;
-        let small = missing.fit(SMALL_COPIES_MAX).then(|| missing.blocks());
+        let small = missing.weight_within(SMALL_COPIES_MAX);
         let Some(place) = context.fills.take(urgency, small, fills_max) else { return };
         let (base, upto) = (self.committed, durable.last);
         assert!(base.term == self.term, "a fill starts in a term that is open");

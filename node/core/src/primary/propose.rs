@@ -379,7 +379,7 @@ impl Primary {
         let none_returns = !config.stale.iter().any(|(replica, _)| may_return(*replica, context));
         let wanted = urgency.is_urgent()
             || (!self.proposals.only_slow(config, context) && (waited || none_returns));
-        // Only on turns that no other chunk needs more.
+        // Not in a large interruption: a few chunks without a place would take all turns there.
         let hurries = urgency == Urgency::WritesWait && context.searches.may(now, Urgency::Usual);
         let may = || self.proposals.search.may(now, hurries) && context.searches.may(now, urgency);
         // One whose store is full cannot be filled now, and one that was given up was silent or slow: they are taken

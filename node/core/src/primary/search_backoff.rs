@@ -20,14 +20,14 @@ pub(super) struct SearchBackoff {
     searched: Time,
     until: Time,
     pace: Pace,
-    /// A node has come back since it searched last.
-    has_news: bool,
+    /// So many searches may take the last turn, because a node has come back.
+    after_return: u8,
 }
 
 impl Default for SearchBackoff {
     fn default() -> Self {
         let (backoff, pace) = (Backoff::new(BACKOFF), Pace::every(SEARCH_EVERY, SEARCHES_AT_ONCE));
-        Self { backoff, searched: Time::ZERO, until: Time::ZERO, pace, has_news: false }
+        Self { backoff, searched: Time::ZERO, until: Time::ZERO, pace, after_return: 0 }
     }
 }
 
@@ -40,7 +40,8 @@ impl SearchBackoff {
     /// A node has come back, which may have room: the present wait is over, too.
     pub(super) fn end(&mut self, now: Time) {
         self.reset();
-        (self.until, self.has_news) = (now, true);
+        // The first one may come before the control plane has heard that node.
+        (self.until, self.after_return) = (now, 2);
     }
 
     /// Whether the chunk may search now. One that `hurries` does so whenever it has a turn: nobody here notices that a
@@ -48,13 +49,14 @@ impl SearchBackoff {
     pub(super) fn may(&self, now: Time, hurries: bool) -> bool {
         let is_overdue = hurries && now.since(self.searched) >= SEARCH_EVERY;
         // The last turn is kept for a node that comes back.
-        (now >= self.until || is_overdue) && self.pace.left(now) > usize::from(!self.has_news)
+        (now >= self.until || is_overdue)
+            && self.pace.left(now) > usize::from(self.after_return == 0)
     }
 
     /// It searches. No answer is expected before `retry`.
     pub(super) fn take(&mut self, now: Time, dice: u64, retry: Duration) {
         self.pace.take(now, 1);
-        self.has_news = false;
+        self.after_return = self.after_return.saturating_sub(1);
         // Chunks that began together get their next turn together: the backoff spreads them after that.
         let turn = if self.pace.left(now) > 1 { now } else { now + SEARCH_EVERY };
         (self.searched, self.until) = (now, turn + self.backoff.next_wait(dice).max(retry));

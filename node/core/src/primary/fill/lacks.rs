@@ -149,7 +149,7 @@ impl Primary {
     pub(super) fn lacks_little(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> bool {
         let known = self.lacks.iter().find(|lacks| lacks.replica == learner);
         let is_short = blocks <= SMALL_COPIES_MAX * copy_blocks;
-        known.map_or(is_short, |lacks| lacks.pieces.fit(SMALL_COPIES_MAX))
+        known.map_or(is_short, |lacks| lacks.pieces.weight_within(SMALL_COPIES_MAX).is_some())
     }
 
     /// What a learner lacks, from its own history and the record here.

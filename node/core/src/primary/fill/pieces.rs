@@ -89,13 +89,13 @@ impl Pieces {
         count.saturating_mul(self.size)
     }
 
-    /// Whether they take no longer than about so many copies of full length.
-    pub(in crate::primary) fn fit(&self, copies: u32) -> bool {
+    /// For how many blocks they count, with gaps that may be closed; none, if for more than so many copies of full
+    /// length.
+    pub(in crate::primary) fn weight_within(&self, copies: u32) -> Option<u32> {
         let shortest = self.copy_blocks.div_ceil(SHORT_COPIES_MAX);
-        let mut left = copies.saturating_mul(self.copy_blocks);
-        self.words.values().all(|word| {
+        self.words.values().try_fold(0, |sum, word| {
             let weight = (word.count_ones() * self.size).max(runs(*word) * shortest);
-            left.checked_sub(weight).map(|rest| left = rest).is_some()
+            Some(sum + weight).filter(|sum| *sum <= copies * self.copy_blocks)
         })
     }
 
@@ -219,6 +219,6 @@ mod tests {
     fn a_short_copy_counts_as_an_eighth_of_a_long_one() {
         let mut pieces = Pieces::none(64);
         (0..32).for_each(|nth| pieces.note(BlockRange::new(nth * 5, 1)));
-        assert!(pieces.fit(4) && !pieces.fit(3));
+        assert_eq!([4, 3].map(|copies| pieces.weight_within(copies)), [Some(256), None]);
     }
 }
