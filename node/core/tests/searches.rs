@@ -213,21 +213,20 @@ fn chunks_of_which_one_copy_answers_do_not_wait_behind_those_with_two() {
     let mut hands = serving(config(1));
     let another = |index| ChunkId { index: ChunkIndex(index), ..chunk() };
     let of = |index| ChunkConfig { chunk: another(index), ..config(1) };
-    let last = ChunkConfig { in_sync: vec![replica(1), replica(3), replica(4)], ..of(1_999) };
-    // Until its connections are not new any more.
-    for peer in [2, 3].repeat(25) {
-        hands.feed(Input::Frame { from: beat_of(peer), message: heard() });
-        hands.tick_after(TICK);
-    }
+    let last = ChunkConfig { in_sync: vec![replica(1), replica(4), replica(3)], ..of(1_999) };
     hands.feed(order(ControlDown::Configs((1..1_999).map(of).chain([last]).collect())));
     hands.sync();
     // Only node 2 answers, and the last chunk has no replica there. The others leave half for such.
-    let proposed = (0..30).map(|_| {
+    let is_of_last = |change: &Change| match change {
+        Change::RemoveSecondary { replica, .. } => replica.node == NodeId(4),
+        _other => false,
+    };
+    let before = (0..60).find_map(|_| {
         hands.feed(Input::Frame { from: beat_of(2), message: heard() });
         hands.tick_after(TICK);
-        hands.proposed.len()
+        hands.proposed.iter().position(is_of_last)
     });
-    assert_eq!(proposed.into_iter().find(|count| *count > 0), Some(129));
+    assert!(before.is_some_and(|others| others < 400), "{before:?} of 2,000 came before it");
 }
 
 fn beat_of(node: u32) -> Endpoint {

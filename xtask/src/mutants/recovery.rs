@@ -245,7 +245,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "an urgent chunk searches while the others wait",
-        changes: &[("node/core/src/search.rs", "(«urgent» || may_usual())", "false")],
+        changes: &[("node/core/src/search.rs", "match «urgency» {", "Urgency::Usual")],
         noticed_by: &[NODE, Check::Scenario("large-interruption")],
     },
     Mutant {

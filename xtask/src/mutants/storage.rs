@@ -58,7 +58,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "crash points: a snapshot is synced before it has its name",
-        changes: &[("controlplane/raft/src/snapshot.rs", "file.sync_data()?", "")],
+        changes: &[("controlplane/raft/src/snapshot.rs", "|()| «file.sync_data()»", "Ok(())")],
         noticed_by: &[RAFT_POINTS],
     },
     Mutant {
