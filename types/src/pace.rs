@@ -23,12 +23,7 @@ impl Pace {
     /// So many a second, of which so many may begin at once.
     #[must_use]
     pub const fn new(per_second: u32, at_once: u32) -> Self {
-        Self::every(Duration::from_nanos(1_000_000_000 / per_second as u64), at_once)
-    }
-
-    /// One in each interval, and so many at once.
-    #[must_use]
-    pub const fn every(interval: Duration, at_once: u32) -> Self {
+        let interval = Duration::from_nanos(1_000_000_000 / per_second as u64);
         Self { interval, ahead: interval.saturating_mul(at_once), turn: Time::ZERO }
     }
 

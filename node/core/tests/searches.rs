@@ -57,45 +57,6 @@ fn a_node_that_comes_back_lets_the_search_begin_at_once_a_later_epoch_does_not()
     assert_eq!(searches(&hands.proposed), 1);
 }
 
-/// Ticks in which it searches, of so many; `each` happens before each of them.
-fn searches_in(hands: &mut Hands, ticks: usize, each: impl Fn(&mut Hands)) -> Vec<usize> {
-    let searches_now = |_: &usize| {
-        hands.proposed.clear();
-        each(hands);
-        hands.tick_after(TICK);
-        searches(&hands.proposed) > 0
-    };
-    (0..ticks).filter(searches_now).collect()
-}
-
-fn longest_pause(searches: &[usize]) -> Duration {
-    let pauses = searches.iter().zip(searches.iter().skip(1)).map(|(one, next)| next - one);
-    let ticks = pauses.max().unwrap_or(usize::MAX);
-    TICK * u32::try_from(ticks).unwrap_or(u32::MAX)
-}
-
-#[test]
-fn peers_that_connect_again_and_again_do_not_use_up_the_searches_of_a_minute() {
-    let mut hands = serving(degraded(1));
-    let searches = searches_in(&mut hands, 2_600, |hands| drop(hands.link_up(4, 2)));
-    assert!(searches.windows(13).all(|last| last[12] - last[0] > 1_200), "{searches:?}");
-    assert!(longest_pause(&searches) < Duration::from_secs(13), "{searches:?}");
-}
-
-#[test]
-fn a_chunk_that_a_client_waits_for_finds_room_within_seconds_however_long_there_was_none() {
-    let mut hands = serving(degraded(1));
-    hands.client_says(write(1, 1, block(0, 1)));
-    let searches = searches_in(&mut hands, 6_000, |hands| drop(hands.sync()));
-    assert!(searches.len() > 24 && longest_pause(&searches) < Duration::from_secs(13));
-    // Just after one of them.
-    while searches_in(&mut hands, 1, |_| ()).is_empty() {}
-    searches_in(&mut hands, 10, |_| ());
-    hands.link_up(4, 2);
-    assert_eq!(searches_in(&mut hands, 1, |_| ()), [0], "a node has come back");
-    assert_eq!(searches_in(&mut hands, 260, |_| ()).len(), 1, "that may have been too early");
-}
-
 #[test]
 fn volumes_of_one_chunk_that_lose_a_replica_together_do_not_search_in_step() {
     let mut hands = serving(degraded(1));

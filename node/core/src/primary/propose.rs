@@ -23,7 +23,6 @@ use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::machine::QUIET_CHANGES_AT_ONCE;
 use crate::outbox::Effect;
-use crate::urgency::Urgency;
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal, RemovalReason};
@@ -379,9 +378,7 @@ impl Primary {
         let none_returns = !config.stale.iter().any(|(replica, _)| may_return(*replica, context));
         let wanted = urgency.is_urgent()
             || (!self.proposals.only_slow(config, context) && (waited || none_returns));
-        // Not in a large interruption: a few chunks without a place would take all turns there.
-        let hurries = urgency == Urgency::WritesWait && context.searches.may(now, Urgency::Usual);
-        let may = || self.proposals.search.may(now, hurries) && context.searches.may(now, urgency);
+        let may = || self.proposals.search.may(now) && context.searches.may(now, urgency);
         // One whose store is full cannot be filled now, and one that was given up was silent or slow: they are taken
         // back if no other home is to be had.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }
