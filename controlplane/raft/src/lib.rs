@@ -10,6 +10,7 @@
 
 mod compaction;
 pub mod driver;
+mod error;
 mod keep_alive;
 mod logger;
 mod message;
