@@ -19,6 +19,7 @@ use crate::{Global, completion, process, size};
 use balance::BalanceView;
 use drain::DrainView;
 use network_use::NetworkUses;
+use reuse::QuarantineView;
 
 pub(crate) mod away;
 mod balance;
@@ -26,6 +27,7 @@ mod drain;
 pub(crate) mod network_use;
 pub(crate) mod networks;
 mod remove;
+mod reuse;
 pub(crate) mod room;
 mod watch;
 
@@ -89,6 +91,12 @@ pub(crate) enum Command {
     /// The node takes no new replicas until the drain is cancelled. `node show`, `node list` and
     /// `status` show the progress.
     Drain(drain::Arguments),
+    /// Check that the disks of a node that has failed can be emptied.
+    ///
+    /// Until every chunk that it held has all its replicas, the node is quarantined: other nodes come first for new
+    /// replicas, and its disks may be needed. The command fails then, and names these chunks. It also fails for a node
+    /// that is in use again. It changes nothing.
+    Reuse(reuse::Arguments),
     /// Remove a node that is shut down for good.
     ///
     /// It must be dead and hold no replicas, so drain it before you shut it down. The zone never admits
@@ -124,6 +132,10 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
         Command::Drain(arguments) => {
             process::end_on_broken_pipe();
             drain::run(arguments, global, output)
+        }
+        Command::Reuse(arguments) => {
+            process::end_on_broken_pipe();
+            reuse::run(arguments, global, output)
         }
         Command::Remove(arguments) => {
             process::end_on_broken_pipe();
@@ -274,6 +286,9 @@ pub(crate) struct NodeView {
     /// Present if the node knows what its networks carry.
     #[serde(skip_serializing_if = "Option::is_none")]
     network_use: Option<NetworkUses>,
+    /// Present while chunks that it held when it failed lack replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    quarantine: Option<QuarantineView>,
     #[serde(skip)]
     number: u32,
 }
@@ -306,6 +321,7 @@ impl From<&v1::Node> for NodeView {
             promised_bytes: node.promised_bytes,
             balance: node.balance.as_ref().map(BalanceView::from),
             network_use: NetworkUses::of(node),
+            quarantine: node.quarantine.as_ref().map(QuarantineView::from),
             number: node.id,
         }
     }
@@ -394,6 +410,7 @@ impl Show for NodeView {
         let mut parts = vec![node, stores];
         parts.extend(self.network_use.as_ref().map(NetworkUses::table));
         parts.extend(self.move_sentences());
+        parts.extend(self.quarantine.as_ref().map(|quarantine| quarantine.sentence(&self.id)));
         parts.join("\n")
     }
 }

@@ -12,12 +12,13 @@ use serde::Serialize;
 
 use crate::connect::{self, Zone};
 use crate::failure::{self, Failure};
-use crate::render::{Output, Show, columns};
+use crate::render::{Output, Show, bar, columns};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, Watched};
 use crate::{Global, completion, duration, process, size};
 
 mod budget;
+pub(crate) mod limit;
 pub(crate) mod rest;
 
 /// Longest wait for one zone if there are several.
@@ -47,7 +48,12 @@ pub(crate) enum Command {
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
     },
-    /// Show each such chunk of a volume.
+    /// Limit how missing replicas are made again, until you change or clear the limit.
+    ///
+    /// Each call replaces all limits of the zone. Writes, elections and the return of former replicas go on. A zone
+    /// limits itself, so this is for emergencies. All members of the control plane must be upgraded.
+    Limit(limit::Arguments),
+    /// Show each chunk of a volume that lacks replicas or is being filled.
     #[command(aliases = ["info", "inspect"])]
     Show {
         /// Volume, by id or name.
@@ -75,6 +81,7 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
         Command::Show { volume, watch } => {
             (vec![v1::ListRemirrorsRequest { volume, ..Default::default() }], watch)
         }
+        Command::Limit(arguments) => return limit::run(&control, arguments, output),
         Command::Budget { zone } => return budget::run(&control, zone, output),
     };
     if !is_watch {
@@ -178,14 +185,16 @@ struct RemirrorView {
     /// For how long at most; absent with --watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     since_millis: Option<u64>,
-    /// Estimate, if there is one: until other nodes get replicas (waiting), or until the last replica is in sync
-    /// (filling). Absent with --watch.
+    /// Estimate, if there is one: until other nodes get replicas (waiting, parked), or until the last replica is
+    /// in sync (filling). Absent with --watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_millis: Option<u64>,
     blocked_on: Vec<String>,
     next_action: String,
     /// Bytes that the replicas being filled have received.
     copied_bytes: u64,
+    /// What they can hold; 0: unknown. One that returns gets only what it lacks.
+    size_bytes: u64,
 }
 
 impl RemirrorView {
@@ -216,6 +225,7 @@ impl RemirrorView {
             blocked_on: blocked_on.into_iter().map(|node| format!("node-{node}")).collect(),
             next_action: one.next_action,
             copied_bytes: one.copied_bytes,
+            size_bytes: one.size_bytes,
         }
     }
 
@@ -238,6 +248,17 @@ impl RemirrorView {
         self.left_millis =
             self.left_millis.zip(other.left_millis).map(|(one, other)| one.max(other));
         self.copied_bytes = self.copied_bytes.saturating_add(other.copied_bytes);
+        self.size_bytes = self.size_bytes.saturating_add(other.size_bytes);
+    }
+
+    fn copied(&self) -> String {
+        match (self.copied_bytes, self.size_bytes) {
+            (0, 0) => "-".to_owned(),
+            (copied, 0) => size::show(copied),
+            (copied, all) => {
+                format!("{} {} of {}", bar(copied, all), size::show(copied), size::show(all))
+            }
+        }
     }
 
     fn row(&self) -> [String; 9] {
@@ -250,7 +271,7 @@ impl RemirrorView {
             self.state.to_owned(),
             time(self.since_millis),
             time(self.left_millis),
-            if self.copied_bytes == 0 { "-".to_owned() } else { size::show(self.copied_bytes) },
+            self.copied(),
             self.cause.clone(),
             or_none(self.blocked_on.join(" ")),
             or_none(self.next_action.clone()),
@@ -321,6 +342,7 @@ mod tests {
             blocked_on: vec![2],
             next_action: "node-2 returns".to_owned(),
             copied_bytes: 1 << 20,
+            size_bytes: 4 << 20,
             state: v1::RemirrorState::Waiting.into(),
             left_millis: 60_000 * u64::from(chunks),
         }
@@ -334,7 +356,7 @@ mod tests {
         assert_eq!(rows.len(), 2);
         let [volume, chunks, state, since, left, copied, rest @ ..] = rows[0].row();
         assert_eq!([volume, chunks, state], ["demo", "8", "waiting"]);
-        assert_eq!([since, left, copied], ["5 s", "5 min", "2 MiB"]);
+        assert_eq!([since, left, copied], ["5 s", "5 min", "[##--------] 2 MiB of 8 MiB"]);
         assert_eq!(rest, ["node-2 is dead", "node-2", "node-2 returns"]);
         let waits_for =
             |nodes: [u32; 2]| v1::Remirror { blocked_on: nodes.into(), ..part(0, 1, "x") };

@@ -103,6 +103,13 @@ pub(crate) fn columns<const N: usize>(
     table.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
 }
 
+/// A progress bar that fits a cell: `[###-------]`.
+pub(crate) fn bar(done: u64, all: u64) -> String {
+    const WIDTH: usize = 10;
+    let full = (u128::from(done.min(all)) * WIDTH as u128).checked_div(all.into()).unwrap_or(0);
+    format!("[{:-<WIDTH$}]", "#".repeat(usize::try_from(full).unwrap_or(WIDTH)))
+}
+
 /// An argument as a shell takes it.
 pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%=".contains(letter);

@@ -18,6 +18,7 @@ use crate::render::{Output, Show, columns};
 mod april;
 mod compare;
 mod curves;
+mod kept;
 mod step;
 mod sweep;
 

@@ -21,6 +21,7 @@ use crate::node::away::AwayNode;
 use crate::node::network_use;
 use crate::node::networks::PoorNetwork;
 use crate::node::room::{self, COPIES_USUAL, FullStores};
+use crate::remirror::limit::LimitView;
 use crate::remirror::rest::RemainingWork;
 use crate::render::{Output, Show, columns, counted};
 use crate::stuck::StuckChunks;
@@ -179,6 +180,9 @@ struct StatusView {
     /// Present while replicas are missing or being filled.
     #[serde(skip_serializing_if = "Option::is_none")]
     remirror: Option<RemainingWork>,
+    /// Present while an operator limits how replicas are made again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    remirror_limit: Option<LimitView>,
     /// Present while many nodes are lost, and for some time after.
     interruption: Option<InterruptionView>,
     /// What the table says of `stuck`.
@@ -255,6 +259,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             stuck: answer.stuck.iter().map(StuckView::from).collect(),
             erasing_replicas: answer.erasing_replicas,
             remirror: RemainingWork::of(answer),
+            remirror_limit: LimitView::of(answer),
             interruption: answer.interruption.as_ref().map(|i| InterruptionView {
                 on: i.on,
                 since_millis: i.since_millis,
@@ -339,6 +344,7 @@ impl StatusView {
         lines.extend(AwayNode::sentences(&self.away));
         lines.extend(PoorNetwork::sentences(&self.poor_networks));
         lines.extend(self.interruption.as_ref().map(InterruptionView::sentence));
+        lines.extend(self.remirror_limit.as_ref().map(LimitView::sentence));
         lines
     }
 

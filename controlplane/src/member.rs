@@ -22,6 +22,7 @@ mod erasing;
 mod grow;
 mod key;
 mod lead;
+mod limit;
 mod maps;
 mod members;
 mod place;
@@ -529,6 +530,7 @@ impl Member {
                 | Key::ErrorAfter(_)
                 | Key::Growth(_)
                 | Key::Rescue
+                | Key::Limit
                 | Key::ZoneKey => None,
             })
             .collect();

@@ -366,6 +366,13 @@ calls! {
             bulkhead: Api::Describe,
             revision_field: revision,
         }
+        limit_remirrors: LimitRemirrors(request: LimitRemirrorsRequest) -> LimitRemirrorsResponse {
+            kind: CallKind::Change(&request.client_token),
+            token_number: 12,
+            target: Target::NamedZone(&request.zone),
+            bulkhead: Api::Change,
+            revision_field: revision,
+        }
         drain_node: DrainNode(request: DrainNodeRequest) -> DrainNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 9,

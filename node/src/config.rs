@@ -88,6 +88,8 @@ pub struct Config {
     pub io_engine: EngineChoice,
     /// How long a stale replica is preferred to a new home.
     pub readopt_window: Duration,
+    /// Bytes of copies for learners that it sends in a second, and takes, under any load; 0: they never wait.
+    pub copy_bytes_per_second_min: u64,
     /// Bytes that the background scrub reads in a second while there is nothing else to do; 0: none.
     pub scrub_bytes_per_second: u64,
     /// Time in which it reads every block once.
@@ -151,6 +153,8 @@ struct Raw {
     io_engine: String,
     #[serde(default = "default_readopt_seconds")]
     readopt_window_seconds: u64,
+    #[serde(default = "default_copy_bytes")]
+    copy_bytes_per_second_min: u64,
     #[serde(default = "default_scrub_bytes")]
     scrub_bytes_per_second: u64,
     #[serde(default = "default_scrub_cycle_seconds")]
@@ -171,6 +175,10 @@ fn default_engine() -> String {
 
 const fn default_readopt_seconds() -> u64 {
     READOPT_SECONDS_DEFAULT
+}
+
+fn default_copy_bytes() -> u64 {
+    ashlar_node_core::Timing::default().copy_bytes_per_second_min
 }
 
 const fn default_scrub_bytes() -> u64 {
@@ -268,6 +276,7 @@ impl FromStr for Config {
             capacity_bytes: raw.capacity_bytes,
             io_engine,
             readopt_window: Duration::from_secs(raw.readopt_window_seconds),
+            copy_bytes_per_second_min: raw.copy_bytes_per_second_min,
             scrub_bytes_per_second: raw.scrub_bytes_per_second,
             scrub_cycle: Duration::from_secs(raw.scrub_cycle_seconds),
             hears_first: Duration::from_secs(raw.hears_first_seconds),

@@ -297,6 +297,7 @@ fn timing(config: &Config) -> Timing {
         readopt_window: config.readopt_window,
         primary_bytes_per_second: config.primary_bytes_per_second,
         replication_bytes_per_second: config.replication_bytes_per_second,
+        copy_bytes_per_second_min: config.copy_bytes_per_second_min,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         scrub_cycle: config.scrub_cycle,
         ..Timing::default()

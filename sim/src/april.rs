@@ -26,7 +26,7 @@ use crate::run::{Options, Scene};
 use crate::scenario::Load;
 use ashlar_node_core::Timing;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
 /// When the traffic moves to the replication network, in seconds.
@@ -55,7 +55,7 @@ pub(crate) const LOAD: Load = Load { depth: 4, reads: 20, per_second: Some(1), .
 
 /// What AWS named as protections against a repetition. On is how Ashlar works; off is how the zone behaved that AWS
 /// described, and changes nothing else.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Protections {
     /// Searches for new replicas are limited for each node, and in a large interruption more so.
     pub search_budget: bool,
@@ -154,7 +154,7 @@ impl April {
 }
 
 /// The zone at one moment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     /// Simulated time since the beginning.
     pub seconds: u64,
@@ -175,7 +175,7 @@ pub struct Sample {
 }
 
 /// The API of the other zones, as their callers see it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherZones {
     /// Calls that were answered.
     pub answered: u64,
@@ -188,7 +188,7 @@ pub struct OtherZones {
 }
 
 /// What was seen in one run.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AprilReport {
     /// Seed of all random numbers.
     pub seed: u64,
@@ -229,13 +229,13 @@ impl AprilReport {
     }
 }
 
-/// Replays the outage.
+/// Replays the outage. `progress` is shown each simulated second.
 #[must_use]
-pub fn replay_april(seed: u64, april: April) -> AprilReport {
+pub fn replay_april(seed: u64, april: April, progress: &dyn Fn(&Sample)) -> AprilReport {
     let usual = Options::of_scene(Scene::Region, seed);
     let options = Options { kinds: Kinds::NONE, april: Some(april), ..usual };
     let lines = Lines::default();
-    lines.catch(|| region::april::replay(&options, april, &lines))
+    lines.catch(|| region::april::replay(&options, april, &lines, progress))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use ashlar_controlplane_core::state::ZoneState;
 use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_node_core as node;
 use ashlar_proto::reason::{ApiError, Reason};
-use ashlar_types::message::cluster::{ControlDown, Order};
+use ashlar_types::message::cluster::{ControlDown, Order, SearchBudget};
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkConfig, NodeId, Time, ZoneId};
 use bytes::Bytes;
@@ -174,6 +174,11 @@ impl SimControl {
     /// From now on new volumes leave room to lost replicas.
     pub(crate) fn keep_headroom(&mut self) {
         self.members.values_mut().for_each(SimMember::keep_headroom);
+    }
+
+    /// The zone will have thousands of volumes. Has to be said before members start.
+    pub(crate) fn expect_many_volumes(&mut self) {
+        self.members.values_mut().for_each(|member| member.is_large = true);
     }
 
     /// Corrupts a sector of a member's log; false if the log is empty.
@@ -402,8 +407,14 @@ impl World {
         }
         self.control.note_told(known.node, &order.message);
         self.watch_ended(&order.message);
-        if matches!(&order.message, ControlDown::Search(budget) if budget.only_urgent) {
-            self.tally.note("told of a large interruption");
+        match order.message {
+            ControlDown::Search(SearchBudget { most_per_second: Some(0), .. }) => {
+                self.tally.note("told to stop searching");
+            }
+            ControlDown::Search(SearchBudget { only_urgent: true, .. }) => {
+                self.tally.note("told of a large interruption");
+            }
+            _ => {}
         }
         let order = self.april.pass_on(order);
         self.input(known.node, node::Input::Control(order));

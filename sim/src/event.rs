@@ -109,6 +109,7 @@ pub(crate) enum Event {
         node: NodeId,
     },
     GrowAgain,
+    LimitAgain,
     PassingAgain {
         name: String,
     },
@@ -152,6 +153,7 @@ impl Event {
             | Self::SalvageAgain
             | Self::DrainAgain { .. }
             | Self::GrowAgain
+            | Self::LimitAgain
             | Self::PassingAgain { .. }
             | Self::RenewAgain
             | Self::GivenUp { .. }

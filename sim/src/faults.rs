@@ -117,6 +117,8 @@ pub(crate) enum Fault {
     Salvage,
     /// An operator looks at the status.
     LookAtStatus,
+    /// An operator limits how replicas are made again.
+    Limit(crate::operator::limit::Limit),
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
@@ -194,6 +196,7 @@ impl Fault {
             Self::Reattach { .. } => "reattach",
             Self::RestartClient { .. } => "restart client",
             Self::Salvage => "salvage",
+            Self::Limit(_) => "limit",
             Self::LookAtStatus => "look at status",
             Self::Drain { cancel: false, .. } => "drain",
             Self::RemoveNode { .. } => "remove node",
@@ -260,6 +263,7 @@ impl World {
             Fault::CutOff { length } => self.cut_off_until = self.now + length,
             Fault::Strand => self.strand(),
             Fault::Salvage => self.begin_salvage(),
+            Fault::Limit(limit) => self.begin_limit(limit),
             Fault::LookAtStatus => self.look_at_status(),
             Fault::Drain { node, cancel } => self.begin_drain(node, cancel),
             Fault::RemoveNode { node } => self.begin_removal(node),

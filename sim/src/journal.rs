@@ -142,6 +142,7 @@ impl fmt::Display for Line<'_> {
             }
             Event::ClientTick { client, .. } => write!(f, "{} ticks", Host::Client(*client)),
             Event::Work { client, .. } => write!(f, "{} submits", Host::Client(*client)),
+            Event::LimitAgain => f.write_str("the operator asks again for a limit"),
             Event::Observe => f.write_str("observer asks"),
             Event::Observed { node, message, .. } => {
                 write!(f, "observer -> {node}: {}", Words(message))

@@ -2,11 +2,14 @@
 //! loses what is in flight. So loss, partitions and crashes all end as broken connections; before a cut is
 //! noticed, messages vanish silently.
 
+mod by_wire;
+
 use ashlar_env::dice::Dice;
 use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{NodeId, Time};
+use by_wire::ByWire;
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// One end of a connection.
@@ -147,16 +150,16 @@ const RESENT_AFTER: Duration = Duration::from_millis(200);
 /// All connections.
 #[derive(Debug)]
 pub(crate) struct Net {
-    links: BTreeMap<Wire, Link>,
+    links: ByWire<Link>,
     /// Cut wires, each with its number of cuts.
-    cuts: BTreeMap<Wire, u32>,
+    cuts: ByWire<u32>,
     clogs: BTreeMap<Wire, Clog>,
     /// Hosts whose machine refuses connections where the wires are cut, and until when.
     turning_away: BTreeMap<Host, Time>,
     /// Slow hosts: how many times as long their messages take.
     slow: BTreeMap<Host, u32>,
     /// Wires that are slower or lossier than the rest.
-    impairments: BTreeMap<Wire, Impairment>,
+    impairments: ByWire<Impairment>,
     /// When the last byte leaves that a host has queued on a network.
     queued: BTreeMap<(Host, Network), Time>,
     /// The same for wires that carry less than their host sends.
@@ -185,12 +188,12 @@ pub(crate) enum Fate {
 impl Net {
     pub(crate) fn new(conditions: NetworkConditions) -> Self {
         Self {
-            links: BTreeMap::new(),
-            cuts: BTreeMap::new(),
+            links: ByWire::default(),
+            cuts: ByWire::default(),
             clogs: BTreeMap::new(),
             turning_away: BTreeMap::new(),
             slow: BTreeMap::new(),
-            impairments: BTreeMap::new(),
+            impairments: ByWire::default(),
             queued: BTreeMap::new(),
             queued_on: BTreeMap::new(),
             next_connection: 0,
@@ -251,19 +254,17 @@ impl Net {
 
     /// The receiver's process has ended: messages in flight are lost.
     pub(crate) fn lose_all_to(&mut self, host: Host) {
-        for (_, link) in self.links.iter_mut().filter(|(wire, _)| wire.to == host) {
-            link.drains = false;
-        }
+        let to_it = self.links.iter_mut().filter(|(wire, _)| wire.to == host);
+        to_it.for_each(|(_, link)| link.drains = false);
     }
 
     /// All connections of a host.
     pub(crate) fn wires_of(&self, host: Host) -> Vec<Wire> {
         let touches = |wire: &Wire| wire.from == host || wire.to == host;
-        self.links
-            .iter()
-            .filter(|(wire, link)| link.up && touches(wire))
-            .map(|(wire, _)| *wire)
-            .collect()
+        let links = self.links.iter().filter(|(wire, link)| link.up && touches(wire));
+        let mut wires: Vec<Wire> = links.map(|(wire, _)| *wire).collect();
+        wires.sort_unstable();
+        wires
     }
 
     /// Cuts a wire. It is up again after as many calls of `mend`.
@@ -314,7 +315,8 @@ impl Net {
     /// The present faults of the networks, for people.
     pub(crate) fn troubles(&self, now: Time) -> [(&'static str, String); 3] {
         let list = |of: &mut dyn Iterator<Item = String>| of.collect::<Vec<_>>().join(", ");
-        let cuts = list(&mut self.cuts.keys().map(ToString::to_string));
+        let cuts: BTreeSet<&Wire> = self.cuts.keys().collect();
+        let cuts = list(&mut cuts.into_iter().map(ToString::to_string));
         let clogged = self.clogs.iter().filter(|(_, clog)| clog.until > now);
         let clogs = list(&mut clogged.map(|(wire, _)| wire.to_string()));
         let slow = self.slow.iter().filter(|(_, factor)| **factor > 1);

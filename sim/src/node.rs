@@ -23,8 +23,8 @@ use std::time::Duration;
 /// Least difference of start numbers between two processes of a node: they come from the wall clock.
 const STARTS_PER_LIFE: u64 = 1_000;
 
-/// Inputs between two checks of the whole core; beats do not count. The replica that an input is for is checked after
-/// each.
+/// Inputs between two checks of the whole core, or as many as it has replicas; beats do not count. The replica that an
+/// input is for is checked after each.
 #[cfg(not(debug_assertions))]
 const CHECK_ALL_EVERY: u64 = 64;
 
@@ -65,7 +65,7 @@ pub(crate) struct SimNode {
     backlog: Vec<Input>,
     /// Until then reads take long, and return the content from when they were submitted.
     pub(crate) reads_late_until: Time,
-    /// Number of inputs but beats: everything is checked after every so many.
+    /// Number of inputs but beats since everything was checked.
     #[cfg(not(debug_assertions))]
     handled: u64,
     /// Position of each write that this process has journalled, by chunk and content.
@@ -335,7 +335,10 @@ impl SimNode {
             self.handled += u64::from(!is_beat);
             match about {
                 _ if is_beat => {}
-                _ if self.handled.is_multiple_of(CHECK_ALL_EVERY) => core.check(),
+                _ if self.handled >= CHECK_ALL_EVERY.max(self.ends.len() as u64) => {
+                    self.handled = 0;
+                    core.check();
+                }
                 Some(chunk) => core.check_chunk(chunk),
                 None => {}
             }

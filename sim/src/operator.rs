@@ -4,6 +4,7 @@ pub(crate) mod balance;
 pub(crate) mod drain;
 pub(crate) mod former;
 pub(crate) mod grow;
+pub(crate) mod limit;
 pub(crate) mod renewal;
 pub(crate) mod salvage;
 mod status;

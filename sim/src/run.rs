@@ -12,6 +12,7 @@ use crate::judge::ceilings::Ceilings;
 use crate::judge::watch::LOOK_EVERY;
 use crate::net::{Net, NetworkConditions};
 use crate::node::{End, SimNode};
+use crate::operator::limit::Limit;
 use crate::region;
 use crate::scenario::{Load, Scenario, Script, longest};
 use crate::tally::Tally;
@@ -432,7 +433,10 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
         replication_bytes_per_second: replication.unwrap_or(bytes_per_second),
     };
     let capacities = options.capacities(&conditions);
-    let control = SimControl::new(zone, options.seed);
+    let mut control = SimControl::new(zone, options.seed);
+    if options.april.is_some() {
+        control.expect_many_volumes();
+    }
     let mut world = World::new(options, swarm, Net::new(conditions), control);
     world.ceilings = Ceilings::new(capacities);
     // Small pieces, so that small chunks are copied in several, too.
@@ -577,6 +581,7 @@ impl World {
         self.former.rest();
         self.give_up_drains();
         self.give_up_passing();
+        self.begin_limit(Limit::None);
         if let Some(script) = &mut self.script {
             script.end();
         }

@@ -30,6 +30,7 @@ use crate::operator::balance::ROOM_USUAL;
 use crate::operator::drain::Drains;
 use crate::operator::former::Former;
 use crate::operator::grow::Growth;
+use crate::operator::limit::Limits;
 use crate::operator::renewal::Renewals;
 use crate::operator::salvage::Salvages;
 use crate::operator::volume_churn::VolumeChurn;
@@ -91,6 +92,7 @@ pub(crate) struct World {
     pub(crate) salvages: Salvages,
     pub(crate) drains: Drains,
     pub(crate) growth: Growth,
+    pub(crate) limits: Limits,
     pub(crate) passing: VolumeChurn,
     pub(crate) renewals: Renewals,
     pub(crate) watch: Watch,
@@ -161,6 +163,7 @@ impl World {
             salvages: Salvages::default(),
             drains: Drains::default(),
             growth: Growth::default(),
+            limits: Limits::default(),
             passing: VolumeChurn::default(),
             renewals: Renewals::default(),
             watch: Watch::default(),
@@ -293,6 +296,7 @@ impl World {
             Event::AttachAgain => self.attach_again(),
             Event::SalvageAgain => self.salvage_again(),
             Event::DrainAgain { node } => self.drain_again(node),
+            Event::LimitAgain => self.limit_again(),
             Event::GrowAgain => self.grow_again(),
             Event::PassingAgain { name } => self.passing_again(name),
             Event::RenewAgain => self.renew_again(),

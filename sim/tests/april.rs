@@ -1,28 +1,108 @@
-//! April 2011 in a small zone, with all protections and with none.
+//! What failed in April 2011, fact by fact (`docs/april-2011.md`): in a small zone with all protections and with none,
+//! and in the scenarios that are about one of them. Each test prints its figure.
+#![allow(
+    clippy::print_stdout,
+    clippy::unwrap_used,
+    reason = "a test speaks, and fails by panicking"
+)]
 
-use ashlar_sim::{April, AprilReport, Protections, replay_april};
+use ashlar_sim::{April, AprilReport, Options, Protections, replay_april, run, scenarios};
+use std::sync::LazyLock;
 use std::time::Duration;
 
+const NODES: u32 = 8;
+const CUT_SECONDS: u64 = 60;
+
+static ON: LazyLock<AprilReport> = LazyLock::new(|| replay(Protections::ALL));
+static OFF: LazyLock<AprilReport> = LazyLock::new(|| replay(Protections::NONE));
+
 fn replay(protections: Protections) -> AprilReport {
-    let (cut, watched) = (Duration::from_secs(60), Duration::from_secs(60));
-    let report = replay_april(1, April { nodes: 8, volumes: 40, cut, watched, protections });
+    let (cut, watched) = (Duration::from_secs(CUT_SECONDS), Duration::from_secs(60));
+    let report =
+        replay_april(1, April { nodes: NODES, volumes: 40, cut, watched, protections }, &|_| {});
     assert!(report.broken.is_empty(), "{protections:?}: {:?}", report.broken);
     report
 }
 
+/// Runs a scenario with another seed than `scenarios.rs` has. Its file says what is expected of it.
+fn survives(name: &str, figure: &str) {
+    let scenario = scenarios().unwrap().iter().find(|scenario| scenario.name == name).unwrap();
+    let options = Options::of_scenario(scenario, 2);
+    let outcome = run(options);
+    assert_eq!(outcome.violations, [], "{}", options.replay_command());
+    println!("{name}: {figure}: {}", outcome.tally.of(figure));
+}
+
 #[test]
-fn a_zone_recovers_from_april_2011_and_storms_without_protections() {
-    let (on, off) = (replay(Protections::ALL), replay(Protections::NONE));
-    let (cut, soon) = (on.at(on.cut_at), on.at(on.cut_at + 5));
+fn f01_traffic_that_is_shifted_onto_the_small_network_goes_on() {
+    survives("n02-primary-traffic-over-a-slow-replication-net", "longest without writes, ms");
+}
+
+#[test]
+fn f02_nodes_that_are_isolated_are_struck_and_no_other_zone_notices() {
+    let (cut, soon) = (ON.at(ON.cut_at), ON.at(ON.cut_at + 5));
     assert!(cut.stuck >= 10 && soon.degraded >= 10, "nothing was struck: {cut:?}, {soon:?}");
-    // What is left is kept for the replicas on the nodes that are away.
-    assert_eq!(on.at(on.healed_at - 1).volumes, cut.volumes, "volumes that were created meanwhile");
-    let later = on.at(on.healed_at + 60);
+    assert_eq!(ON.other_zones.failed + OFF.other_zones.failed, 0);
+    println!("{} volumes stuck at the cut, {} 5 s later", cut.stuck, soon.stuck);
+}
+
+#[test]
+fn f03_what_space_is_left_is_kept_for_replicas_and_healing_starts_no_search() {
+    let (cut, healed, later) = (ON.at(ON.cut_at), ON.at(ON.healed_at - 1), ON.at(u64::MAX));
+    assert_eq!(healed.volumes, cut.volumes, "volumes that were created meanwhile");
+    assert!(healed.creates_waiting > 0, "nobody asked for any");
+    let searches = later.searches - healed.searches;
+    assert!(searches <= healed.degraded, "{searches} searches for {healed:?}");
+    let without = OFF.at(u64::MAX).searches - OFF.at(OFF.healed_at).searches;
+    assert!(without > 100 * searches.max(1), "without protections the storm ends: {without}");
+    println!("{searches} searches after healing, for {} degraded volumes", healed.degraded);
+}
+
+#[test]
+fn f04_nothing_is_stuck_a_minute_after_healing() {
+    let later = ON.at(ON.healed_at + 60);
     assert_eq!((later.stuck, later.nodes_down), (0, 0), "{later:?}");
-    assert_eq!(on.other_zones.failed + off.other_zones.failed, 0);
-    let searches = |report: &AprilReport| report.at(report.healed_at).searches;
-    let (few, many) = (searches(&on), searches(&off));
-    assert!(many > 10 * few.max(1), "{many} searches without protections, {few} with them");
-    let (short, long) = (on.stuck_seconds(), off.stuck_seconds());
+    let (short, long) = (ON.stuck_seconds(), OFF.stuck_seconds());
     assert!(long > short, "stuck for {long} s without protections, for {short} s with them");
+    println!("volumes were stuck for {short} s in all, without protections for {long} s");
+}
+
+#[test]
+fn f05_searches_back_off() {
+    let searches = |report: &AprilReport| report.at(report.healed_at).searches;
+    let (few, many) = (searches(&ON), searches(&OFF));
+    assert!(few <= u64::from(NODES) * CUT_SECONDS, "more than one a second of each node: {few}");
+    assert!(many > 10 * few.max(1), "{many} searches without protections, {few} with them");
+    println!("{few} searches, {many} without protections");
+}
+
+#[test]
+fn f06_nodes_close_all_their_requests_at_once_and_none_crashes() {
+    assert!(ON.timeline.iter().all(|seen| seen.nodes_down == 0));
+    println!("{} crashes in {} s", ON.crashes, ON.timeline.len());
+}
+
+#[test]
+fn f07_nodes_that_crash_in_the_outage_make_no_others_crash() {
+    survives("n07-more-nodes-die", "elections");
+}
+
+#[test]
+fn f13_searches_can_be_stopped_while_writes_and_elections_go_on() {
+    survives("searches-stopped", "longest without writes, ms");
+}
+
+#[test]
+fn f15_a_zone_that_runs_out_of_space_serves_reads_and_is_whole_once_there_is_some() {
+    survives("n04-full-in-the-storm", "reads judged while space is short");
+}
+
+#[test]
+fn f16_new_nodes_take_replicas_while_the_old_ones_are_closed() {
+    survives("only-new-nodes-take-replicas", "replicas placed under a limit");
+}
+
+#[test]
+fn f17_elections_wait_for_no_other_work() {
+    survives("n08-elections-by-the-dozen", "longest without writes, ms");
 }

@@ -9,7 +9,7 @@
     reason = "a test ends by a panic and speaks"
 )]
 
-mod api;
+pub(crate) mod api;
 mod elections;
 mod idle;
 mod leader;

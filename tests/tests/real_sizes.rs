@@ -215,6 +215,41 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     small.assert_content();
 }
 
+/// In April 2011 nodes crashed when they closed many requests for replication at once, which made others close theirs.
+#[test]
+fn f06_f07_no_node_ends_when_ten_thousand_writes_lose_their_secondary_at_once() {
+    const MIBS: u64 = 1 << 10;
+    let (depth, began) = (sized(500, 10_000), Instant::now());
+    let cluster = Cluster::start_measured(&ZONE);
+    cluster.must(&[
+        "volume",
+        "create",
+        "deep",
+        "--size",
+        "1GiB",
+        "--chunk-size",
+        "64MiB",
+        "--wait",
+    ]);
+    let load = Load::attach(&cluster, "deep");
+    let staying = || [NODES[0], NODES[1]].map(|node| cluster.pid(node));
+    let before = staying();
+    let rounds = sized(1, 10);
+    for _ in 0..rounds {
+        while_writing(&load, MIBS, depth, || {
+            cluster.kill(NODES[2]);
+            let written = load.written();
+            wait::until("writes", WITHIN, || {
+                (load.written() > written + depth as u64).then_some(())
+            });
+        });
+        cluster.wait_whole(WITHIN);
+    }
+    assert_eq!(staying(), before);
+    eprintln!("{rounds} times {depth} writes in flight: no node ended in {:.1?}", began.elapsed());
+    load.assert_content();
+}
+
 #[test]
 fn a_second_node_is_killed_while_the_first_one_is_refilled() {
     let mibs: u64 = sized(128, 8 << 10);

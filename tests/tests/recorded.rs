@@ -45,6 +45,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("node remove", "tests/tests/removed_node.rs: the node must be shut down"),
     ("events", "tests/tests/watch.rs: it depends on what has happened"),
     ("remirror budget", "tests/tests/remirror.rs: it depends on what was lost before"),
+    ("remirror limit", "tests/tests/remirror.rs: it changes what the zone does"),
+    ("node reuse", "tests/tests/remirror.rs: the node must have failed"),
     ("controlplane run", "a daemon"),
     ("controlplane rescue", "tests/tests/rescue.rs: it works on a member's folder"),
     ("sim run", "sim/tests"),

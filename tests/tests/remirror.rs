@@ -1,11 +1,12 @@
 //! A node is off: its chunks are listed with the cause, and until when they were not whole; once it is back,
 //! nothing is listed. If it stays away, other nodes get its replicas, and it is reported how soon places were found.
+//! An operator can limit that.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::wait;
+use ashlar_tests::{is_night, wait};
 use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(90);
@@ -54,10 +55,10 @@ fn starts(cluster: &Cluster) -> Option<Vec<Value>> {
     Some(status["nodes"].as_array()?.iter().map(|node| node["start"].clone()).collect())
 }
 
-#[test]
-fn other_nodes_get_the_copies_of_a_lost_one_and_it_is_reported_how_soon_places_were_found() {
+/// Five nodes that wait only a second for each other, and a volume of eight chunks: each node has a replica of some.
+fn impatient_zone() -> Cluster {
     let nodes = ["node-1", "node-2", "node-3", "node-4", "node-5"];
-    let mut cluster = Cluster::start_measured(&["--no-mount", "--nodes", "5"]);
+    let cluster = Cluster::start_measured(&["--no-mount", "--nodes", "5"]);
     cluster.wait_whole(WITHIN);
     let before = wait::until("the nodes to be known", WITHIN, || starts(&cluster));
     nodes.iter().for_each(|node| cluster.configure(node, "readopt_window_seconds", 1));
@@ -70,8 +71,70 @@ fn other_nodes_get_the_copies_of_a_lost_one_and_it_is_reported_how_soon_places_w
         starts(&cluster).is_some_and(are_new).then_some(())
     });
     cluster.wait_whole(WITHIN);
-    // Of eight chunks, each on three of five nodes, this one has a replica of some.
     cluster.must(&["volume", "create", "kept", "--size", "512MiB", "--wait", "--timeout", "60"]);
+    cluster
+}
+
+/// Number of replicas in sync of the volume on a node.
+fn held_by(cluster: &Cluster, node: &str) -> usize {
+    let holds = |chunk: &&Value| chunk["in_sync"].as_array().unwrap().iter().any(|one| one == node);
+    cluster.chunks("kept").iter().filter(holds).count()
+}
+
+#[test]
+fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost_one_in_the_end() {
+    let mut cluster = impatient_zone();
+    let began = Instant::now();
+    let others = ["node-2", "node-3", "node-4", "node-5"];
+    let held = || others.map(|node| held_by(&cluster, node));
+    let before = held();
+    cluster.must(&["remirror", "limit", "--searches", "0"]);
+    assert!(cluster.must(&["status"]).contains("limited by an operator: no node searches"));
+    cluster.must(&["dev", "kill", "node-1"]);
+    // Elections and removals go on.
+    wait::until("its chunks to go on without it, and be parked", WITHIN, || {
+        let rows = listed(&cluster, &["list"]);
+        let is_parked = |row: &Value| row["state"] == "parked";
+        (held_by(&cluster, "node-1") == 0 && rows.iter().all(is_parked)).then_some(())
+    });
+    let (code, _, said) = cluster.answer(&["node", "reuse", "node-1"]);
+    assert!(code != 0 && said.contains("may still need what it has: "), "{said}");
+    let (code, _, said) = cluster.answer(&["node", "reuse", "node-2", "--wait"]);
+    assert!(code != 0 && said.contains("node drain node-2"), "a node in use: {said}");
+
+    // The node that lacks most of these chunks gets them, and no other.
+    let open = (0..others.len()).min_by_key(|at| before[*at]).unwrap();
+    let closed: Vec<&str> = others.into_iter().filter(|node| *node != others[open]).collect();
+    cluster.must(&["remirror", "limit", "--close", &closed.join(",")]);
+    let now = wait::until("the open node to get replicas", WITHIN * 2, || {
+        Some(held()).filter(|now| now[open] > before[open])
+    });
+    assert!((0..others.len()).all(|at| at == open || now[at] <= before[at]), "{before:?}, {now:?}");
+
+    cluster.must(&["remirror", "limit", "--clear"]);
+    wait::until("nothing to hold the node back", WITHIN * 2, || {
+        (cluster.answer(&["node", "reuse", "node-1"]).0 == 0).then_some(())
+    });
+    assert_eq!(listed(&cluster, &["list"]), [] as [Value; 0]);
+    eprintln!("stopped, opened one node, and had all replicas again in {:.1?}", began.elapsed());
+    cluster.stop();
+}
+
+#[test]
+fn other_nodes_get_the_copies_of_a_lost_one_and_it_is_reported_how_soon_places_were_found() {
+    let mut cluster = impatient_zone();
+    if is_night() {
+        cluster.must(&[
+            "volume",
+            "create",
+            "many",
+            "--size",
+            "16GiB",
+            "--chunk-size",
+            "64MiB",
+            "--wait",
+        ]);
+    }
     let budget = || -> Value {
         let list = cluster.must(&["remirror", "budget", "-o", "json"]);
         serde_json::from_str::<Value>(&list).unwrap()["budgets"][0].clone()

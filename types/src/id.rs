@@ -99,10 +99,7 @@ impl FromStr for VolumeId {
             .strip_prefix("vol-")
             .and_then(|rest| rest.rsplit_once('-'))
             .ok_or(IdError::Volume)?;
-        if hex.len() != 32 || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(IdError::Volume);
-        }
-        let uuid = u128::from_str_radix(hex, 16).map_err(|_| IdError::Volume)?;
+        let uuid = from_hex(hex).ok_or(IdError::Volume)?;
         Ok(Self { zone: zone.parse()?, uuid })
     }
 }
@@ -177,11 +174,36 @@ impl fmt::Debug for StoreId {
 impl FromStr for StoreId {
     type Err = IdError;
     fn from_str(text: &str) -> Result<Self, IdError> {
-        if text.len() != 32 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(IdError::Store);
-        }
-        u128::from_str_radix(text, 16).map(Self).map_err(|_| IdError::Store)
+        from_hex(text).map(Self).ok_or(IdError::Store)
     }
+}
+
+/// Reads exactly 32 hex digits. Each configuration on the wire has five such numbers, and a branch for each digit would
+/// take as long as all the rest.
+fn from_hex(text: &str) -> Option<u128> {
+    const NO_DIGIT: u8 = 0xff;
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a byte is below 256, and this runs at compile time"
+    )]
+    const VALUES: [u8; 256] = {
+        let (mut values, mut digit) = ([NO_DIGIT; 256], 0);
+        while digit < 16 {
+            let lower = b"0123456789abcdef"[digit as usize];
+            values[lower as usize] = digit;
+            values[lower.to_ascii_uppercase() as usize] = digit;
+            digit += 1;
+        }
+        values
+    };
+    let digits: &[u8; 32] = text.as_bytes().try_into().ok()?;
+    let (mut number, mut seen) = (0, 0);
+    for digit in digits {
+        let value = VALUES.get(usize::from(*digit)).copied().unwrap_or(NO_DIGIT);
+        seen |= value;
+        number = number << 4 | u128::from(value);
+    }
+    (seen < 16).then_some(number)
 }
 
 /// Tells apart two replicas of a chunk that one store held at different times: the epoch of the

@@ -13,6 +13,7 @@ use crate::connect::unix_millis;
 use crate::node::away::AwayNode;
 use crate::node::networks::PoorNetwork;
 use crate::node::room::{self, FullStores};
+use crate::remirror::limit::LimitView;
 use crate::render::counted;
 use crate::size;
 use crate::stuck::{self, StuckChunks, StuckGroup};
@@ -399,6 +400,10 @@ impl Zone {
 
     fn interruption(&self, status: &v1::GetStatusResponse) -> Check {
         let code = "ZONE_INTERRUPTION";
+        if let Some(limit) = LimitView::of(status) {
+            // It is easily forgotten once the emergency is over.
+            return Check::warning(code, &self.about, limit.words(), LimitView::REMEDY);
+        }
         match &status.interruption {
             Some(now) if now.on && now.lost > 0 => Check::warning(
                 code,

@@ -14,7 +14,7 @@ use super::{NodeSelector, NodeView};
 use crate::connect::{Zone, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, counted};
+use crate::render::{Output, Show, bar, counted};
 use crate::{Global, size};
 
 /// Interval between two checks of the progress.
@@ -67,9 +67,10 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
 
 /// Waits until the node is drained; returns its final state.
 fn wait_drained(mut node: NodeView, global: &Global) -> Result<NodeView, Failure> {
-    let mut last_text = String::new();
+    let (mut last_text, all) = (String::new(), u64::from(node.replicas));
     while !is_over(&node)? {
-        let text = node.drain_sentences().join("\n");
+        let moved = bar(all.saturating_sub(node.replicas.into()), all);
+        let text = format!("{moved} {}", node.drain_sentences().join("\n"));
         if text != last_text && io::stderr().is_terminal() {
             // If standard error is closed, continue without messages.
             writeln!(io::stderr(), "{text}").ok();

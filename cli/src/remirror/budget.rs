@@ -7,6 +7,7 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::EACH_ZONE_WITHIN;
+use super::limit::LimitView;
 use crate::connect::{self, Zone};
 use crate::failure::{Failure, Kind};
 use crate::render::{Output, Show, columns};
@@ -63,6 +64,11 @@ struct BudgetView {
     searches_per_second: u32,
     /// Only chunks with one replica left, or with blocked writes, may search.
     only_urgent: bool,
+    /// Searches wait because no node has room, or what is left is kept for such chunks.
+    lacks_room: bool,
+    /// What an operator has set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    limit: Option<LimitView>,
     /// Searches that found a place, since the nodes started.
     searches: u64,
     /// How long half of them took at most, and 99 of 100; absent if there were none.
@@ -110,6 +116,8 @@ impl BudgetView {
             left_millis: Some(budget.left_millis).filter(|left| *left > 0),
             searches_per_second: budget.searches_per_second,
             only_urgent: budget.only_urgent,
+            lacks_room: budget.lacks_room,
+            limit: budget.limit.as_ref().map(LimitView::from),
             searches: count(&budget.search_times),
             found_within_millis: FoundWithin::of(&budget.search_times),
         }
@@ -117,7 +125,9 @@ impl BudgetView {
 
     fn row(&self) -> [String; 7] {
         let none = || "-".to_owned();
-        let urgent = if self.only_urgent { ", urgent only" } else { "" };
+        let is_urgent_only = self.only_urgent && self.searches_per_second > 0;
+        let urgent = if is_urgent_only { ", urgent only" } else { "" };
+        let room = if self.lacks_room { ", for lack of room" } else { "" };
         let found = |within: &FoundWithin| {
             let FoundWithin { p50, p99 } = within;
             format!("{p50} ms (p50), {p99} ms (p99) of {}", self.searches)
@@ -128,7 +138,7 @@ impl BudgetView {
             self.filling.to_string(),
             format!("{}/min", self.restored),
             self.left_millis.map_or_else(none, duration::age),
-            format!("{}/s each node{urgent}", self.searches_per_second),
+            format!("{}/s each node{urgent}{room}", self.searches_per_second),
             self.found_within_millis.as_ref().map_or_else(none, found),
         ]
     }
@@ -144,7 +154,12 @@ struct BudgetList {
 impl Show for BudgetList {
     fn table(&self) -> String {
         let table = columns(BudgetView::HEADER, self.budgets.iter().map(BudgetView::row));
-        unreachable_zones::below(table, &self.unreachable_zones)
+        let limit = |budget: &BudgetView| {
+            Some(format!("zone {} is {}", budget.zone, budget.limit.as_ref()?.sentence()))
+        };
+        let lines: Vec<String> =
+            [table].into_iter().chain(self.budgets.iter().filter_map(limit)).collect();
+        unreachable_zones::below(lines.join("\n"), &self.unreachable_zones)
     }
 }
 

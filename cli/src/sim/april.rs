@@ -2,16 +2,18 @@
 //!
 //! `compare.rs` runs all combinations of protections, `curves.rs` draws.
 
+use std::cell::Cell;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, IsTerminal, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ashlar_sim::{April, AprilReport, Protections, Sample, replay_april};
 use serde::Serialize;
 
 use super::curves::{self, Curve};
+use super::kept::Kept;
 use super::{compare, sweep};
 use crate::failure::{Failure, Kind};
 use crate::render::{Output, Show, columns};
@@ -39,13 +41,19 @@ pub(crate) struct Arguments {
     /// Protections to switch off, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PROTECTION,...")]
     without: Vec<Protection>,
-    /// Run all sixteen combinations of protections instead, with each seed of a range, as in 0..10.
+    /// Run all combinations of protections instead, with each seed of a range, as in 0..10. Those of --without stay off.
     #[arg(long, value_name = "SEEDS", value_parser = super::seed_range)]
-    #[arg(conflicts_with_all = ["seed", "without"])]
+    #[arg(conflicts_with = "seed")]
     compare: Option<Range<u64>>,
+    /// Of these combinations only: all on, each one off, and all off.
+    #[arg(long, requires = "compare")]
+    one_by_one: bool,
     /// Draw the stuck volumes over time into this file.
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
+    /// Keep the result of each run in this folder, and use those that are there: a comparison that was interrupted goes on.
+    #[arg(long, value_name = "DIR")]
+    keep: Option<PathBuf>,
 }
 
 /// Protections that can be switched off.
@@ -86,23 +94,31 @@ impl Arguments {
 pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure> {
     arguments.plot.as_deref().map_or(Ok(()), try_file)?;
     sweep::name_case_on_panic();
-    let april = arguments.april();
+    let (april, kept) = (arguments.april(), Kept::open(arguments.keep.as_deref())?);
     let drawn = |curves: &[Curve], report: Option<&AprilReport>| {
         let (Some(file), Some(report)) = (&arguments.plot, report) else { return Ok(()) };
         write(file, &curves::svg(curves, &moments(report)))
     };
     if let Some(seeds) = &arguments.compare {
-        let runs = compare::run(april, seeds);
+        let runs = compare::run(
+            april,
+            &compare::combinations(april.protections, arguments.one_by_one),
+            seeds,
+            &kept,
+        );
         output.show(&compare::CompareView::new(april, seeds, &runs))?;
         drawn(&compare::curves(&runs), runs.first())?;
         return verdict(&runs);
     }
-    let report = begin(arguments.seed, april);
+    let report = kept.run(arguments.seed, april);
     let view = ReplayView { figures: Figures::of(&[&report]), report };
     output.show(&view)?;
     drawn(&[curve_of(&[&view.report])], Some(&view.report))?;
     verdict(&[view.report])
 }
+
+/// Between two lines of progress.
+const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs it once.
 pub(super) fn begin(seed: u64, april: April) -> AprilReport {
@@ -113,7 +129,18 @@ pub(super) fn begin(seed: u64, april: April) -> AprilReport {
         "ashlar sim april-2011 --seed {seed} --nodes {nodes} --volumes {volumes} --cut \
          {cut}s{without}"
     ));
-    replay_april(seed, april)
+    // A large zone takes minutes.
+    let shown = Cell::new(Instant::now());
+    replay_april(seed, april, &|seen| {
+        if shown.get().elapsed() >= PROGRESS_EVERY && io::stderr().is_terminal() {
+            shown.set(Instant::now());
+            let Sample { seconds, stuck, degraded, searches, .. } = seen;
+            let line =
+                format!("{seconds} s: {stuck} stuck, {degraded} degraded, {searches} searches");
+            // If standard error is closed, continue without progress.
+            writeln!(io::stderr(), "seed {seed}{without}, {line}").ok();
+        }
+    })
 }
 
 /// Protections as they are written on the command line, and whether each is on.
@@ -196,6 +223,8 @@ pub(super) struct Figures {
     pub(super) stuck_percent_in_the_end: f64,
     /// Searches for new replicas in the first minute after the cut, for each node and second.
     pub(super) searches_per_node_second: f64,
+    /// All searches, for each volume that lacked a replica at the worst moment.
+    pub(super) searches_per_degraded_volume: f64,
     /// Copied to restore replicas.
     pub(super) copied_mib: f64,
     /// Longest time that a write took or waited; of several runs the longest.
@@ -228,6 +257,10 @@ impl Figures {
             searches_per_node_second: mean(runs, |run| {
                 let searches = run.at(run.cut_at + 60).searches - run.at(run.cut_at).searches;
                 as_f64(searches) / 60.0 / f64::from(run.nodes)
+            }),
+            searches_per_degraded_volume: mean(runs, |run| {
+                let degraded = run.timeline.iter().map(|seen| seen.degraded).max().unwrap_or(0);
+                as_f64(run.at(u64::MAX).searches) / as_f64(degraded.max(1))
             }),
             copied_mib: mean(runs, |run| mib(run.at(u64::MAX).copied_bytes)),
             longest_write_seconds: millis(longest.unwrap_or(0)),
@@ -325,6 +358,10 @@ impl ReplayView {
             (
                 "searches per node and second",
                 format!("{:.2} in the first minute", figures.searches_per_node_second),
+            ),
+            (
+                "searches per degraded volume",
+                format!("{:.2}", figures.searches_per_degraded_volume),
             ),
             ("copied", format!("{:.1} MiB", figures.copied_mib)),
             ("longest wait of a write", format!("{:.1} s", figures.longest_write_seconds)),

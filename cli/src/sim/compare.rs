@@ -9,20 +9,37 @@ use std::thread;
 use ashlar_sim::{April, AprilReport, Protections};
 use serde::Serialize;
 
-use super::april::{Figures, begin, curve_of, on_or_off};
+use super::april::{Figures, curve_of, off, on_or_off};
 use super::curves::Curve;
+use super::kept::Kept;
 use crate::render::{Show, columns};
 
+/// The combinations that have no more protections than `most`: all, or only those with one fewer and that with none.
+pub(super) fn combinations(most: Protections, one_by_one: bool) -> Vec<Protections> {
+    let always = off(most);
+    let is_wanted = |protections: &Protections| {
+        let off = off(*protections);
+        let is_near = off.len() <= always.len() + 1 || *protections == Protections::NONE;
+        always.iter().all(|name| off.contains(name)) && (is_near || !one_by_one)
+    };
+    Protections::combinations().filter(is_wanted).collect()
+}
+
 /// Runs every combination with every seed. The order of the results is always the same.
-pub(super) fn run(april: April, seeds: &Range<u64>) -> Vec<AprilReport> {
-    let of_seed = |seed| Protections::combinations().map(move |protections| (seed, protections));
+pub(super) fn run(
+    april: April,
+    combinations: &[Protections],
+    seeds: &Range<u64>,
+    kept: &Kept,
+) -> Vec<AprilReport> {
+    let of_seed = |seed| combinations.iter().map(move |protections| (seed, *protections));
     let wanted: Vec<(u64, Protections)> = seeds.clone().flat_map(of_seed).collect();
     let (next, done) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let work = || {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
             let Some((seed, protections)) = wanted.get(number).copied() else { return };
-            let report = begin(seed, April { protections, ..april });
+            let report = kept.run(seed, April { protections, ..april });
             let mut done = done.lock().unwrap_or_else(PoisonError::into_inner);
             done.push((number, report));
             show_progress(done.len(), wanted.len());
@@ -52,9 +69,14 @@ fn with(protections: Protections, runs: &[AprilReport]) -> Vec<&AprilReport> {
     runs.iter().filter(|run| run.protections == protections).collect()
 }
 
+/// The combinations that were run.
+fn tried(runs: &[AprilReport]) -> impl Iterator<Item = Protections> {
+    Protections::combinations().filter(|protections| !with(*protections, runs).is_empty())
+}
+
 /// A curve for each combination.
 pub(super) fn curves(runs: &[AprilReport]) -> Vec<Curve> {
-    Protections::combinations().map(|protections| curve_of(&with(protections, runs))).collect()
+    tried(runs).map(|protections| curve_of(&with(protections, runs))).collect()
 }
 
 /// The comparison in a form that can be printed.
@@ -86,7 +108,7 @@ impl CompareView {
             nodes: april.nodes,
             volumes: april.volumes,
             cut_seconds: april.cut.as_secs(),
-            combinations: Protections::combinations().map(combination).collect(),
+            combinations: tried(runs).map(combination).collect(),
         }
     }
 }
@@ -106,6 +128,7 @@ impl Show for CompareView {
                 format!("{:.1} %", figures.stuck_percent_minute_later),
                 format!("{:.1} %", figures.stuck_percent_in_the_end),
                 format!("{:.2}", figures.searches_per_node_second),
+                format!("{:.1}", figures.searches_per_degraded_volume),
                 format!("{:.1} MiB", figures.copied_mib),
                 format!("{:.0} s", figures.longest_write_seconds),
                 format!("{:.1}", figures.crashes),
@@ -122,6 +145,7 @@ impl Show for CompareView {
             "+60 S",
             "END",
             "SEARCHES",
+            "PER VOLUME",
             "COPIED",
             "WRITE",
             "CRASHES",

@@ -261,6 +261,7 @@ impl ZoneState {
             | Action::AcknowledgeSalvage { token, .. }
             | Action::Drain { token, .. }
             | Action::RemoveNode { token, .. }
+            | Action::LimitRemirrors { token, .. }
             | Action::GrowVolume { token, .. } => self.act_once(token.as_ref(), action, changed),
             Action::FinishGrowth { grown } => {
                 grown.iter().for_each(|(id, size)| self.finish_growth(*id, *size, changed));
@@ -342,6 +343,7 @@ impl ZoneState {
             Action::Salvage { .. } => self.salvage(action, changed),
             Action::AcknowledgeSalvage { volume, .. } => self.acknowledge_salvage(*volume, changed),
             Action::Drain { node, cancel, .. } => self.drain(*node, *cancel, changed),
+            Action::LimitRemirrors { limit, .. } => self.limit_remirrors(limit, changed),
             Action::RemoveNode { node, start, .. } => self.remove_node(*node, *start, changed),
             Action::GrowVolume { volume, size_bytes, placement, .. } => {
                 self.grow(*volume, *size_bytes, placement, changed)

@@ -198,6 +198,7 @@ fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdic
         verdicts.get(node).is_some_and(Verdict::is_usable)
             && heard(*node)
             && !state.is_draining(*node)
+            && !state.is_closed(*node)
             && !slow.contains(node)
     };
     state.nodes().map(|record| record.node).filter(takes_part).collect()
@@ -205,7 +206,7 @@ fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdic
 
 /// Whether there is nothing more urgent to do than to balance.
 fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
-    search == SearchBudget::FULL
+    search.is_full()
         && state.configs_short().next().is_none()
         && state.draining().all(|record| state.replicas_on(record.node) == 0)
         // What is on its way stands in no configuration yet: it would be counted on one side only.

@@ -11,6 +11,7 @@
 //! it alike.
 
 use crate::codec::wire_enum;
+use crate::limit::RemirrorLimit;
 use crate::rescue::SettledChunk;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -27,8 +28,12 @@ use thiserror::Error;
 /// replicas that are away with their store. Version 7: what an operator states of an attachment.
 /// Version 8: drain. Version 9: racks of nodes, how long requests of a volume wait. Version 10: growth.
 /// Version 11, of [`Action::Settle`] alone: what follows a rescue. Version 12, of [`Action::RemoveNode`]
-/// alone. Version 13, of [`Action::GiveUpStores`] alone.
-pub const COMMAND_VERSION: u16 = 13;
+/// alone. Version 13, of [`Action::GiveUpStores`] alone. Version 14, of [`Action::LimitRemirrors`] alone.
+pub const COMMAND_VERSION: u16 = LIMIT_VERSION;
+/// What [`Action::LimitRemirrors`] has.
+pub const LIMIT_VERSION: u16 = 14;
+/// What [`Action::GiveUpStores`] has.
+pub const GIVING_UP_VERSION: u16 = 13;
 /// What [`Action::RemoveNode`] has.
 const REMOVAL_VERSION: u16 = 12;
 /// What [`Action::Settle`] has.
@@ -228,6 +233,13 @@ pub enum Action {
     GiveUpStores {
         /// The stores, each with the node that had it.
         stores: Vec<StoreLocation>,
+    },
+    /// Replaces what an operator allows: see [`crate::limit`].
+    LimitRemirrors {
+        /// Protection against repetition.
+        token: Option<TokenUse>,
+        /// What holds from now on.
+        limit: RemirrorLimit,
     },
     /// A member's store is damaged or empty, so that it cannot take part; or it takes part again.
     NoteLost {
@@ -588,6 +600,7 @@ wire_enum! { Action {
     18 => Settle { chunks, found },
     19 => RemoveNode { token, node, start },
     21 => GiveUpStores { stores },
+    22 => LimitRemirrors { token, limit },
 } }
 
 /// Why bytes of the log cannot be decoded as a command.
@@ -609,7 +622,8 @@ impl Command {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let version = match self.action {
-            Action::GiveUpStores { .. } => COMMAND_VERSION,
+            Action::LimitRemirrors { .. } => LIMIT_VERSION,
+            Action::GiveUpStores { .. } => GIVING_UP_VERSION,
             Action::RemoveNode { .. } => REMOVAL_VERSION,
             Action::Settle { .. } => SETTLING_VERSION,
             _ => USUAL_VERSION,

@@ -15,8 +15,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, NodeId, ReplicaId, StoreId, VolumeId};
 use core::ops::Bound;
+use lacking::Lacking;
 
 mod deletion;
+pub(crate) mod lacking;
 
 /// An order to erase.
 type Erasure = (ChunkId, ReplicaId);
@@ -72,6 +74,8 @@ pub(crate) struct Indexes {
     uneven: BTreeSet<ChunkId>,
     /// Chunks with two replicas in sync in one rack.
     crowded: BTreeSet<ChunkId>,
+    /// What chunks lack, added up.
+    lacking: Lacking,
     /// What each store of a node holds.
     held: BTreeMap<(NodeId, StoreId), StoreContent>,
     /// How many chunks each pair of nodes shares.
@@ -94,6 +98,7 @@ impl Indexes {
             blocked: BTreeSet::new(),
             uneven: BTreeSet::new(),
             crowded: BTreeSet::new(),
+            lacking: Lacking::new(),
             held: BTreeMap::new(),
             shared: SharedChunks::new(),
             stages: Stages::new(),
@@ -227,12 +232,14 @@ impl ZoneState {
         // An attachment changes all chunks of a volume at once, and nothing that is looked up.
         if let Some(known) = self.chunks.get_mut(&id)
             && has_same_replicas(&known.config, &chunk.config)
+            && known.readopting == chunk.readopting
         {
             *known = chunk;
         } else {
             let bytes = self.bytes_of(id);
             self.take_chunk(id);
             self.index.add(&chunk.config, bytes);
+            self.index.lacking.add(&chunk, bytes);
             if moves::crowding(&chunk.config, self).is_some() {
                 self.index.crowded.insert(id);
             }
@@ -253,6 +260,7 @@ impl ZoneState {
         self.unsettled.remove(&id);
         self.index.crowded.remove(&id);
         self.index.remove(&chunk.config, bytes);
+        self.index.lacking.remove(&chunk, bytes);
         Some(chunk)
     }
 
@@ -456,6 +464,16 @@ impl ZoneState {
     /// Chunks of which a node has a replica in sync, in several sets.
     pub(crate) fn in_sync_on(&self, node: NodeId) -> impl Iterator<Item = &BTreeSet<ChunkId>> {
         self.held_on(node).flat_map(|(_, held)| [&held.leads, &held.follows])
+    }
+
+    /// Chunks of which a node has a learner or a stale replica.
+    pub(crate) fn behind_on(&self, node: NodeId) -> impl Iterator<Item = ChunkId> {
+        self.held_on(node).flat_map(|(_, held)| &held.behind).copied()
+    }
+
+    /// What chunks lack, added up.
+    pub(crate) const fn lacking(&self) -> &Lacking {
+        &self.index.lacking
     }
 
     fn held_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &StoreContent)> {

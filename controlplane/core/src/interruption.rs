@@ -123,11 +123,17 @@ impl Interruption {
         self.since.map(|since| (since, self.lost.len()))
     }
 
+    /// How long chunks that can wait still do, unless more nodes are lost, or those that are lost return.
+    #[must_use]
+    pub fn left(&self, now: Time) -> Option<Duration> {
+        self.since.map(|since| (self.last_loss + AWAY_MAX).min(since + LONGEST).since(now))
+    }
+
     /// What nodes may search for now.
     #[must_use]
     pub fn budget(&self, now: Time) -> SearchBudget {
         let only_urgent = self.since.is_some();
-        SearchBudget { only_urgent, per_second: self.searches_per_second(now) }
+        SearchBudget { only_urgent, ..SearchBudget::of_all(self.searches_per_second(now)) }
     }
 
     fn searches_per_second(&self, now: Time) -> u32 {

@@ -3,7 +3,7 @@
 //! ```text
 //! byte 0  kind: 1 clock, 2 volume, 3 chunk, 4 node, 5 token, 6 erasure, 7 member, 8 zone key, 9 revoked
 //!         store, 10 salvaged chunk, 11 statement about an attachment, 12 drained node, 13 patience of a
-//!         volume, 14 growth of a volume, 15 rescue
+//!         volume, 14 growth of a volume, 15 rescue, or with a second byte 1 the limit of re-mirroring
 //! then    the id, big-endian so that keys sort as ids do
 //! ```
 
@@ -45,11 +45,14 @@ pub enum Key {
     Growth(VolumeId),
     /// The latest rescue of the control plane.
     Rescue,
+    /// What an operator allows a zone that makes replicas again.
+    Limit,
 }
 
 impl Key {
     /// First bytes of keys. A store of entries reads and clears all of these; what it has beside
-    /// them begins with another byte.
+    /// them begins with another byte. Earlier releases read no further kinds: they would miss such an entry instead of
+    /// refusing its version. So new ones have a second byte behind 15.
     pub const KINDS: core::ops::RangeInclusive<u8> = 1..=15;
 
     /// Whether there may be hundreds of thousands of its kind, or whether it stands among these. Such keys are in the same
@@ -75,7 +78,8 @@ impl Key {
             | Self::Member(_)
             | Self::Revoked(_)
             | Self::Draining(_)
-            | Self::Rescue => None,
+            | Self::Rescue
+            | Self::Limit => None,
         }
     }
 
@@ -153,6 +157,7 @@ impl Key {
                 volume(out, *id);
             }
             Self::Rescue => out.push(15),
+            Self::Limit => out.extend([15, 1]),
         }
     }
 }

@@ -22,10 +22,13 @@
 //! | [`elect`] | which chunks need another primary, the most urgent first |
 //! | [`spread`] | which primaries are handed over, so that all nodes serve about as many chunks |
 //! | [`interruption`] | whether so many nodes are lost that searching for new homes stops |
+//! | [`limit`] | what an operator allows a zone that makes replicas again |
+//! | [`gate`] | whether nodes search at all while room is short |
 //! | [`plan`] | what the leader proposes next |
 //! | [`moves`] | which replicas go from one working node to another, and when the former leaves |
 //! | `stages` | how far the move of a replica is, and how many replicas of each node are how far |
 //! | [`drain`] | which nodes are to hold nothing, whether they can, and how far that is |
+//! | [`quarantine`] | which chunks hold a node back that has failed |
 //! | [`removal`] | when the zone forgets a node, and what that revokes |
 //! | [`replaced`] | when the zone gives up disks that were replaced |
 //! | [`grow`] | how a volume grows, and when clients are told |
@@ -60,11 +63,13 @@ pub mod elect;
 pub mod ended;
 pub mod events;
 pub mod filter;
+pub mod gate;
 pub mod grow;
 mod index;
 pub mod inquiry;
 pub mod interruption;
 pub mod key;
+pub mod limit;
 mod members;
 pub mod moves;
 pub mod networks;
@@ -72,6 +77,7 @@ pub mod observe;
 pub mod place;
 pub mod plan;
 mod proposals;
+pub mod quarantine;
 pub mod quota;
 pub mod remirror;
 pub mod removal;

@@ -6,6 +6,7 @@
 //! - racks apart: one is shared only if no node of another has room. A node without a label is a rack of
 //!   its own;
 //! - the bound on sharing nodes (`sharing.rs`);
+//! - nodes that are not quarantined (`quarantine.rs`);
 //! - room, counted in chunks of the size to be placed, and of equals the node that shares least with the
 //!   others of the chunk: so the replicas of one node are spread over all of its peers.
 //!
@@ -15,7 +16,7 @@
 //! seen applied yet: a replica in a configuration is its own reservation. New volumes cannot have the last
 //! of it (`place/headroom.rs`).
 
-use crate::command::{Action, ChangeKind, ChunkChange, Placement, StoreLocation};
+use crate::command::{Placement, StoreLocation};
 use crate::observe::Observations;
 use crate::sharing::{Bound, ChunkNodes, PEERS_PER_NODE_MAX, Sharing};
 use crate::state::{Volume, ZoneState};
@@ -25,13 +26,18 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
-use ashlar_types::{ByteSize, ChunkId, ChunkIndex, Geometry, NodeId, StoreId, VolumeId};
+use ashlar_types::{ByteSize, ChunkIndex, Geometry, NodeId, StoreId};
 use core::cmp::Reverse;
 use thiserror::Error;
 
 pub mod explain;
 mod given_back;
 pub mod headroom;
+mod placing;
+mod reserve;
+
+use placing::widened;
+pub use placing::{Placing, placing};
 
 /// Nodes that are tried for one place of a chunk before the choice before it is given up: what does not
 /// fit with the first few rarely fits with the next.
@@ -68,17 +74,6 @@ pub struct NoPlacement {
     pub headroom_bytes: u64,
     /// Nodes that still have to give back what deleted replicas took, if there would be a placement then; otherwise none.
     pub giving_back: Vec<NodeId>,
-}
-
-/// Replicas that are placed by a command on its way: nothing committed names them yet.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Placing {
-    /// Where, each to hold `bytes`.
-    pub places: Vec<StoreLocation>,
-    /// What each of them can hold.
-    pub bytes: u64,
-    /// Nodes that hold the chunk already.
-    pub holders: Vec<NodeId>,
 }
 
 /// One more replica of a chunk.
@@ -126,6 +121,7 @@ struct Home {
     /// Replicas that it has or gets, and how many it may have.
     replicas: usize,
     replicas_max: usize,
+    is_quarantined: bool,
 }
 
 impl Home {
@@ -184,8 +180,9 @@ impl<'a> Space<'a> {
             };
             let node = record.node;
             let (replicas, replicas_max) = (state.replicas_on(node), usize::MAX);
+            let (stores, is_quarantined) = (Vec::new(), state.lacking().holding_back(node) > 0);
             let mut home =
-                Home { node, rack, stores: Vec::new(), best: None, replicas, replicas_max };
+                Home { node, rack, stores, best: None, replicas, replicas_max, is_quarantined };
             match why_unusable(node, state, seen, verdicts) {
                 Some(why) => unusable.push(Rejected { node, why }),
                 None => home.stores = free_stores(node, state, seen),
@@ -360,7 +357,7 @@ impl<'a> Space<'a> {
         };
         let key = |(at, home): &(usize, &Home)| {
             let room = home.best.map_or(0, |(_, free)| free / bytes.max(1));
-            (room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
+            (!home.is_quarantined, room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
         };
         self.homes.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
     }
@@ -508,6 +505,9 @@ fn why_unusable(
     if heard && state.is_draining(node) {
         return Some("it is drained".into());
     }
+    if heard && state.is_closed(node) {
+        return Some("an operator has closed it (`ashlar remirror limit`)".into());
+    }
     match verdict.cause() {
         "" if heard => None,
         "" => Some("no heartbeat has come yet".into()),
@@ -528,67 +528,6 @@ fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<Room
         Room { store: *store, capacity, free, headroom: 0, returning }
     };
     stores.iter().map(free).collect()
-}
-
-/// The replicas that a command places, of chunks as they are now.
-#[must_use]
-pub fn placing(action: &Action, state: &ZoneState) -> Vec<Placing> {
-    if let Action::CreateVolume { geometry, placement, .. } = action {
-        let each = (0..).map(ChunkIndex).zip(&placement.0);
-        return each
-            .map(|(index, places)| Placing {
-                places: places.clone(),
-                bytes: ZoneState::chunk_bytes(*geometry, index),
-                holders: Vec::new(),
-            })
-            .collect();
-    }
-    if let Action::GrowVolume { volume, size_bytes, placement, .. } = action {
-        return placing_growth(*volume, *size_bytes, placement, state);
-    }
-    let Action::Change { changes } = action else { return Vec::new() };
-    let of = |change: &ChunkChange| {
-        let (ChangeKind::AddLearnerOn { place, .. }
-        | ChangeKind::AddLearnerInstead { place, .. }
-        | ChangeKind::AddSpare { place }) = &change.kind
-        else {
-            return None;
-        };
-        let holders = state.config(change.chunk)?.replicas().map(|replica| replica.node).collect();
-        Some(Placing { places: vec![*place], bytes: state.bytes_of(change.chunk), holders })
-    };
-    changes.iter().filter_map(of).collect()
-}
-
-/// The same of a growth: its new chunks, and what more the last one can hold.
-fn placing_growth(
-    volume: VolumeId,
-    size_bytes: u64,
-    placement: &Placement,
-    state: &ZoneState,
-) -> Vec<Placing> {
-    let Some(volume) = state.volume(volume) else { return Vec::new() };
-    let to = Geometry::new(size_bytes, volume.geometry.chunk_bytes());
-    let Ok(to) = to else { return Vec::new() };
-    let each = (volume.geometry.chunk_count()..).map(ChunkIndex).zip(&placement.0);
-    let new = each.map(|(index, places)| Placing {
-        places: places.clone(),
-        bytes: ZoneState::chunk_bytes(to, index),
-        holders: Vec::new(),
-    });
-    let (places, bytes) = widened(volume, to, state);
-    let last = Placing { places, bytes, holders: Vec::new() };
-    new.chain((bytes > 0).then_some(last)).collect()
-}
-
-/// The nodes that hold the last chunk of a volume, and how much more it can hold at another size.
-fn widened(volume: &Volume, to: Geometry, state: &ZoneState) -> (Vec<StoreLocation>, u64) {
-    let index = ChunkIndex(volume.geometry.chunk_count().saturating_sub(1));
-    let chunk = ChunkId { volume: volume.id, index };
-    let places =
-        state.config(chunk).map(|config| config.replicas().map(StoreLocation::of).collect());
-    let now = ZoneState::chunk_bytes(volume.geometry, index);
-    (places.unwrap_or_default(), ZoneState::chunk_bytes(to, index).saturating_sub(now))
 }
 
 /// How far the placement of a volume had to give way.

@@ -7,6 +7,7 @@
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, Evidence, StoreLocation};
 use crate::elect::successor;
 use crate::index::in_turn;
+use crate::index::lacking::urgently_missing;
 use crate::moves;
 use crate::observe::{Observations, PROBE_EVERY, SILENT_DOUBT_MILLIS, SLOW_REPLICAS_MAX, is_down};
 use crate::place::Space;
@@ -436,10 +437,19 @@ impl<'a> ProposalJudge<'a> {
         if filled >= usize::from(config.copies_wanted) {
             return Err(format!("{filled} replicas are in sync or being filled already"));
         }
-        if self.search.only_urgent && !is_urgent(config) && self.reaches_enough(config) {
+        if self.state.are_searches_stopped() {
+            return Err("an operator has stopped searches".into());
+        }
+        let (reached, needed) = (self.reached(config), usize::from(config.copies_min));
+        if self.search.only_urgent && !is_urgent(config) && reached >= needed {
             return Err("a large interruption: the replicas that are away may come back".into());
         }
         let wanted = moves::wanted(config, self.state, self.seen);
+        let can_wait = reached + config.learners.len() >= needed && urgently_missing(config) == 0;
+        let space = self.space();
+        if can_wait && space.fits(wanted.bytes, &[]) && space.is_reserved(wanted.bytes) {
+            return Err("the room that is left is kept for chunks with a single replica".into());
+        }
         if let Some(place) = self.space().take_one(&wanted) {
             return Ok(ChangeKind::AddLearnerOn { proposer, place });
         }
@@ -449,12 +459,12 @@ impl<'a> ProposalJudge<'a> {
         Err(moves::no_home(wanted.bytes, &wanted.not, self.space()))
     }
 
-    /// Whether the primary reaches as many of the replicas in sync as writes need. If not, it asks for another one only
+    /// How many of the replicas in sync the primary reaches. With fewer than writes need, it asks for another one only
     /// while clients wait.
-    fn reaches_enough(&self, config: &ChunkConfig) -> bool {
+    fn reached(&self, config: &ChunkConfig) -> usize {
         let unreached: Vec<NodeId> = moves::unreached_by(config.primary.node, self.seen).collect();
         let is_reached = |replica: &&ReplicaId| !unreached.contains(&replica.node);
-        config.in_sync.iter().filter(is_reached).count() >= usize::from(config.copies_min)
+        config.in_sync.iter().filter(is_reached).count()
     }
 
     /// Where no other node can take a replica, one that has come without the store of its stale one:

@@ -4,8 +4,8 @@
 //! from [`TOKENS_MAX`] on. A script that makes volumes in a loop gets there within minutes, and a host may be lost
 //! then. So the leader, before it proposes a call:
 //! - takes none that makes or grows a volume from [`TOKENS_FOR_VOLUMES_MAX`] on. The rest is for all others;
-//! - has forced attachments, detachments, drains and salvages committed without their client token when even that is used
-//!   up. They are carried out and not remembered: repeating one is another call.
+//! - has forced attachments, detachments, drains, salvages and limits committed without their client token when even
+//!   that is used up. They are carried out and not remembered: repeating one is another call.
 //!
 //! That is decided here and not where commands are applied, so that members of every release apply them alike.
 
@@ -59,7 +59,10 @@ pub fn admit(
 const fn is_urgent(action: &Action) -> bool {
     match action {
         Action::Attach { force, .. } => *force,
-        Action::Detach { .. } | Action::Drain { .. } | Action::Salvage { .. } => true,
+        Action::Detach { .. }
+        | Action::Drain { .. }
+        | Action::Salvage { .. }
+        | Action::LimitRemirrors { .. } => true,
         _can_wait => false,
     }
 }
@@ -75,6 +78,7 @@ fn token_of(action: &mut Action) -> Option<&mut Option<TokenUse>> {
         | Action::AcknowledgeSalvage { token, .. }
         | Action::Drain { token, .. }
         | Action::RemoveNode { token, .. }
+        | Action::LimitRemirrors { token, .. }
         | Action::GrowVolume { token, .. } => Some(token),
         _never_refused => None,
     }

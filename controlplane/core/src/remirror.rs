@@ -33,7 +33,7 @@ pub enum RemirrorState {
     Searching,
     /// A replica is being filled.
     Filling,
-    /// No other node can take a replica, or searches are limited in a large interruption.
+    /// No other node can take a replica, or searches are limited in a large interruption or by an operator.
     Parked,
 }
 
@@ -65,6 +65,8 @@ pub struct RemirrorContext<'a> {
     pub space: &'a Space<'a>,
     /// What primaries may search for now.
     pub search: SearchBudget,
+    /// How long a large interruption still holds back chunks that can wait, unless more nodes are lost.
+    pub interrupted_for: Option<Duration>,
 }
 
 impl RemirrorContext<'_> {
@@ -114,13 +116,17 @@ impl RemirrorContext<'_> {
             && self.state.is_settled(config)
     }
 
-    /// An estimate: how long it takes until other nodes get replicas, if the chunk waits for nodes that are away; or
-    /// until its replicas are in sync, if they are being filled.
+    /// An estimate: how long it takes until other nodes get replicas, if the chunk waits for nodes that are away or
+    /// for the end of a large interruption; or until its replicas are in sync, if they are being filled.
     #[must_use]
     pub fn left(&self, config: &ChunkConfig, state: RemirrorState) -> Option<Duration> {
         match state {
             RemirrorState::Waiting => self.window_left(config),
             RemirrorState::Filling => self.seen.remirrors.left(self.now, config),
+            RemirrorState::Parked if !is_urgent(config) && !self.state.are_searches_stopped() => {
+                self.interrupted_for
+                    .map(|left| left.max(self.window_left(config).unwrap_or_default()))
+            }
             RemirrorState::Returning | RemirrorState::Searching | RemirrorState::Parked => None,
         }
     }
@@ -195,15 +201,26 @@ impl RemirrorContext<'_> {
             let next = format!("{primary} gives {node} what it lacks");
             return (RemirrorState::Returning, Vec::new(), next);
         }
+        if self.state.are_searches_stopped() {
+            let next =
+                "a node returns, or an operator lets nodes search again (`ashlar remirror limit`)";
+            return (RemirrorState::Parked, away, next.into());
+        }
         let urgent = is_urgent(config);
         if self.search.only_urgent && !urgent {
             let next = "they return; other nodes get replicas once the large interruption is over";
             return (RemirrorState::Parked, away, next.into());
         }
         let not = moves::not_homes(config, self.state, self.seen);
-        if !self.space.fits(self.state.bytes_of(config.chunk), &not) {
+        let bytes = self.state.bytes_of(config.chunk);
+        if !self.space.fits(bytes, &not) {
             let next = "no other node can take a replica (`ashlar place explain` says why): a node \
                         returns, or is added";
+            return (RemirrorState::Parked, away, next.into());
+        }
+        if !urgent && self.space.is_reserved(bytes) {
+            let next = "the room that is left is kept for chunks with a single replica: a node returns, or is \
+                        added";
             return (RemirrorState::Parked, away, next.into());
         }
         if urgent || away.is_empty() || self.window_left(config) == Some(Duration::ZERO) {

@@ -131,6 +131,7 @@ impl ZoneState {
         if self.draining.remove(&node).is_some() {
             changed.insert(Key::Draining(node));
         }
+        self.forget_closed(node, changed);
         self.nodes.remove(&node);
         changed.insert(Key::Node(node));
         Ok(Answer::Done {})

@@ -254,7 +254,7 @@ impl Spreading {
 
 /// Whether there is nothing more urgent to do.
 fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
-    search == SearchBudget::FULL
+    search.is_full()
         && state.configs_short().next().is_none()
         && state.configs_in_motion().next().is_none()
         && state.unsettled().next().is_none()
@@ -520,7 +520,7 @@ mod tests {
                 zone.change(0, ChangeKind::AddSpare { place }).unwrap();
             },
             |zone| zone.report(0, zone.config(0).primary, ReplicaState::Opening),
-            |zone| zone.search = SearchBudget { only_urgent: false, per_second: 64 },
+            |zone| zone.search = SearchBudget::of_all(64),
             |zone| {
                 zone.state.unsettled.insert(chunk(0));
             },

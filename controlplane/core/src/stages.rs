@@ -71,8 +71,14 @@ pub(crate) fn stage(
     if no_source(config.primary.node, verdicts).is_some() {
         return MoveStage::NoSource;
     }
-    let fits = space.fits(state.bytes_of(config.chunk), &not_homes(config, state, seen));
+    let bytes = state.bytes_of(config.chunk);
+    let fits = space.fits(bytes, &not_homes(config, state, seen)) && !is_kept(bytes, state, space);
     if fits { MoveStage::Due } else { MoveStage::NoRoom }
+}
+
+/// Whether a move would take the last room, which missing replicas need.
+fn is_kept(bytes: u64, state: &ZoneState, space: &Space<'_>) -> bool {
+    state.lacking().smallest().is_some() && space.is_reserved(bytes)
 }
 
 /// Why a replica at this stage cannot move now, and what will let it; none: it can.
@@ -99,8 +105,9 @@ pub(crate) fn cause(
             Some(format!("its primary on {primary} cannot copy it now: {cause}"))
         }
         MoveStage::NoRoom => {
-            let not = not_homes(config, state, seen);
-            Some(no_home(state.bytes_of(config.chunk), &not, space))
+            let (bytes, not) = (state.bytes_of(config.chunk), not_homes(config, state, seen));
+            let kept = || "the room that is left is kept for missing replicas".into();
+            Some(if space.fits(bytes, &not) { kept() } else { no_home(bytes, &not, space) })
         }
     }
 }

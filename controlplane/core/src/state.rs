@@ -11,6 +11,7 @@ use crate::drain::DrainRecord;
 use crate::grow::GrowthRecord;
 use crate::index::{Indexes, look};
 pub use crate::key::Key;
+use crate::limit::RemirrorLimit;
 use crate::rescue::RescueRecord;
 use crate::salvage::AtRisk;
 use crate::snapshot::SnapshotDraft;
@@ -27,10 +28,11 @@ use thiserror::Error;
 
 /// Version of every value that this build writes, and the newest that it reads.
 /// Version 2: nodes with several stores. Version 3: racks of nodes, patience of volumes. Version 4:
-/// growth of volumes. Version 5, of entry 15 alone: a rescue.
-pub const VALUE_VERSION: u8 = 5;
-/// What every entry has but the one that came with the newest version: a zone that was never rescued can go back to
-/// the release before.
+/// growth of volumes. Version 5, of entry 15 alone: a rescue. Version 6, of entry 15 1 alone: an operator's limit.
+pub const VALUE_VERSION: u8 = 6;
+/// What a rescue has.
+const RESCUE_VERSION: u8 = 5;
+/// What all other entries have: a zone that was never rescued, and has no limit, can go back to the release before.
 const USUAL_VERSION: u8 = 4;
 /// Version of the list of entries in a snapshot.
 pub const SNAPSHOT_VERSION: u16 = 1;
@@ -197,6 +199,8 @@ pub struct ZoneState {
     pub(crate) growing: BTreeMap<VolumeId, GrowthRecord>,
     /// The latest rescue of the control plane.
     pub(crate) rescued: Option<RescueRecord>,
+    /// What an operator allows, if that limits anything.
+    pub(crate) limit: Option<RemirrorLimit>,
     /// Volumes that are not ready yet.
     pub(crate) creating: BTreeSet<VolumeId>,
     /// Chunks that are not settled since the rescue.
@@ -227,6 +231,7 @@ impl ZoneState {
             error_after: BTreeMap::new(),
             growing: BTreeMap::new(),
             rescued: None,
+            limit: None,
             creating: BTreeSet::new(),
             unsettled: BTreeSet::new(),
             index: Indexes::new(),
@@ -392,6 +397,12 @@ impl ZoneState {
         self.largest_geometry(volume).map_or(0, Geometry::chunk_count)
     }
 
+    /// How many chunks all volumes have.
+    #[must_use]
+    pub fn all_chunks(&self) -> usize {
+        self.chunks.len()
+    }
+
     /// How many entries it has of the kinds of which there are many.
     #[must_use]
     pub fn entry_count(&self) -> usize {
@@ -446,7 +457,8 @@ impl ZoneState {
                 usual(self.error_after.get(id).map(|millis| (*id, *millis)).as_ref(), out)
             }
             Key::Growth(id) => usual(self.growing.get(id), out),
-            Key::Rescue => of_version(VALUE_VERSION, self.rescued.as_ref(), out),
+            Key::Rescue => of_version(RESCUE_VERSION, self.rescued.as_ref(), out),
+            Key::Limit => of_version(VALUE_VERSION, self.limit.as_ref(), out),
         }
     }
 
@@ -504,7 +516,7 @@ impl ZoneState {
             .chain(self.draining.keys().map(|id| Key::Draining(*id)))
             .chain(self.error_after.keys().map(|id| Key::ErrorAfter(*id)))
             .chain(self.growing.keys().map(|id| Key::Growth(*id)))
-            .chain(core::iter::once(Key::Rescue))
+            .chain([Key::Rescue, Key::Limit])
     }
 
     /// All entries: key and value, in order of key.
@@ -587,6 +599,7 @@ impl ZoneState {
                 self.error_after.insert(volume, millis);
             }
             14 => self.put_growth(codec::decode(body)?),
+            15 if key.get(1) == Some(&1) => self.limit = Some(codec::decode(body)?),
             15 => self.put_rescue(codec::decode(body)?),
             other => return Err(StateError::Kind(other)),
         }

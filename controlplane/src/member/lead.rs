@@ -11,11 +11,12 @@ use super::relay::Relay;
 use super::sessions::Session;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, Now, Output, SessionKey};
 use ashlar_controlplane_core::command::{
-    Action, COMMAND_VERSION, ChunkChange, Command, StoreLocation,
+    Action, ChunkChange, Command, GIVING_UP_VERSION, StoreLocation,
 };
 use ashlar_controlplane_core::describe;
 use ashlar_controlplane_core::elect::{Elections, elections};
 use ashlar_controlplane_core::events::{self, LeaderView};
+use ashlar_controlplane_core::gate::Gate;
 use ashlar_controlplane_core::interruption::{Interruption, lost_nodes};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::{self, Space};
@@ -25,7 +26,7 @@ use ashlar_controlplane_core::spread::Spreading;
 use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
 use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
-use ashlar_types::message::cluster::{ControlDown, Proposal};
+use ashlar_types::message::cluster::{ControlDown, Proposal, SearchBudget};
 use ashlar_types::message::data::Network;
 use ashlar_types::{
     ChunkConfig, ChunkId, ControlTerm, Epoch, Generation, NodeId, ReplicaId, StartNumber, Time,
@@ -46,6 +47,8 @@ const LOOK_FOR_STUCK_EVERY: Duration = Duration::from_secs(1);
 /// nodes say.
 const REST_PER_LOOK: Duration = Duration::from_micros(10);
 const PLAN_REST_MAX: Duration = Duration::from_millis(150);
+/// So much rest may be owed: nothing wakes the member for a plan before its next tick, and a search would wait for that.
+const PLAN_REST_OWED_MAX: Duration = Duration::from_millis(2);
 /// How far the zone's clock may be behind before it is committed by itself: tokens expire by it, and the next leader goes by
 /// what it shows.
 const CLOCK_BEHIND_MAX_MILLIS: u64 = 60 * 60 * 1_000;
@@ -133,6 +136,8 @@ pub(super) struct Lead {
     pub(super) revoked_due: bool,
     /// Whether many nodes are lost at once.
     pub(super) interruption: Interruption,
+    /// Whether there is room to search for.
+    pub(super) gate: Gate,
     /// Gives nodes their share of primaries again.
     spreading: Spreading,
     /// Members that lost their store, with the time at which this leader learned of it.
@@ -169,6 +174,7 @@ impl Lead {
             members_due: false,
             revoked_due: false,
             interruption: Interruption::default(),
+            gate: Gate::default(),
             spreading: Spreading::default(),
             lost_since: BTreeMap::new(),
             readying: BTreeSet::new(),
@@ -178,6 +184,11 @@ impl Lead {
             erasing: ErasureWatch::new(now),
             told: events::EventDetector::default(),
         }
+    }
+
+    /// What nodes are told: they do not search for room that is not there.
+    pub(super) fn search_budget(&self, now: Time, state: &ZoneState) -> SearchBudget {
+        state.within_limit(self.gate.narrow(now, self.interruption.budget(now)))
     }
 
     /// The free space on all nodes, as this leader knows it.
@@ -335,6 +346,7 @@ impl Lead {
                 | Key::Fenced(_)
                 | Key::Draining(_)
                 | Key::ErrorAfter(_)
+                | Key::Limit
                 | Key::Rescue => {}
             }
         }
@@ -362,7 +374,8 @@ impl Member {
         if !self.is_serving() {
             return false;
         }
-        let is_due = |lead: &Lead| lead.plan_due && now.time >= lead.plan_rests_until;
+        let is_due =
+            |lead: &Lead| lead.plan_due && now.time + PLAN_REST_OWED_MAX >= lead.plan_rests_until;
         if !self.lead.as_ref().is_some_and(is_due) {
             return false;
         }
@@ -383,6 +396,7 @@ impl Member {
             && let Some(lost) = lost_nodes(now.time, &self.state, &lead.seen, &verdicts)
         {
             lead.on_losses(now, self.state.nodes().count(), lost);
+            lead.gate.look(now.time, &self.state, || Space::of(&self.state, &lead.seen, &verdicts));
         }
         let search = lead.interruption.budget(now.time);
         let spread = &mut lead.spreading;
@@ -393,7 +407,8 @@ impl Member {
         let peers_max = self.options.peers_per_node_max;
         let mut plan = plan(now.time, &self.state, &lead.seen, &verdicts, search, peers_max);
         let looks = u32::try_from(elections_looks + plan.looks).unwrap_or(u32::MAX);
-        lead.plan_rests_until = now.time + (REST_PER_LOOK * looks).min(PLAN_REST_MAX);
+        let rest = (REST_PER_LOOK * looks).min(PLAN_REST_MAX);
+        lead.plan_rests_until = lead.plan_rests_until.max(now.time) + rest;
         lead.seen.forget_proposals(&plan.judged);
         lead.seen.note_slow(now.time, &plan.slow);
         lead.seen.note_moves(now.time, plan.moves, search);
@@ -546,7 +561,7 @@ impl Member {
     /// would end when it finds that in its log: it is upgraded first.
     fn give_up_replaced(&mut self, now: Now) {
         let stores = self.state.stores_to_give_up(ORDERS_KEPT_MAX);
-        if stores.is_empty() || !self.raft.all_read(COMMAND_VERSION.into()) {
+        if stores.is_empty() || !self.raft.all_read(GIVING_UP_VERSION.into()) {
             return;
         }
         for StoreLocation { node, store } in &stores {

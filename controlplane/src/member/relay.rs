@@ -168,14 +168,15 @@ impl Member {
         let Some(lead) = &mut self.lead else { return };
         let term = ControlTerm(lead.term);
         let is_due = |relay: &Relay| now.time.since(relay.greeted) >= GREETED_EVERY;
-        let mut greeting = None;
+        let (mut greeting, search) = (None, lead.search_budget(now.time, &self.state));
         let due = lead.relays.iter_mut().filter(|(_, relay)| is_due(relay));
         for (node, relay) in due.take(GREETED_MAX) {
             relay.greeted = now.time;
             let greeting = greeting.get_or_insert_with(|| {
                 let members = members.cloned().map(ControlDown::Members);
                 let peers = Some(peers(&self.state)).filter(|peers| peers.len() <= PEERS_MAX);
-                [peers.map(ControlDown::Peers), self.key.told(&self.state), members]
+                let search = Some(ControlDown::Search(search));
+                [peers.map(ControlDown::Peers), self.key.told(&self.state), members, search]
             });
             let messages = greeting.iter().flatten().cloned();
             out.extend(messages.map(|message| relay.message(*node, term, message)));

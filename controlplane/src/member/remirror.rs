@@ -43,9 +43,10 @@ impl Member {
         let (state, seen) = (&self.state, &lead.seen);
         let verdicts = verdict::judge_all(now.time, state, seen);
         let space = lead.space(state, &verdicts, self.options.peers_per_node_max);
-        let search = lead.interruption.budget(now.time);
+        let (search, interrupted_for) =
+            (lead.interruption.budget(now.time), lead.interruption.left(now.time));
         let (now, verdicts, space) = (now.time, &verdicts, &space);
-        let known = RemirrorContext { now, state, seen, verdicts, space, search };
+        let known = RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for };
         let is_meant = |config: &&ChunkConfig| only.is_none_or(|id| config.chunk.volume == id);
         let mut rest = state.configs_unrestored(from).take_while(is_meant).peekable();
         let page: Vec<&ChunkConfig> = rest.by_ref().take(size).collect();
@@ -68,6 +69,7 @@ impl Member {
             group.chunks += 1;
             group.since_millis = group.since_millis.max(since);
             group.copied_bytes += known.copied_bytes(config);
+            group.size_bytes += state.bytes_of(config.chunk) * config.learners.len() as u64;
         }
         let mut remirrors: Vec<v1::Remirror> = groups.into_values().collect();
         remirrors.sort_by(|one, other| {
@@ -81,7 +83,7 @@ impl Member {
     /// How fast missing replicas are made again. Only a leader knows.
     pub(super) fn remirror_budget(&self, now: Now) -> Option<v1::RemirrorBudget> {
         let lead = self.lead.as_ref()?;
-        let (now, seen, search) = (now.time, &lead.seen, lead.interruption.budget(now.time));
+        let (now, seen, search) = (now.time, &lead.seen, lead.search_budget(now.time, &self.state));
         let (chunks, filling) = self.state.count_unrestored();
         let [chunks, filling] =
             [chunks, filling].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
@@ -91,9 +93,11 @@ impl Member {
             filling,
             restored: seen.remirrors.restored_lately(now),
             left_millis: left.map_or(0, millis),
-            searches_per_second: search.per_second,
+            searches_per_second: search.per_second.min(search.most_per_second.unwrap_or(u32::MAX)),
             only_urgent: search.only_urgent,
             search_times: search_times(&self.state, seen),
+            limit: self.state.remirror_limit().map(super::limit::wire_limit),
+            lacks_room: lead.gate.lacks_room(),
         })
     }
 

@@ -390,7 +390,7 @@ impl Member {
         let key = std::mem::take(&mut lead.key_due).then(|| self.key.told(&self.state)).flatten();
         let members = members.filter(|_| std::mem::take(&mut lead.members_due));
         let term = ControlTerm(lead.term);
-        let search = lead.interruption.budget(now.time);
+        let search = lead.search_budget(now.time, &self.state);
         let most = lead.told_to_each();
         for session in lead.sessions.values_mut().filter(|session| session.active) {
             let mut tell = |message| out.push(Output::Node { session: session.key, term, message });

@@ -10,6 +10,7 @@ use ashlar_controlplane_core::filter::VolumeState;
 use ashlar_controlplane_core::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::Space;
+use ashlar_controlplane_core::quarantine::quarantine;
 use ashlar_controlplane_core::remirror::RemirrorContext;
 use ashlar_controlplane_core::state::{Attachment, Volume, ZoneState};
 use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
@@ -234,6 +235,7 @@ impl<'a> View<'a> {
                     copied_bytes: seen.map_or(0, |view| view.copied_bytes),
                     primary_use: primary_use.map(Into::into),
                     replication_use: replication_use.map(Into::into),
+                    quarantine: self.quarantine(record.node),
                 }
             })
             .collect()
@@ -246,6 +248,15 @@ impl<'a> View<'a> {
     /// Bytes that replicas may take on a node's stores.
     fn promised_on(&self, record: &NodeRecord) -> u64 {
         record.stores.iter().map(|store| self.state.allocated_on(record.node, *store)).sum()
+    }
+
+    /// What holds a node back that has failed.
+    fn quarantine(&self, node: NodeId) -> Option<v1::Quarantine> {
+        let found = self.seen.and_then(|_| quarantine(node, self.state, &self.verdicts))?;
+        Some(v1::Quarantine {
+            chunks: u32::try_from(found.chunks).unwrap_or(u32::MAX),
+            first_chunks: found.named.into_iter().map(Into::into).collect(),
+        })
     }
 
     /// How far the drain of a node is, if it is drained.
@@ -304,8 +315,8 @@ impl<'a> View<'a> {
         let (state, verdicts) = (self.state, &self.verdicts);
         let space = &Space::of(state, seen, verdicts);
         // Chunks that are stuck may search whatever the limits are.
-        let search = SearchBudget::FULL;
-        let known = RemirrorContext { now: self.now.time, state, seen, verdicts, space, search };
+        let (now, search, interrupted_for) = (self.now.time, SearchBudget::FULL, None);
+        let known = RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for };
         longest
             .into_iter()
             .filter_map(|(_, _, chunk)| self.state.config(chunk))

@@ -2,6 +2,7 @@
 
 use crate::agenda::Agenda;
 use crate::allocations::Allocations;
+use crate::copy_pace::CopyPace;
 use crate::durable::ReplicaDurable;
 use crate::gate::{Acknowledge, Gate};
 use crate::lease::Leases;
@@ -15,7 +16,7 @@ use crate::search::Searches;
 use crate::shared::SharedChunks;
 use crate::stores::Stores;
 use crate::timing::Timing;
-use crate::urgency::Fills;
+use crate::urgency::{FillPlace, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::pace::Pace;
@@ -120,6 +121,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) tickets: &'a mut Tickets,
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,
     pub(crate) fills: &'a mut Fills,
+    pub(crate) copy_pace: &'a mut CopyPace,
     pub(crate) openings: &'a mut Openings,
     pub(crate) allocations: &'a mut Allocations,
     pub(crate) in_flight_bytes: &'a mut usize,
@@ -155,6 +157,7 @@ impl NodeContext<'_> {
             tickets: self.tickets,
             dirty: self.dirty,
             fills: self.fills,
+            copy_pace: self.copy_pace,
             openings: self.openings,
             allocations: self.allocations,
             in_flight_bytes: self.in_flight_bytes,
@@ -186,6 +189,8 @@ pub(crate) struct Context<'a> {
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,
     /// Fills in progress on this node, as primary.
     pub(crate) fills: &'a mut Fills,
+    /// How fast copies are sent and acknowledged.
+    pub(crate) copy_pace: &'a mut CopyPace,
     /// Which primaries open their terms first.
     pub(crate) openings: &'a mut Openings,
     /// First writes that this node, as primary, has in flight to each store.
@@ -276,9 +281,20 @@ impl Context<'_> {
     }
 
     /// Whether a copy with so many bytes may be sent to a learner's node now. If so, it has to be.
-    pub(crate) fn lets_copy(&mut self, to: NodeId, copy: (usize, bool)) -> bool {
-        let to = self.peer(to);
-        self.networks.lets_copy(self.now, to, copy)
+    pub(crate) fn lets_copy(
+        &mut self,
+        to: NodeId,
+        (chunk, place): (ChunkId, FillPlace),
+        (bytes, can_wait): (usize, bool),
+    ) -> bool {
+        let (now, to) = (self.now, self.peer(to));
+        let is_due =
+            bytes == 0 || !can_wait || self.copy_pace.may_send(now, chunk, bytes, self.timing);
+        let is_let = is_due && self.networks.lets_copy(now, to, (bytes, place.is_awaited()));
+        if is_let && bytes > 0 {
+            self.copy_pace.note_sent(now, bytes, self.timing);
+        }
+        is_let
     }
 
     /// Sends without waiting for the journal. Allowed only for what promises nothing about this

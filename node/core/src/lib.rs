@@ -24,6 +24,7 @@ mod allocations;
 mod by_chunk;
 mod chunk_pages;
 mod context;
+mod copy_pace;
 mod drift;
 mod erased;
 mod found;

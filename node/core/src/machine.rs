@@ -8,6 +8,7 @@ use crate::agenda::Agenda;
 use crate::allocations::Allocations;
 use crate::beats::BeatNews;
 use crate::context::{Context, NodeContext, NodeIdentity, Tickets};
+use crate::copy_pace::CopyPace;
 use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::{ErasedReplicas, chunks_of};
 use crate::found::FoundReplicas;
@@ -30,14 +31,12 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Order, Relayed, ReplicaReport};
-use ashlar_types::message::data::{DataMessage, PeerRefusal};
+use ashlar_types::message::data::{DataMessage, Network, PeerRefusal};
 use ashlar_types::pace::Pace;
 use ashlar_types::{
     ChunkConfig, ChunkId, ControlTerm, Generation, NodeId, SessionId, StoreId, Time, VolumeId,
 };
 
-/// Learners that may begin to be filled when a fill has ended. Not all of them can.
-const TRIES_PER_PLACE: usize = 4;
 /// How fast a node that is away leaves the in-sync sets of chunks that nobody uses and that have two other replicas,
 /// and returns to them. Each change costs all members and the chunk's nodes some 100 µs.
 const QUIET_CHANGES_PER_SECOND: u32 = 500;
@@ -46,6 +45,7 @@ pub(crate) const QUIET_CHANGES_AT_ONCE: u32 = 256;
 const ALWAYS_CHECKED_MAX: usize = 32;
 
 mod clients;
+mod copies;
 mod first_writes;
 mod holding;
 mod inspect;
@@ -61,12 +61,15 @@ pub struct DataCore {
     timing: Timing,
     replicas: Replicas,
     peers: Peers,
+    /// Networks that pairs have left while they worked. A new connection over any other unused one concerns no chunk.
+    left_ways: BTreeSet<(NodeId, Network)>,
     leases: Leases,
     shared: SharedChunks,
     stores: Stores,
     tickets: Tickets,
     dirty: BTreeSet<ChunkId>,
     fills: Fills,
+    copy_pace: CopyPace,
     /// Chunks with a learner that waits for a place, as the last tick found them: the most urgent first.
     next_fills: VecDeque<ChunkId>,
     /// Which primaries open their terms first.
@@ -112,12 +115,14 @@ impl DataCore {
             timing,
             replicas: Replicas::default(),
             peers: Peers::default(),
+            left_ways: BTreeSet::new(),
             leases: Leases::new(now),
             shared: SharedChunks::default(),
             stores: Stores::default(),
             tickets: Tickets::default(),
             dirty: BTreeSet::new(),
             fills: Fills::default(),
+            copy_pace: CopyPace::default(),
             next_fills: VecDeque::new(),
             openings: Openings::default(),
             allocations: Allocations::default(),
@@ -175,6 +180,7 @@ impl DataCore {
             tickets: &mut self.tickets,
             dirty: &mut self.dirty,
             fills: &mut self.fills,
+            copy_pace: &mut self.copy_pace,
             openings: &mut self.openings,
             allocations: &mut self.allocations,
             in_flight_bytes: &mut self.in_flight_bytes,
@@ -250,6 +256,7 @@ impl DataCore {
         match input {
             Input::Tick => self.on_tick(now, out),
             Input::Frame { from: Endpoint::Client(connection), message } => {
+                self.copy_pace.note_request(message.content_bytes());
                 self.on_client(now, connection, message, out);
             }
             Input::Frame { from: Endpoint::Peer(node, network), message } => {
@@ -263,11 +270,12 @@ impl DataCore {
                 if self.peers.process(node).is_some_and(|former| process.replaces(former)) {
                     self.leases.forget_peer(node);
                 }
+                let is_other = self.peers.process(node).is_some_and(|former| *former != process);
                 self.peers.linked(now, node, network, process);
                 self.agenda.on_link_up(now);
                 if network == self.peers.via(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
-                } else {
+                } else if self.left_ways.remove(&(node, network)) || is_other {
                     self.with_followed_by(now, node, out, |primary, durable, context| {
                         primary.on_left_way_lost((node, network), durable, context);
                     });
@@ -424,6 +432,7 @@ impl DataCore {
                 self.create_if_named(now, config, out);
             }
             DataMessage::Copy { data, .. } => self.copied_bytes += data.data.len() as u64,
+            DataMessage::Mirror { data, .. } => self.copy_pace.note_request(data.data.len()),
             _about_a_chunk => {}
         }
         let Some(chunk) = message.peer_chunk() else { return };
@@ -469,6 +478,7 @@ impl DataCore {
     /// The connection to a peer is new. What was sent over the former one may be lost, unless that works still.
     fn on_route(&mut self, now: Time, change: RouteChange, out: &mut Outbox) {
         let RouteChange { node, left } = change;
+        self.left_ways.extend(left.map(|network| (node, network)));
         // What still waits for the other network would take longer there. Followers say what they lack.
         self.networks.forget(Endpoint::Peer(node, self.peers.via(node).other()));
         self.with_followed_by(now, node, out, |primary, durable, context| match left {
@@ -517,7 +527,10 @@ impl DataCore {
                     self.peers.watch(now, peer.node);
                 }
             }
-            ControlDown::Search(budget) => self.searches.set(now, budget),
+            ControlDown::Search(budget) => {
+                self.searches.set(now, budget);
+                self.copy_pace.set_zone_rate(now, budget.copy_bytes_per_second);
+            }
             ControlDown::AskToFollow(chunks) => {
                 for (chunk, epoch) in chunks {
                     self.with_replica(now, chunk, out, |replica, context| {
@@ -588,6 +601,7 @@ impl DataCore {
         }
         self.begin_next_openings(now, out);
         self.begin_next_fills(now, out);
+        self.continue_copies(now, out);
         self.begin_next_first_writes(now, out);
         self.report_changes(out);
     }
@@ -604,20 +618,6 @@ impl DataCore {
             };
             if asks {
                 common.agenda.wake(replica);
-            }
-        }
-    }
-
-    /// Most fills after a short absence are over within a moment: the next ones do not wait for a tick.
-    fn begin_next_fills(&mut self, now: Time, out: &mut Outbox) {
-        let tries = self.fills.take_ended().saturating_mul(TRIES_PER_PLACE);
-        let next = self.next_fills.len().min(tries);
-        let next: Vec<ChunkId> = self.next_fills.drain(..next).collect();
-        let (replicas, mut common) = self.split(now, out);
-        for chunk in next {
-            if let Some(replica) = replicas.get_mut(&chunk) {
-                let store = replica.store();
-                replica.on_tick(&mut common.at(store));
             }
         }
     }

@@ -11,6 +11,12 @@
 
 use crate::chunk_pages::ChunkSet;
 use ashlar_types::{ChunkId, Time};
+use core::time::Duration;
+
+/// While more primaries than this do not serve, answers wait behind those of others.
+const CROWD: usize = 256;
+/// So many times as long as usual they may take then. On a busy host each repeated question would delay them more.
+const CROWD_PATIENCE: u32 = 8;
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -38,6 +44,11 @@ impl Openings {
     /// How many have begun and not ended.
     pub(crate) const fn unserved(&self) -> usize {
         self.unserved
+    }
+
+    /// When a question about a chunk that nobody uses is repeated, instead of the usual time.
+    pub(crate) const fn patience(&self, usual: Duration) -> Duration {
+        if self.unserved > CROWD { usual.saturating_mul(CROWD_PATIENCE) } else { usual }
     }
 
     /// Whether another primary may ask, if so many may at the same time.

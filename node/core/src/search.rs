@@ -27,6 +27,10 @@ pub(crate) struct Searches {
     usual: Pace,
     /// Searches that urgent chunks may begin in a second, however few the others may; 0: no more than all.
     urgent_per_second: u32,
+    /// None may begin.
+    is_stopped: bool,
+    /// How often chunks were let search again that were not.
+    openings: u64,
     /// How many there were, and how long they took.
     pub(crate) times: SearchTimes,
 }
@@ -42,7 +46,15 @@ impl Default for Searches {
         let SearchBudget { only_urgent, .. } = SearchBudget::FULL;
         let (per_second, at_once) = limits(SearchBudget::FULL);
         let (pace, times) = (Pace::new(per_second, at_once), SearchTimes::default());
-        Self { only_urgent, pace, usual: pace, urgent_per_second: 0, times }
+        Self {
+            only_urgent,
+            pace,
+            usual: pace,
+            urgent_per_second: 0,
+            is_stopped: false,
+            openings: 0,
+            times,
+        }
     }
 }
 
@@ -51,13 +63,17 @@ impl Searches {
     pub(crate) fn set(&mut self, now: Time, budget: SearchBudget) {
         if budget.only_urgent {
             self.urgent_per_second = budget.per_second;
-        } else if budget == SearchBudget::FULL {
+        } else if budget.is_full() {
             self.urgent_per_second = 0;
         }
-        self.only_urgent = budget.only_urgent;
+        let is_stopped = budget.most_per_second == Some(0);
+        let opens = (self.is_stopped && !is_stopped) || (self.only_urgent && !budget.only_urgent);
+        self.openings += u64::from(opens);
+        (self.only_urgent, self.is_stopped) = (budget.only_urgent, is_stopped);
         let (per_second, at_once) = limits(budget);
         self.usual.change(now, per_second, at_once);
         let per_second = budget.per_second.max(self.urgent_per_second);
+        let per_second = per_second.min(budget.most_per_second.unwrap_or(u32::MAX));
         let (per_second, at_once) = limits(SearchBudget { per_second, ..budget });
         self.pace.change(now, per_second, at_once);
     }
@@ -65,12 +81,18 @@ impl Searches {
     /// Whether one more search may begin now.
     pub(crate) fn may(&self, now: Time, urgency: Urgency) -> bool {
         match urgency {
+            _any if self.is_stopped => false,
             Urgency::WritesWait => self.pace.may_borrow(now, BORROWED_MAX),
             Urgency::Stuck | Urgency::SingleReplica => self.pace.left(now) > 0,
             Urgency::Usual => {
                 !self.only_urgent && self.usual.left(now) > 0 && self.pace.left(now) > 0
             }
         }
+    }
+
+    /// Changes when there may be room that searches did not find before. It never goes back.
+    pub(crate) const fn openings(&self) -> u64 {
+        self.openings
     }
 
     /// A chunk searches, for the first time or again.
@@ -109,7 +131,7 @@ mod tests {
         let begun = in_ten_seconds(&mut searches, 1_000, false);
         assert!((990..=1_011).contains(&begun));
         assert_eq!(searches.times.begun(), begun as u64, "each is counted");
-        let interrupted = SearchBudget { only_urgent: true, per_second: 1 };
+        let interrupted = SearchBudget::of_urgent(1);
         searches.set(Time::from_millis(20_000), interrupted);
         assert_eq!(in_ten_seconds(&mut searches, 20_000, false), 0);
         assert!((9..=11).contains(&in_ten_seconds(&mut searches, 30_000, true)));
@@ -122,7 +144,7 @@ mod tests {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let (chunk, now) = (ChunkId { volume, index: ChunkIndex(0) }, Time::from_millis(1_000));
         let mut searches = Searches::default();
-        searches.set(now, SearchBudget { only_urgent: true, per_second: 1 });
+        searches.set(now, SearchBudget::of_urgent(1));
         while searches.may(now, Urgency::WritesWait) {
             searches.take(now, chunk, true);
         }
@@ -132,9 +154,23 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_holds_for_urgent_chunks_too_and_may_stop_them() {
+        let mut searches = Searches::default();
+        let most = |most| SearchBudget { most_per_second: Some(most), ..SearchBudget::of_all(1) };
+        searches.set(Time::from_millis(1_000), SearchBudget::of_urgent(100));
+        searches.set(Time::from_millis(2_000), most(2));
+        assert!((19..=21).contains(&in_ten_seconds(&mut searches, 2_000, true)));
+        searches.set(Time::from_millis(20_000), most(0));
+        assert!(!searches.may(Time::from_millis(30_000), Urgency::WritesWait));
+        let openings = searches.openings();
+        searches.set(Time::from_millis(31_000), SearchBudget::FULL);
+        assert!(searches.openings() > openings, "chunks need not wait for their backoff");
+    }
+
+    #[test]
     fn urgent_chunks_go_on_as_before_when_others_may_search_by_steps() {
         let mut searches = Searches::default();
-        let first_step = SearchBudget { only_urgent: false, per_second: 1 };
+        let first_step = SearchBudget::of_all(1);
         let only_urgent = SearchBudget { only_urgent: true, ..SearchBudget::FULL };
         searches.set(Time::from_millis(1_000), only_urgent);
         searches.set(Time::from_millis(2_000), first_step);

@@ -57,6 +57,9 @@ pub struct Timing {
     pub copies_in_flight_max: u32,
     /// Blocks of one copy.
     pub copy_blocks: u32,
+    /// Bytes of copies that a node sends in a second, and takes, however many requests it has (`copy_pace.rs`). 0: copies
+    /// never wait for requests.
+    pub copy_bytes_per_second_min: u64,
     /// Requests that may wait for one chunk (opening a term, too few replicas).
     pub waiting_max: usize,
     /// Bytes of content that may wait for one chunk, that may be in flight, and that may be kept
@@ -101,6 +104,7 @@ impl Default for Timing {
             fills_max: 4,
             copies_in_flight_max: 4,
             copy_blocks: 64,
+            copy_bytes_per_second_min: 32 << 20,
             waiting_max: 2_048,
             chunk_bytes_max: 64 << 20,
             primary_bytes_per_second: 0,

@@ -62,6 +62,11 @@ impl FillPlace {
         Self { urgency, ..self }
     }
 
+    /// Whether its chunk is down to one replica, or cannot take writes.
+    pub(crate) const fn is_urgent(self) -> bool {
+        self.urgency.is_urgent()
+    }
+
     /// Whether clients wait until it is over.
     pub(crate) const fn is_awaited(self) -> bool {
         matches!(self.urgency, Urgency::WritesWait)

@@ -6,6 +6,7 @@ mod attachments;
 mod beats;
 mod ceilings;
 mod common;
+mod copy_pace;
 mod ended;
 mod erased;
 mod fills;

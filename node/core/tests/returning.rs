@@ -503,3 +503,31 @@ fn a_learner_is_gone_only_if_its_node_says_so_for_a_while() {
     let without = Change::RemoveLearner { replica: fresh };
     assert_eq!(seconds_of(&mut hands, 1, &[2, 3]).first(), Some(&without));
 }
+
+/// Node 3 is filled beside two replicas in sync. It lacks one block of many, or all.
+fn third_replica_is_filled(lacks_all: bool) -> Hands {
+    small_pieces();
+    let large = |config| ChunkConfig { blocks: 8_192, ..config };
+    let mut hands = serving(large(config(1)));
+    adopts(&mut hands, large(without_3(2)));
+    written(&mut hands, 2, &[5]);
+    adopts(&mut hands, large(filling(3, replica(3))));
+    let last = if lacks_all { Lsn::ZERO } else { Lsn::opening(term(1, 1)) };
+    seconds_of(&mut hands, 1, &[2, 3]);
+    if lacks_all {
+        hands.collected(3, term(1, 1), history(last, &[]));
+    } else {
+        copied(&mut hands, history(last, &[]));
+    }
+    hands
+}
+
+#[test]
+fn a_learner_that_has_much_is_waited_for_when_its_node_is_cut_off_but_not_for_ever() {
+    let given_up = Change::RemoveLearner { replica: replica(3) };
+    let mut hands = third_replica_is_filled(false);
+    assert!(!seconds_of(&mut hands, 25, &[2]).contains(&given_up));
+    assert!(seconds_of(&mut hands, 10, &[2]).contains(&given_up));
+    let mut hands = third_replica_is_filled(true);
+    assert!(seconds_of(&mut hands, 3, &[2]).contains(&given_up), "it has nothing to lose");
+}

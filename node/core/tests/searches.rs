@@ -108,7 +108,7 @@ fn in_a_large_interruption_only_a_chunk_with_one_copy_left_searches() {
         }
         searches(&hands.proposed)
     };
-    let interrupted = SearchBudget { only_urgent: true, per_second: 1 };
+    let interrupted = SearchBudget::of_urgent(1);
     let two_left = ChunkConfig { in_sync: vec![replica(1), replica(2)], ..config(1) };
     assert_eq!(within(two_left.clone(), interrupted), 0);
     assert!(within(two_left, SearchBudget::FULL) > 0);
@@ -118,7 +118,7 @@ fn in_a_large_interruption_only_a_chunk_with_one_copy_left_searches() {
 #[test]
 fn chunks_with_one_copy_left_get_the_next_search() {
     let mut hands = serving(ChunkConfig { in_sync: vec![replica(1), replica(2)], ..config(1) });
-    hands.feed(order(ControlDown::Search(SearchBudget { only_urgent: false, per_second: 1 })));
+    hands.feed(order(ControlDown::Search(SearchBudget::of_all(1))));
     let alone = |index| ChunkConfig {
         chunk: ChunkId { index: ChunkIndex(index), ..chunk() },
         ..degraded(1)

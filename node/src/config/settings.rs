@@ -92,6 +92,14 @@ pub const SETTINGS: &[Setting] = &[
          down to one replica, or whose writes wait, gets another one at once.",
     ),
     Setting::optional(
+        "copy_bytes_per_second_min",
+        "33554432",
+        "bytes per second",
+        "0: copies never wait for clients",
+        "What a node sends, and takes, to [fill replicas](operate.md#how-fast-replicas-are-rebuilt) however many \
+         requests it has. With fewer it copies more.",
+    ),
+    Setting::optional(
         "hears_first_seconds",
         "1",
         "seconds",

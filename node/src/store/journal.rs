@@ -28,6 +28,7 @@ use super::format::{
 };
 use super::map::slots_of;
 use super::place::Queued;
+use super::scan::Scanned;
 
 /// Target size of a group, except for a single larger record. 1 MiB takes less than half a
 /// millisecond to write; more would only delay its first record.
@@ -275,13 +276,13 @@ pub(crate) struct ReplayEnd {
 
 /// Reads the journal from `mark` on, and passes on its items in order. `is_known`: the state at
 /// `mark` is not in the journal.
-pub(crate) fn replay(
-    content: Bytes,
+pub(super) fn replay(
+    Scanned { content, heads }: Scanned,
     store: StoreId,
     (mark, is_known): (Mark, bool),
     to: &mut dyn Replayer,
 ) -> Result<ReplayEnd, OpenError> {
-    let ring = Ring { size: as_u64(content.len()), content, store };
+    let ring = Ring { size: as_u64(content.len()), content, heads, store };
     let mut cursor = mark;
     let mut start = StartNumber(0);
     let mut trailing = Vec::new();
@@ -381,6 +382,8 @@ fn after(head: &GroupHead, crc: u32) -> Cursor {
 /// The journal in memory, without groups before the one that the replay begins with (`scan.rs`).
 struct Ring {
     content: Bytes,
+    /// Where headers may be.
+    heads: Vec<u64>,
     size: u64,
     store: StoreId,
 }
@@ -461,9 +464,9 @@ impl Ring {
 
     /// All intact group headers, wherever they are.
     fn heads(&self) -> impl Iterator<Item = GroupHead> + '_ {
-        (0..self.size / as_u64(PAGE)).filter_map(|page| {
-            let (head, _, _) = self.open(page * as_u64(PAGE))?;
-            (head.position % self.size == page * as_u64(PAGE)).then_some(head)
+        self.heads.iter().filter_map(|at| {
+            let (head, _, _) = self.open(*at)?;
+            (head.position % self.size == *at).then_some(head)
         })
     }
 }

@@ -12,6 +12,7 @@
 //! `data` has content nevertheless, that is damage.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::resume_unwind;
 use std::sync::Arc;
 
 use ashlar_env::dice::Dice;
@@ -29,7 +30,7 @@ use super::outgrown::{STATE, StateFiles, read_state};
 use super::overlay::Layer;
 use super::place::{Bits, Claims, add_claim, void_claims};
 use super::reader::Reader;
-use super::scan::groups_from;
+use super::scan::{Scanned, groups_from};
 use super::shared::{Shared, note_record};
 use super::suspects::Suspects;
 use super::{OpenError, Owner, Reporter, StoreOptions};
@@ -38,6 +39,8 @@ use super::{OpenError, Owner, Reporter, StoreOptions};
 const JOURNAL_BYTES_MIN: u64 = if cfg!(test) { 256 << 10 } else { 16 << 20 };
 /// Replay may hold most of the journal in memory.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
+/// A smaller state is loaded in a moment.
+const LARGE_STATE_BYTES: u64 = 1 << 20;
 
 const SUPER: &str = "super";
 const SUPER_NEW: &str = "super.new";
@@ -134,9 +137,8 @@ fn open_found(
     let mut suspects = superblock.suspects;
     let mut map = SlotMap::load(&*map_file, &superblock, &mut suspects)?;
 
-    let state = superblock.state;
-    let outgrown = state.map(|end| read_state(disk, superblock.store, end)).transpose()?;
-    let (mut replayed, end) = replay_journal(&*journal_file, &superblock, outgrown.as_ref())?;
+    let (scanned, outgrown) = read_journal_and_state(disk, &*journal_file, &superblock)?;
+    let (mut replayed, end) = replay_journal(scanned, &superblock, outgrown.as_ref())?;
     // What replay accepted must not disappear later, but may so far only be in a volatile cache.
     // The same holds for the name of the superblock, if the process that created the store was
     // killed before it synced the folder.
@@ -195,20 +197,41 @@ fn open_found(
     Ok(Parts { shared, committer, applier, reader, state, superblock, new })
 }
 
-/// Replays the journal. `outgrown`: the state at its beginning, if it is not in the journal.
-fn replay_journal(
+/// Reads the journal, and the state at its beginning if that is not in it. One waits for the disk and the other for the
+/// processor, so a large state is loaded meanwhile.
+fn read_journal_and_state(
+    disk: &dyn Disk,
     file: &dyn DiskFile,
     sb: &Superblock,
-    outgrown: Option<&DurableState>,
-) -> Result<(Replay, ReplayEnd), OpenError> {
-    let mut replayed = Replay { state: outgrown.cloned().unwrap_or_default(), ..Replay::default() };
+) -> Result<(Scanned, Option<DurableState>), OpenError> {
     if file.size()? < sb.journal_bytes {
         let why = "the file is truncated";
         return Err(OpenError::Damaged { what: "journal", at: file.size()?, why });
     }
-    let content = groups_from(file, sb.journal_bytes, (sb.store, sb.tail_number))?;
+    let scan = || groups_from(file, sb.journal_bytes, (sb.store, sb.tail_number));
+    let Some(named) = sb.state else { return Ok((scan()?, None)) };
+    std::thread::scope(|threads| {
+        let builder = std::thread::Builder::new().name("store-scan".to_owned());
+        let scanning =
+            (named.end >= LARGE_STATE_BYTES).then(|| builder.spawn_scoped(threads, scan));
+        let state = read_state(disk, sb.store, named)?;
+        let scanned = match scanning {
+            Some(Ok(thread)) => thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
+            Some(Err(_)) | None => scan(),
+        };
+        Ok((scanned?, Some(state)))
+    })
+}
+
+/// Replays the journal. `outgrown`: the state at its beginning, if it is not in the journal.
+fn replay_journal(
+    scanned: Scanned,
+    sb: &Superblock,
+    outgrown: Option<&DurableState>,
+) -> Result<(Replay, ReplayEnd), OpenError> {
+    let mut replayed = Replay { state: outgrown.cloned().unwrap_or_default(), ..Replay::default() };
     let mark = Cursor { end: sb.tail, number: sb.tail_number, chain: sb.tail_chain };
-    let end = replay(content, sb.store, (mark, outgrown.is_some()), &mut replayed)?;
+    let end = replay(scanned, sb.store, (mark, outgrown.is_some()), &mut replayed)?;
     Ok((replayed, end))
 }
 

@@ -12,16 +12,25 @@ use super::format::{GroupHead, PAGE, as_u64, as_usize};
 /// Bytes of one read. In tests so few that groups lie in several.
 const READ_BYTES: usize = if cfg!(test) { 3 * PAGE } else { 8 << 20 };
 
-/// The journal of `size` bytes, with zeros wherever no group of this store with at least this number can be.
+/// What was read of a journal.
+#[derive(Debug)]
+pub(super) struct Scanned {
+    /// All of it, with zeros wherever no wanted group can be.
+    pub(super) content: Bytes,
+    /// Offsets of the pages that look like the header of a wanted group, in order.
+    pub(super) heads: Vec<u64>,
+}
+
+/// Reads the groups of this store with at least this number from a journal of `size` bytes.
 pub(super) fn groups_from(
     file: &dyn DiskFile,
     size: u64,
     (store, number): (StoreId, u64),
-) -> Result<Bytes, DiskError> {
+) -> Result<Scanned, DiskError> {
     // Pages of it that are never written take no memory.
     let mut journal = vec![0; as_usize(size)];
     let mut buffer = AlignedBuf::zeroed(READ_BYTES);
-    let (mut at, mut wanted_end) = (0, 0);
+    let (mut at, mut wanted_end, mut heads) = (0, 0, Vec::new());
     for part in journal.chunks_mut(READ_BYTES) {
         let Some(read) = buffer.get_mut(..part.len()) else { unreachable!("a part fits a read") };
         file.read_at(read, at)?;
@@ -30,6 +39,7 @@ pub(super) fn groups_from(
             if let Some(head) = head.filter(|head| head.store == store && head.number >= number) {
                 // It may be damaged, or content that looks like a header: a true one before it keeps its length.
                 wanted_end = wanted_end.max(at + head.len());
+                heads.push(at);
             }
             if at < wanted_end {
                 to.copy_from_slice(page);
@@ -37,5 +47,5 @@ pub(super) fn groups_from(
             at += as_u64(PAGE);
         }
     }
-    Ok(journal.into())
+    Ok(Scanned { content: journal.into(), heads })
 }

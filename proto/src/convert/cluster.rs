@@ -187,6 +187,8 @@ impl From<&ControlDown> for v1::NodeDown {
             ControlDown::Search(budget) => Message::Search(v1::SearchBudget {
                 only_urgent: budget.only_urgent,
                 per_second: budget.per_second,
+                most_per_second: budget.most_per_second,
+                copy_bytes_per_second: budget.copy_bytes_per_second,
             }),
             ControlDown::ZoneKey(key) => Message::ZoneKey(key.to_vec()),
             ControlDown::Members(addresses) => {
@@ -243,6 +245,8 @@ fn down(wire: &v1::NodeDown) -> Converted<ControlDown> {
         Message::Search(budget) => ControlDown::Search(SearchBudget {
             only_urgent: budget.only_urgent,
             per_second: budget.per_second,
+            most_per_second: budget.most_per_second,
+            copy_bytes_per_second: budget.copy_bytes_per_second,
         }),
         Message::ZoneKey(key) => {
             let wrong = |_| ConvertError::Range("zone_key");

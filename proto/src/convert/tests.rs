@@ -206,7 +206,12 @@ fn everything_the_control_plane_says_survives_the_wire() {
         ControlDown::Peers(vec![peer]),
         ControlDown::Erase(vec![(chunk(), replica(1))]),
         ControlDown::AskToFollow(vec![(chunk(), Epoch(4))]),
-        ControlDown::Search(SearchBudget { only_urgent: true, per_second: 1 }),
+        ControlDown::Search(SearchBudget::of_urgent(1)),
+        ControlDown::Search(SearchBudget {
+            most_per_second: Some(0),
+            copy_bytes_per_second: 1 << 20,
+            ..SearchBudget::FULL
+        }),
         ControlDown::Members(vec!["127.0.0.9:7".into()]),
         ControlDown::Ended(vec![chunk().volume]),
         ControlDown::Relay {

@@ -15,7 +15,7 @@ use ashlar_types::message::cluster::{ControlDown, Order, SearchBudget};
 use std::time::Duration;
 
 /// A budget that no node ever uses up.
-const NO_BUDGET: SearchBudget = SearchBudget { only_urgent: false, per_second: 1_000_000 };
+const NO_BUDGET: SearchBudget = SearchBudget::of_all(1_000_000);
 
 /// Of so many connections that break, one takes its node with it: "a very low probability", as AWS wrote.
 const CRASH_PER_CONNECTION: u64 = 1_000;
@@ -34,13 +34,22 @@ pub(crate) struct AprilZone {
     pub(crate) copied_bytes: u64,
     /// Nodes that crashed when they closed something.
     pub(crate) crashes: u64,
+    /// Members that ended by themselves. Nothing in this outage is a reason for that.
+    pub(crate) failed_members: u64,
     /// The nodes that lose their networks.
     pub(super) struck: Vec<Host>,
 }
 
 impl AprilZone {
     pub(crate) const fn new(protections: Protections) -> Self {
-        Self { protections, searches: 0, copied_bytes: 0, crashes: 0, struck: Vec::new() }
+        Self {
+            protections,
+            searches: 0,
+            copied_bytes: 0,
+            crashes: 0,
+            failed_members: 0,
+            struck: Vec::new(),
+        }
     }
 
     /// An order as a node gets it.

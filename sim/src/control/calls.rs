@@ -90,6 +90,9 @@ impl World {
             Request::DrainNode(_) | Request::RemoveNode(_) => {
                 self.drain_answered(request, None);
             }
+            Request::LimitRemirrors(_) => {
+                self.limit_answered(request, None);
+            }
             Request::GrowVolume(_) => {
                 self.growth_answered(request, None);
             }
@@ -109,6 +112,7 @@ impl World {
         };
         if self.salvage_answered(&request, &result)
             || self.drain_answered(&request, Some(&result))
+            || self.limit_answered(&request, Some(&result))
             || self.growth_answered(&request, Some(&result))
             || self.renewal_answered(&request, Some(&result))
             || self.passing_answered(&request, Some(&result))

@@ -24,6 +24,8 @@ const TEAR_WITHIN: u64 = 4;
 const WALL_MILLIS: u64 = 1_300_000_000_000;
 /// Entries of a log after which it is cut, and those that stay: few, so that snapshots are sent within a run.
 pub(crate) const COMPACT_AFTER: usize = 40;
+/// The same in a zone with thousands of volumes, whose snapshots would take most of a run's time.
+const COMPACT_LARGE_AFTER: usize = 20_000;
 pub(crate) const KEEP_ENTRIES: u8 = 8;
 
 /// What a wall clock shows that is right, in milliseconds since 1970.
@@ -49,6 +51,8 @@ pub(crate) struct SimMember {
     /// Part of the zone's capacity that it keeps for lost replicas. None at first: where nodes have so little room
     /// that balance matters, volumes need all of it.
     headroom_percent: u8,
+    /// Its zone has thousands of volumes.
+    pub(crate) is_large: bool,
 }
 
 impl SimMember {
@@ -64,6 +68,7 @@ impl SimMember {
             joins: false,
             wall_wrong_seconds: 0,
             headroom_percent: 0,
+            is_large: false,
         }
     }
 
@@ -82,6 +87,9 @@ impl SimMember {
 
     pub(super) fn options(&self, start: Start) -> MemberOptions {
         let members = if self.joins { 0 } else { MEMBERS };
+        // Small, so that segments are cut and recycled within a run. A thousand elections do not fit into such a one.
+        let small = LogOptions { segment_bytes: 64 << 10, spare_segments: 1 };
+        let log = if self.is_large { LogOptions::default() } else { small };
         MemberOptions {
             zone: self.zone,
             raft: RaftOptions {
@@ -90,15 +98,14 @@ impl SimMember {
                 start,
                 heartbeat_ticks: 2,
                 election_ticks: 6,
-                // Small, so that segments are cut and recycled within a run.
-                log: LogOptions { segment_bytes: 64 << 10, spare_segments: 1 },
+                log,
             },
             addresses: (1..=members).map(|id| (id, address(id))).collect::<BTreeMap<_, _>>(),
             zone_secret: [7; 32],
             small_chunks: true,
             peers_per_node_max: PEERS_PER_NODE_MAX,
             headroom_percent: self.headroom_percent,
-            compact_after: COMPACT_AFTER,
+            compact_after: if self.is_large { COMPACT_LARGE_AFTER } else { COMPACT_AFTER },
             keep_entries: KEEP_ENTRIES.into(),
         }
     }

@@ -251,6 +251,7 @@ impl World {
 
     /// A member cannot start, or cannot go on.
     pub(crate) fn note_member_failed(&mut self, id: u64) {
+        self.april.failed_members += 1;
         if self.has_no_descriptors(Host::Member(id)) {
             self.tally.note("members that could open no file");
         }

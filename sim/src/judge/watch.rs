@@ -5,6 +5,7 @@ use crate::node::SimNode;
 use crate::run::InjectedBug;
 use crate::scenario::Moment;
 use crate::world::World;
+use ashlar_controlplane_core::state::ZoneState;
 use ashlar_types::message::cluster::{Change, ControlUp, ReplicaState};
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, Term, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -70,12 +71,13 @@ impl World {
         let applied = if ran { self.control.applied() } else { 0 };
         if applied > self.watch.applied {
             self.watch.applied = applied;
-            let known = &self.watch.configs;
+            // Both are in order, so none is looked up in the other.
+            let mut known = self.watch.configs.values().peekable();
             // After a rescue, the zone may know an older configuration than nodes do until it is settled.
             let state = self.control.state();
             let is_new = |config: &&ChunkConfig| {
-                known.get(&config.chunk) != Some(*config)
-                    && state.is_some_and(|state| state.is_settled(config))
+                while known.next_if(|other| other.chunk < config.chunk).is_some() {}
+                known.peek() != Some(config) && state.is_some_and(|state| state.is_settled(config))
             };
             let changed: Vec<_> = self.control.configs().filter(is_new).cloned().collect();
             for config in changed {
@@ -107,7 +109,7 @@ impl World {
 
     /// Chunks of deleted volumes are not checked.
     fn forget_deleted(&mut self) {
-        if self.control.configs().count() < self.watch.configs.len() {
+        if self.control.state().map_or(0, ZoneState::all_chunks) < self.watch.configs.len() {
             let named: BTreeSet<ChunkId> = self.control.configs().map(|c| c.chunk).collect();
             self.watch.configs.retain(|chunk, _| named.contains(chunk));
         }
@@ -146,6 +148,7 @@ impl World {
         self.note_for_salvage(&known, &config);
         self.note_moved(&known, &config);
         self.note_learners(&known, &config);
+        self.note_placed_under_limit(&known, &config);
         let config_keeps = config.is_in_sync(known.primary);
         let chunk = config.chunk;
         let changes = self.watch.role_changes.entry(chunk).or_default();

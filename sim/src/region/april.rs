@@ -2,7 +2,7 @@
 
 use super::judge::p99;
 use super::{Region, RegionEvent, STRUCK};
-use crate::april::{April, AprilReport, CUT_AT, OtherZones, SHIFTED_AT};
+use crate::april::{April, AprilReport, CUT_AT, OtherZones, SHIFTED_AT, Sample};
 use crate::control::lines::Lines;
 use crate::run::Options;
 use ashlar_types::Time;
@@ -12,7 +12,12 @@ use std::time::Duration;
 const FAILED_ELSEWHERE: &str = "fault in another zone";
 
 /// Runs the outage, and as much after it as there is to see.
-pub(crate) fn replay(options: &Options, april: April, lines: &Lines) -> AprilReport {
+pub(crate) fn replay(
+    options: &Options,
+    april: April,
+    lines: &Lines,
+    progress: &dyn Fn(&Sample),
+) -> AprilReport {
     let mut region = Region::build(options, lines, &None, false);
     region.set_up(options);
     if april.protections.headroom
@@ -35,6 +40,10 @@ pub(crate) fn replay(options: &Options, april: April, lines: &Lines) -> AprilRep
         zone.world.step(now);
         zone.world.act_in_april(april, second);
         let seen = zone.world.sample(second);
+        if zone.world.april.failed_members > 0 {
+            broken.push(format!("{second} s: a member of the control plane has ended by itself"));
+        }
+        progress(&seen);
         timeline.push(seen);
         if !broken.is_empty() || april.is_over(&seen) {
             break;

@@ -6,6 +6,7 @@ use crate::faults::Fault;
 use crate::net::{Host, Impairment, Wire};
 use crate::node::SimNode;
 use crate::node::disk::WriteFault;
+use crate::operator::limit::Limit;
 use crate::run::InjectedBug;
 use crate::world::World;
 use ashlar_types::message::data::Network;
@@ -161,6 +162,10 @@ impl World {
             Verb::Reattach => vec![Fault::Reattach { length }],
             Verb::RestartClient => vec![Fault::RestartClient { client: FIRST }],
             Verb::Salvage => vec![Fault::Salvage],
+            Verb::LimitSearches => {
+                vec![Fault::Limit(Limit::Searches(u32::try_from(step.amount).unwrap_or(u32::MAX)))]
+            }
+            Verb::CloseNodes => vec![Fault::Limit(Limit::CloseNodes)],
             Verb::LookAtStatus => vec![Fault::LookAtStatus],
             Verb::Grow => vec![Fault::Grow { chunks: step.amount }],
             Verb::ShortLived => vec![Fault::ShortLived { chunks: step.amount, length }],

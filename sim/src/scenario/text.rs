@@ -93,6 +93,10 @@ pub(crate) enum Verb {
     Salvage,
     /// An operator looks at the status. What it says of nodes is counted (`operator/status.rs`).
     LookAtStatus,
+    /// An operator lets each node search `amount` times a second, until the next limit or the end of the faults.
+    LimitSearches,
+    /// The same, but the nodes that have joined get no new replicas.
+    CloseNodes,
     /// An operator drains a node: repeats the call until the zone agrees.
     Drain,
     /// An operator removes all nodes that are drained: repeats the call until the zone agrees, as they must be dead.

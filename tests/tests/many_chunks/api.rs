@@ -27,18 +27,18 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 const CREATORS: usize = 32;
 
 /// Carries out what a client does.
-pub(super) fn run<T>(client: impl Future<Output = T>) -> T {
+pub(crate) fn run<T>(client: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(client)
 }
 
 /// The control plane as a client calls it, who keeps the connection and repeats what could not be done at the moment.
 #[derive(Clone)]
-pub(super) struct Api(ControlPlaneClient);
+pub(crate) struct Api(ControlPlaneClient);
 
 impl Api {
     /// Must be called by what [`run`] carries out.
-    pub(super) fn new(members: &[String]) -> Self {
+    pub(crate) fn new(members: &[String]) -> Self {
         let member = |address: &String| Member::at(address, &Tcp, CONNECT_WITHIN).unwrap();
         let members = members.iter().map(member).collect();
         Self(ControlPlaneClient::new(members, || SeededDice::system().next_u64()))
@@ -57,7 +57,7 @@ impl Api {
         self.0.call(limits, may_ask_next, call).await.unwrap()
     }
 
-    pub(super) async fn status(&mut self) -> v1::GetStatusResponse {
+    pub(crate) async fn status(&mut self) -> v1::GetStatusResponse {
         let asked = self.call(|channel| async move {
             let client = ClusterServiceClient::new(channel);
             let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);

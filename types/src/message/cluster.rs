@@ -370,18 +370,40 @@ pub enum ControlDown {
     },
 }
 
-/// Limits on a node's searches for space for new replicas.
+/// Limits on a node's searches for space for new replicas, and on what it copies to them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SearchBudget {
     /// After a large outage: only chunks with one replica left, or with blocked writes, may search.
     pub only_urgent: bool,
     /// Searches that one node may start per second; at least 1.
     pub per_second: u32,
+    /// A limit above both, however urgent a chunk is. It may be 0: an operator has stopped searches, or no node has room.
+    pub most_per_second: Option<u32>,
+    /// This node's part of what the zone may copy for chunks that can wait; 0: any amount.
+    pub copy_bytes_per_second: u64,
 }
 
 impl SearchBudget {
     /// The limits when nothing is wrong (design.md section 7).
-    pub const FULL: Self = Self { only_urgent: false, per_second: 100 };
+    pub const FULL: Self = Self::of_all(100);
+
+    /// All chunks of a node may search so often in a second.
+    #[must_use]
+    pub const fn of_all(per_second: u32) -> Self {
+        Self { only_urgent: false, per_second, most_per_second: None, copy_bytes_per_second: 0 }
+    }
+
+    /// Only urgent ones may.
+    #[must_use]
+    pub const fn of_urgent(per_second: u32) -> Self {
+        Self { only_urgent: true, ..Self::of_all(per_second) }
+    }
+
+    /// Whether searches are not limited.
+    #[must_use]
+    pub fn is_full(self) -> bool {
+        Self { copy_bytes_per_second: 0, ..self } == Self::FULL
+    }
 }
 
 /// Addresses of a node.

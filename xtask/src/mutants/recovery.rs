@@ -249,6 +249,47 @@ pub(super) const MUTANTS: &[Mutant] = &[
         noticed_by: &[NODE, Check::Scenario("large-interruption")],
     },
     Mutant {
+        rule: "a fill goes on after its learner was cut off",
+        changes: &[(CHOOSE, "if «!is_away» || durable.proposal.is_some()", "true")],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "copies give way to the requests of their source",
+        changes: &[(
+            "node/core/src/context.rs",
+            "self.copy_pace.may_send(now, chunk, bytes, self.timing)",
+            "true",
+        )],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "copies give way to the requests of their target",
+        changes: &[(
+            "node/core/src/copy_pace.rs",
+            "(ack.chunk, «due <= now» || bytes == 0)",
+            "true",
+        )],
+        noticed_by: &[NODE],
+    },
+    Mutant {
+        rule: "the last room is kept for chunks that are down to one replica",
+        changes: &[(
+            "controlplane/core/src/place/reserve.rs",
+            "urgent.saturating_add(for_next_loss).min(most)",
+            "0",
+        )],
+        noticed_by: &[CONTROL],
+    },
+    Mutant {
+        rule: "a node that an operator has closed gets no new replica",
+        changes: &[(
+            "controlplane/core/src/limit.rs",
+            "|limit| «limit.closed.binary_search(&node).is_ok()»",
+            "false",
+        )],
+        noticed_by: &[CONTROL, Check::Scenario("only-new-nodes-take-replicas")],
+    },
+    Mutant {
         rule: "chunks in use, then those with one replica, get a primary first",
         changes: &[(
             "controlplane/core/src/elect.rs",

@@ -37,6 +37,8 @@ const TESTS: &[LongTest] = &[
     test("outages", 12, &["-p", "ashlar-tests", "--test", "live", "outages::"]),
     test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
     test("real-sizes", 7, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
+    test("network-table", 5, &["-p", "ashlar-tests", "--test", "live", "network_table::"]),
+    test("recovery", 8, &["-p", "ashlar-tests", "--test", "live", "recovery"]),
     test("many-chunks", 95, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
     test("compose", 10, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
     test("mounts", 3, &["-p", "ashlar-client", "--test", "mount"]),

@@ -58,6 +58,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("cli/src/dev/readiness.rs", 1),
             ("cli/src/doctor/attachments.rs", 1),
             ("cli/src/node/drain.rs", 1),
+            ("cli/src/node/reuse.rs", 1),
             ("cli/src/volume.rs", 1),
             ("cli/src/watch.rs", 1),
             ("client/src/task/news.rs", 1),

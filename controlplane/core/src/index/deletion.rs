@@ -14,9 +14,11 @@ impl ZoneState {
     pub(crate) fn take_chunks_of(&mut self, volume: VolumeId, changed: &mut BTreeSet<Key>) {
         let geometry = self.largest_geometry(volume);
         let taken = self.chunks.extract_if(chunks_of(volume), |_, _| true).inspect(|_| look());
+        let bytes_of = |index| geometry.map_or(0, |known| Self::chunk_bytes(known, index));
+        let taken =
+            taken.inspect(|(id, chunk)| self.index.lacking.remove(chunk, bytes_of(id.index)));
         let taken: Vec<ChunkConfig> = taken.map(|(_, chunk)| chunk.config).collect();
         take_from(&mut self.unsettled, volume);
-        let bytes_of = |index| geometry.map_or(0, |known| Self::chunk_bytes(known, index));
         self.index.remove_volume(volume, &taken, bytes_of);
         join(changed, taken.iter().map(|config| Key::Chunk(config.chunk)).collect());
         let orders: Vec<Erasure> = taken.iter().flat_map(|config| self.orders_of(config)).collect();

@@ -17,6 +17,9 @@ use ashlar_types::{ChunkConfig, ChunkIndex, Geometry, NodeId, ReplicaId};
 /// The rule that keeps only from nodes without room.
 const LAST_RULE: Rule = (false, Bound::None);
 
+const QUARANTINED: &str =
+    "it is quarantined: others come first until its chunks have all their replicas";
+
 /// What a node is to a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -93,6 +96,9 @@ pub fn explain_chunk(
             return home.explained(Outcome::Refused, home.words(obstacle, wanted.bytes));
         }
         match best {
+            Some(best) if best != node && home.is_quarantined => {
+                home.explained(Outcome::Possible, QUARANTINED.into())
+            }
             Some(best) if best != node => home.explained(Outcome::Possible, preferred(best)),
             _itself => home.explained(Outcome::Chosen, concession(rule).into()),
         }
@@ -129,7 +135,9 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: Space<'_>) -
         if let Some(obstacle) = obstacle(&sharing, &first, rule, bytes, (at, home)) {
             return home.explained(Outcome::Refused, home.words(obstacle, bytes));
         }
-        let why = if problem.is_empty() {
+        let why = if problem.is_empty() && home.is_quarantined {
+            QUARANTINED
+        } else if problem.is_empty() {
             "it could take replicas; the chosen ones have more room, or share fewer chunks"
         } else {
             "it could take replicas, but too few others can"

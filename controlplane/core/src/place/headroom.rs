@@ -73,7 +73,7 @@ impl Space<'_> {
 }
 
 impl Home {
-    fn capacity(&self) -> u64 {
+    pub(super) fn capacity(&self) -> u64 {
         self.stores.iter().map(|room| room.capacity).sum()
     }
 

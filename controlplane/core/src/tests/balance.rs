@@ -212,7 +212,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     assert_eq!(spares(&zone.plan()), 0);
     // Searches are bounded after a large interruption.
     let mut zone = with_fifth();
-    zone.search = SearchBudget { only_urgent: false, per_second: 64 };
+    zone.search = SearchBudget::of_all(64);
     assert_eq!(spares(&zone.plan()), 0);
     // A move is on its way through Raft.
     let mut zone = with_fifth();

@@ -319,9 +319,9 @@ fn moves_begin_at_a_bounded_pace_and_not_in_a_large_interruption() {
         zone.create(None, name).unwrap();
     }
     mark(&mut zone, 1, false).unwrap();
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     assert_eq!(spares(&zone.plan()), 0);
-    zone.search = SearchBudget { only_urgent: false, per_second: 1 };
+    zone.search = SearchBudget::of_all(1);
     let plan = zone.carry_out();
     assert_eq!((spares(&plan), plan.moves), (1, 1));
     zone.seen.note_moves(zone.now, plan.moves, zone.search);

@@ -126,6 +126,21 @@ fn stores_that_are_given_up_are_written_as_version_13_has_them() {
     holds(VERSION_13, 13, Action::GiveUpStores { stores });
 }
 
+/// Version 14: an operator's limit.
+const VERSION_14: &str = "0e0009000000000000001600010500000000001000000000000100000003000000";
+
+#[test]
+fn a_limit_is_written_as_version_14_has_it() {
+    let limit = crate::limit::RemirrorLimit {
+        searches_per_second: Some(5),
+        copy_bytes_per_second: MIB,
+        closed: [NodeId(3)].into(),
+    };
+    holds(VERSION_14, 14, Action::LimitRemirrors { token: None, limit });
+    let giving_up = Command { at_millis: 9, action: Action::GiveUpStores { stores: Vec::new() } };
+    assert_eq!(giving_up.encode()[0], 13);
+}
+
 #[test]
 fn replicas_that_are_away_are_written_as_version_6_has_them() {
     let replica = |node: u32| ReplicaId {

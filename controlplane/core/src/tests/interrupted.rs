@@ -75,7 +75,7 @@ fn a_node_that_holds_nothing_is_no_loss() {
 #[test]
 fn a_search_waits_for_the_end_of_a_large_interruption_unless_one_copy_is_left() {
     let mut zone = Zone::with_volume();
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     let replica = zone.config(0).secondaries().next().unwrap();
     let reason = RemovalReason::Silent { millis: 1_000 };
     zone.propose(0, Change::RemoveSecondary { replica, reason });
@@ -97,7 +97,7 @@ fn a_search_waits_for_the_end_of_a_large_interruption_unless_one_copy_is_left() 
 #[test]
 fn a_search_does_not_wait_while_the_last_two_in_sync_do_not_reach_each_other() {
     let mut zone = Zone::with_volume();
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     let proposer = zone.config(0).primary;
     let secondaries: Vec<ReplicaId> = zone.config(0).secondaries().collect();
     let (replica, evidence) = (secondaries[0], Evidence::Unreachable {});

@@ -268,7 +268,7 @@ fn proposals_that_are_refused_again_and_again_hold_up_no_others() {
 #[test]
 fn stale_replicas_that_cannot_be_given_up_yet_hold_up_no_others() {
     let mut zone = Zone::new();
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     fill(&mut zone, 5_000, 64 * MIB, Some(&[1, 2, 3]));
     let place = StoreLocation { node: NodeId(4), store: StoreId(4) };
     change_all(&mut zone, 1, |_| ChangeKind::AddSpare { place });
@@ -417,7 +417,7 @@ fn whom_an_attachment_waits_for_is_known_without_a_look_at_its_chunks() {
 #[test]
 fn chunks_of_a_new_volume_that_serve_are_looked_at_again_only_when_all_may() {
     let mut zone = Zone::new();
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     fill(&mut zone, 1_000, 64 * MIB, Some(&[1, 2, 3]));
     let say = |zone: &mut Zone, index, state| {
         let primary = zone.config(index).primary;

@@ -25,6 +25,7 @@ mod rescue;
 mod rules;
 mod salvage;
 mod salvage_plan;
+mod scarce;
 mod scenes;
 mod snapshot;
 mod stores;

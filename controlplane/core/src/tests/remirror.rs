@@ -19,7 +19,8 @@ fn told_with_estimate(zone: &Zone) -> (Option<Remirror>, u64, Option<Duration>) 
     let verdicts = judge_all(zone.now, state, seen);
     let space = Space::of(state, seen, &verdicts);
     let (verdicts, space, search) = (&verdicts, &space, zone.search);
-    let known = RemirrorContext { now, state, seen, verdicts, space, search };
+    let known =
+        RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for: None };
     let config = zone.config(0);
     let is_listed = state.configs_unrestored(Bound::Unbounded).any(|one| one.chunk == config.chunk);
     let remirror = known.remirror(&config);
@@ -46,7 +47,7 @@ fn a_missing_copy_has_its_cause_whom_it_waits_for_and_its_progress_until_it_is_i
     assert_eq!(waits.blocked_on, [lost.node]);
     assert!(waits.next_action.contains("readopt_window_seconds"), "{waits:?}");
     assert_eq!(waits.state, RemirrorState::Waiting);
-    zone.search = SearchBudget { only_urgent: true, per_second: 1 };
+    zone.search = SearchBudget::of_urgent(1);
     let waits = told(&zone).0.unwrap();
     assert!(waits.next_action.contains("large interruption"), "{waits:?}");
     assert_eq!(waits.state, RemirrorState::Parked);

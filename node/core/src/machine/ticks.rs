@@ -18,6 +18,7 @@ impl DataCore {
         }
         self.last_tick = now;
         self.networks.on_tick(now);
+        self.copy_pace.on_tick(now);
         let (networks, peers) = (&self.networks, self.shared.peers());
         let may_overflow = |node| networks.may_overflow(node, peers);
         for change in self.peers.choose_routes(now, &self.timing, may_overflow) {
@@ -29,6 +30,7 @@ impl DataCore {
             self.last_heartbeat = Time::ZERO;
         }
         self.begin_next_first_writes(now, out);
+        self.continue_copies(now, out);
         self.tick_replicas(now, out);
         self.begin_next_openings(now, out);
         for store in self.stores.ids() {

@@ -7,13 +7,18 @@
 //!   given up for that one;
 //! - a replica that was given up comes last the next time, and a new place is preferred to it. After each such change
 //!   the next learner gets twice as much time, so that disks that are merely slow succeed too;
-//! - a learner that stays silent although its node lives is given up even if no other replica is back.
+//! - a learner that stays silent although its node lives is given up even if no other replica is back;
+//! - a learner that is given up loses what it has. So if its node is away and the chunk can wait, one that has much is
+//!   waited for as long as it has been filled, and half a minute at least.
 
 use super::Primary;
 use super::fill::Fill;
 use super::follower::Follower;
+use super::propose::removal_reason;
 use crate::context::Context;
+use crate::durable::ReplicaDurable;
 use alloc::vec::Vec;
+use ashlar_types::message::cluster::RemovalReason;
 use ashlar_types::{ChunkConfig, ReplicaId};
 use core::cmp::Reverse;
 use core::time::Duration;
@@ -28,6 +33,10 @@ const ALONE: u32 = 12;
 const FAR_MORE: u32 = 16;
 /// Copies that are made about as fast as a learner is exchanged: 64 MiB.
 const SOON_COPIED: u32 = 256;
+/// A learner that has what so many copies hold has much: 4 MiB.
+const MUCH: u32 = 16;
+/// How long such a one is waited for at least.
+const AWAITED_MIN: Duration = Duration::from_secs(30);
 
 /// Learners that made way for others, in order.
 #[derive(Debug, Default)]
@@ -109,7 +118,7 @@ impl Primary {
         };
         // Its fill may have begun anew, or rest, and it is a learner all the same.
         let has_far_more = |follower: &Follower| {
-            let left = follower.fill.as_ref().map(Fill::left);
+            let left = follower.fill.as_deref().map(Fill::left);
             context.now.since(follower.since) >= patience
                 && context.waited_since(follower.since) >= PATIENCE
                 && left.or_else(|| self.known_to_lack(follower.replica)).is_some_and(is_far_more)
@@ -119,6 +128,28 @@ impl Primary {
                 && (follower.silence.lasts_for(patience) || has_far_more(follower))
         };
         self.followers.iter().find(in_the_way).map(|follower| follower.replica)
+    }
+
+    /// Whether the node of a learner is away, and its fill is to go on when it is back.
+    pub(super) fn awaits_learner(
+        &self,
+        follower: &Follower,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> bool {
+        let (config, replica) = (&durable.config, follower.replica);
+        let is_away =
+            removal_reason(follower, context).is_some_and(|why| why != RemovalReason::ReportedGone);
+        // Writes wait for one whose promotion is proposed.
+        if !is_away || durable.proposal.is_some() || self.urgency(config).is_urgent() {
+            return false;
+        }
+        let left = follower.fill.as_deref().map(Fill::left).or_else(|| self.known_to_lack(replica));
+        let has = left.map_or(0, |left| config.blocks.saturating_sub(left));
+        let away = context.peers.unheard_for(context.now, replica.node);
+        let filled = context.now.since(follower.since).saturating_sub(away);
+        has > MUCH.saturating_mul(context.timing.copy_blocks)
+            && away < filled.max(AWAITED_MIN).min(context.timing.readopt_window)
     }
 
     /// A learner that has been silent for so long that another home is better. Until it is given up it counts as

@@ -131,7 +131,7 @@ impl Follower {
     pub(super) fn end_fill(&mut self, context: &mut Context<'_>) -> Option<Fill> {
         let fill = self.fill.take()?;
         context.fills.leave(fill.place);
-        Some(fill)
+        Some(*fill)
     }
 }
 
@@ -182,7 +182,7 @@ impl Primary {
         let follower = &mut self.followers[at];
         follower.acked = Lsn::ZERO;
         follower.silence.begin_fill();
-        follower.fill = Some(Fill {
+        follower.fill = Some(Box::new(Fill {
             learner_start,
             epoch: durable.config.epoch,
             base,
@@ -197,7 +197,7 @@ impl Primary {
             survey_blocks: SURVEY_BLOCKS_MAX,
             known_data: VecDeque::new(),
             copies: Copies::new(context.timing),
-        });
+        }));
     }
 
     /// Asks a learner what it has, again and again until it answers.
@@ -214,6 +214,12 @@ impl Primary {
     /// Tells the learner of its fill until it answers, has lost copies made anew, and cuts the fill off if the
     /// learner is too far behind, has no room, or does not answer.
     fn tick_fill(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
+        if self.followers[at].fill.is_some()
+            && self.awaits_learner(&self.followers[at], durable, context)
+        {
+            // Meanwhile it takes no place, and no write waits or is kept for it.
+            return self.cut_off_fill(at, context);
+        }
         let is_behind = self.is_too_far_behind(at, context);
         let urgency = self.urgency(&durable.config);
         let follower = &mut self.followers[at];
@@ -226,6 +232,7 @@ impl Primary {
             if hangs {
                 follower.silence.rest(context.now);
             }
+            follower.was_outrun |= is_behind;
             return self.cut_off_fill(at, context);
         }
         let place = fill.place.with_urgency(urgency);
@@ -253,7 +260,7 @@ impl Primary {
         follower.silence.end_rest();
         let start = context.peers.process(follower.replica.node).map(|process| process.start);
         let proposed = durable.proposal.is_some_and(|p| p.learner == follower.replica);
-        let lost = follower.fill.as_ref().is_some_and(|fill| Some(fill.learner_start) != start);
+        let lost = follower.fill.as_deref().is_some_and(|fill| Some(fill.learner_start) != start);
         if follower.fill.is_none() && !follower.in_sync && !proposed {
             // It may be another process that has lost the end of its journal.
             follower.history = None;

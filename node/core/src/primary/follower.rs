@@ -5,6 +5,7 @@ use super::resend::ReceiveProgress;
 use super::silence::Silence;
 use super::way_back::WayBack;
 use crate::record::JournalSeq;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::data::History;
 use ashlar_types::{Epoch, Lsn, ReplicaId, StartNumber, Time};
@@ -34,8 +35,10 @@ pub(super) struct Follower {
     pub(super) rests_until: Time,
     /// Since when it has been a learner, or in sync.
     pub(super) since: Time,
-    /// A learner's fill.
-    pub(super) fill: Option<Fill>,
+    /// A learner's fill. Apart, because it is as large as the rest, and few followers have one.
+    pub(super) fill: Option<Box<Fill>>,
+    /// A fill of it has begun anew because writes ran ahead. A slow one might never end.
+    pub(super) was_outrun: bool,
     /// Since when a learner's store has been full.
     pub(super) full_since: Option<Time>,
     /// For how long a learner has owed an answer.
@@ -69,6 +72,7 @@ impl Follower {
             rests_until: Time::ZERO,
             since: now,
             fill: None,
+            was_outrun: false,
             full_since: None,
             silence: Silence::new(now),
             says_gone: false,

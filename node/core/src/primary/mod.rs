@@ -248,7 +248,7 @@ impl Primary {
             let in_sync = config.is_in_sync(follower.replica);
             if follower.in_sync != in_sync {
                 (follower.in_sync, follower.since) = (in_sync, context.now);
-                follower.silence = Silence::new(context.now);
+                (follower.silence, follower.was_outrun) = (Silence::new(context.now), false);
             }
         }
     }
@@ -480,7 +480,7 @@ impl Primary {
 
     /// What its fills take of the node.
     pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
-        self.followers.iter().filter_map(|follower| follower.fill.as_ref().map(Fill::place))
+        self.followers.iter().filter_map(|follower| follower.fill.as_deref().map(Fill::place))
     }
 
     /// End of a batch of inputs: one question serves all reads that came with it. If a client came, the chunk waits for

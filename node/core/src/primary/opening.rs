@@ -392,9 +392,10 @@ impl Primary {
     pub(super) fn tick_opening(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.tick_turn(durable, context);
         let retry = context.timing.retry;
+        let patience = if self.is_in_use() { retry } else { context.openings.patience(retry) };
         match &mut self.phase {
             OpeningPhase::Collecting { asked } => {
-                if asked.is_open() && asked.is_due(context.now, retry) {
+                if asked.is_open() && asked.is_due(context.now, patience) {
                     for follower in self.followers.iter() {
                         self.ask_history(follower, durable, context);
                     }
@@ -412,7 +413,7 @@ impl Primary {
                 for at in 0..self.followers.len() {
                     let follower = &self.followers[at];
                     let sent = follower.resynced_at.unwrap_or_default().max(self.opening_since);
-                    let is_due = context.now.since(sent) >= retry;
+                    let is_due = context.now.since(sent) >= patience;
                     if follower.acked.term < self.term && is_due {
                         self.resync(at, durable, context);
                     }

@@ -56,8 +56,8 @@ pub(super) struct Proposals {
     pub(super) given_up: GivenUpLearners,
     /// Under this epoch it was asked to follow another, and could not for a secondary that does not answer.
     hurried: Option<Epoch>,
-    /// [`Peers::new_ways`](crate::peers::Peers::new_ways) at the last look.
-    new_ways: u64,
+    /// How often there had been new hope for a place at the last look.
+    hopes: u64,
 }
 
 /// A secondary that all others waited for.
@@ -92,11 +92,12 @@ impl Proposals {
         self.schedule_mut(change).next_at = now + retry;
     }
 
-    /// A node can be reached again and may have room: the backoff starts over. A later epoch does not reset it.
-    /// Otherwise a learner that is added and cannot be reached would restart the search each time.
+    /// A node can be reached again and may have room, or the zone lets chunks search again: the backoff starts over. A
+    /// later epoch does not reset it. Otherwise a learner that is added and cannot be reached would restart the search
+    /// each time.
     fn note_returned(&mut self, context: &Context<'_>) {
-        let new_ways = context.peers.new_ways();
-        if core::mem::replace(&mut self.new_ways, new_ways) != new_ways {
+        let hopes = context.peers.new_ways() + context.searches.openings();
+        if core::mem::replace(&mut self.hopes, hopes) != hopes {
             self.search.end(context.now);
         }
     }
@@ -333,7 +334,9 @@ impl Primary {
     fn wanted_otherwise(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Change> {
         let config = &durable.config;
         let is_lost = |follower: &&Follower| {
-            config.is_learner(follower.replica) && removal_reason(follower, context).is_some()
+            config.is_learner(follower.replica)
+                && removal_reason(follower, context).is_some()
+                && !self.awaits_learner(follower, durable, context)
         };
         if let Some(follower) = self.followers.iter().find(is_lost) {
             return Some(Change::RemoveLearner { replica: follower.replica });

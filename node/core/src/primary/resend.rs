@@ -286,7 +286,7 @@ impl Primary {
             }
             let follower = &self.followers[at];
             let required = self.is_required(follower.replica, durable);
-            let fill = follower.fill.as_ref();
+            let fill = follower.fill.as_deref();
             let write = self.after(follower.acked).next().filter(|_| required || fill.is_some());
             let copy = fill.and_then(super::fill::Fill::oldest_sent);
             let oldest = write.map(|write| write.since).into_iter().chain(copy).min();

@@ -71,7 +71,7 @@ impl Primary {
         self.survey_parts(durable, context);
         self.begin_waiting(durable, context);
         for at in 0..self.followers.len() {
-            if self.followers[at].fill.as_ref().is_some_and(Fill::waits) {
+            if self.followers[at].fill.as_deref().is_some_and(Fill::waits) {
                 self.continue_filling(at, durable, context);
             }
         }

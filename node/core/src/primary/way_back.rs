@@ -35,7 +35,7 @@ impl Primary {
         if follower.acked.term != self.term {
             return self.on_link_up(node, durable, context);
         }
-        let is_copying = follower.fill.as_ref().and_then(Fill::oldest_sent).is_some();
+        let is_copying = follower.fill.as_deref().and_then(Fill::oldest_sent).is_some();
         if follower.acked < durable.last || is_copying {
             let (upto, asked) = (durable.last, context.now);
             let question = self.ask_how_far_over(Some(left), at, durable, context);

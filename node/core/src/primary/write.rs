@@ -76,7 +76,7 @@ impl Primary {
         let required = durable.config.is_in_sync(follower.replica)
             || durable.proposal.is_some_and(|p| p.learner == follower.replica);
         if !required {
-            let Some(fill) = follower.fill.as_ref() else {
+            let Some(fill) = follower.fill.as_deref() else {
                 if context.peers.process(follower.replica.node).is_some_and(is_present) {
                     // Late, but its disk lives: it need not rest any longer.
                     follower.note_answer(context.now);
@@ -173,7 +173,7 @@ impl Primary {
         let needed_from = self
             .followers
             .iter()
-            .filter_map(|follower| follower.fill.as_ref().map(|f| f.base.max(follower.acked)))
+            .filter_map(|follower| follower.fill.as_deref().map(|f| f.base.max(follower.acked)))
             .fold(self.committed, Lsn::min);
         while let Some(write) = self.in_flight.pop_front_if(|write| write.lsn <= needed_from) {
             self.in_flight_bytes -= write.data.data.len();

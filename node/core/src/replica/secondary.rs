@@ -12,6 +12,7 @@
 
 use super::{Replica, Role};
 use crate::context::{Context, ReadFor};
+use crate::copy_pace::{CAN_WAIT, HeldAck};
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
 use crate::primary::is_question;
@@ -421,7 +422,12 @@ impl Replica {
             context.persist(&mut self.durable, Record::Fill { chunk, data });
         }
         let (learner_start, number) = (copy.learner_start, copy.number);
-        context.send(from, DataMessage::CopyAck { chunk, term, learner_start, number });
+        let message = DataMessage::CopyAck { chunk, term, learner_start, number };
+        let ack = HeldAck { chunk, replica: self.durable.replica, to: from, message };
+        let taken = (copy.data.data.len(), number & CAN_WAIT != 0);
+        for ack in context.copy_pace.hold(context.now, ack, taken, context.timing) {
+            context.send(ack.to, ack.message);
+        }
         Ok(())
     }
 }

@@ -10,7 +10,8 @@
 //! with a connection of the learner, which nobody tells here: if it takes very long, the copy is made again, and
 //! twice as long is waited if that was wrong.
 //!
-//! Where the network has a ceiling, copies wait until writes leave room for them, or their share is due (`networks.rs`).
+//! Copies wait until requests leave time for them (`copy_pace.rs`), and room on a network with a ceiling (`networks.rs`),
+//! or their share is due.
 //!
 //! What may be lost is read again and sent under another number. An acknowledgement of the earlier number counts as
 //! well: the learner has that content, and gets every write since the fill began.
@@ -19,6 +20,7 @@
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};
+use crate::copy_pace::CAN_WAIT;
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
 use crate::primary::repair::RepairCause;
@@ -265,7 +267,7 @@ impl Primary {
     ) -> Option<(usize, &mut Fill)> {
         let mut all = self.followers.iter_mut().enumerate();
         let (at, follower) = all.find(|(_, follower)| follower.replica == learner)?;
-        let fill = follower.fill.as_mut()?;
+        let fill = follower.fill.as_deref_mut()?;
         let is_wanted = fill.learner_start == start && fill.copies.under_way.contains_key(&number);
         is_wanted.then_some((at, fill))
     }
@@ -335,7 +337,7 @@ impl Primary {
     }
 
     /// Sends the pieces that their learner may be shown.
-    pub(in crate::primary) fn send_ready_copies(
+    pub(crate) fn send_ready_copies(
         &mut self,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
@@ -346,17 +348,20 @@ impl Primary {
             let known = committed.max(follower.acked);
             let Some(fill) = &mut follower.fill else { continue };
             let (to, learner_start) = (follower.replica.node, fill.learner_start);
-            let is_awaited = fill.place.is_awaited();
+            let can_wait = !fill.place.is_urgent() && !follower.was_outrun;
+            let mark = if can_wait { CAN_WAIT } else { 0 };
             for (number, copy) in &mut fill.copies.under_way {
                 let CopyState::Read { data, seen } = &copy.state else { continue };
                 let is_ready = *seen <= known;
-                if !is_ready || !context.lets_copy(to, (data.data.len(), is_awaited)) {
+                if !is_ready
+                    || !context.lets_copy(to, (chunk, fill.place), (data.data.len(), can_wait))
+                {
                     continue;
                 }
                 fill.copies.sent += 1;
                 let sent = CopyState::Sent { nth: fill.copies.sent, at: context.now, read: None };
                 if let CopyState::Read { data, .. } = core::mem::replace(&mut copy.state, sent) {
-                    let (number, read_at) = (*number, copy.read_at);
+                    let (number, read_at) = (mark | *number, copy.read_at);
                     let message =
                         DataMessage::Copy { chunk, epoch, read_at, learner_start, number, data };
                     context.mirror_eagerly(to, message);
@@ -376,10 +381,11 @@ impl Primary {
     ) {
         let follower = &mut self.followers[at];
         follower.note_answer(context.now);
-        let Some(fill) = follower.fill.as_mut().filter(|f| f.learner_start == learner_start) else {
+        let Some(fill) = follower.fill.as_deref_mut().filter(|f| f.learner_start == learner_start)
+        else {
             return;
         };
-        if let Some(range) = fill.copies.acknowledge(number) {
+        if let Some(range) = fill.copies.acknowledge(number & !CAN_WAIT) {
             fill.copied.pieces.note(range);
         }
         self.continue_filling(at, durable, context);

@@ -50,7 +50,7 @@ impl Primary {
 
     /// Whether no learner that has all its copies waits for the writes to slow down.
     pub(in crate::primary) fn lets_learners_follow(&self, context: &Context<'_>) -> bool {
-        let ahead_max = |at: usize| self.followers[at].fill.as_ref()?.ahead_max(context);
+        let ahead_max = |at: usize| self.followers[at].fill.as_deref()?.ahead_max(context);
         let lets = |at| ahead_max(at).is_none_or(|max| self.kept_for(at).len() <= max);
         (0..self.followers.len()).all(lets)
     }

@@ -1,0 +1,206 @@
+//! `ashlar remirror limit`: limits how a zone makes missing replicas again.
+
+use ashlar_proto::v1;
+use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
+use serde::Serialize;
+
+use crate::connect::{Zone, client_token};
+use crate::failure::Failure;
+use crate::render::{Output, Show, counted};
+use crate::{completion, size};
+
+/// Closed nodes that a sentence names.
+const NAMED_MAX: usize = 5;
+
+/// Options of `ashlar remirror limit`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
+pub(crate) struct Arguments {
+    /// Searches for space that each node may start per second. With 0 no missing replica goes to another node, even
+    /// if writes wait.
+    #[arg(long, group = "what", value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
+    searches: Option<u32>,
+    /// What all nodes together copy per second for chunks that have two replicas or more, for example 200MiB.
+    #[arg(long, group = "what", value_name = "SIZE", value_parser = rate)]
+    copy_rate: Option<u64>,
+    /// Nodes that get no new replicas, separated by commas. With `all`, only nodes get any that are added later.
+    #[arg(long, group = "what", value_name = "NODE,...", value_delimiter = ',', value_parser = closed)]
+    close: Vec<Closed>,
+    /// Remove all limits.
+    #[arg(long, group = "what", conflicts_with_all = ["searches", "copy_rate", "close"])]
+    clear: bool,
+    /// Zone, if the region has several.
+    #[arg(long, add = completion::zones())]
+    zone: Option<String>,
+    /// Go on although a member of the control plane does not answer. If it has an earlier release, it ends when it
+    /// returns, until it is upgraded.
+    #[arg(long)]
+    force: bool,
+    /// Validate, but change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// What `--close` names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Closed {
+    All,
+    Node(u32),
+}
+
+fn closed(text: &str) -> Result<Closed, String> {
+    match text.trim() {
+        "all" => Ok(Closed::All),
+        name => {
+            let number = name.strip_prefix("node-").unwrap_or(name).parse();
+            number
+                .map(Closed::Node)
+                .map_err(|_| format!("`{name}` is no node; use node-2, 2 or all"))
+        }
+    }
+}
+
+/// The API takes 0 for no limit, which is the opposite of what somebody means who types it.
+fn rate(text: &str) -> Result<u64, String> {
+    let bytes = size::parse(text.trim().trim_end_matches("/s"))?;
+    if bytes < 1 << 20 {
+        Err("at least 1MiB; `--clear` removes the limit".to_owned())
+    } else {
+        Ok(bytes)
+    }
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// If the control plane refuses the call.
+pub(super) fn run(control: &Zone, arguments: Arguments, output: &Output) -> Result<(), Failure> {
+    let Arguments { searches, copy_rate, close, zone, force, dry_run, clear: _ } = arguments;
+    let zone = zone.unwrap_or_default();
+    let mut closed_nodes = Vec::new();
+    for named in close {
+        match named {
+            Closed::Node(node) => closed_nodes.push(node),
+            Closed::All => closed_nodes.extend(all_nodes(control, &zone)?),
+        }
+    }
+    let limit = Some(v1::RemirrorLimit {
+        searches_per_second: searches,
+        copy_bytes_per_second: copy_rate.unwrap_or(0),
+        closed_nodes,
+    });
+    let request =
+        v1::LimitRemirrorsRequest { limit, force, client_token: client_token(), dry_run, zone };
+    let answer = control.ask("limit how replicas are made again", |channel| {
+        let request = request.clone();
+        async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
+    })?;
+    output.show(&Limited { limit: answer.limit.as_ref().map(LimitView::from), dry_run })
+}
+
+fn all_nodes(control: &Zone, zone: &str) -> Result<Vec<u32>, Failure> {
+    let request = v1::ListNodesRequest { zone: zone.to_owned(), ..Default::default() };
+    let answer = control.ask("list nodes", |channel| {
+        let request = request.clone();
+        async move { ClusterServiceClient::new(channel).list_nodes(request).await }
+    })?;
+    Ok(answer.nodes.iter().map(|node| node.id).collect())
+}
+
+/// A limit in a form that can be printed.
+#[derive(Debug, Serialize)]
+pub(crate) struct LimitView {
+    /// Of each node; null: the zone decides.
+    searches_per_second: Option<u32>,
+    /// Of all nodes together; null: any amount.
+    copy_bytes_per_second: Option<u64>,
+    closed_nodes: Vec<String>,
+}
+
+impl From<&v1::RemirrorLimit> for LimitView {
+    fn from(limit: &v1::RemirrorLimit) -> Self {
+        Self {
+            searches_per_second: limit.searches_per_second,
+            copy_bytes_per_second: Some(limit.copy_bytes_per_second).filter(|rate| *rate > 0),
+            closed_nodes: limit.closed_nodes.iter().map(|node| format!("node-{node}")).collect(),
+        }
+    }
+}
+
+impl LimitView {
+    /// How a limit ends.
+    pub(crate) const REMEDY: &str = "`ashlar remirror limit --clear` ends that";
+
+    /// That of a zone, if it has one.
+    pub(crate) fn of(status: &v1::GetStatusResponse) -> Option<Self> {
+        status.remirror_budget.as_ref()?.limit.as_ref().map(Self::from)
+    }
+
+    /// What it allows, in words.
+    pub(crate) fn words(&self) -> String {
+        let searches = self.searches_per_second.map(|searches| match searches {
+            0 => "no node searches for space".to_owned(),
+            _ => format!("each node starts {} per second", counted(searches, "search", "searches")),
+        });
+        let rate = self.copy_bytes_per_second;
+        let rate = rate.map(|rate| format!("the zone copies {}/s", size::show(rate)));
+        let closed = match self.closed_nodes.len() {
+            0 => None,
+            1..=NAMED_MAX => Some(self.closed_nodes.join(", ")),
+            many => Some(format!("{many} nodes")),
+        };
+        let closed = closed.map(|nodes| format!("no new replicas go to {nodes}"));
+        let parts: Vec<String> = [searches, rate, closed].into_iter().flatten().collect();
+        format!("limited by an operator: {}", parts.join("; "))
+    }
+
+    /// The same, and how it ends.
+    pub(crate) fn sentence(&self) -> String {
+        format!("{}; {}", self.words(), Self::REMEDY)
+    }
+}
+
+/// The result in a form that can be printed.
+#[derive(Debug, Serialize)]
+struct Limited {
+    limit: Option<LimitView>,
+    dry_run: bool,
+}
+
+impl Show for Limited {
+    fn table(&self) -> String {
+        let none = || "no operator limits how replicas are made again".to_owned();
+        let text = self.limit.as_ref().map_or_else(none, LimitView::sentence);
+        if self.dry_run { format!("dry run: {text}") } else { text }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_and_rates_are_read_as_people_write_them() {
+        assert_eq!(
+            ["node-2", " 3", "all"].map(closed),
+            [Closed::Node(2), Closed::Node(3), Closed::All].map(Ok)
+        );
+        assert!(closed("node-x").unwrap_err().contains("is no node"));
+        assert_eq!([rate("200MiB/s"), rate("1MiB")], [Ok(200 << 20), Ok(1 << 20)]);
+        assert!(rate("0").is_err() && rate("4KiB").is_err());
+    }
+
+    #[test]
+    fn a_limit_says_all_that_it_holds_back() {
+        let limit = v1::RemirrorLimit {
+            searches_per_second: Some(0),
+            copy_bytes_per_second: 8 << 20,
+            closed_nodes: (1..=9).collect(),
+        };
+        let said = LimitView::from(&limit).words();
+        assert!(
+            said.ends_with("space; the zone copies 8 MiB/s; no new replicas go to 9 nodes"),
+            "{said}"
+        );
+    }
+}

@@ -1,0 +1,102 @@
+//! What chunks lack that have fewer replicas than are wanted, added up; and which nodes they hold back or keep busy.
+
+use crate::state::Chunk;
+use alloc::collections::BTreeMap;
+use ashlar_types::{ChunkConfig, NodeId};
+
+/// See the module. Nothing is kept of what is 0.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Lacking {
+    /// Chunks with a replica that has no place yet, by what it can hold.
+    by_size: BTreeMap<u64, usize>,
+    /// What these replicas can hold: those that writes need, or that are the second; and the others.
+    urgent_bytes: u128,
+    other_bytes: u128,
+    /// Chunks that lack a replica which a node had, and has not got back.
+    holding_back: BTreeMap<NodeId, usize>,
+    /// Chunks that can wait and in which a node fills a replica, as their primary.
+    sources: BTreeMap<NodeId, usize>,
+}
+
+/// How many more replicas a chunk has to begin before it can lose one and take writes.
+pub(crate) fn urgently_missing(config: &ChunkConfig) -> usize {
+    let needed = config.copies_min.max(2).min(config.copies_wanted);
+    usize::from(needed).saturating_sub(config.in_sync.len() + config.learners.len())
+}
+
+/// The nodes whose former replicas a chunk still lacks.
+pub(crate) fn held_back_by(chunk: &Chunk) -> impl Iterator<Item = NodeId> {
+    let former = chunk.config.stale.iter().chain(&chunk.readopting);
+    former.filter(|_| !chunk.config.is_whole()).map(|(replica, _)| replica.node)
+}
+
+impl Lacking {
+    pub(crate) const fn new() -> Self {
+        Self {
+            by_size: BTreeMap::new(),
+            urgent_bytes: 0,
+            other_bytes: 0,
+            holding_back: BTreeMap::new(),
+            sources: BTreeMap::new(),
+        }
+    }
+
+    /// Counts a chunk of so many bytes.
+    pub(crate) fn add(&mut self, chunk: &Chunk, bytes: u64) {
+        self.count(chunk, bytes, true);
+    }
+
+    /// Counts it no more.
+    pub(crate) fn remove(&mut self, chunk: &Chunk, bytes: u64) {
+        self.count(chunk, bytes, false);
+    }
+
+    fn count(&mut self, chunk: &Chunk, bytes: u64, adds: bool) {
+        let config = &chunk.config;
+        let begun = config.in_sync.len() + config.learners.len();
+        let (missing, urgent) =
+            (usize::from(config.copies_wanted).saturating_sub(begun), urgently_missing(config));
+        if missing > 0 {
+            count(&mut self.by_size, bytes, adds);
+        }
+        for (sum, replicas) in
+            [(&mut self.urgent_bytes, urgent), (&mut self.other_bytes, missing - urgent)]
+        {
+            let bytes = u128::from(bytes) * replicas as u128;
+            *sum = if adds { *sum + bytes } else { sum.saturating_sub(bytes) };
+        }
+        held_back_by(chunk).for_each(|node| count(&mut self.holding_back, node, adds));
+        if !config.learners.is_empty() && !crate::plan::is_urgent(config) {
+            count(&mut self.sources, config.primary.node, adds);
+        }
+    }
+
+    /// What the smallest replica can hold that has no place yet.
+    pub(crate) fn smallest(&self) -> Option<u64> {
+        self.by_size.keys().next().copied()
+    }
+
+    /// What all of them can hold: the urgent ones, and the others.
+    pub(crate) fn bytes(&self) -> (u64, u64) {
+        let fitting = |bytes| u64::try_from(bytes).unwrap_or(u64::MAX);
+        (fitting(self.urgent_bytes), fitting(self.other_bytes))
+    }
+
+    /// How many chunks hold a node back.
+    pub(crate) fn holding_back(&self, node: NodeId) -> usize {
+        self.holding_back.get(&node).copied().unwrap_or(0)
+    }
+
+    /// How many nodes have something to copy that can wait.
+    pub(crate) fn sources(&self) -> usize {
+        self.sources.len()
+    }
+}
+
+fn count<K: Ord + Copy>(counts: &mut BTreeMap<K, usize>, key: K, adds: bool) {
+    let count = counts.entry(key).or_default();
+    *count = if adds { *count + 1 } else { count.saturating_sub(1) };
+    if *count == 0 {
+        counts.remove(&key);
+    }
+}

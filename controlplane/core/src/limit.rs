@@ -1,0 +1,88 @@
+//! What an operator allows a zone that makes missing replicas again (design.md section 7).
+//!
+//! In April 2011 people had to find a way to stop futile searches without stopping anything else, and then one to let new
+//! nodes take replicas while the old ones stayed closed. Here that is one committed record, so it outlives leaders. It
+//! never holds up mirroring, elections or moves. Former replicas return whatever it is, within its rate of copies.
+
+use crate::apply::{Answer, Refusal};
+use crate::state::{Key, ZoneState};
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use ashlar_types::message::cluster::SearchBudget;
+use ashlar_types::{NodeId, wire_struct};
+
+/// The lowest rate of copies that can be set.
+pub const COPY_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// See the module. The default limits nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemirrorLimit {
+    /// Searches that each node may begin in a second; 0: none, even if writes wait.
+    pub searches_per_second: Option<u32>,
+    /// What all nodes together copy in a second for chunks that can wait; 0: any amount.
+    pub copy_bytes_per_second: u64,
+    /// Nodes that get no new replicas, in order.
+    pub closed: Vec<NodeId>,
+}
+
+wire_struct! { RemirrorLimit { searches_per_second, copy_bytes_per_second, closed } }
+
+impl ZoneState {
+    /// What an operator has set, if anything.
+    #[must_use]
+    pub const fn remirror_limit(&self) -> Option<&RemirrorLimit> {
+        self.limit.as_ref()
+    }
+
+    /// Whether an operator has stopped all searches.
+    pub(crate) fn are_searches_stopped(&self) -> bool {
+        self.limit.as_ref().is_some_and(|limit| limit.searches_per_second == Some(0))
+    }
+
+    /// Whether an operator has closed a node to new replicas.
+    pub(crate) fn is_closed(&self, node: NodeId) -> bool {
+        self.limit.as_ref().is_some_and(|limit| limit.closed.binary_search(&node).is_ok())
+    }
+
+    /// A budget of each node, within the limit. Nodes that have something to copy share the zone's rate.
+    #[must_use]
+    pub fn within_limit(&self, mut budget: SearchBudget) -> SearchBudget {
+        let Some(limit) = &self.limit else { return budget };
+        if let Some(most) = limit.searches_per_second {
+            budget.most_per_second = Some(budget.most_per_second.map_or(most, |own| own.min(most)));
+            // As near as nodes of earlier releases come to it.
+            budget.per_second = budget.per_second.min(most).max(1);
+            budget.only_urgent |= most == 0;
+        }
+        let sources = self.lacking().sources().max(1) as u64;
+        budget.copy_bytes_per_second = limit.copy_bytes_per_second.div_ceil(sources);
+        budget
+    }
+
+    /// Replaces the limit.
+    pub(crate) fn limit_remirrors(
+        &mut self,
+        limit: &RemirrorLimit,
+        changed: &mut BTreeSet<Key>,
+    ) -> Result<Answer, Refusal> {
+        if let Some(unknown) = limit.closed.iter().find(|node| self.node(**node).is_none()) {
+            return Err(Refusal::UnknownNode(*unknown));
+        }
+        self.put_limit(limit.clone(), changed);
+        Ok(Answer::Done {})
+    }
+
+    /// A node is removed: another one may get its number.
+    pub(crate) fn forget_closed(&mut self, node: NodeId, changed: &mut BTreeSet<Key>) {
+        if let Some(mut limit) = self.limit.clone().filter(|_| self.is_closed(node)) {
+            limit.closed.retain(|closed| *closed != node);
+            self.put_limit(limit, changed);
+        }
+    }
+
+    /// One that limits nothing is not stored, so that the zone can go back to an earlier release.
+    fn put_limit(&mut self, limit: RemirrorLimit, changed: &mut BTreeSet<Key>) {
+        self.limit = Some(limit).filter(|limit| *limit != RemirrorLimit::default());
+        changed.insert(Key::Limit);
+    }
+}

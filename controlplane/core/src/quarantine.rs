@@ -1,0 +1,48 @@
+//! Quarantine: a node that has failed is not used again before the chunks that it held have all their replicas
+//! (design.md section 7).
+//!
+//! What it has may be needed, and it may fail again. So it gets its own replicas back, but for new ones other nodes come
+//! first (`place.rs`). Nothing is stored for that: the configurations show it.
+
+use crate::index::lacking::held_back_by;
+use crate::state::ZoneState;
+use crate::verdict::{Verdict, Verdicts};
+use alloc::vec::Vec;
+use ashlar_types::{ChunkId, NodeId};
+
+/// Most chunks that are named.
+const NAMED_MAX: usize = 20;
+/// Replicas that are looked at to find them.
+const LOOKS_MAX: usize = 1_024;
+
+/// What holds a node back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Quarantine {
+    /// How many chunks.
+    pub chunks: usize,
+    /// The first of them.
+    pub named: Vec<ChunkId>,
+}
+
+/// The quarantine of a node, if it has one. While it is dead, every chunk holds it back that names it.
+#[must_use]
+pub fn quarantine(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Option<Quarantine> {
+    let is_dead = verdicts.get(&node).is_some_and(Verdict::is_dead);
+    let chunks = if is_dead { state.replicas_on(node) } else { state.lacking().holding_back(node) };
+    if chunks == 0 {
+        // After a rescue, configurations that only nodes know may name it.
+        let (chunks, named) =
+            (state.unsettled().len(), state.unsettled().take(NAMED_MAX).collect());
+        return (chunks > 0 && state.replicas_on(node) == 0)
+            .then_some(Quarantine { chunks, named });
+    }
+    let holds_back = |id: &ChunkId| {
+        state.chunks.get(id).is_some_and(|chunk| held_back_by(chunk).any(|held| held == node))
+    };
+    let named = if is_dead {
+        state.chunks_of_node(node).take(NAMED_MAX).collect()
+    } else {
+        state.behind_on(node).take(LOOKS_MAX).filter(holds_back).take(NAMED_MAX).collect()
+    };
+    Some(Quarantine { chunks, named })
+}

@@ -1,0 +1,297 @@
+//! How fast a node sends and takes copies for learners: clients come first (design.md section 7).
+//!
+//! - An idle node copies as fast as disks and networks allow. The more requests it has, its own clients' and mirrored
+//!   ones, the less it copies, down to a minimum that it always keeps ([`Timing::copy_bytes_per_second_min`]).
+//! - As a source it sends a copy when that is due. The zone may give it a lower rate.
+//! - As a target it acknowledges a copy when that is due. Sources have few copies in flight, so together they send what it
+//!   takes, however many they are. No acknowledgement is held so long that its copy counts as lost.
+//! - Only the source knows whether a copy can wait, and marks it so ([`CAN_WAIT`]). The others are sent and acknowledged at
+//!   once, and count for the rest: those of chunks that are down to one replica or whose writes wait, those of a fill that
+//!   writes have outrun before, and all of earlier releases, which have less patience.
+//! - Short copies come first at their source. Replicas that return get these, and are soon whole.
+
+use crate::timing::Timing;
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+use ashlar_types::message::data::DataMessage;
+use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
+use core::time::Duration;
+
+/// In the number of a copy that can wait. Learners of earlier releases repeat it with the number.
+pub(crate) const CAN_WAIT: u64 = 1 << 63;
+/// Copies of up to so many bytes are short.
+const SHORT_BYTES: usize = 32 << 10;
+/// What a request counts for: with 4,000 small ones in a second a node is fully loaded.
+const REQUEST_NANOS: u64 = 250_000;
+/// Below so many thousandths of that, copies do not wait.
+const LOAD_MIN: u64 = 50;
+/// Most time that is made up for: nothing may have woken the node since its last tick.
+const LATE_MAX: Duration = Duration::from_millis(60);
+/// Longest time that an acknowledgement is held: half of what its source waits (`primary/fill/copies.rs`).
+const HELD_MAX: Duration = Duration::from_secs(1);
+/// Longest wait that a change of the zone's rate leads to: 256 nodes share the lowest one with a copy a minute each.
+const WAIT_MAX: Duration = Duration::from_secs(64);
+
+/// The acknowledgement of a copy that is not due yet.
+#[derive(Debug)]
+pub(crate) struct HeldAck {
+    pub(crate) chunk: ChunkId,
+    /// The learner here.
+    pub(crate) replica: ReplicaId,
+    pub(crate) to: NodeId,
+    pub(crate) message: DataMessage,
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct CopyPace {
+    /// Requests since the last tick, in nanoseconds that they count for.
+    work: u64,
+    last_tick: Time,
+    /// In thousandths. It rises at once, and falls within a second.
+    load: u64,
+    /// What the zone allows this source in a second; 0: any amount.
+    zone_bytes_per_second: u64,
+    /// When the next copy may be sent, and acknowledged.
+    send_at: Time,
+    take_at: Time,
+    /// When copies could have been sent last.
+    woken: Time,
+    /// Chunks with a copy that is not due yet, in the order in which they have their turn.
+    waiting: VecDeque<ChunkId>,
+    held: VecDeque<(Time, HeldAck)>,
+}
+
+impl CopyPace {
+    /// A client's request has come, or a mirrored write, with so many bytes.
+    pub(crate) const fn note_request(&mut self, bytes: usize) {
+        self.work = self.work.saturating_add(REQUEST_NANOS + bytes as u64);
+    }
+
+    pub(crate) fn on_tick(&mut self, now: Time) {
+        let passed = u64::try_from(now.since(self.last_tick).as_micros()).unwrap_or(u64::MAX);
+        let Some(load) = self.work.checked_div(passed) else { return };
+        self.load = load.min(1_000).max(self.load * 7 / 8);
+        (self.work, self.last_tick) = (0, now);
+    }
+
+    /// The zone allows another rate from now on.
+    pub(crate) fn set_zone_rate(&mut self, now: Time, bytes_per_second: u64) {
+        let before = core::mem::replace(&mut self.zone_bytes_per_second, bytes_per_second);
+        if before > 0 && before != bytes_per_second {
+            // What is left of the wait stands for bytes.
+            let left = self.send_at.since(now).as_nanos() * u128::from(before);
+            let nanos = left.checked_div(bytes_per_second.into()).unwrap_or(0);
+            self.send_at =
+                now + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).min(WAIT_MAX);
+        }
+    }
+
+    /// Bytes in a second that requests leave to copies; `None`: any amount. Half the load leaves four times the minimum.
+    fn left_by_requests(&self, timing: &Timing) -> Option<u64> {
+        let least = timing.copy_bytes_per_second_min;
+        (least > 0 && self.load >= LOAD_MIN)
+            .then(|| least.saturating_mul(1_000_000) / (self.load * self.load))
+    }
+
+    fn send_rate(&self, timing: &Timing) -> Option<u64> {
+        let of_zone = Some(self.zone_bytes_per_second).filter(|rate| *rate > 0);
+        self.left_by_requests(timing).into_iter().chain(of_zone).min()
+    }
+
+    /// Whether a copy that can wait may be sent now. If not, the chunk has its turn later ([`Self::next_waiting`]).
+    pub(crate) fn may_send(
+        &mut self,
+        now: Time,
+        chunk: ChunkId,
+        bytes: usize,
+        timing: &Timing,
+    ) -> bool {
+        let ahead = if bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
+        let may =
+            self.send_rate(timing).is_none_or(|rate| self.send_at <= now + time_for(ahead, rate));
+        if !may && !self.waiting.contains(&chunk) {
+            self.waiting.push_back(chunk);
+        }
+        may
+    }
+
+    /// A copy is sent.
+    pub(crate) fn note_sent(&mut self, now: Time, bytes: usize, timing: &Timing) {
+        let Some(rate) = self.send_rate(timing) else { return self.send_at = now };
+        // An idle node is woken by ticks alone, and no request waits behind what it makes up for.
+        let woken = if self.load < LOAD_MIN { Time::ZERO } else { self.woken };
+        // Urgent ones leave when they are read: the others do not make up for all of them.
+        let since = self.send_at.max(woken).max(now - LATE_MAX).min(now + HELD_MAX);
+        self.send_at = since + time_for(bytes, rate);
+    }
+
+    /// How many chunks wait.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// The chunk whose turn it is, if a copy is due.
+    pub(crate) fn next_waiting(&mut self, now: Time, timing: &Timing) -> Option<ChunkId> {
+        let is_due = self.send_at <= now || self.send_rate(timing).is_none();
+        self.waiting.pop_front_if(|_| is_due)
+    }
+
+    /// All copies that were due have been sent.
+    pub(crate) const fn note_woken(&mut self, now: Time) {
+        self.woken = now;
+    }
+
+    /// A copy with so many bytes has come. Gives the acknowledgements that are due for it, in their order: one that
+    /// overtook others of its chunk would show these to be lost.
+    pub(crate) fn hold(
+        &mut self,
+        now: Time,
+        ack: HeldAck,
+        (bytes, can_wait): (usize, bool),
+        timing: &Timing,
+    ) -> Vec<HeldAck> {
+        let rate = self.left_by_requests(timing);
+        let due = if rate.is_some() { self.take_at.max(now) } else { now };
+        let takes = rate.map_or(Duration::ZERO, |rate| time_for(bytes, rate));
+        self.take_at = (due + takes).min(now + HELD_MAX);
+        let (chunk, is_due) = (ack.chunk, due <= now || bytes == 0);
+        let is_of_chunk = |(_, held): &(Time, HeldAck)| held.chunk == chunk;
+        let is_first = !self.held.iter().any(is_of_chunk);
+        if is_first && (is_due || !can_wait) {
+            return alloc::vec![ack];
+        }
+        self.held.push_back((due, ack));
+        if can_wait {
+            return Vec::new();
+        }
+        let (released, kept): (VecDeque<_>, _) = self.held.drain(..).partition(is_of_chunk);
+        self.held = kept;
+        released.into_iter().map(|(_, ack)| ack).collect()
+    }
+
+    /// The next acknowledgement that is due.
+    pub(crate) fn next_held(&mut self, now: Time) -> Option<HeldAck> {
+        self.held.pop_front_if(|(due, _)| *due <= now).map(|(_, ack)| ack)
+    }
+}
+
+fn time_for(bytes: usize, per_second: u64) -> Duration {
+    Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / per_second.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ashlar_types::{ChunkIndex, RequestId, VolumeId};
+
+    const COPY: usize = 256 << 10;
+
+    fn chunk(index: u32) -> ChunkId {
+        ChunkId {
+            volume: VolumeId { zone: "a".parse().unwrap(), uuid: 1 },
+            index: ChunkIndex(index),
+        }
+    }
+
+    fn timing() -> Timing {
+        Timing { copy_bytes_per_second_min: 10 * COPY as u64, ..Timing::default() }
+    }
+
+    /// Has so many requests in each of ten seconds, and calls `act` each millisecond.
+    fn run(pace: &mut CopyPace, requests: u64, mut act: impl FnMut(&mut CopyPace, Time)) {
+        for millis in 0..10_050 {
+            let now = Time::from_millis(millis);
+            let due = (millis + 1) * requests / 1_000 - millis * requests / 1_000;
+            (0..due).for_each(|_| pace.note_request(0));
+            if millis % 50 == 0 {
+                pace.on_tick(now);
+            }
+            if millis >= 50 {
+                act(pace, now);
+            }
+            pace.note_woken(now);
+        }
+    }
+
+    /// Copies in a second of a source that could send a thousand.
+    fn sent(requests: u64, zone_copies: u64) -> u64 {
+        let (mut pace, mut sent) = (CopyPace::default(), 0);
+        pace.set_zone_rate(Time::ZERO, zone_copies * COPY as u64);
+        run(&mut pace, requests, |pace, now| {
+            if pace.may_send(now, chunk(0), COPY, &timing()) {
+                pace.note_sent(now, COPY, &timing());
+                sent += 1;
+            }
+        });
+        sent / 10
+    }
+
+    #[test]
+    fn a_source_copies_what_requests_leave_and_its_minimum_under_any_load() {
+        assert_eq!(sent(0, 0), 1_000);
+        assert_eq!(sent(100, 0), 1_000);
+        assert!((38..=41).contains(&sent(2_000, 0)), "{}", sent(2_000, 0));
+        assert_eq!((sent(4_000, 0), sent(100_000, 0)), (10, 10));
+    }
+
+    #[test]
+    fn the_rate_of_the_zone_holds_for_an_idle_source_too() {
+        assert_eq!((sent(0, 5), sent(4_000, 5), sent(4_000, 50)), (5, 5, 10));
+    }
+
+    fn ack(index: u32) -> HeldAck {
+        let message = DataMessage::WriteDone { id: RequestId(0) };
+        HeldAck { chunk: chunk(index), replica: ReplicaId::default(), to: NodeId(2), message }
+    }
+
+    /// Copies in a second that a target takes of sources with so many in flight.
+    fn taken(requests: u64, in_flight: u32) -> u64 {
+        let (mut pace, mut free, mut taken) = (CopyPace::default(), in_flight, 0);
+        run(&mut pace, requests, |pace, now| {
+            for source in 0..core::mem::take(&mut free) {
+                free += u32::from(!pace.hold(now, ack(source), (COPY, true), &timing()).is_empty());
+                taken += 1;
+            }
+            while pace.next_held(now).is_some() {
+                free += 1;
+            }
+        });
+        taken / 10
+    }
+
+    #[test]
+    fn a_busy_target_takes_its_minimum_of_all_sources_together_and_holds_nothing_for_long() {
+        assert_eq!(taken(0, 8), 8_000);
+        assert_eq!((taken(4_000, 2), taken(4_000, 8)), (10, 10));
+        assert!((95..=110).contains(&taken(4_000, 100)), "each is acknowledged within a second");
+    }
+
+    #[test]
+    fn an_urgent_copy_is_acknowledged_at_once_behind_all_others_of_its_chunk() {
+        let (mut pace, now) = (CopyPace::default(), Time::from_millis(50));
+        (0..1_000).for_each(|_| pace.note_request(0));
+        pace.on_tick(now);
+        let mut released =
+            |index, can_wait| pace.hold(now, ack(index), (COPY, can_wait), &timing()).len();
+        assert_eq!([released(0, true), released(2, true), released(0, true)], [1, 0, 0]);
+        assert_eq!([released(1, false), released(0, false), released(0, false)], [1, 2, 1]);
+        assert_eq!(pace.held.len(), 1);
+    }
+
+    #[test]
+    fn a_change_of_the_zones_rate_forgives_no_byte_and_short_copies_come_first() {
+        let (mut pace, at) =
+            (CopyPace::default(), |seconds: u64| Time::from_millis(1_000 * seconds));
+        pace.set_zone_rate(at(1), COPY as u64 / 16);
+        pace.note_sent(at(1), COPY, &timing());
+        pace.set_zone_rate(at(1), COPY as u64 / 32);
+        let mut may = |seconds, bytes| pace.may_send(at(seconds), chunk(0), bytes, &timing());
+        assert_eq!(
+            [may(28, 4096), may(30, 4096), may(30, COPY), may(33, COPY)],
+            [false, true, false, true]
+        );
+        pace.set_zone_rate(at(2), 0);
+        assert!(pace.may_send(at(2), chunk(0), COPY, &timing()));
+    }
+}

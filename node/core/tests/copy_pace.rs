@@ -1,0 +1,109 @@
+//! Copies give way to requests at both of their ends, and keep to the rate of the zone (`src/copy_pace.rs`).
+
+use crate::common::{Hands, TIMING, beat, block, config, order, replica, serving, write};
+use ashlar_node_core::{Input, Timing};
+use ashlar_types::message::cluster::{ControlDown, SearchBudget};
+use ashlar_types::message::data::DataMessage;
+use ashlar_types::{ChunkConfig, NodeId};
+use std::time::Duration;
+
+const BLOCK: u64 = 4096;
+const BLOCKS: u32 = 128;
+const STEP: Duration = Duration::from_millis(10);
+/// Requests in a step that load a node fully.
+const REQUESTS: u64 = 40;
+
+/// What happens beside the fill.
+#[derive(Clone, Copy, Default)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a circumstance of its own")]
+struct Scene {
+    source_is_busy: bool,
+    target_is_busy: bool,
+    zone_blocks: u64,
+    has_one_replica: bool,
+    /// The other one of two replicas is silent, and a write waits for it.
+    is_cut_off: bool,
+}
+
+fn relay(
+    sent: Vec<(NodeId, DataMessage)>,
+    from: u32,
+    to: &mut Hands,
+) -> Vec<(NodeId, DataMessage)> {
+    let name = to.node;
+    let messages = sent.into_iter().filter(|(node, _)| node.0 == name);
+    let mut answers: Vec<_> = messages.flat_map(|(_, one)| to.peer_says(from, one)).collect();
+    answers.extend(to.sync());
+    answers
+}
+
+/// A step of a node. Its requests are of an old epoch: they are refused, but count.
+fn step(hands: &mut Hands, peers: &[u32], is_busy: bool) -> Vec<(NodeId, DataMessage)> {
+    let mut sent: Vec<_> = peers.iter().flat_map(|peer| hands.peer_says(*peer, beat())).collect();
+    for id in (0..REQUESTS).filter(|_| is_busy) {
+        sent.extend(hands.client_says(write(id, 1, block(0, 1))));
+    }
+    sent.extend(hands.tick_after(STEP));
+    sent
+}
+
+/// Blocks that node 1 sends its learner in two seconds, where a node that is fully loaded copies 8 a second.
+fn copied(scene: Scene) -> u32 {
+    TIMING.set(Some(Timing {
+        copy_bytes_per_second_min: 8 * BLOCK,
+        copy_blocks: 1,
+        ..Timing::default()
+    }));
+    let in_sync = (1..=if scene.has_one_replica { 1 } else { 2 }).map(replica).collect();
+    let filled = ChunkConfig { blocks: BLOCKS, in_sync, learners: vec![replica(4)], ..config(2) };
+    let (mut source, (mut target, _)) = (serving(filled.clone()), Hands::with(4, filled));
+    let copy_bytes_per_second = scene.zone_blocks * BLOCK;
+    source.feed(order(ControlDown::Search(SearchBudget {
+        copy_bytes_per_second,
+        ..SearchBudget::FULL
+    })));
+    let (mut answers, mut blocks) = (Vec::new(), 0);
+    if scene.is_cut_off {
+        source.client_says(write(0, 2, block(0, 1)));
+    }
+    let peers: &[u32] = if scene.is_cut_off { &[4] } else { &[2, 4] };
+    // The opening of the fill was lost, and is sent again after half a second.
+    for _ in 0..250 {
+        let mut sent = relay(answers, 4, &mut source);
+        sent.extend(step(&mut source, peers, scene.source_is_busy));
+        // A survey that fails has every block read.
+        for (ticket, _) in
+            source.reads.extract_if(.., |(_, range)| range.count > 1).collect::<Vec<_>>()
+        {
+            sent.extend(source.feed(Input::BlocksRead { ticket, content: None }));
+        }
+        sent.extend(source.answer_reads(1));
+        let copies = sent.iter().filter(|(_, one)| matches!(one, DataMessage::Copy { .. }));
+        blocks += copies.map(|_| 1).sum::<u32>();
+        answers = relay(sent, 1, &mut target);
+        answers.extend(step(&mut target, &[1], scene.target_is_busy));
+    }
+    blocks
+}
+
+#[test]
+fn idle_nodes_copy_at_once_and_either_end_slows_that_to_its_minimum_when_it_is_busy() {
+    assert_eq!(copied(Scene::default()), BLOCKS);
+    for (source_is_busy, target_is_busy) in [(true, false), (false, true), (true, true)] {
+        let blocks = copied(Scene { source_is_busy, target_is_busy, ..Scene::default() });
+        assert!((14..=24).contains(&blocks), "{blocks} blocks: {source_is_busy}, {target_is_busy}");
+    }
+}
+
+#[test]
+fn a_source_keeps_to_the_rate_of_the_zone() {
+    let blocks = copied(Scene { zone_blocks: 16, ..Scene::default() });
+    assert!((30..=44).contains(&blocks), "{blocks} blocks");
+}
+
+#[test]
+fn a_chunk_with_one_replica_or_whose_writes_wait_is_copied_at_once_whatever_else_there_is() {
+    let busy = Scene { target_is_busy: true, zone_blocks: 4, ..Scene::default() };
+    assert_eq!(copied(Scene { source_is_busy: true, has_one_replica: true, ..busy }), BLOCKS);
+    assert_eq!(copied(Scene { is_cut_off: true, ..busy }), BLOCKS);
+}

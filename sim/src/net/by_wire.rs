@@ -1,0 +1,33 @@
+//! A map by wire. Each message looks into several, and a zone of a hundred nodes has twenty thousand wires.
+
+use super::Wire;
+use std::collections::HashMap;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
+
+/// Its order means nothing: whoever goes through it sorts what they find, unless the order has no effect.
+pub(super) type ByWire<V> = HashMap<Wire, V, BuildHasherDefault<WireHasher>>;
+
+impl Hash for Wire {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.code());
+    }
+}
+
+/// Spreads the number of a wire with one multiplication.
+#[derive(Debug, Default)]
+pub(super) struct WireHasher(u64);
+
+impl Hasher for WireHasher {
+    fn write(&mut self, _bytes: &[u8]) {
+        unreachable!("a wire is hashed as one number");
+    }
+
+    fn write_u64(&mut self, code: u64) {
+        let spread = code.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = spread ^ spread >> 32;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
