@@ -5,6 +5,7 @@
 //! batches of events.
 
 pub mod config;
+pub mod huge_pages;
 pub mod store;
 
 mod admission;

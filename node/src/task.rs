@@ -15,6 +15,7 @@
 use crate::admission::Admission;
 use crate::beats::ToBeats;
 use crate::bounded_sender::{BoundedSender, Loss};
+use crate::huge_pages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
@@ -162,6 +163,9 @@ impl<S: Storage + 'static> Machine<S> {
         // Long ago, so that the first round reports the available space to the core.
         let last_tick = Time::ZERO;
         let start = Start::new(Time::from_nanos(clock.now_nanos()), core.unserved());
+        if start.is_none() {
+            huge_pages::stop_asking();
+        }
         let Links { table, beats, working_stores, admission, relayed } = links;
         Self {
             core,
@@ -261,7 +265,9 @@ impl<S: Storage + 'static> Machine<S> {
         if now.since(self.last_tick) >= TICK {
             self.last_tick = now;
             let unserved = self.core.unserved();
-            self.start.take_if(|start| start.note(now, unserved));
+            if self.start.take_if(|start| start.note(now, unserved)).is_some() {
+                huge_pages::stop_asking();
+            }
             let slots_to_keep = self.core.slots_to_keep();
             for queue in &mut self.stores {
                 queue.store.keep_for_writes(slots_to_keep);

@@ -167,6 +167,9 @@ impl Process {
             }
             None => Command::new(own),
         };
+        if self.arguments.first().is_some_and(|noun| noun == "node") {
+            command.envs([ashlar_node::huge_pages::ENVIRONMENT]);
+        }
         let mut child = command
             .args(&self.arguments)
             .env(PARENT_VARIABLE, std::process::id().to_string())

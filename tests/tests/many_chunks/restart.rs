@@ -61,6 +61,10 @@ fn restart(
         let value = served.split(&format!(" {field}=")).nth(1).unwrap().split(' ').next();
         Duration::from_millis(value.unwrap().parse().unwrap())
     };
+    wait::until("the node to do without huge pages", within(), || {
+        let status = fs::read_to_string(format!("/proc/{}/status", cluster.pid(node)?)).ok()?;
+        (!status.contains("THP_enabled:\t1")).then_some(())
+    });
     let all = at(ALL_SERVED);
     let opened = all.saturating_sub(millis("all_ms"));
     Some([
