@@ -50,10 +50,11 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
     for second in seconds().map(|mark| mark * step).take_while(|second| *second <= end) {
         drawing.push_str(&text(x(second), HEIGHT - 20.0, "middle", &format!("{second} s")));
     }
-    for (at, name) in moments {
+    // In two rows, because moments may be close to each other.
+    for ((at, name), above) in moments.iter().zip([22.0, 8.0].into_iter().cycle()) {
         let at = x(f64::from(u32::try_from(*at).unwrap_or(u32::MAX)));
         drawing.push_str(&line((at, TOP), (at, BOTTOM), "#999"));
-        drawing.push_str(&text(at + 3.0, TOP - 8.0, "start", name));
+        drawing.push_str(&text(at + 3.0, TOP - above, "start", name));
     }
     let rows = seconds().map(|row| TOP + 10.0 + 20.0 * row);
     let styles = DASHES.into_iter().flat_map(|dashes| COLOURS.map(|colour| (colour, dashes)));
