@@ -14,7 +14,6 @@ mod members;
 mod placement;
 mod reads;
 mod remirror;
-mod remirror_limit;
 mod removal;
 mod rescue;
 mod salvage;

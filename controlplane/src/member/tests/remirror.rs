@@ -2,6 +2,8 @@
 
 use super::*;
 
+mod limit;
+
 fn listed(world: &mut World, volume: &str, page_size: u32) -> Vec<v1::Remirror> {
     let (mut all, mut page_token) = (Vec::new(), String::new());
     for _page in 0..100 {
