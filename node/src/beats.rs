@@ -41,11 +41,13 @@ pub(crate) enum ToBeats {
 
 impl ToBeats {
     /// Progress and settled exceptions are repeated, so they may be lost. An order to stop granting
-    /// leases is sent once.
+    /// leases is sent once, as is the end of a volume.
     pub(crate) const fn loss(&self) -> Loss {
         match self {
             Self::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => Loss::Allowed,
-            Self::Order(BeatOrder::Except { .. }) | Self::Peers(_) => Loss::Never,
+            Self::Order(BeatOrder::Except { .. } | BeatOrder::Ended(_)) | Self::Peers(_) => {
+                Loss::Never
+            }
         }
     }
 }

@@ -15,7 +15,7 @@
 use crate::admission::Admission;
 use crate::beats::ToBeats;
 use crate::bounded_sender::{BoundedSender, Loss};
-use crate::huge_pages;
+use crate::huge_pages::HugePages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
@@ -147,6 +147,7 @@ pub(crate) struct Machine<S> {
     last_tick: Time,
     /// Until all chunks are served that the node leads.
     start: Option<Start>,
+    huge_pages: HugePages,
     /// The turn has a single message: what it causes is sent before a journal is written here.
     is_alone: bool,
 }
@@ -162,10 +163,8 @@ impl<S: Storage + 'static> Machine<S> {
     ) -> Self {
         // Long ago, so that the first round reports the available space to the core.
         let last_tick = Time::ZERO;
-        let start = Start::new(Time::from_nanos(clock.now_nanos()), core.unserved());
-        if start.is_none() {
-            huge_pages::stop_asking();
-        }
+        let now = Time::from_nanos(clock.now_nanos());
+        let start = Start::new(now, core.unserved());
         let Links { table, beats, working_stores, admission, relayed } = links;
         Self {
             core,
@@ -181,6 +180,7 @@ impl<S: Storage + 'static> Machine<S> {
             inputs: Vec::new(),
             last_tick,
             start,
+            huge_pages: HugePages::new(now),
             is_alone: false,
         }
     }
@@ -265,9 +265,8 @@ impl<S: Storage + 'static> Machine<S> {
         if now.since(self.last_tick) >= TICK {
             self.last_tick = now;
             let unserved = self.core.unserved();
-            if self.start.take_if(|start| start.note(now, unserved)).is_some() {
-                huge_pages::stop_asking();
-            }
+            self.start.take_if(|start| start.note(now, unserved));
+            self.huge_pages.on_tick(now, unserved);
             let slots_to_keep = self.core.slots_to_keep();
             for queue in &mut self.stores {
                 queue.store.keep_for_writes(slots_to_keep);

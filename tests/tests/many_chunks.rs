@@ -1,7 +1,7 @@
 //! Zones with very many chunks and volumes, by real processes (docs/performance.md, "Size").
 //!
 //! Prints times and judges none of them, but for hangs. The zone must be whole in the end, and at night keep its
-//! leader.
+//! leader, and no memory for what is gone.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

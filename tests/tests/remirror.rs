@@ -117,6 +117,15 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
     });
     assert_eq!(listed(&cluster, &["list"]), [] as [Value; 0]);
     eprintln!("stopped, opened one node, and had all replicas again in {:.1?}", began.elapsed());
+
+    // It is back, and empty while it is closed.
+    cluster.must(&["remirror", "limit", "--close", "node-1"]);
+    cluster.must(&["dev", "start", "node-1"]);
+    wait::until("the node to be in use again", WITHIN, || {
+        cluster.answer(&["node", "reuse", "node-1"]).2.contains("may get replicas").then_some(())
+    });
+    cluster.must(&["node", "drain", "node-1", "--wait"]);
+    cluster.must(&["node", "reuse", "node-1"]);
     cluster.stop();
 }
 

@@ -56,9 +56,9 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
     output.show(&Free { zone, node: id, state })
 }
 
-/// Whether it has replicas that no wait takes away.
+/// Whether it has replicas that no wait takes away, or may get some at any moment.
 fn is_in_use(node: &NodeView) -> bool {
-    node.state == "up" && node.replicas > 0 && node.quarantine.is_none() && node.drain.is_none()
+    node.state == "up" && node.quarantine.is_none() && node.drain.is_none()
 }
 
 /// What holds a node back, if anything does.
@@ -70,6 +70,11 @@ fn refusal(node: &NodeView) -> Option<Failure> {
             node.id
         );
         return Some(failure(Kind::Conflict).because(quarantine.cause()).try_next(next));
+    }
+    if node.replicas == 0 && node.state != "dead" && node.drain.is_none() {
+        let next = format!("`ashlar node drain {} --wait` keeps them away", node.id);
+        let cause = "it is empty, but may get replicas at any moment";
+        return Some(failure(Kind::Conflict).because(cause).try_next(next));
     }
     // Also what a control plane of an earlier release says of a dead node.
     (node.replicas > 0).then(|| {

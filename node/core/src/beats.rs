@@ -17,6 +17,7 @@
 //! The data core decides who counts as silent, and which reads a lease covers.
 
 use crate::context::NodeIdentity;
+use crate::erased::forget;
 use crate::lease::{BeatAnswer, EXCEPTIONS_MAX, Exceptions};
 use crate::quality::{Quality, WINDOW};
 use crate::timing::Timing;
@@ -24,7 +25,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::PoorPath;
 use ashlar_types::message::data::{DataMessage, Network};
-use ashlar_types::{ChunkId, Epoch, NodeId, StoreId, Time};
+use ashlar_types::{ChunkId, Epoch, NodeId, StoreId, Time, VolumeId};
 use core::time::Duration;
 
 /// Sent beats that are remembered. An answer to an older one could not renew a lease any more.
@@ -60,6 +61,9 @@ pub enum BeatOrder {
         /// Chunks and adopted epochs.
         adopted: Vec<(ChunkId, Epoch)>,
     },
+    /// No node has a replica of this volume any more, so its exceptions go. Holders would settle only some hundred in a
+    /// second, and get no lease until then.
+    Ended(VolumeId),
 }
 
 /// What the beat core tells the data core.
@@ -260,6 +264,9 @@ impl BeatCore {
             }
             BeatOrder::Settled { peer, adopted } => {
                 self.settled.insert(peer, adopted);
+            }
+            BeatOrder::Ended(volume) => {
+                self.given.values_mut().for_each(|given| forget(&mut given.except, volume));
             }
         }
     }

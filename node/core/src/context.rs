@@ -2,7 +2,7 @@
 
 use crate::agenda::Agenda;
 use crate::allocations::Allocations;
-use crate::copy_pace::CopyPace;
+use crate::copy_pace::{CopyPace, CopyPriority};
 use crate::durable::ReplicaDurable;
 use crate::gate::{Acknowledge, Gate};
 use crate::lease::Leases;
@@ -285,14 +285,14 @@ impl Context<'_> {
         &mut self,
         to: NodeId,
         (chunk, place): (ChunkId, FillPlace),
-        (bytes, can_wait): (usize, bool),
+        (bytes, priority): (usize, CopyPriority),
     ) -> bool {
         let (now, to) = (self.now, self.peer(to));
         let is_due =
-            bytes == 0 || !can_wait || self.copy_pace.may_send(now, chunk, bytes, self.timing);
+            bytes == 0 || self.copy_pace.may_send(now, chunk, (bytes, priority), self.timing);
         let is_let = is_due && self.networks.lets_copy(now, to, (bytes, place.is_awaited()));
         if is_let && bytes > 0 {
-            self.copy_pace.note_sent(now, bytes, self.timing);
+            self.copy_pace.note_sent(now, (bytes, priority), self.timing);
         }
         is_let
     }

@@ -6,8 +6,10 @@
 //! - As a target it acknowledges a copy when that is due. Sources have few copies in flight, so together they send what it
 //!   takes, however many they are. No acknowledgement is held so long that its copy counts as lost.
 //! - Only the source knows whether a copy can wait, and marks it so ([`CAN_WAIT`]). The others are sent and acknowledged at
-//!   once, and count for the rest: those of chunks that are down to one replica or whose writes wait, those of a fill that
-//!   writes have outrun before, and all of earlier releases, which have less patience.
+//!   once, and count for the rest: those of chunks that are down to one replica or whose writes wait, and all of earlier
+//!   releases, which have less patience.
+//! - A fill that writes have outrun before might never end if it gave way to them, so it keeps only to the zone's
+//!   rate. It may last as long as they do, so its source counts it against nothing else.
 //! - Short copies come first at their source. Replicas that return get these, and are soon whole.
 
 use crate::timing::Timing;
@@ -29,8 +31,19 @@ const LOAD_MIN: u64 = 50;
 const LATE_MAX: Duration = Duration::from_millis(60);
 /// Longest time that an acknowledgement is held: half of what its source waits (`primary/fill/copies.rs`).
 const HELD_MAX: Duration = Duration::from_secs(1);
-/// Longest wait that a change of the zone's rate leads to: 256 nodes share the lowest one with a copy a minute each.
+/// Longest wait for the next copy: 256 nodes share the lowest rate of a zone with a copy a minute each.
 const WAIT_MAX: Duration = Duration::from_secs(64);
+
+/// What a copy waits for at its source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CopyPriority {
+    /// Requests, and the zone's rate.
+    CanWait,
+    /// The zone's rate.
+    Outrun,
+    /// Nothing.
+    Urgent,
+}
 
 /// The acknowledgement of a copy that is not due yet.
 #[derive(Debug)]
@@ -94,22 +107,23 @@ impl CopyPace {
             .then(|| least.saturating_mul(1_000_000) / (self.load * self.load))
     }
 
-    fn send_rate(&self, timing: &Timing) -> Option<u64> {
+    fn send_rate(&self, priority: CopyPriority, timing: &Timing) -> Option<u64> {
         let of_zone = Some(self.zone_bytes_per_second).filter(|rate| *rate > 0);
-        self.left_by_requests(timing).into_iter().chain(of_zone).min()
+        let left = self.left_by_requests(timing).filter(|_| priority != CopyPriority::Outrun);
+        left.into_iter().chain(of_zone).min()
     }
 
-    /// Whether a copy that can wait may be sent now. If not, the chunk has its turn later ([`Self::next_waiting`]).
+    /// Whether a copy may be sent now. If not, the chunk has its turn later ([`Self::next_waiting`]).
     pub(crate) fn may_send(
         &mut self,
         now: Time,
         chunk: ChunkId,
-        bytes: usize,
+        (bytes, priority): (usize, CopyPriority),
         timing: &Timing,
     ) -> bool {
         let ahead = if bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
-        let may =
-            self.send_rate(timing).is_none_or(|rate| self.send_at <= now + time_for(ahead, rate));
+        let rate = self.send_rate(priority, timing).filter(|_| priority != CopyPriority::Urgent);
+        let may = rate.is_none_or(|rate| self.send_at <= now + time_for(ahead, rate));
         if !may && !self.waiting.contains(&chunk) {
             self.waiting.push_back(chunk);
         }
@@ -117,13 +131,26 @@ impl CopyPace {
     }
 
     /// A copy is sent.
-    pub(crate) fn note_sent(&mut self, now: Time, bytes: usize, timing: &Timing) {
-        let Some(rate) = self.send_rate(timing) else { return self.send_at = now };
+    pub(crate) fn note_sent(
+        &mut self,
+        now: Time,
+        (bytes, priority): (usize, CopyPriority),
+        timing: &Timing,
+    ) {
+        let Some(rate) = self.send_rate(priority, timing) else {
+            if priority != CopyPriority::Outrun {
+                self.send_at = now;
+            }
+            return;
+        };
         // An idle node is woken by ticks alone, and no request waits behind what it makes up for.
         let woken = if self.load < LOAD_MIN { Time::ZERO } else { self.woken };
-        // Urgent ones leave when they are read: the others do not make up for all of them.
-        let since = self.send_at.max(woken).max(now - LATE_MAX).min(now + HELD_MAX);
-        self.send_at = since + time_for(bytes, rate);
+        let mut since = self.send_at.max(woken).max(now - LATE_MAX);
+        if priority == CopyPriority::Urgent {
+            // They leave when they are read: the others do not make up for all of them.
+            since = since.min(now + HELD_MAX);
+        }
+        self.send_at = since + time_for(bytes, rate).min(WAIT_MAX);
     }
 
     /// How many chunks wait.
@@ -133,7 +160,7 @@ impl CopyPace {
 
     /// The chunk whose turn it is, if a copy is due.
     pub(crate) fn next_waiting(&mut self, now: Time, timing: &Timing) -> Option<ChunkId> {
-        let is_due = self.send_at <= now || self.send_rate(timing).is_none();
+        let is_due = self.send_at <= now || self.send_rate(CopyPriority::CanWait, timing).is_none();
         self.waiting.pop_front_if(|_| is_due)
     }
 
@@ -219,8 +246,8 @@ mod tests {
         let (mut pace, mut sent) = (CopyPace::default(), 0);
         pace.set_zone_rate(Time::ZERO, zone_copies * COPY as u64);
         run(&mut pace, requests, |pace, now| {
-            if pace.may_send(now, chunk(0), COPY, &timing()) {
-                pace.note_sent(now, COPY, &timing());
+            if pace.may_send(now, chunk(0), (COPY, CopyPriority::CanWait), &timing()) {
+                pace.note_sent(now, (COPY, CopyPriority::CanWait), &timing());
                 sent += 1;
             }
         });
@@ -284,14 +311,16 @@ mod tests {
         let (mut pace, at) =
             (CopyPace::default(), |seconds: u64| Time::from_millis(1_000 * seconds));
         pace.set_zone_rate(at(1), COPY as u64 / 16);
-        pace.note_sent(at(1), COPY, &timing());
+        pace.note_sent(at(1), (COPY, CopyPriority::CanWait), &timing());
         pace.set_zone_rate(at(1), COPY as u64 / 32);
-        let mut may = |seconds, bytes| pace.may_send(at(seconds), chunk(0), bytes, &timing());
+        let mut may = |seconds, bytes| {
+            pace.may_send(at(seconds), chunk(0), (bytes, CopyPriority::CanWait), &timing())
+        };
         assert_eq!(
             [may(28, 4096), may(30, 4096), may(30, COPY), may(33, COPY)],
             [false, true, false, true]
         );
         pace.set_zone_rate(at(2), 0);
-        assert!(pace.may_send(at(2), chunk(0), COPY, &timing()));
+        assert!(pace.may_send(at(2), chunk(0), (COPY, CopyPriority::CanWait), &timing()));
     }
 }

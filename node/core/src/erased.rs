@@ -119,7 +119,8 @@ fn note_erased(notes: &mut RefusedEpochs, chunk: ChunkId, upto: Epoch) {
     *known = upto.max(*known);
 }
 
-fn forget(notes: &mut RefusedEpochs, volume: VolumeId) {
+/// Removes all chunks of a volume.
+pub(crate) fn forget(notes: &mut BTreeMap<ChunkId, Epoch>, volume: VolumeId) {
     let ended: Vec<ChunkId> = notes.range(chunks_of(volume)).map(|(chunk, _)| *chunk).collect();
     for chunk in ended {
         notes.remove(&chunk);

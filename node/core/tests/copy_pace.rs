@@ -1,6 +1,6 @@
 //! Copies give way to requests at both of their ends, and keep to the rate of the zone (`src/copy_pace.rs`).
 
-use crate::common::{Hands, TIMING, beat, block, config, order, replica, serving, write};
+use crate::common::{Hands, TIMING, beat, block, chunk, config, order, replica, serving, write};
 use ashlar_node_core::{Input, Timing};
 use ashlar_types::message::cluster::{ControlDown, SearchBudget};
 use ashlar_types::message::data::DataMessage;
@@ -23,6 +23,8 @@ struct Scene {
     has_one_replica: bool,
     /// The other one of two replicas is silent, and a write waits for it.
     is_cut_off: bool,
+    /// The learner hears nothing for a moment, while more is written than it may lag.
+    is_outrun: bool,
 }
 
 fn relay(
@@ -47,11 +49,22 @@ fn step(hands: &mut Hands, peers: &[u32], is_busy: bool) -> Vec<(NodeId, DataMes
     sent
 }
 
+/// Writes that the replicas in sync commit, and that do not reach the learner.
+fn write_ahead(source: &mut Hands) {
+    for id in 0..8 {
+        source.client_says(write(id, 2, block(0, 1)));
+        source.sync();
+        let last = source.core.durable(chunk()).map(|durable| durable.last);
+        source.ack(2, last.unwrap_or_default());
+    }
+}
+
 /// Blocks that node 1 sends its learner in two seconds, where a node that is fully loaded copies 8 a second.
 fn copied(scene: Scene) -> u32 {
     TIMING.set(Some(Timing {
         copy_bytes_per_second_min: 8 * BLOCK,
         copy_blocks: 1,
+        learner_lag_max: 4,
         ..Timing::default()
     }));
     let in_sync = (1..=if scene.has_one_replica { 1 } else { 2 }).map(replica).collect();
@@ -68,8 +81,11 @@ fn copied(scene: Scene) -> u32 {
     }
     let peers: &[u32] = if scene.is_cut_off { &[4] } else { &[2, 4] };
     // The opening of the fill was lost, and is sent again after half a second.
-    for _ in 0..250 {
+    for nth in 0..250 {
         let mut sent = relay(answers, 4, &mut source);
+        if scene.is_outrun && nth == 70 {
+            write_ahead(&mut source);
+        }
         sent.extend(step(&mut source, peers, scene.source_is_busy));
         // A survey that fails has every block read.
         for (ticket, _) in
@@ -106,4 +122,14 @@ fn a_chunk_with_one_replica_or_whose_writes_wait_is_copied_at_once_whatever_else
     let busy = Scene { target_is_busy: true, zone_blocks: 4, ..Scene::default() };
     assert_eq!(copied(Scene { source_is_busy: true, has_one_replica: true, ..busy }), BLOCKS);
     assert_eq!(copied(Scene { is_cut_off: true, ..busy }), BLOCKS);
+}
+
+#[test]
+fn a_fill_that_writes_have_outrun_gives_way_to_them_no_more_but_keeps_to_the_rate_of_the_zone() {
+    let outrun = Scene { source_is_busy: true, is_outrun: true, ..Scene::default() };
+    for zone_blocks in [0, 1_000_000] {
+        assert!(copied(Scene { zone_blocks, ..outrun }) >= BLOCKS, "{zone_blocks}");
+    }
+    let blocks = copied(Scene { zone_blocks: 4, ..outrun });
+    assert!(blocks <= 24, "{blocks} blocks");
 }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use crate::common::{Hands, chunk, config, following, order, replica};
+use crate::common::{Hands, beat, chunk, config, following, order, replica};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{Effect, Input, Outbox};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, HeldConfig, NotedVolume};
@@ -63,6 +63,22 @@ fn notes_go_when_their_volume_has_ended_and_not_before() {
     hands.feed(order(ControlDown::Ended(vec![chunk().volume])));
     assert_eq!(hands.core.erased_notes(), 0);
     assert!(!comes_back(&mut hands), "sent before it ended");
+}
+
+#[test]
+fn leases_except_erased_chunks_until_their_volume_has_ended() {
+    let excepted = |hands: &mut Hands| {
+        let answers = hands.peer_says(1, beat());
+        answers.into_iter().find_map(|(_, answer)| match answer {
+            DataMessage::BeatReply { except, .. } => Some(except.len()),
+            _other => None,
+        })
+    };
+    let mut hands = erased();
+    hands.feed(order(ControlDown::Ended(vec![VolumeId { uuid: 7, ..chunk().volume }])));
+    assert_eq!(excepted(&mut hands), Some(1));
+    hands.feed(order(ControlDown::Ended(vec![chunk().volume])));
+    assert_eq!(excepted(&mut hands), Some(0));
 }
 
 #[test]

@@ -5,10 +5,10 @@
 use crate::common::*;
 use ashlar_node_core::{Input, Timing};
 use ashlar_types::message::cluster::{Change, ControlDown};
-use ashlar_types::message::data::{DataMessage, History, PeerRefusal, Uncommitted};
+use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Uncommitted};
 use ashlar_types::{
-    BlockData, BlockRange, ChunkConfig, Epoch, Incarnation, Lsn, ReplicaId, StaleInfo, StartNumber,
-    Sums,
+    BlockData, BlockRange, ChunkConfig, Epoch, Incarnation, Lsn, NodeId, ReplicaId, StaleInfo,
+    StartNumber, Sums,
 };
 use bytes::Bytes;
 use std::time::Duration;
@@ -530,4 +530,47 @@ fn a_learner_that_has_much_is_waited_for_when_its_node_is_cut_off_but_not_for_ev
     assert!(seconds_of(&mut hands, 10, &[2]).contains(&given_up));
     let mut hands = third_replica_is_filled(true);
     assert!(seconds_of(&mut hands, 3, &[2]).contains(&given_up), "it has nothing to lose");
+}
+
+#[test]
+fn a_learner_whose_process_has_ended_is_not_waited_for() {
+    let mut hands = third_replica_is_filled(false);
+    for network in [Network::Primary, Network::Replication] {
+        hands.feed(Input::LinkDown { node: NodeId(3), network, refused: true });
+    }
+    let given_up = Change::RemoveLearner { replica: replica(3) };
+    assert!(seconds_of(&mut hands, 3, &[2]).contains(&given_up));
+}
+
+#[test]
+fn a_learner_whose_host_has_restarted_is_not_waited_for_a_second_time() {
+    for start in [1, 2] {
+        let mut hands = third_replica_is_filled(false);
+        let Some((_, DataMessage::Copy { number, learner_start, .. })) =
+            hands.answer_reads(1).pop()
+        else {
+            unreachable!("the block that it lacks is sent")
+        };
+        // Another write keeps the fill from ending.
+        written(&mut hands, 3, &[9]);
+        let (chunk, term) = (chunk(), term(1, 1));
+        hands.peer_says(3, DataMessage::CopyAck { chunk, term, learner_start, number });
+        let given_up = Change::RemoveLearner { replica: replica(3) };
+        assert!(!seconds_of(&mut hands, 5, &[2]).contains(&given_up));
+        hands.link_up(3, start);
+        seconds_of(&mut hands, 1, &[2, 3]);
+        copied(&mut hands, history(lsn(term, 1), &[]));
+        assert_eq!(seconds_of(&mut hands, 3, &[2]).contains(&given_up), start == 2, "{start}");
+    }
+}
+
+#[test]
+fn a_learner_that_is_cut_off_makes_way_for_a_replica_that_is_back() {
+    let mut hands = third_replica_is_filled(false);
+    let stale = vec![(replica(4), StaleInfo { last_in_sync: Epoch(1), suspect: false })];
+    adopts(&mut hands, ChunkConfig { blocks: 8_192, stale, ..filling(4, replica(3)) });
+    let given_up = Change::RemoveLearner { replica: replica(3) };
+    assert!(!seconds_of(&mut hands, 5, &[2]).contains(&given_up));
+    hands.link_up(4, 1);
+    assert!(seconds_of(&mut hands, 3, &[2, 4]).contains(&given_up));
 }

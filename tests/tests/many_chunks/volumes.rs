@@ -12,6 +12,8 @@ use super::api::{Api, is_whole, run};
 use super::{CAPACITY_BYTES, NODES, empty_zone, large_zone, return_of, set_journal, within};
 
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
+/// 20 bytes for each chunk that has come and gone.
+const GROWTH_MB_MAX: u64 = 14;
 const VOLUMES_MAX: usize = 10_000;
 const PAGE: u32 = 1_000;
 
@@ -90,6 +92,7 @@ fn nodes_with_the_smallest_journal_do_not_age_while_volumes_come_and_go() {
     let (parts, each): (u64, u64) = (sized(2, 10), sized(2, 100));
     let chunks = sized(16, CHUNKS_AT_CREATION_MAX);
     eprintln!(" VOLUMES   TOOK  FILES MB  NODE MB  MEMBER MB  RESTART");
+    let mut memory = Vec::new();
     for part in 0..parts {
         let (began, pids) = (Instant::now(), nodes.iter().map(|node| cluster.pid(node)));
         let pids: Vec<_> = pids.collect();
@@ -110,5 +113,11 @@ fn nodes_with_the_smallest_journal_do_not_age_while_volumes_come_and_go() {
         let (files, volumes) = (stored_bytes(&cluster.folder()) >> 20, (part + 1) * each);
         let restart = return_of(&cluster, "node-1", Duration::ZERO);
         eprintln!("{volumes:8} {took:6.0?} {files:9} {node:8} {member:10} {restart:8.1?}");
+        memory.push([node, member]);
+    }
+    // The first ones fill caches. By day there are no others.
+    if let [_, _, first, .., last] = memory[..] {
+        let is_flat = first.iter().zip(last).all(|(first, last)| last <= first + GROWTH_MB_MAX);
+        assert!(is_flat, "MB of a node and a member: {memory:?}");
     }
 }

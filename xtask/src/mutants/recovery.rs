@@ -251,13 +251,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a fill goes on after its learner was cut off",
         changes: &[(CHOOSE, "if «!is_away» || durable.proposal.is_some()", "true")],
-        noticed_by: &[NODE],
+        noticed_by: &[NODE, Check::Scenario("learner-is-cut-off-and-keeps-its-copies")],
     },
     Mutant {
         rule: "copies give way to the requests of their source",
         changes: &[(
             "node/core/src/context.rs",
-            "self.copy_pace.may_send(now, chunk, bytes, self.timing)",
+            "self.copy_pace.may_send(now, chunk, (bytes, priority), self.timing)",
             "true",
         )],
         noticed_by: &[NODE],

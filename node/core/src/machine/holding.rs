@@ -1,6 +1,7 @@
 //! Creates and erases replicas.
 
 use super::DataCore;
+use crate::beats::BeatOrder;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::outbox::{Alarm, Effect, Outbox};
@@ -155,6 +156,7 @@ impl DataCore {
         for volume in volumes {
             if !self.holds_any_of(*volume) && self.erased.end(*volume) {
                 self.stores.iter_mut().for_each(|part| part.forget(*volume, out));
+                out.order(BeatOrder::Ended(*volume));
             }
         }
     }

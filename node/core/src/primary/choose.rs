@@ -8,8 +8,9 @@
 //! - a replica that was given up comes last the next time, and a new place is preferred to it. After each such change
 //!   the next learner gets twice as much time, so that disks that are merely slow succeed too;
 //! - a learner that stays silent although its node lives is given up even if no other replica is back;
-//! - a learner that is given up loses what it has. So if its node is away and the chunk can wait, one that has much is
-//!   waited for as long as it has been filled, and half a minute at least.
+//! - a learner that is given up loses what it has. So if its node is cut off and the chunk can wait, one that has much
+//!   is waited for as long as it has been filled, and half a minute at least. Not so if its process has ended, now or
+//!   before: the next one gets all copies again, and may end as soon. Nor if a replica is back that the chunk lacks.
 
 use super::Primary;
 use super::fill::Fill;
@@ -97,6 +98,11 @@ impl Primary {
         best.map(|(replica, _)| *replica)
     }
 
+    /// Whether a replica that is back has room, and was not given up.
+    pub(super) fn is_worth_filling(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
+        !context.is_short_of_space(replica) && !self.proposals.given_up.has(replica)
+    }
+
     /// While writes wait: a learner that delays them longer than another replica would that is back.
     pub(super) fn learner_in_the_way(
         &self,
@@ -130,7 +136,7 @@ impl Primary {
         self.followers.iter().find(in_the_way).map(|follower| follower.replica)
     }
 
-    /// Whether the node of a learner is away, and its fill is to go on when it is back.
+    /// Whether the node of a learner is cut off, and its fill is to go on when it is back.
     pub(super) fn awaits_learner(
         &self,
         follower: &Follower,
@@ -138,10 +144,16 @@ impl Primary {
         context: &Context<'_>,
     ) -> bool {
         let (config, replica) = (&durable.config, follower.replica);
-        let is_away =
-            removal_reason(follower, context).is_some_and(|why| why != RemovalReason::ReportedGone);
+        let is_away = !follower.lost_copies
+            && matches!(removal_reason(follower, context), Some(RemovalReason::Silent { .. }));
         // Writes wait for one whose promotion is proposed.
         if !is_away || durable.proposal.is_some() || self.urgency(config).is_urgent() {
+            return false;
+        }
+        let back = self.best_of_returned(config, context);
+        if config.in_sync.len() + config.learners.len() <= usize::from(config.copies_wanted)
+            && back.is_some_and(|replica| self.is_worth_filling(replica, context))
+        {
             return false;
         }
         let left = follower.fill.as_deref().map(Fill::left).or_else(|| self.known_to_lack(replica));

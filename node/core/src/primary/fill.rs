@@ -174,6 +174,7 @@ impl Primary {
         }
         let Some(missing) = self.missing_at(at, learner_start, durable, context) else { return };
         let FillPlan { pieces: missing, mut copied, complete_to } = missing;
+        self.followers[at].lost_copies |= copied.by != learner_start && !copied.pieces.is_empty();
         copied.by = learner_start;
         let small = missing.weight_within(SMALL_COPIES_MAX);
         let Some(place) = context.fills.take(urgency, small, fills_max) else { return };

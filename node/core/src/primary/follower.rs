@@ -39,6 +39,8 @@ pub(super) struct Follower {
     pub(super) fill: Option<Box<Fill>>,
     /// A fill of it has begun anew because writes ran ahead. A slow one might never end.
     pub(super) was_outrun: bool,
+    /// A learner's process has ended, and the next one gets its copies again.
+    pub(super) lost_copies: bool,
     /// Since when a learner's store has been full.
     pub(super) full_since: Option<Time>,
     /// For how long a learner has owed an answer.
@@ -73,6 +75,7 @@ impl Follower {
             since: now,
             fill: None,
             was_outrun: false,
+            lost_copies: false,
             full_since: None,
             silence: Silence::new(now),
             says_gone: false,

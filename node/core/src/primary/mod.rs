@@ -248,7 +248,8 @@ impl Primary {
             let in_sync = config.is_in_sync(follower.replica);
             if follower.in_sync != in_sync {
                 (follower.in_sync, follower.since) = (in_sync, context.now);
-                (follower.silence, follower.was_outrun) = (Silence::new(context.now), false);
+                (follower.was_outrun, follower.lost_copies) = (false, false);
+                follower.silence = Silence::new(context.now);
             }
         }
     }

@@ -368,9 +368,7 @@ impl Primary {
         }
         let back = self.best_of_returned(config, context);
         let readopt = back.map(|replica| Change::ReadoptStale { replica });
-        let is_good =
-            |replica| !context.is_short_of_space(replica) && !self.proposals.given_up.has(replica);
-        if back.is_some_and(is_good) {
+        if back.is_some_and(|replica| self.is_worth_filling(replica, context)) {
             return readopt;
         }
         let waited = self

@@ -20,7 +20,7 @@
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};
-use crate::copy_pace::CAN_WAIT;
+use crate::copy_pace::{CAN_WAIT, CopyPriority};
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
 use crate::primary::repair::RepairCause;
@@ -348,13 +348,16 @@ impl Primary {
             let known = committed.max(follower.acked);
             let Some(fill) = &mut follower.fill else { continue };
             let (to, learner_start) = (follower.replica.node, fill.learner_start);
-            let can_wait = !fill.place.is_urgent() && !follower.was_outrun;
-            let mark = if can_wait { CAN_WAIT } else { 0 };
+            let (priority, mark) = match (fill.place.is_urgent(), follower.was_outrun) {
+                (true, _) => (CopyPriority::Urgent, 0),
+                (false, true) => (CopyPriority::Outrun, 0),
+                (false, false) => (CopyPriority::CanWait, CAN_WAIT),
+            };
             for (number, copy) in &mut fill.copies.under_way {
                 let CopyState::Read { data, seen } = &copy.state else { continue };
                 let is_ready = *seen <= known;
                 if !is_ready
-                    || !context.lets_copy(to, (chunk, fill.place), (data.data.len(), can_wait))
+                    || !context.lets_copy(to, (chunk, fill.place), (data.data.len(), priority))
                 {
                     continue;
                 }
