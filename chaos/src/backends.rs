@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
 use crate::faults::{Injury, Network};
@@ -21,10 +20,11 @@ pub(crate) mod fake;
 mod limits;
 pub mod local;
 mod namespace;
+mod port;
 
 pub use cable::Interface;
 pub use clock::Clock;
-pub use disk::Disk;
+pub use disk::{Disk, serve_disk};
 
 /// Kinds of regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,24 +48,26 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What processes must have of their own for some faults. `ashlar dev` gives it when asked to.
+/// What processes must have for some faults. `ashlar dev` gives them disks and clocks when asked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Equipment {
     /// A disk for each node.
     Disks,
     /// A wall clock for each process.
     Clocks,
+    /// This program reaches their network namespaces and limits: in containers only as root, on their host.
+    Access,
 }
 
 impl Equipment {
     /// All of it.
-    pub(crate) const ALL: [Self; 2] = [Self::Disks, Self::Clocks];
+    pub(crate) const ALL: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
 
     /// Whether processes with this role can have it.
     fn is_for(self, role: &Role) -> bool {
         match self {
             Self::Disks => matches!(role, Role::Node(_)),
-            Self::Clocks => true,
+            Self::Clocks | Self::Access => true,
         }
     }
 }
@@ -75,6 +77,7 @@ impl fmt::Display for Equipment {
         f.write_str(match self {
             Self::Disks => "disks",
             Self::Clocks => "clocks",
+            Self::Access => "networks or limits from inside",
         })
     }
 }
@@ -117,9 +120,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// What is missing.
-    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
-        bail!("{process} cannot have {equipment} here")
-    }
+    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()>;
 }
 
 /// What a process is.

@@ -341,7 +341,7 @@ fn span_of(strikes: &[Strike], began: Instant) -> (Instant, Instant) {
 }
 
 fn ends_process(fault: Verb) -> bool {
-    matches!(fault, Verb::Kill | Verb::Stop | Verb::Restart | Verb::NoMemory | Verb::DiskError)
+    fault.keeps_away() || matches!(fault, Verb::NoMemory | Verb::DiskError)
 }
 
 /// The longest request to volumes of which each chunk had a copy left, and to the others.

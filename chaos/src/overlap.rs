@@ -40,9 +40,10 @@ fn is_same(one: &Step, other: &Step) -> bool {
         | (Verb::NoDescriptors, Verb::NoDescriptors)
         | (Verb::NoMemory, Verb::NoMemory)
         | (Verb::ClockJump, Verb::ClockJump) => true,
-        (one, other) if one.disk_fault().is_some() => other.disk_fault().is_some(),
-        (Verb::Kill | Verb::Stop | Verb::Restart, Verb::Kill | Verb::Stop | Verb::Restart) => true,
-        _ => false,
+        (one, other) => {
+            (one.keeps_away() && other.keeps_away())
+                || (one.disk_fault().is_some() && other.disk_fault().is_some())
+        }
     };
     same_fault && have_one_in_common(one.of, other.of)
 }

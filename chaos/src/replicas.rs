@@ -2,11 +2,11 @@
 //!
 //! Reads are served by primaries alone, so a replica that differs shows only when it takes over.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ashlar_client::Volume;
 use ashlar_client::replicas::{Comparison, compare_all};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::verdict::{Check, check};
 
@@ -15,6 +15,9 @@ const COMPARED_WITHIN: Duration = Duration::from_secs(120);
 
 /// Time for the flush before it.
 const FLUSHED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Between two comparisons, while the scrub repairs.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Compares all replicas of a volume (by id or name) to which nobody writes, on the nodes of the zone whose control
 /// plane is at `endpoints`. Call it within a tokio runtime.
@@ -26,12 +29,24 @@ pub async fn replicas_equal(endpoints: &[String], volume: &str) -> Check {
     }
 }
 
-/// The same behind the last write of a load.
-pub(crate) async fn equal_after_load(volume: &Volume, endpoints: &[String]) -> Check {
+/// The same behind the last write of a load. The scrub has `repaired_within` to make them equal.
+pub(crate) async fn equal_after_load(
+    volume: &Volume,
+    endpoints: &[String],
+    repaired_within: Duration,
+) -> Check {
     match timeout(FLUSHED_WITHIN, volume.flush()).await {
-        Ok(Ok(())) => replicas_equal(endpoints, &volume.id().to_string()).await,
-        Ok(Err(error)) => not_compared(&format!("the last flush failed: {error}")),
-        Err(_) => not_compared("the last flush is not acknowledged"),
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => return not_compared(&format!("the last flush failed: {error}")),
+        Err(_) => return not_compared("the last flush is not acknowledged"),
+    }
+    let began = Instant::now();
+    loop {
+        let check = replicas_equal(endpoints, &volume.id().to_string()).await;
+        if check.passed || began.elapsed() >= repaired_within {
+            return check;
+        }
+        sleep(COMPARE_INTERVAL).await;
     }
 }
 

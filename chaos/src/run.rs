@@ -431,7 +431,8 @@ impl Run<'_> {
             None => not_compared("a request of the load still waits"),
             Some(volume) => {
                 self.say("comparing all replicas");
-                equal_after_load(volume, storm.api.endpoints()).await
+                equal_after_load(volume, storm.api.endpoints(), self.scenario.repaired_within())
+                    .await
             }
         };
         if let Some(volume) = volume

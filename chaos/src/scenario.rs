@@ -128,16 +128,23 @@ impl Scenario {
     pub fn backends(&self) -> Vec<Kind> {
         let all = [Kind::Compose, Kind::Netns, Kind::Processes];
         let has = |kind: &Kind| self.steps.iter().all(|step| step.runs_on(*kind));
-        all.into_iter().filter(has).collect()
+        // It starts a region of its own, which is never one of containers.
+        let is_own = self.outage.is_some() && self.needs().contains(&Equipment::Access);
+        all.into_iter().filter(has).filter(|kind| !is_own || *kind != Kind::Compose).collect()
     }
 
     /// What the processes of a region must have of their own.
     #[must_use]
     pub fn needs(&self) -> Vec<Equipment> {
-        let mut needs: Vec<Equipment> =
-            self.steps.iter().filter_map(|step| step.fault.needs()).collect();
+        let mut needs: Vec<Equipment> = self.steps.iter().filter_map(Step::needs).collect();
         needs.dedup();
         needs
+    }
+
+    /// Time for the scrub to repair what its faults have damaged.
+    pub(crate) fn repaired_within(&self) -> Duration {
+        let damages = self.steps.iter().any(|step| step.fault == Verb::FlipBits);
+        if damages { self.whole_within } else { Duration::ZERO }
     }
 
     /// Arguments with which `ashlar dev` starts a region that it fits.
@@ -195,7 +202,7 @@ mod tests {
         assert_eq!(Scenario::named("kill-primary").unwrap().backends().len(), 3);
         let cut = Scenario::named("cut-primary-network").unwrap();
         assert_eq!(cut.backends(), [Kind::Compose, Kind::Netns]);
-        assert_eq!(Scenario::named("one-way-cut").unwrap().backends(), [Kind::Netns]);
+        assert_eq!(Scenario::named("one-way-cut").unwrap().backends(), cut.backends());
         assert!(matches!(Scenario::named("meteor"), Err(ScenarioError::Unknown(_))));
     }
 
@@ -252,7 +259,7 @@ mod tests {
         let step = |fault: &str, of: &str, lasts: &str| {
             read(&format!("[[step]]\nfault = \"{fault}\"\nof = \"{of}\"\nfor = \"{lasts}\""))
         };
-        for fault in ["disk-stall", "disk-full", "disk-error"] {
+        for fault in ["disk-stall", "disk-full", "disk-error", "power-cut", "flip-bits"] {
             let scenario = step(fault, "primary", "60s").unwrap();
             assert_eq!(scenario.backends(), [Kind::Netns, Kind::Processes]);
             assert_eq!(scenario.needs(), [Equipment::Disks]);
@@ -288,7 +295,7 @@ mod tests {
         let late = "fault = \"delay\"\nmillis = 40";
         let overtaken = "fault = \"delay\"\nmillis = 40\npercent = 20";
         for good in ["fault = \"loss\"\npercent = 30", slow, late, overtaken] {
-            assert_eq!(step(good).unwrap().backends(), [Kind::Netns], "{good}");
+            assert_eq!(step(good).unwrap().backends(), [Kind::Compose, Kind::Netns], "{good}");
         }
         for (wrong, word) in [
             ("fault = \"loss\"", "`percent`"),

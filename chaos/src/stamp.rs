@@ -50,6 +50,13 @@ pub fn version_of(bytes: &[u8], block: u64) -> Result<u64, Damage> {
     Ok(word >> 8)
 }
 
+/// The version that a load has written, of whichever block; `None` for other content.
+pub(crate) fn any_version_of(bytes: &[u8]) -> Option<u64> {
+    let version = version_of(bytes, (*bytes.first()?).into()).ok()?;
+    // No run writes so often: this is some byte, repeated.
+    (1..1 << 40).contains(&version).then_some(version)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

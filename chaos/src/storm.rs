@@ -384,7 +384,12 @@ fn injuries(step: &Step, target: &Process) -> Vec<Injury> {
         Verb::NoDescriptors => limit(Resource::Descriptors),
         Verb::NoMemory => limit(Resource::Memory),
         Verb::ClockJump => vec![injury(Fault::Clock(step.by.unwrap_or_default()))],
-        Verb::DiskStall | Verb::DiskFull | Verb::DiskError => {
+        Verb::DiskStall
+        | Verb::DiskFull
+        | Verb::DiskError
+        | Verb::PowerCut
+        | Verb::FlipBits
+        | Verb::DiskReplace => {
             step.fault.disk_fault().map(|fault| injury(Fault::Disk(fault))).into_iter().collect()
         }
         Verb::Cut | Verb::Loss | Verb::Rate | Verb::Delay => {

@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ashlar_chaos::backends::{Equipment, Kind as RegionKind, Region, compose};
+use ashlar_chaos::backends::{Equipment, Kind as RegionKind, Region, compose, serve_disk};
 use ashlar_chaos::report::{Report, Strike};
 use ashlar_chaos::scenario::{Scenario, ScenarioError};
 use ashlar_chaos::undo::Leftovers;
@@ -79,6 +79,9 @@ pub(crate) enum Command {
         #[arg(long, hide = true)]
         after_input: bool,
     },
+    /// Serve a disk of `ashlar dev --disks`, which starts this.
+    #[command(hide = true)]
+    Disk { image: PathBuf, folder: PathBuf },
 }
 
 /// Options of `ashlar chaos run`.
@@ -172,6 +175,9 @@ pub(crate) fn run(command: &Command, output: &Output) -> Result<(), Failure> {
         Command::Clean { backend, dir, after_input: true } => {
             guardian::clean_after_input(|| clean(*backend, dir, output))
         }
+        Command::Disk { image, folder } => {
+            serve_disk(image, folder).map_err(|error| Failure::caused_by("serve a disk", &error))
+        }
     }
 }
 
@@ -250,6 +256,9 @@ impl Place {
                 .try_next("as root, `ashlar dev --disks --dir FOLDER`, and the same --dir here"),
             RunError::Unequipped { equipment: Equipment::Clocks, .. } => {
                 failed(Kind::Usage).try_next("`ashlar dev --clocks` in the same folder")
+            }
+            RunError::Unequipped { equipment: Equipment::Access, .. } => {
+                failed(Kind::Usage).try_next("run it as root on the host of the Docker engine")
             }
             RunError::Unfit { region, .. } => failed(Kind::Conflict).try_next(format!(
                 "`ashlar dev {region} --dir FOLDER` starts one that fits; use the same --dir here"

@@ -56,7 +56,7 @@ pub use copy::{CopiedRegion, CopyGrants, VolumeCopy};
 pub(crate) use end::connections;
 pub use end::{Ended, FORCED_WITHIN, Waits, kill_silent, used_by_nbd};
 pub use exports::offers;
-pub use host::may_lock_memory;
+pub use host::{may_lock_memory, prepare_for_writeback};
 pub use state::StateError;
 
 /// File name of the control socket in the daemon's folder.
@@ -238,7 +238,7 @@ pub struct HeldBy {
 /// The host refuses.
 pub fn isolate<T: Send>(config: &DaemonConfig, serve: impl FnOnce() -> T + Send) -> io::Result<T> {
     // On the first thread, where tools look for a process's settings.
-    host::prepare();
+    prepare_for_writeback();
     let paths = std::iter::once(&config.state_dir).chain(&config.nbd_socket);
     let paths = paths.map(std::path::absolute).collect::<io::Result<Vec<_>>>()?;
     mount::isolate(&paths, serve)
@@ -270,7 +270,7 @@ pub async fn run(
     ready: impl FnOnce(&DaemonStatus),
 ) -> Result<(), DaemonError> {
     let shutdown = shutdown.into();
-    host::prepare();
+    prepare_for_writeback();
     // Absolute, because processes with other working folders read them in the status.
     for path in [Some(&mut config.state_dir), config.nbd_socket.as_mut(), config.fuse_dir.as_mut()]
         .into_iter()

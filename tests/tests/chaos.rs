@@ -313,11 +313,17 @@ fn a_clock_is_years_ahead_until_it_is_set_right() {
 }
 
 /// What it takes to hurt the disk of one node.
-const DISKS: &[Need] =
-    &[Need::Root, Need::Loop, Need::Tool("mkfs.ext4"), Need::Tool("mount"), Need::Tool("fsfreeze")];
+const DISKS: &[Need] = &[
+    Need::Root,
+    Need::Loop,
+    Need::Fuse,
+    Need::Tool("mkfs.ext4"),
+    Need::Tool("mount"),
+    Need::Tool("fsfreeze"),
+];
 
 #[test]
-fn disks_stall_are_full_and_fail_and_the_next_start_finds_them_whole() {
+fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole() {
     if !needs::has_all("chaos", DISKS) {
         return;
     }
@@ -329,11 +335,12 @@ fn disks_stall_are_full_and_fail_and_the_next_start_finds_them_whole() {
         step("1s", "disk-stall", "primary"),
         step("5s", "disk-full", "secondary"),
         step("9s", "disk-error", "primary"),
+        step("15s", "power-cut", "nodes"),
     ];
     let file = scenario(&cluster, &steps.concat());
     let (code, report) = run(&cluster, &["--file", &file]);
     assert_eq!((code, failed(&report)), (0, Vec::new()), "{report:#}");
-    assert_eq!(report["faults"].as_array().unwrap().len(), 3);
+    assert_eq!(report["faults"].as_array().unwrap().len(), 3 + 4);
     assert_nothing_is_left(&cluster);
     cluster.stop();
     let content = cluster.folder().join("data/node-1/store/data");

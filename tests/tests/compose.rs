@@ -225,11 +225,21 @@ fn refuse_content_that_nobody_knows(project: &Project) {
     });
 }
 
-/// `ashlar chaos` on this host kills a node in its container, and the zone passes.
+/// `ashlar chaos` on this host kills a node in its container while that loses packets, and the zone passes.
 fn pass_when_the_primary_is_killed(project: &Project) {
     let folder = tempfile::tempdir().unwrap();
+    let (file, kill) = (folder.path().join("kill.toml"), "fault = \"kill\"\nfor = \"3s\"");
+    let lose = "fault = \"loss\"\nnetwork = \"primary\"\npercent = 5\nfor = \"2s\"";
+    // Others reach no network namespace.
+    let faults = nix::unistd::geteuid().is_root().then_some(lose).into_iter().chain([kill]);
+    let steps = faults.map(|fault| format!("[[step]]\nat = \"2s\"\nof = \"primary\"\n{fault}\n"));
+    fs::write(
+        &file,
+        format!("about = \"mine\"\nstall-max = \"90s\"\n{}", steps.collect::<String>()),
+    )
+    .unwrap();
     let mut chaos = project.command(binary::ashlar().to_str().unwrap());
-    chaos.args(["chaos", "run", "kill-primary", "--backend", "compose", "--stall-max", "90"]);
+    chaos.args(["chaos", "run", "--backend", "compose", "--file"]).arg(&file);
     let output = chaos.arg("--dir").arg(folder.path()).output().unwrap();
     let said = [output.stdout, output.stderr].concat();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));

@@ -4,7 +4,7 @@
 //! are sent from. So each direction is hurt at one end of the cable, and the other end is in the
 //! namespace of the switch.
 
-use super::{command, namespace};
+use super::namespace;
 use crate::faults::Way;
 
 /// Tells the queue of a fault from one that the user has set up.
@@ -29,12 +29,14 @@ pub struct Interface {
 }
 
 /// Both ends of a cable.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Cable {
     /// At the process.
     pub(super) own: Interface,
     /// At the switch.
     pub(super) far: Interface,
+    /// No other cable of the switch has it, and it outlasts the interfaces.
+    pub(super) name: String,
 }
 
 impl Cable {
@@ -56,19 +58,27 @@ impl Cable {
         }
     }
 
+    /// Table of the rule that loses packets.
+    fn table(&self) -> String {
+        format!(
+            "ashlar_chaos_loss_{}",
+            self.name.replace(|c: char| !c.is_ascii_alphanumeric(), "_")
+        )
+    }
+
     /// Loses so many of a hundred packets, drawn by lot.
     pub(super) fn lose(&self, way: Way, percent: u8) -> anyhow::Result<()> {
-        self.arrivals(way).into_iter().try_for_each(|end| end.lose(percent))
+        self.arrivals(way).into_iter().try_for_each(|end| end.lose(&self.table(), percent))
     }
 
     /// Whether a packet was lost.
     pub(super) fn has_lost(&self, way: Way) -> anyhow::Result<bool> {
-        any(&self.arrivals(way), Interface::has_lost)
+        any(&self.arrivals(way), |end| end.has_lost(&self.table()))
     }
 
     /// Ends the loss.
     pub(super) fn lose_nothing(&self, way: Way) -> anyhow::Result<()> {
-        self.arrivals(way).into_iter().try_for_each(Interface::lose_nothing)
+        self.arrivals(way).into_iter().try_for_each(|end| end.delete_table("netdev", &self.table()))
     }
 
     /// Lets no more than this pass, in Mbit/s.
@@ -100,22 +110,17 @@ fn any(
 }
 
 impl Interface {
-    fn is_gone(&self) -> bool {
+    pub(super) fn is_gone(&self) -> bool {
         !namespace::exists(&self.namespace)
     }
 
     /// Runs `nft` beside it.
-    fn filter(&self, arguments: &[&str], rules: &str) -> anyhow::Result<String> {
+    pub(super) fn filter(&self, arguments: &[&str], rules: &str) -> anyhow::Result<String> {
         namespace::run(&self.namespace, &[&["nft"], arguments].concat(), rules)
     }
 
-    /// Table of the rule that loses packets.
-    fn table(&self) -> String {
-        format!("ashlar_chaos_loss_{}", self.name.replace('-', "_"))
-    }
-
-    fn lose(&self, percent: u8) -> anyhow::Result<()> {
-        let (table, name) = (self.table(), &self.name);
+    fn lose(&self, table: &str, percent: u8) -> anyhow::Result<()> {
+        let name = &self.name;
         let rules = format!(
             "table netdev {table} {{ chain lose {{ type filter hook ingress device \"{name}\" \
              priority 0; numgen random mod 100 < {percent} counter drop; }}; }}"
@@ -123,18 +128,18 @@ impl Interface {
         self.filter(&["-f", "-"], &rules).map(drop)
     }
 
-    fn has_lost(&self) -> anyhow::Result<bool> {
-        let shown = self.filter(&["list", "table", "netdev", &self.table()], "")?;
+    fn has_lost(&self, table: &str) -> anyhow::Result<bool> {
+        let shown = self.filter(&["list", "table", "netdev", table], "")?;
         Ok(number_after(&shown, "counter packets ") > 0)
     }
 
-    fn lose_nothing(&self) -> anyhow::Result<()> {
+    /// Deletes a table of `nft` beside it, if it is there.
+    pub(super) fn delete_table(&self, family: &str, table: &str) -> anyhow::Result<()> {
         if self.is_gone() {
             return Ok(());
         }
         // Without the first line, it would fail if there is no such table.
-        let table = self.table();
-        let rules = format!("table netdev {table} {{ }}\ndelete table netdev {table}\n");
+        let rules = format!("table {family} {table} {{ }}\ndelete table {family} {table}\n");
         self.filter(&["-f", "-"], &rules).map(drop)
     }
 
@@ -150,7 +155,9 @@ impl Interface {
     }
 
     fn speed_up(&self) -> anyhow::Result<()> {
-        if self.is_gone() || !self.queue("show", &[])?.contains(&format!("tbf {HANDLE} root")) {
+        // Those of all interfaces: this one may be gone.
+        let queues = || namespace::run(&self.namespace, &["tc", "qdisc", "show"], "");
+        if self.is_gone() || !queues()?.contains(&format!("tbf {HANDLE} dev {} root", self.name)) {
             return Ok(());
         }
         self.queue("del", &["root"]).map(drop)
@@ -158,8 +165,8 @@ impl Interface {
 
     /// Shows or changes the queue in which packets wait to be sent.
     fn queue(&self, what: &str, how: &[&str]) -> anyhow::Result<String> {
-        let tool = ["tc", "-s", "-n", &self.namespace, "qdisc", what, "dev", &self.name];
-        command::run(&[&tool[..], how].concat(), "")
+        let tool = ["tc", "-s", "qdisc", what, "dev", &self.name];
+        namespace::run(&self.namespace, &[&tool[..], how].concat(), "")
     }
 }
 
@@ -177,7 +184,8 @@ mod tests {
     #[test]
     fn each_direction_is_hurt_at_its_own_end() {
         let end = |name: &str| Interface { namespace: "a".to_owned(), name: name.to_owned() };
-        let cable = Cable { own: end("primary"), far: end("p-node-1") };
+        let cable =
+            Cable { own: end("primary"), far: end("p-node-1"), name: "p-node-1".to_owned() };
         let names = |ends: Vec<&Interface>| -> Vec<String> {
             ends.into_iter().map(|end| end.name.clone()).collect()
         };
@@ -185,7 +193,7 @@ mod tests {
         assert_eq!(names(cable.departures(Way::In)), ["p-node-1"]);
         assert_eq!(names(cable.departures(Way::Out)), ["primary"]);
         assert_eq!(cable.arrivals(Way::Both).len(), 2);
-        assert_eq!(cable.far.table(), "ashlar_chaos_loss_p_node_1");
+        assert_eq!(cable.table(), "ashlar_chaos_loss_p_node_1");
     }
 
     #[test]
@@ -201,7 +209,7 @@ mod tests {
     #[test]
     fn a_cable_that_is_gone_needs_no_healing() {
         let end = || Interface { namespace: "no-such-namespace".to_owned(), name: String::new() };
-        let cable = Cable { own: end(), far: end() };
+        let cable = Cable { own: end(), far: end(), name: String::new() };
         cable.lose_nothing(Way::Both).unwrap();
         cable.speed_up(Way::Both).unwrap();
     }

@@ -2,18 +2,23 @@
 //!
 //! Compose itself is only asked which containers belong to the project; Docker does the rest. A
 //! container that was killed or stopped through Docker is not started again by its restart policy.
-//! A cut takes the container off the network, and healing gives it back its address.
+//! A cut takes the container off the network, and healing gives it back its address. Other faults of networks, and
+//! limits, need root on the host of the containers (`compose/inside.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::{Backend, Kind, Process, Region, Role, command};
+use super::delay::Delays;
+use super::port::Port;
+use super::{Backend, Equipment, Kind, Process, Region, Role, command, limits};
 use crate::faults::{Fault, Injury, Network, Way};
+
+mod inside;
 
 /// Port of the members, as in `docker/entry.sh`.
 const MEMBER_PORT: u16 = 7_100;
@@ -25,7 +30,7 @@ const ENDS_WITHIN: &str = "25";
 const TOOLS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 
 /// The containers of a project.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Compose {
     /// Name of the project, with which the names of its networks begin.
     project: String,
@@ -33,6 +38,9 @@ pub struct Compose {
     containers: BTreeMap<String, String>,
     /// The program that hurts and heals them, with its first arguments.
     docker: Vec<String>,
+    /// Where faults of networks began. A container that starts again has other interfaces, without them.
+    ports: Mutex<Vec<(Injury, Port)>>,
+    delays: Delays,
 }
 
 /// The region of the compose file in the current folder; `None` if it has no containers. `undo` is
@@ -55,11 +63,7 @@ pub fn find(undo: PathBuf) -> anyhow::Result<Option<Region>> {
 
 /// The region in the output of `docker inspect`; `None` if no container is a part of one.
 fn region_of(containers: &Value, undo: PathBuf) -> anyhow::Result<Option<Region>> {
-    let mut compose = Compose {
-        project: String::new(),
-        containers: BTreeMap::new(),
-        docker: vec!["docker".to_owned()],
-    };
+    let mut compose = Compose { docker: vec!["docker".to_owned()], ..Compose::default() };
     let mut processes = Vec::new();
     for container in containers.as_array().context("`docker inspect` gives no list")? {
         let label = |name: &str| {
@@ -170,23 +174,27 @@ impl Backend for Compose {
         Ok(has(&shown, "Running") && !has(&shown, "Paused") && !has(&shown, "Restarting"))
     }
 
+    fn complete(&self, injury: Injury) -> anyhow::Result<Injury> {
+        let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
+        let before = limits::soft(self.pid(&injury.process)?, resource)?;
+        Ok(Injury { fault: Fault::Limit { resource, before }, ..injury })
+    }
+
     fn inject(&self, injury: &Injury) -> anyhow::Result<()> {
         let id = self.id(&injury.process)?;
         match injury.fault {
             Fault::Kill => self.docker(&["kill", id]),
             Fault::Stop => self.docker(&["stop", id]),
             Fault::Pause => self.docker(&["pause", id]),
-            Fault::Cut { way: Way::In | Way::Out, .. } => {
-                bail!("networks of containers can only be cut both ways")
-            }
-            Fault::Cut { network, .. } => {
+            Fault::Cut { network, way: Way::Both, .. } => {
                 self.docker(&["network", "disconnect", &network_name(&self.project, network), id])
             }
-            Fault::Loss { .. } | Fault::Rate { .. } | Fault::Delay { .. } => {
-                bail!("networks of containers can be cut, but not made slow or lossy")
-            }
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => self.hurt_port(injury, network),
+            Fault::Limit { resource, .. } => limits::tighten(self.pid(&injury.process)?, resource),
             Fault::Disk(_) => bail!("disks of containers cannot be hurt"),
-            Fault::Limit { .. } => bail!("processes in containers keep their limits"),
             Fault::Clock(_) => bail!("containers have the clock of the host"),
         }
     }
@@ -195,13 +203,19 @@ impl Backend for Compose {
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(!has(&self.look(&injury.process)?, "Running")),
             Fault::Pause => Ok(has(&self.look(&injury.process)?, "Paused")),
-            Fault::Cut { network, .. } => self.is_on(&injury.process, network).map(|on| !on),
-            Fault::Loss { .. }
-            | Fault::Rate { .. }
-            | Fault::Delay { .. }
-            | Fault::Disk(_)
-            | Fault::Limit { .. }
-            | Fault::Clock(_) => Ok(false),
+            Fault::Cut { network, way: Way::Both, .. } => {
+                self.is_on(&injury.process, network).map(|on| !on)
+            }
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => {
+                self.port_of(injury, network)?.has_struck(injury.fault, &self.delays)
+            }
+            Fault::Limit { resource, .. } => {
+                limits::is_short_of(|| self.find_pid(&injury.process), resource)
+            }
+            Fault::Disk(_) | Fault::Clock(_) => Ok(false),
         }
     }
 
@@ -212,21 +226,32 @@ impl Backend for Compose {
             Fault::Pause if has(&self.look(&injury.process)?, "Paused") => {
                 self.docker(&["unpause", id])
             }
-            Fault::Cut { network, address, .. } if !self.is_on(&injury.process, network)? => {
+            Fault::Cut { network, address, way: Way::Both }
+                if !self.is_on(&injury.process, network)? =>
+            {
                 let (network, address) =
                     (network_name(&self.project, network), address.to_string());
                 let alias = injury.process.as_str();
                 let what = ["network", "connect", "--ip", &address, "--alias", alias];
                 self.docker(&[&what[..], &[network.as_str(), id]].concat())
             }
-            Fault::Pause
-            | Fault::Cut { .. }
-            | Fault::Loss { .. }
-            | Fault::Rate { .. }
-            | Fault::Delay { .. }
-            | Fault::Disk(_)
-            | Fault::Limit { .. }
-            | Fault::Clock(_) => Ok(()),
+            Fault::Pause | Fault::Cut { way: Way::Both, .. } | Fault::Disk(_) | Fault::Clock(_) => {
+                Ok(())
+            }
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => self.heal_port(injury, network),
+            Fault::Limit { resource, before } => {
+                limits::give_back(|| self.find_pid(&injury.process), resource, before)
+            }
+        }
+    }
+
+    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
+        match equipment {
+            Equipment::Access => self.check_access(process),
+            Equipment::Disks | Equipment::Clocks => bail!("{process} cannot have {equipment} here"),
         }
     }
 }
@@ -277,6 +302,7 @@ mod tests {
             project: "mine".to_owned(),
             containers: BTreeMap::from([("a-node-1".to_owned(), "id".to_owned())]),
             docker: vec!["sh".to_owned(), program.display().to_string()],
+            ..Compose::default()
         };
         let stop = Injury { process: "a-node-1".to_owned(), fault: Fault::Stop };
         // The second one goes on: the time for its end is over.

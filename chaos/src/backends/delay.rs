@@ -18,7 +18,7 @@ use anyhow::Context;
 use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::task::spawn_thread;
 
-use super::namespace;
+use super::{Interface, namespace};
 use crate::faults::Network;
 
 mod queue;
@@ -46,19 +46,19 @@ pub(super) struct Arrivals {
     /// The namespace of the process.
     namespace: String,
     /// Its interface.
-    interface: &'static str,
+    interface: String,
     /// Number of their queue in the namespace.
     queue: u16,
 }
 
 impl Arrivals {
     /// The packets that a process receives on a network.
-    pub(super) fn new(namespace: &str, network: Network) -> Self {
+    pub(super) fn new(at: &Interface, network: Network) -> Self {
         let queue = match network {
             Network::Primary => QUEUE_FIRST,
             Network::Replication => QUEUE_FIRST + 1,
         };
-        Self { namespace: namespace.to_owned(), interface: network.name(), queue }
+        Self { namespace: at.namespace.clone(), interface: at.name.clone(), queue }
     }
 
     /// Runs `iptables` on the table with the rule.
@@ -69,7 +69,7 @@ impl Arrivals {
 
     /// Puts the packets into their queue, or lets them pass if nobody has bound it.
     fn redirect(&self) -> anyhow::Result<()> {
-        let which = ["-A", "INPUT", "-i", self.interface];
+        let which = ["-A", "INPUT", "-i", &self.interface];
         let number = self.queue.to_string();
         let to_queue = ["-j", "NFQUEUE", "--queue-num", &number, "--queue-bypass"];
         self.rules(&[which.as_slice(), &to_queue].concat()).map(drop)
@@ -263,7 +263,8 @@ mod tests {
         }
 
         fn arrivals(&self) -> Arrivals {
-            Arrivals { interface: "lo", ..Arrivals::new(&self.name, Network::Primary) }
+            let at = Interface { namespace: self.name.clone(), name: "lo".to_owned() };
+            Arrivals::new(&at, Network::Primary)
         }
 
         /// The next packet, if it comes within this time.

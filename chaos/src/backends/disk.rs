@@ -1,24 +1,32 @@
 //! A disk of its own for a store: a file system in a sparse file of this host.
 //!
-//! `ashlar dev --disks` makes them, so that what hurts one disk hurts nothing else here. The faults
-//! are in `disk/faults.rs`.
+//! `ashlar dev --disks` makes them, so that what hurts one disk hurts nothing else here. A process
+//! stands between the two, with a write cache (`disk/server.rs`). The faults are in `disk/faults.rs`.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::stat::{major, minor};
+use nix::sys::statvfs::fstatvfs;
 
 use super::command;
 
+mod cache;
 mod faults;
+mod flips;
 mod freeze;
+mod server;
 
 pub(super) use faults::DiskFaults;
+pub use server::serve_disk;
+
+/// Where an image has the UUID of its ext4 file system.
+const UUID_AT: u64 = 1_024 + 0x68;
 
 /// File that is written to see what a disk does; stores have no hidden ones.
 const PROBE: &str = ".chaos-probe";
@@ -30,6 +38,8 @@ pub struct Disk {
     pub image: PathBuf,
     /// The folder.
     pub folder: PathBuf,
+    /// A program with its first arguments, which calls [`serve_disk`] with two more.
+    pub server: Vec<String>,
 }
 
 impl Disk {
@@ -72,34 +82,11 @@ impl Disk {
     /// If a tool is missing or fails.
     pub fn mount(&self) -> anyhow::Result<()> {
         self.unmount()?;
-        self.mount_image()?;
-        if self.has_failed() {
-            // The kernel keeps a file system that has failed, as long as somebody has files open
-            // there, or another mount namespace has it, such as that of a container. A copy is
-            // another file system, with all that is on the disk.
-            self.unmount()?;
-            self.copy_image()?;
-            self.mount_image()?;
-        }
+        self.switch_on()?;
         self.give_room()
     }
 
-    fn mount_image(&self) -> anyhow::Result<()> {
-        let (image, folder) = (self.image.display().to_string(), self.folder.display().to_string());
-        fs::create_dir_all(&self.folder).with_context(|| format!("create {folder}"))?;
-        command::run(&["mount", "-t", "ext4", "-o", "loop", &image, &folder], "")?;
-        // If it was frozen and unmounted, it still is.
-        self.resume()
-    }
-
-    fn copy_image(&self) -> anyhow::Result<()> {
-        let image = self.image.display().to_string();
-        self.replace_image(|draft| {
-            command::run(&["cp", "--sparse=always", &image, draft], "").map(drop)
-        })
-    }
-
-    /// Unmounts the file system, if it is mounted. Programs keep the files that they have open there.
+    /// Unmounts the file system, if it is mounted. Files that programs have open there fail from then on.
     ///
     /// # Errors
     /// If `umount` is missing or fails.
@@ -109,7 +96,9 @@ impl Disk {
         while self.is_mounted() {
             command::run(&["umount", "-l", &self.folder.display().to_string()], "")?;
         }
-        Ok(())
+        // The kernel keeps it while somebody has files open there, or another mount namespace has it, such as that of a
+        // container. It must not write to the image beside the next one.
+        self.switch_off()
     }
 
     /// Whether the file system is mounted.
@@ -132,11 +121,17 @@ impl Disk {
         let device = file.metadata().context("ask for the device of a file")?.dev();
         let (major, minor) = (major(device), minor(device));
         // Only loop devices have it.
-        let backing = format!("/sys/dev/block/{major}:{minor}/loop/backing_file");
-        let Ok(backing) = fs::read_to_string(backing) else { return Ok(false) };
-        let image = fs::canonicalize(&self.image);
-        let image = image.with_context(|| format!("find {}", self.image.display()))?;
-        Ok(image == Path::new(backing.trim_end_matches('\n')))
+        if !Path::new(&format!("/sys/dev/block/{major}:{minor}/loop")).exists() {
+            return Ok(false);
+        }
+        let mut uuid = [[0; 8]; 2];
+        let read = File::open(&self.image)
+            .and_then(|image| image.read_exact_at(uuid.as_flattened_mut(), UUID_AT));
+        read.with_context(|| format!("read {}", self.image.display()))?;
+        // So the kernel makes the id of a file system.
+        let [low, high] = uuid.map(u64::from_le_bytes);
+        Ok(fstatvfs(file).context("ask for the file system of a file")?.filesystem_id()
+            == low ^ high)
     }
 }
 
@@ -157,6 +152,30 @@ mod tests {
     /// Enough for a file system with its journal.
     const BYTES: u64 = 128 << 20;
 
+    /// With an image and a folder behind its name, this test stands for the program that serves a disk.
+    const SERVER: &str = "backends::disk::tests::the_process_of_a_disk_ends_when_it_is_unmounted";
+
+    #[test]
+    fn the_process_of_a_disk_ends_when_it_is_unmounted() {
+        if let [.., name, image, folder] = &std::env::args().collect::<Vec<_>>()[..]
+            && name == SERVER
+            && Path::new(image).is_file()
+        {
+            return serve_disk(Path::new(image), Path::new(folder)).unwrap();
+        }
+        let Some(mounted) = Mounted::new() else { return };
+        let process = mounted.disk.process().unwrap();
+        command::run(&["umount", "-l", mounted.disk.folder.to_str().unwrap()], "").unwrap();
+        process.lock_shared().unwrap();
+        assert!(!mounted.disk.has_power());
+    }
+
+    fn disk_in(folder: &Path) -> Disk {
+        let program = std::env::current_exe().unwrap().display().to_string();
+        let server = [&program, "--exact", SERVER].map(str::to_owned).to_vec();
+        Disk { image: folder.join("disk.img"), folder: folder.join("disk"), server }
+    }
+
     /// A mounted disk; unmounted when it is dropped.
     pub(super) struct Mounted {
         pub(super) disk: Disk,
@@ -166,16 +185,15 @@ mod tests {
     impl Mounted {
         /// `None` where this host cannot mount one.
         pub(super) fn new() -> Option<Self> {
-            let is_able =
-                nix::unistd::geteuid().is_root() && Path::new("/dev/loop-control").exists();
+            let is_able = nix::unistd::geteuid().is_root()
+                && ["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists());
             if !is_able {
                 assert!(std::env::var_os("ASHLAR_CI").is_none(), "no disk, where it must be");
-                eprintln!("SKIP disks: not root, or no loop devices");
+                eprintln!("SKIP disks: not root, or no loop devices or FUSE");
                 return None;
             }
             let folder = tempfile::tempdir().unwrap();
-            let (image, at) = (folder.path().join("disk.img"), folder.path().join("disk"));
-            let mounted = Self { disk: Disk { image, folder: at }, _folder: folder };
+            let mounted = Self { disk: disk_in(folder.path()), _folder: folder };
             mounted.disk.make(BYTES).unwrap();
             mounted.disk.mount().unwrap();
             Some(mounted)
@@ -193,8 +211,7 @@ mod tests {
     #[test]
     fn an_image_is_replaced_whole_or_not_at_all() {
         let folder = tempfile::tempdir().unwrap();
-        let [image, draft] = ["disk.img", "disk.new"].map(|name| folder.path().join(name));
-        let disk = Disk { image, folder: folder.path().join("disk") };
+        let (disk, draft) = (disk_in(folder.path()), folder.path().join("disk.new"));
         let mut former = File::create(&draft).unwrap();
         disk.replace_image(|draft| Ok(fs::write(draft, "whole")?)).unwrap();
         // As a tool does that has outlived its run.
@@ -211,11 +228,10 @@ mod tests {
     #[test]
     fn no_other_file_system_is_taken_for_the_disk() {
         let folder = tempfile::tempdir().unwrap();
-        let (image, at) = (folder.path().join("disk.img"), folder.path().join("disk"));
-        let disk = Disk { image, folder: at };
+        let disk = disk_in(folder.path());
         assert!(disk.open().is_err(), "there is no folder");
         fs::create_dir(&disk.folder).unwrap();
-        fs::write(&disk.image, "").unwrap();
+        fs::write(&disk.image, [0; 4_096]).unwrap();
         assert!(disk.open().unwrap_err().to_string().starts_with("no disk is mounted at"));
         let Some(mounted) = Mounted::new() else { return };
         mounted.disk.open().unwrap();

@@ -20,8 +20,33 @@ pub(super) fn soft(pid: Pid, resource: Resource) -> anyhow::Result<Option<u64>> 
     soft_in(&read(pid, "limits")?, resource)
 }
 
+/// Whether a process gets no more of this, or has ended for want of it. If it has given some back, it is limited
+/// again. `find` gives its id while it runs.
+pub(super) fn is_short_of(
+    find: impl Fn() -> anyhow::Result<Option<Pid>>,
+    resource: Resource,
+) -> anyhow::Result<bool> {
+    let Some(pid) = find()? else { return Ok(true) };
+    let reached = match is_reached(pid, resource) {
+        Ok(false) => tighten(pid, resource).map(|()| false),
+        reached => reached,
+    };
+    if find()? == Some(pid) { reached } else { Ok(true) }
+}
+
+/// Gives a process its former limit. Another one that runs by now has its own.
+pub(super) fn give_back(
+    find: impl Fn() -> anyhow::Result<Option<Pid>>,
+    resource: Resource,
+    soft: Option<u64>,
+) -> anyhow::Result<()> {
+    let Some(pid) = find()? else { return Ok(()) };
+    let set = set(pid, resource, soft);
+    if find()? == Some(pid) { set } else { Ok(()) }
+}
+
 /// Sets the soft limit; the hard one stays.
-pub(super) fn set(pid: Pid, resource: Resource, soft: Option<u64>) -> anyhow::Result<()> {
+fn set(pid: Pid, resource: Resource, soft: Option<u64>) -> anyhow::Result<()> {
     let name = match resource {
         Resource::Descriptors => "nofile",
         Resource::Memory => "data",
@@ -37,7 +62,7 @@ pub(super) fn tighten(pid: Pid, resource: Resource) -> anyhow::Result<()> {
 }
 
 /// Whether a process gets nothing more.
-pub(super) fn is_reached(pid: Pid, resource: Resource) -> anyhow::Result<bool> {
+fn is_reached(pid: Pid, resource: Resource) -> anyhow::Result<bool> {
     let left = match resource {
         Resource::Descriptors => 0,
         Resource::Memory => MEMORY_LEFT_BYTES,

@@ -2,9 +2,8 @@
 //!
 //! A process whose hold file exists is not started again. That is how `ashlar dev kill` keeps one
 //! away, and how faults do it here; the content tells whose the file is. With `--netns` each process
-//! has a network namespace whose interfaces `primary` and `replication` are switched off for a cut,
-//! or filtered for one direction. `cable.rs` makes them lossy and slow, and `delay.rs` makes packets
-//! late. With `--disks` each node has a disk of its own, which `disk.rs` hurts, and with `--clocks` each
+//! has a network namespace with the interfaces `primary` and `replication` (`port.rs`).
+//! With `--disks` each node has a disk of its own, which `disk.rs` hurts, and with `--clocks` each
 //! process a clock (`clock.rs`).
 
 use std::collections::BTreeMap;
@@ -17,10 +16,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
 use super::cable::{Cable, Interface};
-use super::delay::{Arrivals, Delay, Delays};
+use super::delay::Delays;
 use super::disk::{Disk, DiskFaults};
-use super::{Backend, Clock, Equipment, clock, command, limits, namespace};
-use crate::faults::{DiskFault, Fault, Injury, Jump, Network, Resource, Way};
+use super::port::Port;
+use super::{Backend, Clock, Equipment, clock, limits};
+use crate::faults::{DiskFault, Fault, Injury, Jump, Network};
 
 /// Content of the hold files of faults. Those of `ashlar dev kill` are empty, and stay.
 const HELD_BY_FAULT: &str = "ashlar chaos\n";
@@ -84,11 +84,17 @@ impl Backend for Local {
             Fault::Kill => process.end(Signal::SIGKILL),
             Fault::Stop => process.end(Signal::SIGTERM),
             Fault::Pause => process.signal(Signal::SIGSTOP),
-            Fault::Cut { network, way, .. } => cut(process.namespace()?, network, way),
-            Fault::Loss { network, way, percent } => process.cable(network)?.lose(way, percent),
-            Fault::Rate { network, way, mbit } => process.cable(network)?.slow_down(way, mbit),
-            Fault::Delay { network, millis, percent } => {
-                self.delays.begin(&process.arrivals(network)?, Delay { millis, percent })
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => {
+                process.port(network)?.inject(injury.fault, &self.delays)
+            }
+            Fault::Disk(fault) if fault.keeps_away() => {
+                // The node first: it must not tell others that its disk has failed.
+                let disk = process.disk()?;
+                process.end(Signal::SIGKILL)?;
+                self.disks.begin(disk, fault)
             }
             Fault::Disk(fault) => self.disks.begin(process.disk()?, fault),
             Fault::Limit { resource, .. } => limits::tighten(process.pid()?, resource),
@@ -101,12 +107,17 @@ impl Backend for Local {
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(process.state().is_none()),
             Fault::Pause => Ok(process.state().is_some_and(|(_, state)| state == SUSPENDED)),
-            Fault::Cut { network, way, .. } => is_cut(process.namespace()?, network, way),
-            Fault::Loss { network, way, .. } => process.cable(network)?.has_lost(way),
-            Fault::Rate { network, way, .. } => process.cable(network)?.has_slowed(way),
-            Fault::Delay { network, .. } => Ok(self.delays.has_struck(&process.arrivals(network)?)),
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => {
+                process.port(network)?.has_struck(injury.fault, &self.delays)
+            }
+            Fault::Disk(fault) if fault.keeps_away() && process.state().is_some() => Ok(false),
             Fault::Disk(fault) => self.disks.has_struck(process.disk()?, fault),
-            Fault::Limit { resource, .. } => process.is_short_of(resource),
+            Fault::Limit { resource, .. } => {
+                limits::is_short_of(|| Ok(process.pid().ok()), resource)
+            }
             Fault::Clock(jump) => clock::has_jumped(process.pid()?, jump),
         }
     }
@@ -120,23 +131,27 @@ impl Backend for Local {
                 // It runs, or has ended.
                 _ => Ok(()),
             },
-            Fault::Cut { network, way, .. } => {
-                let namespace = process.namespace()?;
-                if !namespace::exists(namespace) {
-                    return Ok(());
-                }
-                restore(namespace, network, way)
+            Fault::Cut { network, .. }
+            | Fault::Loss { network, .. }
+            | Fault::Rate { network, .. }
+            | Fault::Delay { network, .. } => {
+                process.port(network)?.heal(injury.fault, &self.delays)
             }
-            Fault::Loss { network, way, .. } => process.cable(network)?.lose_nothing(way),
-            Fault::Rate { network, way, .. } => process.cable(network)?.speed_up(way),
-            Fault::Delay { network, .. } => self.delays.end(&process.arrivals(network)?),
+            Fault::Disk(fault) if fault.keeps_away() => {
+                if process.is_supervised() {
+                    self.disks.end(process.disk()?, fault, || ())?;
+                }
+                process.release()
+            }
             // The next `dev` mounts every disk anew.
             Fault::Disk(DiskFault::Error) if !process.is_supervised() => Ok(()),
             Fault::Disk(fault) => {
                 let restart = || drop(process.signal(Signal::SIGKILL));
                 self.disks.end(process.disk()?, fault, restart)
             }
-            Fault::Limit { resource, before } => process.set_limit(resource, before),
+            Fault::Limit { resource, before } => {
+                limits::give_back(|| Ok(process.pid().ok()), resource, before)
+            }
             // A later `dev` may have begun without clocks.
             Fault::Clock(_) => process.clock().map_or(Ok(()), |clock| clock.set(Jump::default())),
         }
@@ -152,6 +167,7 @@ impl Backend for Local {
             Equipment::Clocks => {
                 found.clock().with_context(|| process.to_owned())?;
             }
+            Equipment::Access => {}
         }
         Ok(())
     }
@@ -180,29 +196,6 @@ impl Supervised {
 
     fn pid(&self) -> anyhow::Result<Pid> {
         self.state().map(|(pid, _)| pid).context("it does not run")
-    }
-
-    /// Whether it gets no more of this, or has ended for want of it. If it has given some back, it is
-    /// limited again.
-    fn is_short_of(&self, resource: Resource) -> anyhow::Result<bool> {
-        let Some((pid, _)) = self.state() else { return Ok(true) };
-        let reached = match limits::is_reached(pid, resource) {
-            Ok(false) => limits::tighten(pid, resource).map(|()| false),
-            reached => reached,
-        };
-        if self.is_gone(pid) { Ok(true) } else { reached }
-    }
-
-    /// Gives the process its former limit. Another one that runs by now has its own.
-    fn set_limit(&self, resource: Resource, soft: Option<u64>) -> anyhow::Result<()> {
-        let Some((pid, _)) = self.state() else { return Ok(()) };
-        let set = limits::set(pid, resource, soft);
-        if self.is_gone(pid) { Ok(()) } else { set }
-    }
-
-    /// Whether the process with this id has ended.
-    fn is_gone(&self, pid: Pid) -> bool {
-        self.state().is_none_or(|(now, _)| now != pid)
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
@@ -249,10 +242,6 @@ impl Supervised {
         }
     }
 
-    fn namespace(&self) -> anyhow::Result<&str> {
-        self.namespace.as_deref().context("it has no network of its own: use `ashlar dev --netns`")
-    }
-
     fn disk(&self) -> anyhow::Result<&Disk> {
         self.disk.as_ref().context("it has no disk of its own: use `ashlar dev --disks`")
     }
@@ -261,17 +250,16 @@ impl Supervised {
         self.clock.as_ref().context("it has no clock of its own: use `ashlar dev --clocks`")
     }
 
-    /// What it receives on a network.
-    fn arrivals(&self, network: Network) -> anyhow::Result<Arrivals> {
-        Ok(Arrivals::new(self.namespace()?, network))
-    }
-
-    /// What connects it with a network.
-    fn cable(&self, network: Network) -> anyhow::Result<Cable> {
-        let (namespace, name) = (self.namespace()?.to_owned(), network.name().to_owned());
+    /// Where it meets a network.
+    fn port(&self, network: Network) -> anyhow::Result<Port> {
+        let namespace = self.namespace.clone();
+        let namespace =
+            namespace.context("it has no network of its own: use `ashlar dev --netns`")?;
+        let name = network.name().to_owned();
         let plug = self.plugs.iter().find(|(of, _)| *of == network);
         let (_, far) = plug.with_context(|| format!("it has no {name} network"))?;
-        Ok(Cable { far: far.clone(), own: Interface { namespace, name } })
+        let own = Interface { namespace, name };
+        Ok(Port { network, cable: Cable { own, far: far.clone(), name: far.name.clone() } })
     }
 }
 
@@ -281,68 +269,10 @@ fn state_in(stat: &str) -> Option<char> {
     stat.rsplit_once(')')?.1.trim_start().chars().next()
 }
 
-/// Table of the rules that cut one direction.
-fn table(network: Network, way: Way) -> String {
-    let way = if way == Way::In { "in" } else { "out" };
-    format!("ashlar_chaos_{}_{way}", network.name())
-}
-
-fn cut(namespace: &str, network: Network, way: Way) -> anyhow::Result<()> {
-    let name = network.name();
-    let (hook, interface) = match way {
-        Way::Both => return link(namespace, network, "down"),
-        Way::In => ("input", "iifname"),
-        Way::Out => ("output", "oifname"),
-    };
-    let table = table(network, way);
-    let rules = format!(
-        "table inet {table} {{ chain cut {{ type filter hook {hook} priority 0; {interface} \
-         \"{name}\" drop; }}; }}"
-    );
-    filter(namespace, &["-f", "-"], &rules).map(drop)
-}
-
-fn is_cut(namespace: &str, network: Network, way: Way) -> anyhow::Result<bool> {
-    if way == Way::Both {
-        let shown = command::run(
-            &["ip", "-n", namespace, "-o", "link", "show", "dev", network.name()],
-            "",
-        )?;
-        return Ok(!is_up(&shown));
-    }
-    let (tables, wanted) = (filter(namespace, &["list", "tables"], "")?, table(network, way));
-    Ok(tables.lines().any(|line| line.split(' ').any(|word| word == wanted)))
-}
-
-fn restore(namespace: &str, network: Network, way: Way) -> anyhow::Result<()> {
-    if way == Way::Both {
-        return link(namespace, network, "up");
-    }
-    // Without the first line, it would fail if there is no such table.
-    let table = table(network, way);
-    let rules = format!("table inet {table} {{ }}\ndelete table inet {table}\n");
-    filter(namespace, &["-f", "-"], &rules).map(drop)
-}
-
-fn link(namespace: &str, network: Network, state: &str) -> anyhow::Result<()> {
-    let words = ["ip", "-n", namespace, "link", "set", network.name(), state];
-    command::run(&words, "").map(drop)
-}
-
-/// Runs `nft` in a namespace.
-fn filter(namespace: &str, arguments: &[&str], rules: &str) -> anyhow::Result<String> {
-    namespace::run(namespace, &[&["nft"], arguments].concat(), rules)
-}
-
-/// Whether `ip -o link show` says that the interface is switched on.
-fn is_up(shown: &str) -> bool {
-    let flags = shown.split_once('<').and_then(|(_, rest)| rest.split_once('>'));
-    flags.is_some_and(|(flags, _)| flags.split(',').any(|flag| flag == "UP"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::Resource;
     use nix::sys::wait::{Id, WaitPidFlag, waitid};
     use std::io::{Read, Write};
     use std::path::Path;
@@ -352,9 +282,6 @@ mod tests {
     fn states_are_read_from_what_the_host_says() {
         assert_eq!(state_in("12 (a) b) T 1 12"), Some('T'));
         assert_eq!(state_in("nonsense"), None);
-        assert!(is_up("2: primary@if3: <BROADCAST,MULTICAST,UP,LOWER_UP> mtu 1500 state UP"));
-        assert!(!is_up("2: primary@if3: <BROADCAST,MULTICAST> mtu 1500 state DOWN"));
-        assert!(!is_up("2: primary@if3: <NO-CARRIER,LOWER_UP> mtu 1500"));
     }
 
     /// A process with nothing of its own.

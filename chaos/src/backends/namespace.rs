@@ -1,4 +1,6 @@
-//! Network namespaces: `ashlar dev --netns` gives each process one, and faults are injected there.
+//! Network namespaces: `ashlar dev --netns` gives each process one, as Docker does, and faults are injected there.
+//!
+//! One is named as `ip netns` does, or by the whole path of its file.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -12,13 +14,16 @@ use super::command;
 /// Where `ip netns` keeps them.
 const FOLDER: &str = "/run/netns";
 
+/// The one that this process is in.
+pub(super) const HOST: &str = "/proc/self/ns/net";
+
 fn path(name: &str) -> PathBuf {
     Path::new(FOLDER).join(name)
 }
 
 /// Whether it is there. The namespaces end with `ashlar dev`, and every fault in them.
 pub(super) fn exists(name: &str) -> bool {
-    path(name).exists()
+    !name.is_empty() && path(name).exists()
 }
 
 /// Runs a command in a namespace, with `input` on its standard input; returns its output.

@@ -141,6 +141,7 @@ fn is_undone(fault: Verb) -> bool {
             | Verb::DiskStall
             | Verb::DiskFull
             | Verb::DiskError
+            | Verb::PowerCut
     )
 }
 

@@ -67,6 +67,19 @@ pub enum DiskFault {
     Full,
     /// It answers with errors only.
     Error,
+    /// It has no power, nor has its node: writes that were not flushed are lost or torn.
+    PowerCut,
+    /// Single bits of its content have changed.
+    FlippedBits,
+    /// Its node is switched off, and finds it empty at the next start.
+    Replaced,
+}
+
+impl DiskFault {
+    /// Whether its node is killed, and stays away until the fault ends.
+    pub(crate) const fn keeps_away(self) -> bool {
+        matches!(self, Self::PowerCut | Self::Replaced)
+    }
 }
 
 /// What a process can run out of.
@@ -156,6 +169,8 @@ impl Injury {
             | (Fault::Clock(_), Fault::Clock(_))
             // Nothing can be written to a disk that stands still, or deleted there.
             | (Fault::Disk(_), Fault::Disk(_)) => true,
+            (Fault::Kill | Fault::Stop, Fault::Disk(fault))
+            | (Fault::Disk(fault), Fault::Kill | Fault::Stop) => fault.keeps_away(),
             (Fault::Cut { network, way, .. }, Fault::Cut { network: other, way: back, .. }) => {
                 network == other && way == back
             }
@@ -207,6 +222,9 @@ impl fmt::Display for Injury {
             Fault::Disk(DiskFault::Stall) => write!(f, "stall the disk of {process}"),
             Fault::Disk(DiskFault::Full) => write!(f, "fill the disk of {process}"),
             Fault::Disk(DiskFault::Error) => write!(f, "break the disk of {process}"),
+            Fault::Disk(DiskFault::PowerCut) => write!(f, "cut the power of {process}"),
+            Fault::Disk(DiskFault::FlippedBits) => write!(f, "flip bits on the disk of {process}"),
+            Fault::Disk(DiskFault::Replaced) => write!(f, "give {process} an empty disk"),
             Fault::Limit { resource: Resource::Descriptors, .. } => {
                 write!(f, "give {process} no further descriptor")
             }

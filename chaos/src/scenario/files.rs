@@ -10,7 +10,10 @@ macro_rules! files {
 /// In the order of their names.
 pub(super) const FILES: &[(&str, &str)] = files![
     "all-members-away",
+    "all-nodes-lose-power",
     "april-2011",
+    "bits-flip-and-kill",
+    "bits-flip-on-primary",
     "clock-ahead-and-kill-leader",
     "clock-ahead-and-kill-primary",
     "cut-control-plane",
@@ -47,9 +50,12 @@ pub(super) const FILES: &[(&str, &str)] = files![
     "pause-primary-and-kill-leader",
     "pause-primary-briefly",
     "pause-secondary",
+    "power-cut-and-kill-leader",
     "primary-disk-fails",
     "primary-disk-full",
     "primary-disk-stalls",
+    "primary-loses-power",
+    "primary-returns-empty",
     "primary-starts-in-the-past",
     "primary-without-descriptors",
     "primary-without-memory",

@@ -88,6 +88,12 @@ pub enum Verb {
     DiskFull,
     /// The disk of its store fails.
     DiskError,
+    /// It is killed, and the disk of its store loses or tears what was not flushed.
+    PowerCut,
+    /// Bits flip on the disk of its store, in blocks of the run's volume.
+    FlipBits,
+    /// It is killed, and its store is gone when it starts again.
+    DiskReplace,
     /// It can open no further file or connection.
     NoDescriptors,
     /// It gets no more memory.
@@ -102,13 +108,10 @@ impl Verb {
         matches!(self, Self::Cut | Self::Loss | Self::Rate | Self::Delay)
     }
 
-    /// What the processes must have of their own for it.
-    pub(super) fn needs(self) -> Option<Equipment> {
-        match self {
-            Self::DiskStall | Self::DiskFull | Self::DiskError => Some(Equipment::Disks),
-            Self::ClockJump => Some(Equipment::Clocks),
-            _ => None,
-        }
+    /// Whether the process is ended, and stays away until the fault ends.
+    pub(crate) fn keeps_away(self) -> bool {
+        matches!(self, Self::Kill | Self::Stop | Self::Restart)
+            || self.disk_fault().is_some_and(DiskFault::keeps_away)
     }
 
     /// What is wrong with the disk; `None` for everything else.
@@ -117,6 +120,9 @@ impl Verb {
             Self::DiskStall => Some(DiskFault::Stall),
             Self::DiskFull => Some(DiskFault::Full),
             Self::DiskError => Some(DiskFault::Error),
+            Self::PowerCut => Some(DiskFault::PowerCut),
+            Self::FlipBits => Some(DiskFault::FlippedBits),
+            Self::DiskReplace => Some(DiskFault::Replaced),
             _ => None,
         }
     }
@@ -136,6 +142,9 @@ impl fmt::Display for Verb {
             Self::DiskStall => "disk-stall",
             Self::DiskFull => "disk-full",
             Self::DiskError => "disk-error",
+            Self::PowerCut => "power-cut",
+            Self::FlipBits => "flip-bits",
+            Self::DiskReplace => "disk-replace",
             Self::NoDescriptors => "no-descriptors",
             Self::NoMemory => "no-memory",
             Self::ClockJump => "clock-jump",
@@ -170,12 +179,31 @@ impl Networks {
 impl Step {
     /// Whether regions of this kind have its fault.
     pub(super) fn runs_on(&self, kind: Kind) -> bool {
+        match kind {
+            Kind::Netns => true,
+            Kind::Processes => !self.fault.is_of_network(),
+            Kind::Compose => !matches!(self.needs(), Some(Equipment::Disks | Equipment::Clocks)),
+        }
+    }
+
+    /// What the processes must have for it.
+    pub(super) fn needs(&self) -> Option<Equipment> {
         match self.fault {
-            Verb::Kill | Verb::Stop | Verb::Pause | Verb::Restart => true,
-            Verb::Cut if self.way.unwrap_or_default() == Way::Both => kind != Kind::Processes,
-            Verb::Cut | Verb::Loss | Verb::Rate | Verb::Delay => kind == Kind::Netns,
-            Verb::DiskStall | Verb::DiskFull | Verb::DiskError => kind != Kind::Compose,
-            Verb::NoDescriptors | Verb::NoMemory | Verb::ClockJump => kind != Kind::Compose,
+            Verb::Kill | Verb::Stop | Verb::Pause | Verb::Restart => None,
+            Verb::Cut if self.way.unwrap_or_default() == Way::Both => None,
+            Verb::Cut
+            | Verb::Loss
+            | Verb::Rate
+            | Verb::Delay
+            | Verb::NoDescriptors
+            | Verb::NoMemory => Some(Equipment::Access),
+            Verb::DiskStall
+            | Verb::DiskFull
+            | Verb::DiskError
+            | Verb::PowerCut
+            | Verb::FlipBits
+            | Verb::DiskReplace => Some(Equipment::Disks),
+            Verb::ClockJump => Some(Equipment::Clocks),
         }
     }
 

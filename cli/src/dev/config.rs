@@ -10,6 +10,7 @@ use std::path::Path;
 use anyhow::Context;
 use serde::Serialize;
 
+use super::disks::disk_of;
 use super::layout::{Cluster, Layout, MemberEntry, NodeEntry, ZoneEntry};
 
 /// Size of a node's journal in bytes: small, so that nodes start quickly and wrap around often.
@@ -27,6 +28,9 @@ pub(crate) const STORES_MAX: u8 = 8;
 /// How long a node may be down before its replicas are rebuilt elsewhere (design.md section 7 sets
 /// this value for `dev`): long enough for a manual restart, short enough to watch.
 const READOPT_WINDOW_SECONDS: u64 = 30;
+
+/// How often a node reads all blocks whose disk `ashlar chaos` may damage: a run waits for the repair.
+const SCRUB_CYCLE_SECONDS: u64 = 20;
 
 /// Written for `ashlar_controlplane::Config`.
 #[derive(Debug, Serialize)]
@@ -57,6 +61,8 @@ struct NodeConfig<'a> {
     journal_bytes: u64,
     capacity_bytes: u64,
     readopt_window_seconds: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scrub_cycle_seconds: Option<u64>,
 }
 
 /// Writes all configuration files. `stores` is the smallest number of stores per node, and `small` says whether
@@ -152,5 +158,6 @@ fn node_config<'a>(
         journal_bytes: JOURNAL_BYTES,
         capacity_bytes: CAPACITY_BYTES,
         readopt_window_seconds: READOPT_WINDOW_SECONDS,
+        scrub_cycle_seconds: disk_of(layout, &zone.node_name(node)).map(|_| SCRUB_CYCLE_SECONDS),
     }
 }

@@ -22,6 +22,9 @@ const DISK_BYTES: u64 = CAPACITY_BYTES + CAPACITY_BYTES / 8;
 /// Allocates loop devices.
 const LOOP_CONTROL: &str = "/dev/loop-control";
 
+/// Leads to the write cache of a disk.
+const FUSE: &str = "/dev/fuse";
+
 /// Mounted disks; unmounted when they are dropped.
 #[derive(Debug)]
 pub(super) struct Disks(Vec<Disk>);
@@ -55,7 +58,9 @@ pub(super) fn disk_of(layout: &Layout, process: &str) -> Option<Disk> {
 
 fn place(layout: &Layout, process: &str) -> Disk {
     let folder = layout.root().join("disks").join(process);
-    Disk { image: folder.with_extension("img"), folder }
+    let program = std::env::current_exe().unwrap_or_else(|_| "ashlar".into());
+    let server = vec![program.display().to_string(), "chaos".to_owned(), "disk".to_owned()];
+    Disk { image: folder.with_extension("img"), folder, server }
 }
 
 /// Mounts the disks of all nodes that have one. `wanted`: every node gets one.
@@ -107,13 +112,14 @@ fn prepare(disk: &Disk, node: &str, store: &Path) -> anyhow::Result<()> {
 /// Refuses early if this process cannot mount disks.
 fn check_host(what: &str) -> Result<(), Failure> {
     let missing = match (geteuid().is_root(), Path::new(LOOP_CONTROL).exists()) {
+        (true, true) if !Path::new(FUSE).exists() => "this host has no FUSE (/dev/fuse)",
         (true, true) => return Ok(()),
         (false, _) => "mounting it requires root",
         (true, false) => "this host has no loop devices (/dev/loop-control)",
     };
-    Err(Failure::new(Kind::Usage, what)
-        .because(missing)
-        .try_next("run it as root on a host with loop devices, or use --dir for a new cluster"))
+    Err(Failure::new(Kind::Usage, what).because(missing).try_next(
+        "run it as root on a host with loop devices and FUSE, or use --dir for a new cluster",
+    ))
 }
 
 #[cfg(test)]

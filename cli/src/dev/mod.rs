@@ -75,8 +75,8 @@ pub(crate) struct Arguments {
     /// network that can be cut like real ones (needs root; kept for later runs in the same folder).
     #[arg(long)]
     netns: bool,
-    /// Give each node a disk of its own for its first store, which `ashlar chaos` can stall, fill
-    /// and break (needs root and loop devices; kept for later runs in the same folder).
+    /// Give each node a disk of its own for its first store, which `ashlar chaos` can stall, fill,
+    /// break, damage and switch off (needs root, loop devices and FUSE; kept for later runs in the same folder).
     #[arg(long)]
     disks: bool,
     /// Give each process a wall clock of its own, which `ashlar chaos` can turn (needs libfaketime;
@@ -339,6 +339,9 @@ pub(crate) fn delete(folder: &Path) -> Result<(), Failure> {
         return Ok(());
     }
     demo::clean_up(&layout);
+    for disk in layout.processes().iter().filter_map(|name| disks::disk_of(&layout, name)) {
+        disk.unmount().map_err(|error| Failure::caused_by(what.clone(), &error))?;
+    }
     let cluster = layout.read_cluster().ok().flatten();
     if let Some(networks) = cluster.and_then(|cluster| cluster.networks) {
         networks.remove();

@@ -15,7 +15,7 @@ const CAP_IPC_LOCK: u32 = 14;
 const KILLED_LAST: &str = "-999";
 
 /// Locks memory and marks the process as an I/O flusher. Threads inherit the mark.
-pub(super) fn prepare() {
+pub fn prepare_for_writeback() {
     static ONCE: Once = Once::new();
     ONCE.call_once(ask);
 }

@@ -25,7 +25,7 @@ use ashlar_env::syscall::uninterrupted;
 use ashlar_env::task::spawn_thread;
 use kernel::Kernel;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use serve::{Open, Server};
+use serve::{Durable, Open, Server};
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
@@ -80,6 +80,18 @@ impl Connection {
 /// # Errors
 /// No `/dev/fuse`, no right to mount, or a folder that cannot be mounted on.
 pub fn mount(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
+    mount_as(device, Durable::WhenWritten, dir)
+}
+
+/// The same for a device with a volatile write cache, which no volume has: it gets a flush for each fsync.
+///
+/// # Errors
+/// Those of [`mount`].
+pub fn mount_with_write_cache(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
+    mount_as(device, Durable::WhenFlushed, dir)
+}
+
+fn mount_as(device: BlockDevice, durable: Durable, dir: &Path) -> io::Result<FuseFile> {
     let source = format!("{SOURCE_PREFIX}{}", device.info.name);
     let (place, read_only) = (dir.to_owned(), device.info.read_only);
     let kernel = open_outside(move || Ok(Kernel::mount(&place, &source, read_only)?.0))?;
@@ -91,7 +103,7 @@ pub fn mount(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
         .map_err(io::Error::other)
         .inspect_err(|_| drop(unmount(dir)))?;
     kernel.send(&[IoSlice::new(&reply)])?;
-    FuseFile::serve(kernel, terms, device, dir)
+    FuseFile::serve(kernel, terms, (device, durable), dir)
 }
 
 /// Serves a mounted file that another process served before. `device` must be the same attachment of the same
@@ -111,7 +123,7 @@ pub fn take_over(device: BlockDevice, dir: &Path, connection: Connection) -> io:
         }
         Err(error) => return Err(error),
     }
-    FuseFile::serve(kernel, NegotiatedFeatures { resends }, device, dir)
+    FuseFile::serve(kernel, NegotiatedFeatures { resends }, (device, Durable::WhenWritten), dir)
 }
 
 /// Unmounts a folder that is not in use. It is no error if nothing is mounted there.
@@ -124,7 +136,7 @@ impl FuseFile {
     fn serve(
         kernel: Kernel,
         terms: NegotiatedFeatures,
-        device: BlockDevice,
+        (device, durable): (BlockDevice, Durable),
         dir: &Path,
     ) -> io::Result<Self> {
         let open = Arc::new(Open::new(kernel));
@@ -138,7 +150,8 @@ impl FuseFile {
             group: nix::unistd::getegid().as_raw(),
             made_seconds: made.as_secs(),
         };
-        let server = Server { open: open.clone(), device, facts, stopping: stopping.clone(), ours };
+        let server =
+            Server { open: open.clone(), device, durable, facts, stopping: stopping.clone(), ours };
         drop(spawn_thread("client-fuse", move || server.run())?);
         Ok(Self { open, dir: dir.to_owned(), terms, stopping, thread, is_left: false })
     }

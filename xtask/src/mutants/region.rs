@@ -14,6 +14,9 @@ use crate::programs::{self, Folder};
 /// Checks of the verdict that are about content.
 const OF_CONTENT: [&str; 3] = ["nothing-lost", "linearizable", "replicas-equal"];
 
+/// The one scenario here that needs disks, and root.
+pub(super) const POWER_CUT: &str = "all-nodes-lose-power";
+
 /// Whether the verdict finds damage with this mutant on, and none without it.
 ///
 /// # Errors
@@ -35,6 +38,7 @@ fn damaged(ashlar: &Path, scenario: &str, mutant: Option<usize>) -> anyhow::Resu
     let folder = Folder::create(path.clone());
     let folder = folder.with_context(|| format!("create {}", path.display()))?;
     let mut region = dev::command(ashlar, "dev --zones 1 --no-mount");
+    region.args((scenario == POWER_CUT).then_some("--disks"));
     region.env_remove(SWITCH).envs(mutant.map(|number| (SWITCH, number.to_string())));
     let _region = Dev::start(region, folder.path())?;
     let mut run = dev::command(ashlar, &format!("chaos run {scenario} -o json"));

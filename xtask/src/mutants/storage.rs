@@ -2,6 +2,7 @@
 
 use super::Mutant;
 use super::check::Check;
+use super::region::POWER_CUT;
 
 const POINTS: Check = Check::Unit { folder: "node", name: "points::" };
 const REFUSED: Check = Check::Unit { folder: "client/core", name: "refused::" };
@@ -26,7 +27,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.file.write_durable(bytes, head.position % self.size)?",
             "self.file.write_at(bytes, head.position % self.size)?",
         )],
-        noticed_by: &[POINTS],
+        noticed_by: &[POINTS, Check::Region(POWER_CUT)],
     },
     Mutant {
         rule: "crash points: blocks of a checkpoint are synced before the map",

@@ -5,6 +5,9 @@
 //! | stall | the file system is frozen (`freeze.rs`) | writes and syncs wait |
 //! | full | a file takes all room | ENOSPC for whatever needs room |
 //! | error | the file system is shut down, as if its disk were pulled | EIO for everything |
+//! | power cut | the same, and the disk loses its write cache (`cache.rs`) | lost and torn writes, when it is back |
+//! | flipped bits | blocks of the run are changed at rest (`flips.rs`) | wrong content, without an error |
+//! | replaced | the store is deleted | an empty folder |
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -14,9 +17,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, ensure};
 use nix::errno::Errno;
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::fcntl::{FallocateFlags, RenameFlags, fallocate, renameat2};
 use nix::libc;
 
+use super::flips::Flips;
 use super::freeze::Stall;
 use super::{Disk, PROBE, ask};
 use crate::faults::DiskFault;
@@ -30,7 +34,11 @@ const WITHOUT_FLUSH: u32 = 2;
 /// Takes all room of a disk.
 const FILLER: &str = ".chaos-full";
 
-/// Bytes that it takes at once, at first and at last.
+/// The folder of the store, and its name while it is deleted.
+const STORE: &str = "store";
+const FORMER: &str = ".chaos-former";
+
+/// Bytes that the filler takes at once, at first and at last.
 const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 
 /// Injects the faults of disks.
@@ -38,11 +46,16 @@ const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 pub(in crate::backends) struct DiskFaults {
     /// By the folder of the disk.
     stalls: Mutex<BTreeMap<PathBuf, Stall>>,
+    flips: Mutex<BTreeMap<PathBuf, Flips>>,
 }
 
 impl DiskFaults {
     fn stalls(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Stall>> {
         self.stalls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn flips(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Flips>> {
+        self.flips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(in crate::backends) fn begin(&self, disk: &Disk, fault: DiskFault) -> anyhow::Result<()> {
@@ -53,8 +66,13 @@ impl DiskFaults {
                 Ok(())
             }
             DiskFault::Full => disk.fill(),
-            DiskFault::Error => {
-                ask(&disk.open()?, SHUTDOWN, WITHOUT_FLUSH).context("shut the file system down")
+            DiskFault::Error => disk.shut_down(),
+            DiskFault::PowerCut => disk.switch_off().and_then(|()| disk.shut_down()),
+            // Once its node has ended, which could write until then.
+            DiskFault::Replaced => disk.open().map(drop),
+            DiskFault::FlippedBits => {
+                self.flips().insert(disk.folder.clone(), Flips::begin(disk)?);
+                Ok(())
             }
         }
     }
@@ -78,6 +96,11 @@ impl DiskFaults {
                 disk.fill().map(|()| false)
             }
             DiskFault::Error => Ok(disk.has_failed()),
+            DiskFault::PowerCut => Ok(!disk.has_power()),
+            DiskFault::Replaced => disk.empty().map(|()| true),
+            DiskFault::FlippedBits => {
+                self.flips().get_mut(&disk.folder).map_or(Ok(false), Flips::strike)
+            }
         }
     }
 
@@ -96,8 +119,14 @@ impl DiskFaults {
                 disk.resume()
             }
             DiskFault::Full => disk.give_room(),
-            DiskFault::Error if disk.is_mounted() && !disk.has_failed() => Ok(()),
-            DiskFault::Error => {
+            // The region has to repair these.
+            DiskFault::Replaced => Ok(()),
+            DiskFault::FlippedBits => {
+                self.flips().remove(&disk.folder);
+                Ok(())
+            }
+            DiskFault::Error | DiskFault::PowerCut if disk.works() => Ok(()),
+            DiskFault::Error | DiskFault::PowerCut => {
                 disk.mount()?;
                 restart();
                 Ok(())
@@ -115,8 +144,27 @@ impl Disk {
         written
     }
 
+    fn shut_down(&self) -> anyhow::Result<()> {
+        ask(&self.open()?, SHUTDOWN, WITHOUT_FLUSH).context("shut the file system down")
+    }
+
+    /// Puts an empty folder in the place of the store, in one step: half a store would be another fault.
+    fn empty(&self) -> anyhow::Result<()> {
+        let root = self.open()?;
+        let former = self.folder.join(FORMER);
+        fs::remove_dir_all(&former).ok();
+        fs::create_dir(&former).context("create an empty folder")?;
+        let exchanged = renameat2(&root, STORE, &root, FORMER, RenameFlags::RENAME_EXCHANGE);
+        exchanged.context("take the store away")?;
+        fs::remove_dir_all(former).context("delete the store")
+    }
+
+    fn works(&self) -> bool {
+        self.has_power() && self.is_mounted() && !self.has_failed()
+    }
+
     /// Whether it gives nothing but errors.
-    pub(super) fn has_failed(&self) -> bool {
+    fn has_failed(&self) -> bool {
         self.write().is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
     }
 
@@ -154,11 +202,16 @@ impl Disk {
 
 #[cfg(test)]
 mod tests {
+    use super::super::flips;
     use super::super::tests::Mounted;
     use super::*;
+    use crate::stamp::{self, BLOCK_BYTES};
     use std::cell::Cell;
     use std::fs::File;
     use std::io::Write;
+    use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+    const MIB: usize = 1 << 20;
 
     #[test]
     fn a_disk_is_full_until_it_heals_or_is_mounted_anew() {
@@ -196,5 +249,56 @@ mod tests {
             drop(open);
             faults.begin(disk, DiskFault::Error).unwrap();
         }
+    }
+
+    #[test]
+    fn a_power_cut_keeps_what_was_synced_and_tears_what_was_written_since() {
+        let Some(mounted) = Mounted::new() else { return };
+        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (path, cut) = (disk.folder.join("content"), DiskFault::PowerCut);
+        let file = File::create(&path).unwrap();
+        file.write_all_at(&vec![1; 2 * MIB], 0).and_then(|()| file.sync_all()).unwrap();
+        File::open(&disk.folder).unwrap().sync_all().unwrap();
+        // Past the kernel's cache, into that of the disk.
+        let direct =
+            OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&path).unwrap();
+        let memory = vec![2; 2 * BLOCK_BYTES];
+        let block = &memory[memory.as_ptr().align_offset(BLOCK_BYTES)..][..BLOCK_BYTES];
+        for at in (MIB..2 * MIB).step_by(BLOCK_BYTES) {
+            direct.write_all_at(block, at as u64).unwrap();
+        }
+        faults.begin(disk, cut).unwrap();
+        assert!(faults.has_struck(disk, cut).unwrap());
+        faults.end(disk, cut, || ()).unwrap();
+        faults.end(disk, cut, || panic!("it has power")).unwrap();
+        let found = fs::read(&path).unwrap();
+        let (synced, later) = found.split_at(MIB);
+        assert!(synced.iter().all(|byte| *byte == 1));
+        assert!(later.contains(&2) && later.iter().all(|byte| [1, 2].contains(byte)));
+        assert!(later.contains(&1), "nothing was lost");
+    }
+
+    #[test]
+    fn bits_flip_in_blocks_that_a_load_writes_from_then_on_and_in_no_others() {
+        let Some(mounted) = Mounted::new() else { return };
+        let (disk, faults) = (&mounted.disk, DiskFaults::default());
+        let (path, flipped) = (disk.folder.join(flips::DATA), DiskFault::FlippedBits);
+        fs::create_dir(path.parent().unwrap()).unwrap();
+        let (file, mut content) = (File::create(&path).unwrap(), vec![7; 10 * BLOCK_BYTES]);
+        let mut write = |blocks: std::ops::Range<usize>| {
+            for block in blocks {
+                stamp::fill(&mut content[block * BLOCK_BYTES..][..BLOCK_BYTES], block as u64, 1);
+            }
+            file.write_all_at(&content, 0).and_then(|()| file.sync_all()).unwrap();
+        };
+        write(0..4);
+        faults.begin(disk, flipped).unwrap();
+        assert!(!faults.has_struck(disk, flipped).unwrap());
+        write(4..9);
+        assert!((0..2).all(|_| faults.has_struck(disk, flipped).unwrap()));
+        let found = fs::read(&path).unwrap();
+        let differs = |at: usize| (at / BLOCK_BYTES, (found[at] ^ content[at]).count_ones());
+        let bits: Vec<_> = (0..found.len()).map(differs).filter(|(_, bits)| *bits > 0).collect();
+        assert_eq!(bits, [(4, 1), (8, 1)]);
     }
 }

@@ -133,6 +133,7 @@ fn ends_within(program: &mut Child, time: Duration) -> anyhow::Result<bool> {
 mod tests {
     use super::super::tests::Mounted;
     use super::*;
+    use crate::backends::command;
 
     #[test]
     fn a_disk_stands_still_until_its_run_has_ended_however_that_happens() {
@@ -157,7 +158,7 @@ mod tests {
     fn a_disk_that_is_unmounted_when_its_stall_begins_does_not_stay_frozen() {
         let Some(mounted) = Mounted::new() else { return };
         let root = mounted.disk.open().unwrap();
-        mounted.disk.unmount().unwrap();
+        command::run(&["umount", "-l", mounted.disk.folder.to_str().unwrap()], "").unwrap();
         drop(Stall::begin(&root).unwrap());
         assert_eq!(ask(&root, FITHAW, 0), Err(Errno::EINVAL), "it still was");
     }

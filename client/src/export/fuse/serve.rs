@@ -161,11 +161,19 @@ impl Sink for Open {
     }
 }
 
+/// When a write to the device is durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Durable {
+    WhenWritten,
+    WhenFlushed,
+}
+
 /// State of the serving thread.
 #[derive(Debug)]
 pub(super) struct Server {
     pub(super) open: Arc<Open>,
     pub(super) device: BlockDevice,
+    pub(super) durable: Durable,
     /// Its size is replaced by the current one of the device.
     pub(super) facts: FileFacts,
     /// Set before the other end of `ours` is shut down: no more requests are taken.
@@ -233,6 +241,9 @@ impl Server {
                 (PendingKind::Write(len), Io::Write { offset, data: Bytes::copy_from_slice(data) })
             }
             FuseAction::Zero { offset, len } => (PendingKind::Other, Io::Zero { offset, len }),
+            FuseAction::Flush if self.durable == Durable::WhenFlushed => {
+                (PendingKind::Other, Io::Flush)
+            }
             // Answered writes are durable. `Io::Flush` would also wait for others, such as those that wait for space.
             FuseAction::Flush => {
                 self.open.send_one(&fuse_wire::done(asked.unique));

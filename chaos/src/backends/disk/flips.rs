@@ -1,0 +1,94 @@
+//! Bits that flip at rest, in blocks that the load of a run has written.
+//!
+//! Such a block is known by its content (`stamp.rs`), which other volumes hardly ever have. Only blocks count that have
+//! reached the store's data file since the fault began: earlier ones may be of a volume that is deleted.
+
+use std::collections::BTreeSet;
+use std::fs::{File, OpenOptions};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+use anyhow::{Context, ensure};
+use ashlar_env::dice::{Dice, SeededDice};
+use nix::errno::Errno;
+use nix::libc;
+use nix::unistd::{Whence, lseek};
+
+use super::Disk;
+use crate::stamp::{self, BLOCK_BYTES};
+
+/// The content of all replicas (docs/disk.md).
+pub(super) const DATA: &str = "store/data";
+
+/// One in so many blocks is hurt.
+const ONE_IN: usize = 4;
+
+/// Most that is read at once.
+const READ_BYTES: usize = 256 << 10;
+
+/// Where blocks of a load are, with their versions.
+type Stamped = BTreeSet<(u64, u64)>;
+
+/// The fault on one disk.
+#[derive(Debug)]
+pub(super) struct Flips {
+    /// Past the page cache, as the store has it: a cached page that is written could fail its next sync.
+    data: File,
+    /// `None` once bits have flipped.
+    before: Option<Stamped>,
+}
+
+impl Flips {
+    pub(super) fn begin(disk: &Disk) -> anyhow::Result<Self> {
+        let path = disk.folder.join(DATA);
+        let data =
+            OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(&path);
+        let data = data.with_context(|| format!("open {}", path.display()))?;
+        ensure!(disk.has(&data)?, "no disk is mounted at {}", disk.folder.display());
+        Ok(Self { before: Some(stamped(&data)?), data })
+    }
+
+    /// Flips bits if there are new blocks. Returns whether that has happened by now.
+    pub(super) fn strike(&mut self) -> anyhow::Result<bool> {
+        let Some(before) = &self.before else { return Ok(true) };
+        let (now, mut dice) = (stamped(&self.data)?, SeededDice::system());
+        let mut memory = vec![0; 2 * BLOCK_BYTES];
+        let block = aligned(&mut memory, BLOCK_BYTES);
+        let mut has_flipped = false;
+        for (at, version) in now.difference(before).step_by(ONE_IN) {
+            self.data.read_exact_at(block, *at).context("read a block")?;
+            if stamp::any_version_of(block) != Some(*version) {
+                continue;
+            }
+            let byte = usize::try_from(dice.below(BLOCK_BYTES as u64)).unwrap_or_default();
+            block.iter_mut().skip(byte).take(1).for_each(|byte| *byte ^= 1 << dice.below(8));
+            self.data.write_all_at(block, *at).context("write a block")?;
+            has_flipped = true;
+        }
+        self.before.take_if(|_| has_flipped);
+        Ok(has_flipped)
+    }
+}
+
+/// So many bytes that begin at a block's boundary, of memory that is a block longer.
+fn aligned(memory: &mut [u8], len: usize) -> &mut [u8] {
+    let skipped = memory.as_ptr().align_offset(BLOCK_BYTES);
+    memory.split_at_mut(skipped).1.split_at_mut(len).0
+}
+
+fn stamped(data: &File) -> anyhow::Result<Stamped> {
+    let (mut found, mut next) = (Stamped::new(), 0);
+    let mut memory = vec![0; READ_BYTES + BLOCK_BYTES];
+    loop {
+        let first = match lseek(data, next, Whence::SeekData) {
+            Err(Errno::ENXIO) => return Ok(found),
+            first => first.context("look for content")?,
+        };
+        let end = lseek(data, first, Whence::SeekHole).context("look for its end")?;
+        let len = usize::try_from(end - first).unwrap_or(READ_BYTES).clamp(BLOCK_BYTES, READ_BYTES);
+        let (content, from) = (aligned(&mut memory, len), first.cast_unsigned());
+        data.read_exact_at(content, from).context("read the store")?;
+        let blocks = (from..).step_by(BLOCK_BYTES).zip(content.chunks(BLOCK_BYTES));
+        found.extend(blocks.filter_map(|(at, block)| Some((at, stamp::any_version_of(block)?))));
+        next = first + (len as u64).cast_signed();
+    }
+}

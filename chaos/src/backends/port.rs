@@ -1,0 +1,109 @@
+//! Where a process with a network namespace of its own meets one network, and the faults there.
+//!
+//! A cut switches its interface off, or filters one direction. `cable.rs` makes the way lossy and slow, and `delay.rs`
+//! makes packets late.
+
+use anyhow::bail;
+
+use super::cable::Cable;
+use super::delay::{Arrivals, Delay, Delays};
+use super::namespace;
+use crate::faults::{Fault, Network, Way};
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub(super) struct Port {
+    pub(super) network: Network,
+    pub(super) cable: Cable,
+}
+
+impl Port {
+    pub(super) fn inject(&self, fault: Fault, delays: &Delays) -> anyhow::Result<()> {
+        match fault {
+            Fault::Cut { way: Way::Both, .. } => self.link(&["set", "down"]).map(drop),
+            Fault::Cut { way, .. } => self.filter(way),
+            Fault::Loss { way, percent, .. } => self.cable.lose(way, percent),
+            Fault::Rate { way, mbit, .. } => self.cable.slow_down(way, mbit),
+            Fault::Delay { millis, percent, .. } => {
+                delays.begin(&self.arrivals(), Delay { millis, percent })
+            }
+            other => bail!("{other:?} is no fault of a network"),
+        }
+    }
+
+    pub(super) fn has_struck(&self, fault: Fault, delays: &Delays) -> anyhow::Result<bool> {
+        match fault {
+            Fault::Cut { way: Way::Both, .. } => Ok(!is_up(&self.link(&["show"])?)),
+            Fault::Cut { way, .. } => {
+                let tables = self.cable.own.filter(&["list", "tables"], "")?;
+                Ok(tables.split_whitespace().any(|word| word == self.table(way)))
+            }
+            Fault::Loss { way, .. } => self.cable.has_lost(way),
+            Fault::Rate { way, .. } => self.cable.has_slowed(way),
+            Fault::Delay { .. } => Ok(delays.has_struck(&self.arrivals())),
+            other => bail!("{other:?} is no fault of a network"),
+        }
+    }
+
+    pub(super) fn heal(&self, fault: Fault, delays: &Delays) -> anyhow::Result<()> {
+        match fault {
+            Fault::Cut { .. } if self.cable.own.is_gone() => Ok(()),
+            Fault::Cut { way: Way::Both, .. } => self.link(&["set", "up"]).map(drop),
+            Fault::Cut { way, .. } => self.cable.own.delete_table("inet", &self.table(way)),
+            Fault::Loss { way, .. } => self.cable.lose_nothing(way),
+            Fault::Rate { way, .. } => self.cable.speed_up(way),
+            Fault::Delay { .. } => delays.end(&self.arrivals()),
+            other => bail!("{other:?} is no fault of a network"),
+        }
+    }
+
+    fn arrivals(&self) -> Arrivals {
+        Arrivals::new(&self.cable.own, self.network)
+    }
+
+    /// Shows or changes the interface of the process.
+    fn link(&self, what: &[&str]) -> anyhow::Result<String> {
+        let own = &self.cable.own;
+        namespace::run(
+            &own.namespace,
+            &[&["ip", "-o", "link"], what, &["dev", &own.name]].concat(),
+            "",
+        )
+    }
+
+    /// Table of the rule that cuts one direction.
+    fn table(&self, way: Way) -> String {
+        let way = if way == Way::In { "in" } else { "out" };
+        format!("ashlar_chaos_{}_{way}", self.network.name())
+    }
+
+    /// Cuts one direction.
+    fn filter(&self, way: Way) -> anyhow::Result<()> {
+        let (table, name) = (self.table(way), &self.cable.own.name);
+        let (hook, interface) =
+            if way == Way::In { ("input", "iifname") } else { ("output", "oifname") };
+        let rules = format!(
+            "table inet {table} {{ chain cut {{ type filter hook {hook} priority 0; {interface} \
+             \"{name}\" drop; }}; }}"
+        );
+        self.cable.own.filter(&["-f", "-"], &rules).map(drop)
+    }
+}
+
+/// Whether `ip -o link show` says that the interface is switched on.
+fn is_up(shown: &str) -> bool {
+    let flags = shown.split_once('<').and_then(|(_, rest)| rest.split_once('>'));
+    flags.is_some_and(|(flags, _)| flags.split(',').any(|flag| flag == "UP"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_interface_is_on_if_its_flags_say_so() {
+        assert!(is_up("2: primary@if3: <BROADCAST,MULTICAST,UP,LOWER_UP> mtu 1500 state UP"));
+        assert!(!is_up("2: primary@if3: <BROADCAST,MULTICAST> mtu 1500 state DOWN"));
+        assert!(!is_up("2: primary@if3: <NO-CARRIER,LOWER_UP> mtu 1500"));
+    }
+}
