@@ -29,6 +29,7 @@ pub(crate) mod networks;
 mod remove;
 mod reuse;
 pub(crate) mod room;
+mod wait;
 mod watch;
 
 /// Which node is meant.

@@ -3,22 +3,17 @@
 //! The control plane moves the replicas (decisions/0014). This file starts the drain and optionally
 //! waits for its end.
 
-use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
-
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
+use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
 use crate::connect::{Zone, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, Kind};
 use crate::render::{Output, Show, bar, counted};
 use crate::{Global, size};
-
-/// Interval between two checks of the progress.
-const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Options of `ashlar node drain`.
 #[derive(Debug, clap::Args)]
@@ -66,21 +61,12 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
 }
 
 /// Waits until the node is drained; returns its final state.
-fn wait_drained(mut node: NodeView, global: &Global) -> Result<NodeView, Failure> {
-    let (mut last_text, all) = (String::new(), u64::from(node.replicas));
-    while !is_over(&node)? {
+fn wait_drained(node: NodeView, global: &Global) -> Result<NodeView, Failure> {
+    let all = u64::from(node.replicas);
+    with_progress(node, global, |node| {
         let moved = bar(all.saturating_sub(node.replicas.into()), all);
-        let text = format!("{moved} {}", node.drain_sentences().join("\n"));
-        if text != last_text && io::stderr().is_terminal() {
-            // If standard error is closed, continue without messages.
-            writeln!(io::stderr(), "{text}").ok();
-            last_text = text;
-        }
-        std::thread::sleep(CHECK_INTERVAL);
-        let list = super::list(Some(node.zone.clone()), ReadOptions::default(), global)?;
-        node = super::find("wait for", &node.id, list)?;
-    }
-    Ok(node)
+        Ok((!is_over(node)?).then(|| format!("{moved} {}", node.drain_sentences().join("\n"))))
+    })
 }
 
 /// Whether the drain has ended well.

@@ -3,20 +3,15 @@
 //! The zone ends a quarantine by itself (`controlplane/core/src/quarantine.rs`). This command changes nothing: scripts
 //! put it before whatever would destroy what the node has.
 
-use std::io::{self, IsTerminal, Write};
-use std::time::Duration;
-
 use ashlar_proto::v1;
 use serde::Serialize;
 
+use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
 use crate::Global;
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, Kind};
 use crate::render::{Output, Show, bar, counted};
-
-/// Interval between two checks of the progress.
-const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Options of `ashlar node reuse`.
 #[derive(Debug, clap::Args)]
@@ -33,25 +28,17 @@ pub(crate) struct Arguments {
 /// # Errors
 /// If chunks hold the node back, or that is not known.
 pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
-    let mut node = arguments.which.find("reuse", ReadOptions::default(), global)?;
-    let (mut most, mut shown) = (0, String::new());
-    while let Some(failure) = refusal(&node) {
-        if !arguments.wait || is_in_use(&node) {
+    let node = arguments.which.find("reuse", ReadOptions::default(), global)?;
+    let mut most = 0;
+    let node = with_progress(node, global, |node| {
+        let Some(failure) = refusal(node) else { return Ok(None) };
+        if !arguments.wait || is_in_use(node) {
             return Err(failure);
         }
         let left = node.quarantine.as_ref().map_or(0, |quarantine| quarantine.chunks);
         most = left.max(most);
-        let text =
-            format!("{} {left} of {most} chunks left", bar((most - left).into(), most.into()));
-        if text != shown && io::stderr().is_terminal() {
-            // If standard error is closed, continue without messages.
-            writeln!(io::stderr(), "{text}").ok();
-            shown = text;
-        }
-        std::thread::sleep(CHECK_INTERVAL);
-        let list = super::list(Some(node.zone.clone()), ReadOptions::default(), global)?;
-        node = super::find("wait for", &node.id, list)?;
-    }
+        Ok(Some(format!("{} {left} of {most} chunks left", bar((most - left).into(), most.into()))))
+    })?;
     let NodeView { zone, id, state, .. } = node;
     output.show(&Free { zone, node: id, state })
 }

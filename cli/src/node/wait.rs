@@ -1,0 +1,35 @@
+//! Waits for something that takes a node long, and shows the progress.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+use super::NodeView;
+use crate::Global;
+use crate::consistency::ReadOptions;
+use crate::failure::Failure;
+
+/// Interval between two checks of the progress.
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Asks for a node again and again, until `progress` has no more text for it; returns its final state.
+///
+/// # Errors
+/// Those of `progress`, or if the control plane does not answer.
+pub(super) fn with_progress(
+    mut node: NodeView,
+    global: &Global,
+    mut progress: impl FnMut(&NodeView) -> Result<Option<String>, Failure>,
+) -> Result<NodeView, Failure> {
+    let mut shown = String::new();
+    while let Some(text) = progress(&node)? {
+        if text != shown && io::stderr().is_terminal() {
+            // If standard error is closed, continue without messages.
+            writeln!(io::stderr(), "{text}").ok();
+            shown = text;
+        }
+        std::thread::sleep(CHECK_INTERVAL);
+        let list = super::list(Some(node.zone.clone()), ReadOptions::default(), global)?;
+        node = super::find("wait for", &node.id, list)?;
+    }
+    Ok(node)
+}
