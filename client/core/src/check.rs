@@ -1,7 +1,7 @@
-//! Invariants of the client's core, checked after every input in debug builds.
+//! Invariants of the client's core, checked in debug builds: after every input, or under very deep queues every tick.
 
 use crate::OpId;
-use crate::input::PARTS_MAX;
+use crate::input::{Input, PARTS_MAX};
 use crate::link::LinkState;
 use crate::op::{Part, PartContent, PartState};
 use crate::volume::VolumeCore;
@@ -10,7 +10,14 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::{ChunkIndex, NodeId, RequestId, Time};
 
+/// A check looks at all requests. With more than these, one after every input would take all the time.
+const ALWAYS_CHECKED_MAX: usize = 2_048;
+
 impl VolumeCore {
+    pub(crate) fn is_checked_after(&self, input: &Input) -> bool {
+        self.ops.len() <= ALWAYS_CHECKED_MAX || matches!(input, Input::Tick)
+    }
+
     /// Asserts the invariants.
     ///
     /// # Panics

@@ -150,6 +150,7 @@ impl VolumeCore {
 
     /// Reacts to one input. Effects are appended to `out`.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+        let is_checked = cfg!(debug_assertions) && self.is_checked_after(&input);
         match input {
             Input::Submit { op, request } => {
                 self.on_submit(now, op, request, Zeroes::Holes, out);
@@ -168,8 +169,9 @@ impl VolumeCore {
             Input::Grow { geometry } => self.on_grow(geometry),
             Input::Tick => self.on_tick(now, out),
         }
-        #[cfg(debug_assertions)]
-        self.check();
+        if is_checked {
+            self.check();
+        }
     }
 
     /// Accepts requests up to the new end from now on. Requests in progress are not touched.
