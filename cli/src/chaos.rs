@@ -81,7 +81,12 @@ pub(crate) enum Command {
     },
     /// Serve a disk of `ashlar dev --disks`, which starts this.
     #[command(hide = true)]
-    Disk { image: PathBuf, folder: PathBuf },
+    Disk {
+        /// The file with its content.
+        image: PathBuf,
+        /// Where it is mounted.
+        folder: PathBuf,
+    },
 }
 
 /// Options of `ashlar chaos run`.

@@ -8,6 +8,7 @@ use std::thread;
 
 use anyhow::{Context, anyhow};
 use nix::sched::{CloneFlags, setns};
+use nix::sys::statfs::{NSFS_MAGIC, statfs};
 
 use super::command;
 
@@ -23,7 +24,8 @@ fn path(name: &str) -> PathBuf {
 
 /// Whether it is there. The namespaces end with `ashlar dev`, and every fault in them.
 pub(super) fn exists(name: &str) -> bool {
-    !name.is_empty() && path(name).exists()
+    // Docker leaves an empty file in its place for a while.
+    statfs(&path(name)).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
 }
 
 /// Runs a command in a namespace, with `input` on its standard input; returns its output.
@@ -52,4 +54,15 @@ pub(super) fn enter<T: Send>(
     };
     let ended = thread::scope(|scope| scope.spawn(inside).join());
     ended.map_err(|_panic| anyhow!("the thread in the namespace {name} has panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_that_a_namespace_has_left_is_none() {
+        let left = tempfile::NamedTempFile::new().unwrap();
+        assert!(exists(HOST) && !exists(left.path().to_str().unwrap()) && !exists(""));
+    }
 }
