@@ -27,6 +27,8 @@ use tokio::time::MissedTickBehavior;
 const TICK: Duration = Duration::from_millis(50);
 /// Interval between looks at what the kernel counts for the connections. Loss is judged over half a minute.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
+/// Ticks between two paddings of a connection (`net/padding.rs`): 2 s. Peers have their turns at different ones.
+const PAD_EVERY: u32 = 40;
 /// Accepted connections that may wait for this thread.
 const ACCEPTED_MAX: usize = 64;
 
@@ -94,7 +96,7 @@ pub(crate) fn start(
     let (tells, news) = bounded_sender::channel();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let core = BeatCore::new(now(), me, timing);
-    let beats = Beats { core, table, net, tells, inputs: Vec::new(), effects: Vec::new() };
+    let beats = Beats { core, table, net, tells, turn: 0, inputs: Vec::new(), effects: Vec::new() };
     let thread = spawn_thread("beats", move || {
         runtime.block_on(beats.run(ordered, received, accepted));
     })?;
@@ -111,6 +113,8 @@ struct Beats {
     table: ConnectionTable,
     net: Net,
     tells: BoundedSender<BeatNews>,
+    /// Counts ticks, up to [`PAD_EVERY`].
+    turn: u32,
     inputs: Vec<BeatInput>,
     effects: Vec<BeatEffect>,
 }
@@ -135,7 +139,7 @@ impl Beats {
                 },
                 _ = net.recv_many(&mut events, EVENTS_MAX) => {}
                 Some(connection) = accepted.recv() => self.take_over(connection),
-                _ = ticks.tick() => self.inputs.push(BeatInput::Tick),
+                _ = ticks.tick() => self.on_tick(),
                 _ = counts.tick() => self.count_packets(),
             }
             // Handle all orders before the frames that arrived with them: a lease requested now
@@ -148,6 +152,14 @@ impl Beats {
             }
             self.round();
         }
+    }
+
+    fn on_tick(&mut self) {
+        let (mut inputs, turn) = (Vec::new(), self.turn);
+        self.turn = (turn + 1) % PAD_EVERY;
+        self.table.pad(|node, _| node.0 % PAD_EVERY == turn, &mut inputs);
+        self.inputs.extend(inputs.into_iter().filter_map(input_of));
+        self.inputs.push(BeatInput::Tick);
     }
 
     /// Lost packets are sent again by the kernel, and only its counters show them.
@@ -172,6 +184,10 @@ impl Beats {
     fn on_event(&mut self, event: NetEvent) {
         let mut inputs = Vec::new();
         self.table.on_event(event, &mut inputs);
+        // Before the first beat: a path that has just failed for its padding must not seem well again.
+        if let Some(&Input::LinkUp { node, network, .. }) = inputs.last() {
+            self.table.pad(|other, over| (other, over) == (node, network), &mut inputs);
+        }
         self.inputs.extend(inputs.into_iter().filter_map(input_of));
     }
 

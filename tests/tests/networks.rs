@@ -124,6 +124,38 @@ fn a_pair_without_its_primary_network_goes_on_over_the_other_one() {
     cluster.stop();
 }
 
+/// As with a wrong MTU: beats would pass, and no write does.
+#[test]
+fn a_node_whose_primary_network_loses_all_large_packets_holds_up_no_write() {
+    let needs = [needs::NETWORK, &[needs::Need::Fuse]].concat();
+    if !needs::has_all("networks", &needs) {
+        return;
+    }
+    let netns = Netns::new();
+    drop(netns.run("ip", &["link", "set", "lo", "mtu", "1500"]));
+    let mut cluster = Cluster::start_in(Some(netns), &["--no-mount", "--members", "1"]);
+    cluster.must(&["volume", "create", "paired", "--size", "1GiB", "--chunk-size", "64MiB"]);
+    cluster.must(&["attach", "paired"]);
+    let file = cluster.fuse_file("paired");
+    let writer = Writer::start_apart(&file, CHUNKS, CHUNK_BLOCKS);
+    for way in ["daddr", "saddr"] {
+        let node = format!("127.1.1.{}", first_chunk(&cluster).0);
+        cluster.netns().nft(&format!(
+            "table ip ashlar {{ chain cut {{ type filter hook input priority 0; \
+             ip {way} {node} meta length > 1200 drop; }}; }}"
+        ));
+        let enough = writer.count() + 20 * CHUNKS;
+        wait::until("writes to all chunks", WITHIN, || (writer.count() > enough).then_some(()));
+        cluster.netns().nft("flush chain ip ashlar cut");
+        cluster.wait_whole(WITHIN);
+    }
+    let seen = writer.finish();
+    assert_eq!(seen.error, None);
+    writer::assert_there(&file, &seen);
+    cluster.must(&["detach", "paired"]);
+    cluster.stop();
+}
+
 /// The configuration of the first chunk: primary, and the numbers of its other replicas in sync.
 fn first_chunk(cluster: &Cluster) -> (String, Vec<String>) {
     let chunk = cluster.chunks("paired").remove(0);

@@ -6,7 +6,7 @@
 //!            <-- BeatNews: who was heard when, answers, which exceptions are in force --
 //! ```
 //! Rules:
-//! - beats and their answers have connections of their own, which carry nothing else;
+//! - beats and their answers have connections of their own, which carry no data;
 //! - a beat says for how long the sender's data core has not moved, and counts as heard that much
 //!   earlier: a thread that beats does not prove that the node serves;
 //! - an order to stop granting is in force once the beat core has handled it. The data core is told then when the

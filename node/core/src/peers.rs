@@ -20,6 +20,10 @@ use overflow::Overflow;
 /// Unanswered beats in a row after which a network counts as down.
 const BEATS_UNANSWERED_MAX: u32 = 3;
 
+/// A path over which no beat was answered for so long counts as silent, whatever arrives over it: nothing large may get
+/// to the peer. Answers need both directions, so lost packets delay them more than beats.
+const UNANSWERED_SILENT: Duration = Duration::from_secs(3);
+
 /// One network towards one peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Path {
@@ -456,7 +460,10 @@ impl Peers {
     #[must_use]
     pub fn evidence(&self, now: Time, beat: Duration) -> Vec<PeerEvidence> {
         let state = |path: &Path| {
-            let quiet = self.quiet(now, path.heard);
+            let is_deaf =
+                path.answered > Time::ZERO && self.quiet(now, path.answered) >= UNANSWERED_SILENT;
+            let last = if is_deaf { path.heard.min(path.answered) } else { path.heard };
+            let quiet = self.quiet(now, last);
             if path.refused {
                 PathState::Refused
             } else if path.linked && quiet <= beat.saturating_mul(3) {
@@ -486,6 +493,19 @@ fn millis(duration: Duration) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_peer_that_beats_and_answers_none_is_silent_after_three_seconds() {
+        let (beat, node) = (Timing::default().beat, NodeId(2));
+        let process = Process { stores: Vec::new(), start: StartNumber(1) };
+        let mut peers = Peers::default();
+        peers.linked(Time::from_millis(1_000), node, Network::Primary, process);
+        let told = [3_900, 4_000].map(|millis| {
+            peers.heard(Time::from_millis(millis), node, Network::Primary);
+            peers.evidence(Time::from_millis(millis), beat)[0].primary_net
+        });
+        assert_eq!(told, [PathState::Up, PathState::Silent { millis: 3_000 }]);
+    }
 
     #[test]
     fn what_is_wrong_with_a_path_is_told_while_it_is_up() {

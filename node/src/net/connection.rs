@@ -304,6 +304,11 @@ impl Outbound {
         tcp::sent_packets(&self.stream).ok()
     }
 
+    /// Bytes of its largest packets, without their headers.
+    pub(crate) fn segment_bytes(&self) -> Option<u32> {
+        SockRef::from(&*self.stream).tcp_mss().ok()
+    }
+
     /// Queues a frame for the next flush. Returns `true` if it is the first since the last flush.
     ///
     /// # Errors

@@ -12,6 +12,7 @@ pub(crate) mod connection;
 pub(crate) mod dial;
 pub(crate) mod hello;
 pub(crate) mod listen;
+mod padding;
 pub(crate) mod table;
 
 use crate::admission::Admission;

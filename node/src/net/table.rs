@@ -14,6 +14,7 @@ use super::connection::{
     request_bytes,
 };
 use super::dial::Diallers;
+use super::padding::padding;
 use super::{Attachment, ConnectionNumber, DiallerNumber, NetEvent, name};
 use ashlar_env::tcp::SentPackets;
 use ashlar_node_core::{ConnectionId, Endpoint, Input, Process};
@@ -249,6 +250,19 @@ impl ConnectionTable {
             Ok(true) => self.touched.push(to),
             Ok(false) => {}
             Err(error) => self.close_failed(to, &error, inputs),
+        }
+    }
+
+    /// Queues padding on the connections for beats that are meant.
+    pub(crate) fn pad(
+        &mut self,
+        is_meant: impl Fn(NodeId, Network) -> bool,
+        inputs: &mut Vec<Input>,
+    ) {
+        let meant = self.links.iter().filter(|((node, network), _)| is_meant(*node, *network));
+        let padded = meant.filter_map(|(to, link)| Some((*to, padding(link.segment_bytes()?)?)));
+        for ((node, network), message) in padded.collect::<Vec<_>>() {
+            self.send(Endpoint::Peer(node, network), &message, inputs);
         }
     }
 
