@@ -25,6 +25,9 @@ mod sweep;
 /// Most runs that reducing a failing seed may take: a minute at most.
 const SHRINKING_RUNS_MAX: usize = 50;
 
+/// Name of the command and of the scenario that replay April 2011.
+const APRIL: &str = "april-2011";
+
 /// Commands for the simulation.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -52,7 +55,7 @@ pub(crate) enum Command {
         what: SimulationOptions,
     },
     /// Replay the outage of April 2011 in a zone, with and without the protections that AWS named.
-    #[command(name = "april-2011")]
+    #[command(name = APRIL)]
     April(april::Arguments),
     /// List the scenarios.
     Scenarios,
@@ -109,21 +112,40 @@ pub(crate) struct SimulationOptions {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=8))]
     #[arg(conflicts_with = "scenario")]
     stores: u32,
-    /// Run a scenario instead: its name (see `ashlar sim scenarios`), or a `.toml` file.
-    #[arg(long, value_name = "NAME|FILE", value_parser = ashlar_sim::scenario)]
+    /// Run a scenario instead: its name (see `ashlar sim scenarios`), or a `.toml` file. `sim run` also takes
+    /// april-2011, with 100 nodes and 10,000 volumes.
+    #[arg(long, value_name = "NAME|FILE", value_parser = scenario)]
     #[arg(conflicts_with_all = ["faults", "storm", "scene", "depth"])]
-    scenario: Option<&'static Scenario>,
+    scenario: Option<Named>,
     /// Inject only two kinds of faults, within a second and in this order.
     #[arg(long, value_parser = pair, value_name = "KIND,KIND")]
     #[arg(conflicts_with_all = ["faults", "storm", "scenario", "scene"])]
     pair: Option<(FaultKind, FaultKind)>,
 }
 
+/// What `--scenario` names.
+#[derive(Clone, Copy, Debug)]
+enum Named {
+    /// Steps in a file.
+    Steps(&'static Scenario),
+    /// The outage of April 2011, which has a report of its own.
+    April,
+}
+
+fn scenario(text: &str) -> Result<Named, String> {
+    if text == APRIL { Ok(Named::April) } else { ashlar_sim::scenario(text).map(Named::Steps) }
+}
+
 impl SimulationOptions {
+    const fn is_april(self) -> bool {
+        matches!(self.scenario, Some(Named::April))
+    }
+
     /// The options of a run with this seed.
     fn options(self, seed: u64) -> Options {
         match (self.scenario, self.pair) {
-            (Some(scenario), _) => Options::of_scenario(scenario, seed),
+            (Some(Named::Steps(scenario)), _) => Options::of_scenario(scenario, seed),
+            (Some(Named::April), _) => unreachable!("`run` has taken it, or refused"),
             (None, Some(pair)) => Options { stores: self.stores, ..Options::of_pair(pair, seed) },
             (None, None) => {
                 let usual = Options::of_scene(self.scene, seed);
@@ -164,6 +186,14 @@ fn seed_range(text: &str) -> Result<std::ops::Range<u64>, String> {
 pub(crate) fn run(command: &Command, output: &Output) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     match command {
+        Command::Run { seed, seeds: 1, what } if what.is_april() => april::run_large(*seed, output),
+        Command::Run { what, .. } | Command::Sweep { what, .. } | Command::Replay { what, .. }
+            if what.is_april() =>
+        {
+            Err(Failure::new(Kind::Usage, "run april-2011 other than with one seed")
+                .because("it has a command of its own, for any seeds and sizes")
+                .try_next("ashlar sim april-2011 --help"))
+        }
         Command::Run { seed, seeds, what } => {
             let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
             let seeds = *seed..seed.saturating_add(*seeds);

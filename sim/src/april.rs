@@ -13,10 +13,12 @@
 //! | `april/protections.rs` | what becomes of a zone whose protections are off; counts |
 //! | `april/zone.rs` | volumes and their content, before the outage |
 //! | `april/outage.rs` | the steps above, and what is seen each second |
+//! | `april/shared_api.rs` | what the run would have done to the control plane of 2011 |
 //! | `region/april.rs` | the run: this zone beside two others |
 
 mod outage;
 pub(crate) mod protections;
+mod shared_api;
 mod zone;
 
 use crate::control::lines::Lines;
@@ -97,6 +99,8 @@ pub struct April {
     pub cut: Duration,
     /// How long the zone is watched afterwards, unless it recovers earlier.
     pub watched: Duration,
+    /// It is watched for all that time, also if it recovers.
+    pub to_the_end: bool,
     /// Which protections are on.
     pub protections: Protections,
 }
@@ -108,7 +112,17 @@ impl April {
         volumes: 1_000,
         cut: Duration::from_secs(120),
         watched: Duration::from_secs(180),
+        to_the_end: false,
         protections: Protections::ALL,
+    };
+
+    /// The same with 100 nodes and 10,000 volumes, watched for ten minutes afterwards.
+    pub const LARGE: Self = Self {
+        nodes: 100,
+        volumes: 10_000,
+        watched: Duration::from_secs(600),
+        to_the_end: true,
+        ..Self::USUAL
     };
 
     /// When both networks are back.
@@ -124,7 +138,7 @@ impl April {
     /// Whether there is nothing more to see.
     pub(crate) fn is_over(self, seen: &Sample) -> bool {
         let is_whole = seen.stuck == 0 && seen.degraded == 0;
-        is_whole && seen.seconds >= self.healed_at() + WATCHED_AT_LEAST
+        is_whole && !self.to_the_end && seen.seconds >= self.healed_at() + WATCHED_AT_LEAST
     }
 
     /// Volumes that callers have wanted to create by then.
@@ -222,6 +236,32 @@ impl AprilReport {
         seen.copied().unwrap_or_default()
     }
 
+    /// What Ashlar promises with all its protections, and this run has not kept.
+    #[must_use]
+    pub fn missed(&self) -> Vec<String> {
+        let (soon, last) = (self.at(self.healed_at + WATCHED_AT_LEAST), self.at(u64::MAX));
+        let OtherZones { failed, p99_micros_before: before, p99_micros_since: since, .. } =
+            self.other_zones;
+        let promises = [
+            (
+                soon.stuck * 200 > soon.volumes,
+                format!("{} volumes are stuck a minute after healing", soon.stuck),
+            ),
+            (last.stuck > 0, format!("{} volumes are stuck in the end", last.stuck)),
+            (failed > 0, format!("{failed} calls have failed in other zones")),
+            (
+                since * 5 > before * 6,
+                format!("p99 of other zones rose from {before} to {since} µs"),
+            ),
+        ];
+        let is_promised = self.protections == Protections::ALL;
+        promises
+            .into_iter()
+            .filter(|(missed, _)| *missed && is_promised)
+            .map(|(_, what)| what)
+            .collect()
+    }
+
     /// Sum over all volumes of the seconds for which each was stuck.
     #[must_use]
     pub fn stuck_seconds(&self) -> u64 {
@@ -261,6 +301,52 @@ mod tests {
             let percent = promised * 100 / (april.room_bytes() * u64::from(nodes));
             assert_eq!((used + idle + OF_EVERY_ZONE, percent), (volumes, 85));
         }
+    }
+
+    /// A run without protections, with so many stuck volumes and waiting creates of a thousand in each second.
+    pub(super) fn report(seconds: &[(u64, u64)]) -> AprilReport {
+        let sample = |(seconds, &(stuck, creates_waiting))| Sample {
+            seconds,
+            volumes: 1_000,
+            stuck,
+            creates_waiting,
+            ..Sample::default()
+        };
+        AprilReport {
+            seed: 1,
+            nodes: 30,
+            protections: Protections::NONE,
+            shifted_at: 0,
+            cut_at: 0,
+            healed_at: 0,
+            timeline: (0..).zip(seconds).map(sample).collect(),
+            longest_write_millis: 0,
+            crashes: 0,
+            other_zones: OtherZones::default(),
+            broken: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn each_promise_is_judged_if_all_protections_are_on() {
+        let missed = |stuck, end, failed, p99_micros_since| {
+            let other_zones =
+                OtherZones { answered: 9, failed, p99_micros_before: 100, p99_micros_since };
+            let off = AprilReport {
+                other_zones,
+                ..report(&[vec![(stuck, 0); 61], vec![(end, 0)]].concat())
+            };
+            assert_eq!(off.missed(), [""; 0]);
+            AprilReport { protections: Protections::ALL, ..off }.missed().len()
+        };
+        assert_eq!(missed(5, 0, 0, 120), 0);
+        let each = [
+            missed(6, 0, 0, 120),
+            missed(5, 1, 0, 120),
+            missed(5, 0, 1, 120),
+            missed(5, 0, 0, 121),
+        ];
+        assert_eq!(each, [1; 4]);
     }
 
     #[test]

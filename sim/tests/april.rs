@@ -18,8 +18,11 @@ static OFF: LazyLock<AprilReport> = LazyLock::new(|| replay(Protections::NONE));
 
 fn replay(protections: Protections) -> AprilReport {
     let (cut, watched) = (Duration::from_secs(CUT_SECONDS), Duration::from_secs(60));
-    let report =
-        replay_april(1, April { nodes: NODES, volumes: 40, cut, watched, protections }, &|_| {});
+    let report = replay_april(
+        1,
+        April { nodes: NODES, volumes: 40, cut, watched, protections, ..April::USUAL },
+        &|_| {},
+    );
     assert!(report.broken.is_empty(), "{protections:?}: {:?}", report.broken);
     report
 }
@@ -62,6 +65,7 @@ fn f03_what_space_is_left_is_kept_for_replicas_and_healing_starts_no_search() {
 fn f04_nothing_is_stuck_a_minute_after_healing() {
     let later = ON.at(ON.healed_at + 60);
     assert_eq!((later.stuck, later.nodes_down), (0, 0), "{later:?}");
+    assert_eq!(ON.missed(), [""; 0]);
     let (short, long) = (ON.stuck_seconds(), OFF.stuck_seconds());
     assert!(long > short, "stuck for {long} s without protections, for {short} s with them");
     println!("volumes were stuck for {short} s in all, without protections for {long} s");

@@ -29,7 +29,7 @@ pub(crate) struct Arguments {
     seed: u64,
     /// Storage nodes of the zone.
     #[arg(long, default_value_t = April::USUAL.nodes, value_name = "N")]
-    #[arg(value_parser = clap::value_parser!(u32).range(8..=100))]
+    #[arg(value_parser = clap::value_parser!(u32).range(8..=255))]
     nodes: u32,
     /// Volumes of the zone.
     #[arg(long, default_value_t = April::USUAL.volumes, value_name = "N")]
@@ -38,6 +38,10 @@ pub(crate) struct Arguments {
     /// Simulated time for which a third of the nodes is cut off, for example 300s.
     #[arg(long, default_value = "120s", value_parser = super::span)]
     cut: Duration,
+    /// Simulated time for which the zone is watched after healing, 60s at least (default: until it has recovered, at
+    /// most 180s).
+    #[arg(long, value_parser = super::span)]
+    watch: Option<Duration>,
     /// Protections to switch off, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PROTECTION,...")]
     without: Vec<Protection>,
@@ -48,6 +52,10 @@ pub(crate) struct Arguments {
     /// Of these combinations only: all on, each one off, and all off.
     #[arg(long, requires = "compare")]
     one_by_one: bool,
+    /// Of these combinations only the eight of the three protections that AWS named: the search budget goes with the
+    /// backoff.
+    #[arg(long, requires = "compare", conflicts_with = "one_by_one")]
+    three: bool,
     /// Draw the stuck volumes over time into this file.
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
@@ -83,7 +91,9 @@ impl Arguments {
             safe_close: is_on(Protection::SafeClose),
         };
         let (nodes, volumes, cut) = (self.nodes, self.volumes, self.cut);
-        April { nodes, volumes, cut, protections, ..April::USUAL }
+        let (watched, to_the_end) =
+            (self.watch.unwrap_or(April::USUAL.watched), self.watch.is_some());
+        April { nodes, volumes, cut, watched, to_the_end, protections }
     }
 }
 
@@ -100,12 +110,9 @@ pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure>
         write(file, &curves::svg(curves, &moments(report)))
     };
     if let Some(seeds) = &arguments.compare {
-        let runs = compare::run(
-            april,
-            &compare::combinations(april.protections, arguments.one_by_one),
-            seeds,
-            &kept,
-        );
+        let mut combinations = compare::combinations(april.protections, arguments.one_by_one);
+        combinations.retain(|one| !arguments.three || one.search_budget == one.backoff);
+        let runs = compare::run(april, &combinations, seeds, &kept);
         output.show(&compare::CompareView::new(april, seeds, &runs))?;
         drawn(&compare::curves(&runs), runs.first())?;
         return verdict(&runs);
@@ -117,6 +124,18 @@ pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure>
     verdict(&[view.report])
 }
 
+/// `ashlar sim run --scenario april-2011`: a large zone with all protections.
+///
+/// # Errors
+/// If a rule was broken, or a promise not kept.
+pub(super) fn run_large(seed: u64, output: &Output) -> Result<(), Failure> {
+    sweep::name_case_on_panic();
+    let report = begin(seed, April::LARGE);
+    let view = ReplayView { figures: Figures::of(&[&report]), report };
+    output.show(&view)?;
+    verdict(&[view.report])
+}
+
 /// Between two lines of progress.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
@@ -125,9 +144,11 @@ pub(super) fn begin(seed: u64, april: April) -> AprilReport {
     let off = off(april.protections).join(",");
     let without = if off.is_empty() { String::new() } else { format!(" --without {off}") };
     let (nodes, volumes, cut) = (april.nodes, april.volumes, april.cut.as_secs());
+    let watch = april.to_the_end.then(|| format!(" --watch {}s", april.watched.as_secs()));
+    let watch = watch.unwrap_or_default();
     sweep::begin_case(format!(
         "ashlar sim april-2011 --seed {seed} --nodes {nodes} --volumes {volumes} --cut \
-         {cut}s{without}"
+         {cut}s{watch}{without}"
     ));
     // A large zone takes minutes.
     let shown = Cell::new(Instant::now());
@@ -163,9 +184,10 @@ pub(super) const fn on_or_off(on: bool) -> &'static str {
     if on { "on" } else { "off" }
 }
 
-/// Whether no rule was broken.
+/// Whether no rule was broken, and with all protections every promise kept.
 fn verdict(runs: &[AprilReport]) -> Result<(), Failure> {
-    let broken = runs.iter().flat_map(|run| run.broken.iter().map(move |rule| (run.seed, rule)));
+    let rules = |run: &AprilReport| [run.broken.clone(), run.missed()].concat();
+    let broken = runs.iter().flat_map(|run| rules(run).into_iter().map(|rule| (run.seed, rule)));
     let failure = Failure::new(Kind::Error, "a replay of April 2011 violates an invariant");
     match broken.min() {
         Some((seed, rule)) => Err(failure.because(format!("seed {seed}: {rule}"))),
@@ -235,6 +257,8 @@ pub(super) struct Figures {
     pub(super) other_zones_failed: f64,
     /// The slowest hundredth of calls in other zones takes so long, before the outage and since.
     pub(super) other_zones_p99_millis: (f64, f64),
+    /// How often the API of 2011, which all zones shared, would have had no free thread.
+    pub(super) shared_api_outages: f64,
     /// Runs in which a rule was broken, such as an acknowledged write that was lost.
     pub(super) runs_with_a_broken_rule: usize,
 }
@@ -270,6 +294,7 @@ impl Figures {
                 mean(runs, |run| millis(run.other_zones.p99_micros_before)),
                 mean(runs, |run| millis(run.other_zones.p99_micros_since)),
             ),
+            shared_api_outages: mean(runs, |run| as_f64(run.shared_api_outages().len() as u64)),
             runs_with_a_broken_rule: runs.iter().filter(|run| !run.broken.is_empty()).count(),
         }
     }
@@ -347,6 +372,10 @@ impl ReplayView {
         let (before, since) = figures.other_zones_p99_millis;
         let broken: Option<String> =
             report.broken.first().map(|rule| rule.chars().take(200).collect());
+        let outages = report.shared_api_outages().into_iter();
+        let outages: Vec<String> =
+            outages.map(|it| format!("{} to {} s", it.start, it.end)).collect();
+        let outages = if outages.is_empty() { "never".to_owned() } else { outages.join(", ") };
         let rows = [
             ("search budget", is_on(on.search_budget)),
             ("room kept for lost replicas", is_on(on.headroom)),
@@ -368,6 +397,7 @@ impl ReplayView {
             ("nodes crashed", report.crashes.to_string()),
             ("failed calls in other zones", report.other_zones.failed.to_string()),
             ("p99 of calls there", format!("{before:.1} ms before, {since:.1} ms since")),
+            ("the API of 2011 would fail", outages),
             ("broken rules", broken.unwrap_or_else(|| "none: nothing acknowledged is lost".into())),
         ];
         columns(["MEASURE", "VALUE"], rows.map(|(name, value)| [name.to_owned(), value]))

@@ -133,6 +133,7 @@ impl Show for CompareView {
                 format!("{:.0} s", figures.longest_write_seconds),
                 format!("{:.1}", figures.crashes),
                 format!("{:.1}, {before:.1} -> {since:.1} ms", figures.other_zones_failed),
+                format!("{:.1}", figures.shared_api_outages),
                 figures.runs_with_a_broken_rule.to_string(),
             ]
         };
@@ -150,6 +151,7 @@ impl Show for CompareView {
             "WRITE",
             "CRASHES",
             "OTHER ZONES",
+            "API 2011",
             "BROKEN",
         ];
         let Self { seeds, nodes, volumes, cut_seconds, .. } = self;

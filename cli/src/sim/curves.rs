@@ -1,12 +1,20 @@
-//! Draws parts of a whole over time as SVG: a curve for each case, with a legend and marked moments.
+//! Draws stuck volumes over time as SVG: what AWS published, and beside it a curve for each case, with a legend and
+//! marked moments.
 
-/// Size of the drawing, and of the plot in it.
-const WIDTH: f64 = 960.0;
+/// Size of the drawing, and of the two plots in it.
+const WIDTH: f64 = 1_280.0;
 const HEIGHT: f64 = 460.0;
-const LEFT: f64 = 60.0;
-const RIGHT: f64 = 700.0;
+const THEN_LEFT: f64 = 60.0;
+const THEN_RIGHT: f64 = 310.0;
+const LEFT: f64 = 360.0;
+const RIGHT: f64 = 1_000.0;
 const TOP: f64 = 40.0;
 const BOTTOM: f64 = 420.0;
+
+/// Hours since 00:47 on 21 April 2011, and the percent of the zone's volumes that were stuck then
+/// (<https://aws.amazon.com/message/65648/>). At 25 hours AWS began to add capacity.
+const THEN: [(f64, f64); 5] = [(0.0, 0.0), (11.3, 13.0), (25.2, 13.0), (35.7, 2.2), (83.7, 1.04)];
+const THEN_HOURS: f64 = 96.0;
 
 /// Colours of the curves, in order; the next curves have them again, with other dashes.
 const COLOURS: [&str; 8] =
@@ -14,7 +22,7 @@ const COLOURS: [&str; 8] =
 /// Dashes and gaps of the curves.
 const DASHES: [&str; 2] = ["none", "6 3"];
 /// Upper ends of the scale, in percent.
-const TOPS: [f64; 5] = [5.0, 10.0, 25.0, 50.0, 100.0];
+const TOPS: [f64; 3] = [25.0, 50.0, 100.0];
 /// Seconds between two marks of the time, and most marks.
 const MARK_SECONDS: [f64; 6] = [10.0, 30.0, 60.0, 120.0, 300.0, 600.0];
 const MARKS_MAX: f64 = 12.0;
@@ -32,6 +40,7 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
     let last = |curve: &Curve| seconds().zip(&curve.values).last().map_or(0.0, |(at, _)| at);
     let end = curves.iter().map(last).fold(1.0, f64::max);
     let most = curves.iter().flat_map(|curve| &curve.values).copied().fold(0.0, f64::max);
+    let most = THEN.iter().map(|(_, percent)| *percent).fold(most, f64::max);
     let top = TOPS.into_iter().find(|top| *top >= most).unwrap_or(100.0);
     let x = |second: f64| LEFT + (RIGHT - LEFT) * second / end;
     let y = |percent: f64| BOTTOM - (BOTTOM - TOP) * (percent / top).clamp(0.0, 1.0);
@@ -44,8 +53,10 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
     for share in [0.0, 0.5, 1.0] {
         let percent = top * share;
         drawing.push_str(&line((LEFT, y(percent)), (RIGHT, y(percent)), "#ddd"));
-        drawing.push_str(&text(LEFT - 6.0, y(percent) + 4.0, "end", &format!("{percent} %")));
+        drawing.push_str(&line((THEN_LEFT, y(percent)), (THEN_RIGHT, y(percent)), "#ddd"));
+        drawing.push_str(&text(THEN_LEFT - 6.0, y(percent) + 4.0, "end", &format!("{percent} %")));
     }
+    drawing.push_str(&published(y));
     let step = MARK_SECONDS.into_iter().find(|step| end / step <= MARKS_MAX).unwrap_or(end);
     for second in seconds().map(|mark| mark * step).take_while(|second| *second <= end) {
         drawing.push_str(&text(x(second), HEIGHT - 20.0, "middle", &format!("{second} s")));
@@ -68,6 +79,21 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
         drawing.push_str(&text(RIGHT + 40.0, row + 4.0, "start", &curve.name));
     }
     drawing.push_str("</svg>\n");
+    drawing
+}
+
+/// The plot of 2011, on the same scale of percent.
+fn published(y: impl Fn(f64) -> f64) -> String {
+    let x = |hours: f64| THEN_LEFT + (THEN_RIGHT - THEN_LEFT) * hours / THEN_HOURS;
+    let points = THEN.map(|(hours, percent)| format!("{:.1},{:.1}", x(hours), y(percent)));
+    let mut drawing = polyline(&points.join(" "), ("#000", "none"));
+    drawing.push_str(&text(THEN_LEFT, TOP - 8.0, "start", "April 2011, as AWS published it"));
+    for hours in [0.0, 24.0, 48.0, 72.0, THEN_HOURS] {
+        drawing.push_str(&text(x(hours), HEIGHT - 20.0, "middle", &format!("{hours} h")));
+    }
+    for (hours, percent) in THEN.into_iter().skip(2) {
+        drawing.push_str(&text(x(hours) + 4.0, y(percent) - 5.0, "start", &format!("{percent} %")));
+    }
     drawing
 }
 
@@ -100,9 +126,9 @@ mod tests {
             |name: &str, values: [f64; 3]| Curve { name: name.into(), values: values.into() };
         let curves = [curve("one", [0.0, 20.0, 0.0]), curve("other", [25.0, 500.0, 1.0])];
         let drawing = svg(&curves, &[(1, "cut off")]);
-        assert!(drawing.contains("points=\"60.0,420.0 380.0,344.0 700.0,420.0\""), "{drawing}");
-        assert!(drawing.contains("60.0,325.0 380.0,40.0 "), "{drawing}");
-        for wanted in ["one</text>", "other</text>", "cut off</text>", "100 %</text>"] {
+        assert!(drawing.contains("points=\"360.0,420.0 680.0,344.0 1000.0,420.0\""), "{drawing}");
+        assert!(drawing.contains("360.0,325.0 680.0,40.0 "), "{drawing}");
+        for wanted in ["one</text>", "other</text>", "cut off</text>", "100 %</text>", ">13 %<"] {
             assert!(drawing.contains(wanted), "{wanted}: {drawing}");
         }
         assert!(svg(&[], &[]).ends_with("</svg>\n"));

@@ -33,8 +33,9 @@ impl Kept {
         let April { nodes, volumes, cut, .. } = april;
         let without: Vec<String> =
             off(april.protections).iter().map(|off| format!("-no-{off}")).collect();
-        let name =
-            format!("{nodes}-{volumes}-{}s-seed-{seed}{}.json", cut.as_secs(), without.concat());
+        let watch = april.to_the_end.then(|| format!("-{}s", april.watched.as_secs()));
+        let (cut, watch, without) = (cut.as_secs(), watch.unwrap_or_default(), without.concat());
+        let name = format!("{nodes}-{volumes}-{cut}s{watch}-seed-{seed}{without}.json");
         let file = folder.join(name);
         if let Some(report) =
             fs::read(&file).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok())
