@@ -16,6 +16,8 @@ set -eu
 : "${ASHLAR_ZONES:=a}" "${ASHLAR_MEMBERS:=1 2 3}" "${ASHLAR_DATA:=/var/lib/ashlar}"
 : "${ASHLAR_PRIMARY:=10.71}" "${ASHLAR_REPLICATION:=10.72}"
 readonly PORT=7100 NODE_PORT=7000
+# Is there if the part has a disk of its own (`ashlar dev compose --disks`).
+readonly DISK=/disk
 
 zone_number() {
   case "$1" in
@@ -50,7 +52,11 @@ config_of_member() {
   z="$(zone_number "$zone")"
   echo "zone = \"$zone\""
   echo "member = $number"
-  echo "data_dir = \"$ASHLAR_DATA/$zone-member-$number\""
+  if [ -d "$DISK" ]; then
+    echo "data_dir = \"$DISK/store\""
+  else
+    echo "data_dir = \"$ASHLAR_DATA/$zone-member-$number\""
+  fi
   echo "listen = \"$ASHLAR_PRIMARY.$z.$((100 + number)):$PORT\""
   # Once all members were up, one with an empty folder has lost something and must not vote.
   if [ ! -e "$ASHLAR_DATA/$zone-formed" ]; then echo "bootstrap = true"; fi
@@ -73,6 +79,36 @@ config_of_node() {
   echo "control = [$(members_of "$zone" '"http://' '", ')]"
   echo "capacity_bytes = ${ASHLAR_CAPACITY:-17179869184}"
   echo "journal_bytes = 67108864"
+  if [ -d "$DISK" ]; then
+    echo "stores = [\"$DISK/store\"]"
+    # `ashlar chaos` may damage the disk, and waits for the repair.
+    echo "scrub_cycle_seconds = 20"
+  fi
+}
+
+refuse() {
+  echo "$1" >&2
+  exit 1
+}
+
+# A part must not begin anew in an empty folder while its data is elsewhere. Takes its name.
+check_place() {
+  local folder="$ASHLAR_DATA/$1" again='use the file that it ran with, or begin anew: docker-compose down -v'
+  if [ ! -d "$DISK" ]; then
+    [ ! -e "$folder.disk" ] || refuse "$1 has its data on a disk of its own; $again"
+  elif [ ! -d "$DISK/store" ]; then
+    refuse "the disk of $1 is not mounted on the host: run 'ashlar dev compose --disks' again"
+  elif [ ! -e "$folder.disk" ]; then
+    [ ! -e "$folder" ] || refuse "$1 has data that is not on its new disk; $again"
+    : >"$folder.disk"
+  fi
+}
+
+# Becomes the member or the node.
+run_part() {
+  # A clock of its own (`ashlar dev compose --clocks`). Not for health checks: each would leave files in memory.
+  if [ -n "${ASHLAR_PRELOAD:-}" ]; then export LD_PRELOAD="$ASHLAR_PRELOAD"; fi
+  exec ashlar "$1" run --config /run/ashlar.toml
 }
 
 # Health needs to know which part this container is.
@@ -110,13 +146,17 @@ mkdir -p /run "$ASHLAR_DATA" /etc/ashlar
 case "${1:-}" in
   member)
     note_part "$@"
+    check_place "$2-member-$3"
     config_of_member "$2" "$3" >/run/ashlar.toml
-    exec ashlar controlplane run --config /run/ashlar.toml
+    run_part controlplane
     ;;
   node)
     note_part "$@"
+    check_place "$2-node-$3"
     config_of_node "$2" "$3" >/run/ashlar.toml
-    exec ashlar node run --config /run/ashlar.toml
+    # A start with many replicas is faster with huge pages (docs/install.md).
+    export GLIBC_TUNABLES=glibc.malloc.hugetlb=1
+    run_part node
     ;;
   client)
     note_part client

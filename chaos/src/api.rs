@@ -1,6 +1,6 @@
 //! Calls to a zone's control plane: its state, and the volume of a run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
@@ -65,6 +65,8 @@ pub(crate) struct Api {
     zone: String,
     endpoints: Vec<String>,
     client: ControlPlaneClient,
+    /// Numbers of the members that took part whenever the zone was found whole.
+    members: BTreeSet<u64>,
 }
 
 impl Api {
@@ -78,7 +80,7 @@ impl Api {
         let members = members.context("use an address")?;
         anyhow::ensure!(!members.is_empty(), "no member of zone {zone} has an address");
         let client = ControlPlaneClient::new(members, || SeededDice::system().next_u64());
-        Ok(Self { zone: zone.to_owned(), endpoints, client })
+        Ok(Self { zone: zone.to_owned(), endpoints, client, members: BTreeSet::new() })
     }
 
     /// Addresses of the members.
@@ -135,15 +137,17 @@ impl Api {
         answer.await.map_err(explain)
     }
 
-    /// Waits until every node is up and every chunk has all its replicas, for as long as `steady`
-    /// without a break. Returns the moment since when that is so, or `None` after `within`.
+    /// Waits until every node is up, every chunk has all its replicas, and the members take part that did when this was
+    /// last found, for as long as `steady` without a break. Returns the moment since when that is so, or `None` after
+    /// `within`.
     pub(crate) async fn whole(&mut self, within: Duration, steady: Duration) -> Option<Instant> {
         let deadline = Instant::now() + within;
         let mut since = None;
         while since.is_some() || Instant::now() < deadline {
             let asked = Instant::now();
             // A zone without a leader gives no status, and is not whole.
-            let is_whole = self.status(ANSWER_WITHIN).await.is_ok_and(|status| is_whole(&status));
+            let status = self.status(ANSWER_WITHIN).await.ok().filter(is_whole);
+            let is_whole = status.is_some_and(|status| note_members(&mut self.members, &status));
             since = is_whole.then(|| since.unwrap_or(asked));
             if since.is_some_and(|since| since.elapsed() >= steady) {
                 return since;
@@ -295,6 +299,14 @@ fn is_whole(status: &v1::GetStatusResponse) -> bool {
     all_up && status.leader != 0 && chunks.whole == chunks.total
 }
 
+/// Adds the members that take part now to those that did. Returns whether all of these do that are still members.
+fn note_members(known: &mut BTreeSet<u64>, status: &v1::GetStatusResponse) -> bool {
+    let takes_part =
+        |member: &&v1::Member| (member.leader || member.reachable) && member.forgetful.is_empty();
+    known.extend(status.members.iter().filter(takes_part).map(|member| member.id));
+    status.members.iter().all(|member| takes_part(&member) || !known.contains(&member.id))
+}
+
 /// Whether another member, or the same one later, may answer what this one did not.
 fn may_answer_elsewhere(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
@@ -326,6 +338,25 @@ mod tests {
         assert!(!may_answer_elsewhere(&status), "a member has said so");
         status.set_source(Arc::new(std::io::Error::other("the connection has ended")));
         assert!(may_answer_elsewhere(&status));
+    }
+
+    #[test]
+    fn a_member_that_is_away_or_has_lost_entries_takes_no_part() {
+        let member = |id, reachable, lost: &str| v1::Member {
+            id,
+            reachable,
+            forgetful: lost.to_owned(),
+            ..Default::default()
+        };
+        let members =
+            vec![member(1, true, ""), member(2, false, ""), member(3, true, "lost entries")];
+        let status = v1::GetStatusResponse { members, ..Default::default() };
+        assert_eq!(
+            [1, 2, 3].map(|id| note_members(&mut [id].into(), &status)),
+            [true, false, false]
+        );
+        let mut known = BTreeSet::new();
+        assert!(note_members(&mut known, &status) && known == [1].into());
     }
 
     #[test]

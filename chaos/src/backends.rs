@@ -51,7 +51,7 @@ impl fmt::Display for Kind {
 /// What processes must have for some faults. `ashlar dev` gives them disks and clocks when asked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Equipment {
-    /// A disk for each node.
+    /// A disk for each process.
     Disks,
     /// A wall clock for each process.
     Clocks,
@@ -62,14 +62,6 @@ pub enum Equipment {
 impl Equipment {
     /// All of it.
     pub(crate) const ALL: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
-
-    /// Whether processes with this role can have it.
-    fn is_for(self, role: &Role) -> bool {
-        match self {
-            Self::Disks => matches!(role, Role::Node(_)),
-            Self::Clocks | Self::Access => true,
-        }
-    }
 }
 
 impl fmt::Display for Equipment {
@@ -179,13 +171,12 @@ impl Region {
         in_zone.filter(|process| matches!(process.role, Role::Node(_)))
     }
 
-    /// Checks that all processes of a zone that can have this have it, and that it can be hurt.
+    /// Checks that all processes of a zone have this, and that it can be hurt.
     ///
     /// # Errors
     /// What is missing.
     pub fn check(&self, zone: &str, equipment: Equipment) -> anyhow::Result<()> {
-        let processes = self.processes.iter().filter(|process| process.zone == zone);
-        let mut meant = processes.filter(|process| equipment.is_for(&process.role));
+        let mut meant = self.processes.iter().filter(|process| process.zone == zone);
         meant.try_for_each(|process| self.backend.check(&process.name, equipment))
     }
 

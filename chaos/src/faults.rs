@@ -16,7 +16,7 @@ use crate::undo::UndoFile;
 mod injury;
 mod jump;
 
-pub use injury::{DiskFault, Fault, Injury, Network, Resource, Way};
+pub use injury::{DiskFault, Fault, Injury, Network, Packets, Resource, Way};
 pub use jump::Jump;
 
 /// Time for a fault to take effect: an orderly stop in a container may take 20 s.

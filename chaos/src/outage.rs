@@ -26,7 +26,7 @@ mod compared;
 mod copies;
 mod fill;
 mod load;
-mod looks;
+pub(crate) mod looks;
 mod report;
 mod verdict;
 

@@ -129,6 +129,12 @@ th,td{text-align:left;padding:.3rem .8rem .3rem 0;border-bottom:1px solid #ddd;v
 .pass{color:#176c2f;font-weight:600}.fail{color:#b3261e;font-weight:600}svg{width:100%;height:auto}";
 
 impl Report {
+    /// Adds a check to the verdict.
+    pub(crate) fn add(&mut self, check: Check) {
+        self.passed &= check.passed;
+        self.checks.push(check);
+    }
+
     /// The report as one HTML page, with its plots.
     #[must_use]
     pub fn html(&self) -> String {

@@ -17,6 +17,7 @@ use crate::backends::{Equipment, Kind, Region};
 use crate::clean::undo_all;
 use crate::faults::{Faults, blocking};
 use crate::neighbours::Neighbours;
+use crate::outage::looks::{Looks, searches};
 use crate::plan::{Plan, new_seed};
 use crate::record::{Load, Shared};
 use crate::replicas::{equal_after_load, not_compared};
@@ -35,6 +36,9 @@ const WHOLE_BEFORE: Duration = Duration::from_secs(60);
 
 /// Time for the last requests of the load, and for the detach call.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
+
+/// Most searches of a node for places in a minute, and one more for each chunk of the zone.
+const SEARCHES_MAX: u32 = 60;
 
 /// Interval between reports of the load.
 const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
@@ -235,9 +239,7 @@ fn concluded(
 ) -> Result<Report, RunError> {
     match (outcome, undone) {
         (Ok(mut report), undone) => {
-            let check = verdict::undone(&undone);
-            report.passed &= check.passed;
-            report.checks.push(check);
+            report.add(verdict::undone(&undone));
             Ok(report)
         }
         (Err(_), Err(error)) => Err(RunError::Left(error)),
@@ -407,6 +409,8 @@ impl Run<'_> {
         let idle = self.reader(&api, &id).await?;
         let neighbours = self.neighbours();
         let mut workload = Workload::start(volume, idle, self.options.at_least, self.seed);
+        let observer = Api::new(self.place.zone, api.endpoints().to_vec())?;
+        let looks = Looks::start(observer, workload.shared(), Vec::new());
         let began = Instant::now();
         let mut storm = self.storm(api, workload.shared(), id, began);
         let work = async {
@@ -442,7 +446,11 @@ impl Run<'_> {
         }
         let evidence =
             Evidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
-        Ok(self.report(evidence, began, lasted))
+        let mut report = self.report(evidence, began, lasted);
+        let seen = looks.seen();
+        let chunks = seen.first().map_or(0, |first| first.chunks);
+        report.add(searches(&seen, SEARCHES_MAX.saturating_add(chunks)));
+        Ok(report)
     }
 
     pub(crate) fn report(&self, evidence: Evidence, began: Instant, lasted: Duration) -> Report {

@@ -255,15 +255,17 @@ mod tests {
     }
 
     #[test]
-    fn disks_are_those_of_nodes_and_never_stand_still_for_long() {
+    fn logs_of_members_are_not_damaged_and_disks_never_stand_still_for_long() {
         let step = |fault: &str, of: &str, lasts: &str| {
             read(&format!("[[step]]\nfault = \"{fault}\"\nof = \"{of}\"\nfor = \"{lasts}\""))
         };
-        for fault in ["disk-stall", "disk-full", "disk-error", "power-cut", "flip-bits"] {
-            let scenario = step(fault, "primary", "60s").unwrap();
-            assert_eq!(scenario.backends(), [Kind::Netns, Kind::Processes]);
-            assert_eq!(scenario.needs(), [Equipment::Disks]);
-            assert!(step(fault, "leader", "1s").unwrap_err().contains("disks of nodes"));
+        for fault in ["disk-stall", "disk-full", "disk-error", "power-cut"] {
+            let scenario = step(fault, "leader", "60s").unwrap();
+            assert_eq!((scenario.needs(), scenario.backends().len()), (vec![Equipment::Disks], 3));
+        }
+        for fault in ["flip-bits", "disk-replace", "disk-swap"] {
+            assert_eq!(step(fault, "primary", "1s").unwrap().needs(), [Equipment::Disks]);
+            assert!(step(fault, "leader", "1s").unwrap_err().contains("needs an operator"));
         }
         assert!(step("disk-stall", "primary", "61s").unwrap_err().contains("60s at most"));
         assert!(step("kill", "primary", "61s").unwrap().needs().is_empty());
@@ -275,7 +277,6 @@ mod tests {
             |rest: &str| read(&format!("[[step]]\nof = \"leader\"\nfor = \"1s\"\nfault = {rest}"));
         let scenario = step("\"clock-jump\"\nby = \"-10y\"").unwrap();
         assert_eq!(scenario.needs(), [Equipment::Clocks]);
-        assert_eq!(scenario.backends(), [Kind::Netns, Kind::Processes]);
         for (wrong, word) in [
             ("\"clock-jump\"", "needs it"),
             ("\"clock-jump\"\nby = \"10y\"", "is no jump of a clock"),
@@ -294,13 +295,16 @@ mod tests {
         let slow = "fault = \"rate\"\nmbit = 10\nway = \"in\"";
         let late = "fault = \"delay\"\nmillis = 40";
         let overtaken = "fault = \"delay\"\nmillis = 40\npercent = 20";
-        for good in ["fault = \"loss\"\npercent = 30", slow, late, overtaken] {
+        let apart = "fault = \"loss\"\npercent = 100\nwith = \"secondary\"";
+        for good in ["fault = \"loss\"\npercent = 30", slow, late, overtaken, apart] {
             assert_eq!(step(good).unwrap().backends(), [Kind::Compose, Kind::Netns], "{good}");
         }
         for (wrong, word) in [
             ("fault = \"loss\"", "`percent`"),
             ("fault = \"loss\"\npercent = 100", "at most 99"),
             ("fault = \"loss\"\npercent = 10\nmbit = 1", "`mbit` belongs to `rate`"),
+            ("fault = \"loss\"\npercent = 9\nwith = \"nodes\"", "one process"),
+            ("fault = \"cut\"\nabove = 900", "belong to `loss`"),
             ("fault = \"rate\"", "`mbit`"),
             ("fault = \"rate\"\nmbit = 0", "at least 1"),
             ("fault = \"rate\"\nmbit = 1\npercent = 10", "belongs to `loss` and `delay`"),

@@ -4,22 +4,24 @@
 //! use: a run whose faults miss shows nothing, and fails.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_proto::v1;
 use tokio::time::{sleep, sleep_until};
 
 use crate::api::{Api, Holders};
 use crate::backends::{Process, Region, Role};
-use crate::faults::{Fault, Faults, Injected, Injury, Network, Resource, blocking};
+use crate::faults::{Faults, Injected, Injury, blocking};
 use crate::record::Shared;
 use crate::report::Strike;
 use crate::run::Notice;
 use crate::scenario::{Part, Scenario, Step, Target, Verb};
+
+mod injuries;
+
+use injuries::injuries;
 
 /// Time for a zone to have a process with the wanted role, such as a leader.
 const AIM_WITHIN: Duration = Duration::from_secs(20);
@@ -108,8 +110,8 @@ impl Storm<'_> {
         }
     }
 
-    /// Time from now until every chunk has had all its replicas for a while; `None` if that takes
-    /// longer than the scenario allows.
+    /// Time from now until every chunk has had all its replicas for a while, and the members take part
+    /// again; `None` if that takes longer than the scenario allows.
     pub(crate) async fn whole_after(&mut self) -> Option<Duration> {
         let healed = Instant::now();
         let since = self.api.whole(self.scenario.whole_within, STEADY).await?;
@@ -117,25 +119,8 @@ impl Storm<'_> {
     }
 
     async fn wait_whole(&mut self) -> anyhow::Result<()> {
-        ensure!(self.whole_after().await.is_some(), "replicas are still missing after healing");
-        if self.is_drill { self.members_back().await } else { Ok(()) }
-    }
-
-    /// Waits until the members of the drill are back. A large zone keeps one busy for a while when it starts.
-    async fn members_back(&mut self) -> anyhow::Result<()> {
-        let (region, zone) = (self.region, self.zone);
-        let is_struck = |one: &Process, id: u64| {
-            one.zone == zone && matches!(one.role, Role::Member { id: struck, .. } if struck == id)
-        };
-        let is_back = |member: &v1::Member| {
-            let may_be_away = !region.processes.iter().any(|one| is_struck(one, member.id));
-            member.leader || member.reachable || may_be_away
-        };
-        let deadline = Instant::now() + self.scenario.whole_within;
-        while !self.api.look().await.is_ok_and(|status| status.members.iter().all(is_back)) {
-            ensure!(Instant::now() < deadline, "a member is still away after healing");
-            sleep(AIM_INTERVAL).await;
-        }
+        let is_whole = self.whole_after().await.is_some();
+        ensure!(is_whole, "replicas or members are still missing after healing");
         Ok(())
     }
 
@@ -184,8 +169,12 @@ impl Storm<'_> {
                 }
             };
             found.push(StruckTarget { at, step: number, of: step.of, targets: targets.clone() });
-            for target in &targets {
-                let mut hit = self.hit(number, step, target).await;
+            let peer = match step.with {
+                Some(with) => self.find(with, &mut open).await?.pop(),
+                None => None,
+            };
+            for target in targets.iter().filter(|target| Some(*target) != peer.as_ref()) {
+                let mut hit = self.hit(number, step, target, peer.as_ref()).await;
                 if step.one_by_one {
                     self.heal(&mut hit, None).await;
                     self.next_when_whole(&mut open).await?;
@@ -240,8 +229,14 @@ impl Storm<'_> {
     }
 
     /// Injects the fault of a step, which has this position in the file, into a process.
-    async fn hit(&mut self, number: usize, step: &Step, target: &Process) -> Vec<Open> {
-        let injuries = injuries(step, target);
+    async fn hit(
+        &mut self,
+        number: usize,
+        step: &Step,
+        target: &Process,
+        peer: Option<&Process>,
+    ) -> Vec<Open> {
+        let injuries = injuries(step, target, peer);
         if injuries.is_empty() {
             let fault = format!("{} {}", step.fault, target.name);
             self.record(fault, step, Some("it has no such network".to_owned()));
@@ -254,11 +249,11 @@ impl Storm<'_> {
             let outcome = blocking(move || strike_verified(&faults, injury)).await;
             let problem = match outcome {
                 Ok(injected) => {
-                    if step.fault == Verb::DiskFull {
+                    let is_of_node = matches!(target.role, Role::Node(_));
+                    if step.fault == Verb::DiskFull && is_of_node {
                         self.load.lock().needs_room = true;
                     }
                     let until = Instant::now() + step.lasts;
-                    let is_of_node = matches!(target.role, Role::Node(_));
                     open.push(Open { until, step: number, strike, is_of_node, injected });
                     // All tasks of the load may have paused when this process stood still for a moment.
                     let in_use = in_use || self.load.is_active();
@@ -344,8 +339,9 @@ fn find_in(
         let found = processes.iter().copied();
         found.filter(|one| is_meant(target, &one.role, holders, leader)).cloned().collect()
     };
-    let has = |holders: &Holders, step: &&Step| !find(step.of, holders).is_empty();
-    chunks.sort_by_key(|holders| Reverse(steps.iter().filter(|step| has(holders, step)).count()));
+    let roles = || steps.iter().flat_map(|step| std::iter::once(step.of).chain(step.with));
+    let had = |holders: &Holders| roles().filter(|role| !find(*role, holders).is_empty()).count();
+    chunks.sort_by_key(|holders| Reverse(had(holders)));
     let mut found = chunks.iter().map(|holders| find(target, holders));
     found.find(|found| !found.is_empty()).unwrap_or_default()
 }
@@ -371,44 +367,6 @@ fn is_meant(target: Target, role: &Role, holders: &Holders, leader: u64) -> bool
     }
 }
 
-/// What a step does to a process: what hurts both networks is two faults.
-fn injuries(step: &Step, target: &Process) -> Vec<Injury> {
-    let injury = |fault| Injury { process: target.name.clone(), fault };
-    // What it had before is known when the fault strikes.
-    let limit = |resource| vec![injury(Fault::Limit { resource, before: None })];
-    match step.fault {
-        Verb::Kill => vec![injury(Fault::Kill)],
-        // A restart is a stop that ends at once.
-        Verb::Stop | Verb::Restart => vec![injury(Fault::Stop)],
-        Verb::Pause => vec![injury(Fault::Pause)],
-        Verb::NoDescriptors => limit(Resource::Descriptors),
-        Verb::NoMemory => limit(Resource::Memory),
-        Verb::ClockJump => vec![injury(Fault::Clock(step.by.unwrap_or_default()))],
-        Verb::DiskStall
-        | Verb::DiskFull
-        | Verb::DiskError
-        | Verb::PowerCut
-        | Verb::FlipBits
-        | Verb::DiskReplace => {
-            step.fault.disk_fault().map(|fault| injury(Fault::Disk(fault))).into_iter().collect()
-        }
-        Verb::Cut | Verb::Loss | Verb::Rate | Verb::Delay => {
-            let is_meant = |network| step.network.is_some_and(|meant| meant.include(network));
-            let links = target.links.iter().filter(|(network, _)| is_meant(*network));
-            let way = step.way.unwrap_or_default();
-            let percent = step.percent.unwrap_or(100);
-            let (mbit, millis) = (step.mbit.unwrap_or_default(), step.millis.unwrap_or_default());
-            let fault = |&(network, address): &(Network, IpAddr)| match step.fault {
-                Verb::Loss => Fault::Loss { network, way, percent },
-                Verb::Rate => Fault::Rate { network, way, mbit },
-                Verb::Delay => Fault::Delay { network, millis, percent },
-                _ => Fault::Cut { network, way, address },
-            };
-            links.map(fault).map(injury).collect()
-        }
-    }
-}
-
 /// Injects a fault, and waits until it has taken effect.
 fn strike_verified(faults: &Arc<Faults>, injury: Injury) -> anyhow::Result<Injected> {
     let injected = faults.inject(injury)?;
@@ -421,17 +379,11 @@ mod tests {
     use super::*;
     use crate::backends::Kind;
     use crate::backends::fake::Fake;
-    use crate::faults::Way;
     use crate::undo::UndoFile;
     use std::cell::Cell;
     use std::collections::BTreeMap;
     use std::net::TcpListener;
     use tokio::sync::Notify;
-
-    fn step(text: &str) -> Step {
-        let text = format!("about = \"x\"\nstall-max = \"1s\"\n[[step]]\nfor = \"1s\"\n{text}");
-        Scenario::parse("x", &text).unwrap().steps.remove(0)
-    }
 
     /// Carries out steps against a node 1 and a control plane that never answers, until so many faults
     /// were healed in time; returns the strikes.
@@ -521,31 +473,6 @@ mod tests {
             let struck: Vec<&str> = struck.iter().map(|strike| strike.fault.as_str()).collect();
             assert_eq!(struck, ["kill node-1", second]);
         }
-    }
-
-    #[test]
-    fn a_cut_of_both_networks_is_a_fault_for_each_that_the_process_has() {
-        let address = "10.1.1.1".parse().unwrap();
-        let mut node = Process {
-            name: "node-1".to_owned(),
-            zone: "a".to_owned(),
-            role: Role::Node(1),
-            links: vec![(Network::Primary, address), (Network::Replication, address)],
-        };
-        let both = step("fault = \"cut\"\nof = \"primary\"\nnetwork = \"both\"");
-        assert_eq!(injuries(&both, &node).len(), 2);
-        let one =
-            step("fault = \"cut\"\nof = \"primary\"\nnetwork = \"replication\"\nway = \"in\"");
-        let fault = Fault::Cut { network: Network::Replication, way: Way::In, address };
-        assert_eq!(injuries(&one, &node), [Injury { process: "node-1".to_owned(), fault }]);
-        let loss = step("fault = \"loss\"\npercent = 9\nof = \"primary\"\nnetwork = \"primary\"");
-        let fault = Fault::Loss { network: Network::Primary, way: Way::Both, percent: 9 };
-        assert_eq!(injuries(&loss, &node), [Injury { process: "node-1".to_owned(), fault }]);
-        let late = step("fault = \"delay\"\nmillis = 40\nof = \"primary\"\nnetwork = \"primary\"");
-        let fault = Fault::Delay { network: Network::Primary, millis: 40, percent: 100 };
-        assert_eq!(injuries(&late, &node), [Injury { process: "node-1".to_owned(), fault }]);
-        node.links.clear();
-        assert!(injuries(&both, &node).is_empty());
     }
 
     #[test]

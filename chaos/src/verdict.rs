@@ -72,12 +72,12 @@ pub(crate) fn judge(
         Check {
             name: "whole-again",
             promise: format!(
-                "every chunk has all replicas {} after healing",
+                "all replicas and members are back {} after healing",
                 seconds(whole_within)
             ),
             passed: evidence.whole_after.is_some(),
             found: evidence.whole_after.map_or_else(
-                || "replicas are still missing".to_owned(),
+                || "some are still missing".to_owned(),
                 |after| format!("after {}", seconds(after)),
             ),
         },

@@ -257,6 +257,13 @@ impl Place {
                 failed(Kind::Conflict).try_next(format!("ashlar chaos clean --dir {dir}"))
             }
             RunError::Unsupported { .. } => failed(Kind::Usage),
+            RunError::Unequipped { equipment: Equipment::Disks | Equipment::Clocks, .. }
+                if self.backend == Backend::Compose =>
+            {
+                failed(Kind::Usage).try_next(
+                    "as root, use containers of the file that `ashlar dev compose --disks --clocks` writes",
+                )
+            }
             RunError::Unequipped { equipment: Equipment::Disks, .. } => failed(Kind::Usage)
                 .try_next("as root, `ashlar dev --disks --dir FOLDER`, and the same --dir here"),
             RunError::Unequipped { equipment: Equipment::Clocks, .. } => {

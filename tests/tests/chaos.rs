@@ -335,12 +335,13 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
         step("1s", "disk-stall", "primary"),
         step("5s", "disk-full", "secondary"),
         step("9s", "disk-error", "primary"),
+        step("15s", "power-cut", "members"),
         step("15s", "power-cut", "nodes"),
     ];
     let file = scenario(&cluster, &steps.concat());
     let (code, report) = run(&cluster, &["--file", &file]);
     assert_eq!((code, failed(&report)), (0, Vec::new()), "{report:#}");
-    assert_eq!(report["faults"].as_array().unwrap().len(), 3 + 4);
+    assert_eq!(report["faults"].as_array().unwrap().len(), 3 + 1 + 4);
     assert_nothing_is_left(&cluster);
     cluster.stop();
     let content = cluster.folder().join("data/node-1/store/data");
@@ -349,6 +350,49 @@ fn disks_stall_are_full_fail_and_lose_power_and_the_next_start_finds_them_whole(
     assert!(content.exists());
     cluster.wait_whole(WITHIN);
     cluster.stop();
+}
+
+#[test]
+fn a_node_refuses_the_disk_of_another_one_and_an_empty_one_is_filled() {
+    if !needs::has_all("chaos", DISKS) {
+        return;
+    }
+    let mut cluster = Cluster::start(&["--disks", "--members", "1", "--no-mount"]);
+    let step = |at: &str, fault: &str| {
+        format!(
+            "[[step]]\nat = \"{at}\"\nfault = \"{fault}\"\nof = \"node:1\"\nfor = \"1s\"\none-by-one = true\n"
+        )
+    };
+    let file = scenario(&cluster, &[step("1s", "disk-swap"), step("3s", "disk-replace")].concat());
+    let (code, report) = run(&cluster, &["--file", &file]);
+    assert_eq!((code, failed(&report)), (0, Vec::new()), "{report:#}");
+    let log = fs::read_to_string(cluster.folder().join("log/node-1.log")).unwrap();
+    assert!(log.contains("the store belongs to node-2"), "{log}");
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
+fn disks_of_containers_stay_as_they_are_until_they_are_unmounted() {
+    if !needs::has_all("chaos", DISKS) {
+        return;
+    }
+    let (_turn, folder) = (Turn::shared(), tempfile::tempdir().unwrap());
+    let dev = |arguments: &str| {
+        let mut dev = Command::new(binary::ashlar());
+        let said =
+            dev.arg("dev").args(arguments.split(' ')).arg("--dir").arg(folder.path()).output();
+        String::from_utf8(said.unwrap().stdout).unwrap()
+    };
+    let compose = "compose --zones 1 --nodes 1 --members 1 --disks";
+    let (file, disk) = (dev(compose), folder.path().join("compose/disks/a-node-1"));
+    let in_use = File::create(disk.join("store/content"));
+    let is_same = dev(compose) == file;
+    let synced = in_use.and_then(|file| file.sync_all());
+    let said = dev("unmount");
+    assert!(is_same && file.contains(&format!("source: {disk:?}, target: \"/disk\"")), "{file}");
+    assert!(synced.is_ok(), "it was mounted anew: {synced:?}");
+    assert!(said.starts_with("2 disks") && !is_mounted(&disk), "{said}");
 }
 
 #[test]

@@ -118,7 +118,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(crate::exit_code(table.rows.iter().all(|row| !row.outcome.is_failure())))
 }
 
-/// The kinds of regions that are named, or all that this host can have.
+/// The kinds of regions that are named, or all that this host can have; but no plain processes beside namespaces, which
+/// have the same faults and more.
 fn backends(named: &[Backend]) -> anyhow::Result<Vec<Backend>> {
     let wanted: &[Backend] = if named.is_empty() { &Backend::ALL } else { named };
     let mut found = Vec::new();
@@ -128,6 +129,9 @@ fn backends(named: &[Backend]) -> anyhow::Result<Vec<Backend>> {
             Some(why) if named.is_empty() => eprintln!("without {}: {why}", backend.name()),
             Some(why) => bail!("this host cannot have the backend {}: {why}", backend.name()),
         }
+    }
+    if named.is_empty() && found.contains(&Backend::Netns) {
+        found.retain(|backend| *backend != Backend::Processes);
     }
     Ok(found)
 }
@@ -148,8 +152,7 @@ fn run_each(
 ) -> anyhow::Result<()> {
     let reports = crate::target_folder().join("chaos");
     fs::create_dir_all(&reports)?;
-    let usual = runs.iter().filter(|(_, scenario)| scenario.own_region.is_none());
-    let equipment = regions::equipment(ashlar, usual.map(|(backend, _)| *backend))?;
+    let equipment = regions::equipment(ashlar)?;
     let (began, mut last) = (Instant::now(), None::<Region>);
     let mut broken: Vec<Backend> = Vec::new();
     let count = u32::try_from(runs.len())?;

@@ -33,7 +33,7 @@ usage: cargo xtask <command>
   mutants --generated [--minutes N]  the same with mutants that cargo-mutants makes of the cores: as many as
                                      fit into the time (20 minutes), the next ones each day
   nightly [--hours N] [--resume] [STAGE...]
-                                     the long runs, in stages that fit into the time (2 hours); --resume goes
+                                     the long runs, in stages that fit into the time (3 hours); --resume goes
                                      on with the stages that an interrupted run has left
   compare [--turns N] [--dir FOLDER] [--json FILE] [--before FILE] [--page]
                                      how fast Ashlar is beside nbdkit's memory plugin, each load in N turns (3);

@@ -20,11 +20,13 @@ mod notes;
 mod tests;
 
 /// How long a night is, unless said otherwise. The stages' times below are for this length.
-const NIGHT: Duration = Duration::from_secs(2 * 3600);
+const NIGHT: Duration = Duration::from_secs(3 * 3600);
 /// The release build and that of the tests, however short the night is.
 const BUILD: Duration = Duration::from_secs(15 * 60);
 /// The table of mutants, which is always tried whole.
 const MUTANTS: Duration = Duration::from_secs(26 * 60);
+/// Every scenario of `ashlar chaos`, in namespaces and in containers.
+const CHAOS: Duration = Duration::from_secs(70 * 60);
 
 /// What was asked for.
 #[derive(Debug, PartialEq)]
@@ -75,7 +77,7 @@ enum Work {
     /// The table of mutants.
     Mutants,
     Generated,
-    /// Scenarios of `ashlar chaos`, as many as fit.
+    /// Scenarios of `ashlar chaos`: all, or in a shorter night as many as fit.
     Chaos,
     /// A test's nightly size, or a half, a third... of it.
     Test(&'static LongTest, u32),
@@ -103,7 +105,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
         stage("scenarios", minutes(6), Work::Scenarios),
         stage("mutants", MUTANTS, Work::Mutants),
         stage("generated-mutants", minutes(15), Work::Generated),
-        stage("chaos", minutes(10), Work::Chaos),
+        stage("chaos", CHAOS.mul_f64(scale), Work::Chaos),
     ];
     let taken = stages.iter().map(|stage| stage.time).sum();
     let named = tests::named(only);
@@ -204,6 +206,7 @@ impl Night {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["mutants", "--generated", "--minutes", &minutes]))
             }
+            Work::Chaos if stage.time >= CHAOS => self.passes(xtask()?.arg("chaos")),
             Work::Chaos => {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["chaos", "--minutes", &minutes]))
@@ -273,7 +276,7 @@ mod test {
     #[test]
     fn a_night_takes_the_time_that_it_is_given() {
         for day in 0..40 {
-            for night in [minutes(90), NIGHT, minutes(480)] {
+            for night in [minutes(120), NIGHT, minutes(480)] {
                 let planned: Duration = stages(night, day, &[]).iter().map(|s| s.time).sum();
                 assert!(planned <= night, "day {day}, {night:?}: {planned:?}");
                 assert!(planned >= night / 10 * 9, "day {day}, {night:?}: only {planned:?}");

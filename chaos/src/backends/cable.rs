@@ -5,7 +5,7 @@
 //! namespace of the switch.
 
 use super::namespace;
-use crate::faults::Way;
+use crate::faults::{Packets, Way};
 
 /// Tells the queue of a fault from one that the user has set up.
 const HANDLE: &str = "c405:";
@@ -66,9 +66,21 @@ impl Cable {
         )
     }
 
-    /// Loses so many of a hundred packets, drawn by lot.
-    pub(super) fn lose(&self, way: Way, percent: u8) -> anyhow::Result<()> {
-        self.arrivals(way).into_iter().try_for_each(|end| end.lose(&self.table(), percent))
+    /// Loses so many of a hundred of these packets, drawn by lot.
+    pub(super) fn lose(&self, way: Way, percent: u8, only: Packets) -> anyhow::Result<()> {
+        let lose = |end: &Interface| end.lose(&self.table(), &self.lost_at(end, percent, only));
+        self.arrivals(way).into_iter().try_for_each(lose)
+    }
+
+    /// How `nft` knows the packets that are lost at one end.
+    fn lost_at(&self, end: &Interface, percent: u8, only: Packets) -> String {
+        let address = if *end == self.own { "saddr" } else { "daddr" };
+        let conditions = [
+            only.peer.map(|peer| format!("ip {address} {peer}")),
+            only.above.map(|bytes| format!("meta length > {bytes}")),
+            (percent < 100).then(|| format!("numgen random mod 100 < {percent}")),
+        ];
+        conditions.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
     /// Whether a packet was lost.
@@ -119,11 +131,11 @@ impl Interface {
         namespace::run(&self.namespace, &[&["nft"], arguments].concat(), rules)
     }
 
-    fn lose(&self, table: &str, percent: u8) -> anyhow::Result<()> {
+    fn lose(&self, table: &str, packets: &str) -> anyhow::Result<()> {
         let name = &self.name;
         let rules = format!(
             "table netdev {table} {{ chain lose {{ type filter hook ingress device \"{name}\" \
-             priority 0; numgen random mod 100 < {percent} counter drop; }}; }}"
+             priority 0; {packets} counter drop; }}; }}"
         );
         self.filter(&["-f", "-"], &rules).map(drop)
     }
@@ -194,6 +206,10 @@ mod tests {
         assert_eq!(names(cable.departures(Way::Out)), ["primary"]);
         assert_eq!(cable.arrivals(Way::Both).len(), 2);
         assert_eq!(cable.table(), "ashlar_chaos_loss_p_node_1");
+        let only = Packets { peer: "10.1.1.2".parse().ok(), above: Some(900) };
+        assert_eq!(cable.lost_at(&cable.own, 100, only), "ip saddr 10.1.1.2 meta length > 900");
+        assert!(cable.lost_at(&cable.far, 100, only).starts_with("ip daddr 10.1.1.2 "));
+        assert_eq!(cable.lost_at(&cable.far, 5, Packets::default()), "numgen random mod 100 < 5");
     }
 
     #[test]

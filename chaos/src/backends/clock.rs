@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use ashlar_env::clock::{Clock as _, SystemClock};
 use nix::unistd::Pid;
 
@@ -20,6 +20,9 @@ const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
 /// Variables with which the library is loaded and told what to do.
 const VARIABLES: [&str; 3] = ["LD_PRELOAD=", "FAKETIME", "NO_FAKE_STAT="];
+
+/// The variable that names the file.
+pub(super) const FILE_VARIABLE: &str = "FAKETIME_TIMESTAMP_FILE";
 
 /// Where a process finds its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,16 +38,24 @@ impl Clock {
         if cfg!(target_feature = "crt-static") {
             return Some("this binary contains the C library, so that nothing can stand between");
         }
-        library().is_none().then_some("this host has no libfaketime")
+        Self::library().is_none().then_some("this host has no libfaketime")
+    }
+
+    /// The library, which a container needs at the same place.
+    #[must_use]
+    pub fn library() -> Option<PathBuf> {
+        let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+        let folders = [debian.as_str(), "/usr/lib64", "/usr/lib", "/usr/local/lib"].into_iter();
+        folders.map(|folder| Path::new(folder).join(LIBRARY)).find(|library| library.exists())
     }
 
     /// Environment variables for the process; none if the library is missing.
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
-        let Some(library) = library() else { return Vec::new() };
+        let Some(library) = Self::library() else { return Vec::new() };
         vec![
             ("LD_PRELOAD", library.into()),
-            ("FAKETIME_TIMESTAMP_FILE", self.file.clone().into()),
+            (FILE_VARIABLE, self.file.clone().into()),
             ("FAKETIME_CACHE_DURATION", "0".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
             ("NO_FAKE_STAT", "1".into()),
@@ -71,18 +82,19 @@ impl Clock {
     }
 }
 
-fn library() -> Option<PathBuf> {
-    let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    let folders = [debian.as_str(), "/usr/lib64", "/usr/lib", "/usr/local/lib"].into_iter();
-    folders.map(|folder| Path::new(folder).join(LIBRARY)).find(|library| library.exists())
-}
-
 /// Whether the clock of a process has jumped: a program that is started with the same one tells.
 pub(super) fn has_jumped(process: Pid, jump: Jump) -> anyhow::Result<bool> {
+    // A library that does not fit the image of a container is left out without an error.
+    let loaded =
+        fs::read_to_string(format!("/proc/{process}/maps")).context("read its libraries")?;
+    ensure!(loaded.contains("libfaketime"), "it has not loaded libfaketime");
     let path = format!("/proc/{process}/environ");
     let environment = fs::read(&path).with_context(|| format!("read {path}"))?;
     let environment = String::from_utf8_lossy(&environment);
-    let is_meant = |line: &&str| VARIABLES.iter().any(|variable| line.starts_with(variable));
+    // That one names memory which only its container has.
+    let is_meant = |line: &&str| {
+        VARIABLES.iter().any(|name| line.starts_with(name)) && !line.starts_with("FAKETIME_SHARED=")
+    };
     let variables = environment.split('\0').filter(is_meant);
     let words: Vec<&str> = ["env"].into_iter().chain(variables).chain(["date", "+%s"]).collect();
     let shown = command::run(&words, "")?;

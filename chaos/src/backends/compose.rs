@@ -3,22 +3,26 @@
 //! Compose itself is only asked which containers belong to the project; Docker does the rest. A
 //! container that was killed or stopped through Docker is not started again by its restart policy.
 //! A cut takes the container off the network, and healing gives it back its address. Other faults of networks, and
-//! limits, need root on the host of the containers (`compose/inside.rs`).
+//! limits, need root on the host of the containers (`compose/inside.rs`); so do disks and clocks (`compose/equipment.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use serde_json::Value;
 
 use super::delay::Delays;
+use super::disk::DiskFaults;
 use super::port::Port;
-use super::{Backend, Equipment, Kind, Process, Region, Role, command, limits};
-use crate::faults::{Fault, Injury, Network, Way};
+use super::{Backend, Equipment, Kind, Process, Region, Role, clock, command, limits};
+use crate::faults::{Fault, Injury, Jump, Network, Way};
 
+mod equipment;
 mod inside;
+
+pub use equipment::DISK;
 
 /// Port of the members, as in `docker/entry.sh`.
 const MEMBER_PORT: u16 = 7_100;
@@ -41,6 +45,7 @@ pub struct Compose {
     /// Where faults of networks began. A container that starts again has other interfaces, without them.
     ports: Mutex<Vec<(Injury, Port)>>,
     delays: Delays,
+    disks: DiskFaults,
 }
 
 /// The region of the compose file in the current folder; `None` if it has no containers. `undo` is
@@ -194,8 +199,8 @@ impl Backend for Compose {
             | Fault::Rate { network, .. }
             | Fault::Delay { network, .. } => self.hurt_port(injury, network),
             Fault::Limit { resource, .. } => limits::tighten(self.pid(&injury.process)?, resource),
-            Fault::Disk(_) => bail!("disks of containers cannot be hurt"),
-            Fault::Clock(_) => bail!("containers have the clock of the host"),
+            Fault::Disk(fault) => self.hurt_disk(&injury.process, fault),
+            Fault::Clock(jump) => self.clock(&injury.process)?.set(jump),
         }
     }
 
@@ -215,7 +220,8 @@ impl Backend for Compose {
             Fault::Limit { resource, .. } => {
                 limits::is_short_of(|| self.find_pid(&injury.process), resource)
             }
-            Fault::Disk(_) | Fault::Clock(_) => Ok(false),
+            Fault::Disk(fault) => self.is_disk_hurt(&injury.process, fault),
+            Fault::Clock(jump) => clock::has_jumped(self.pid(&injury.process)?, jump),
         }
     }
 
@@ -235,8 +241,11 @@ impl Backend for Compose {
                 let what = ["network", "connect", "--ip", &address, "--alias", alias];
                 self.docker(&[&what[..], &[network.as_str(), id]].concat())
             }
-            Fault::Pause | Fault::Cut { way: Way::Both, .. } | Fault::Disk(_) | Fault::Clock(_) => {
-                Ok(())
+            Fault::Pause | Fault::Cut { way: Way::Both, .. } => Ok(()),
+            Fault::Disk(fault) => self.heal_disk(&injury.process, fault),
+            // It may have been created anew, without a clock.
+            Fault::Clock(_) => {
+                self.clock(&injury.process).map_or(Ok(()), |clock| clock.set(Jump::default()))
             }
             Fault::Cut { network, .. }
             | Fault::Loss { network, .. }
@@ -250,9 +259,11 @@ impl Backend for Compose {
 
     fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
         match equipment {
-            Equipment::Access => self.check_access(process),
-            Equipment::Disks | Equipment::Clocks => bail!("{process} cannot have {equipment} here"),
+            Equipment::Access => {}
+            Equipment::Disks => drop(self.disk(process)?),
+            Equipment::Clocks => drop(self.clock(process)?),
         }
+        self.check_access(process)
     }
 }
 

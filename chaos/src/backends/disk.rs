@@ -1,4 +1,4 @@
-//! A disk of its own for a store: a file system in a sparse file of this host.
+//! A disk of its own for a process: a file system in a sparse file of this host.
 //!
 //! `ashlar dev --disks` makes them, so that what hurts one disk hurts nothing else here. A process
 //! stands between the two, with a write cache (`disk/server.rs`). The faults are in `disk/faults.rs`.
@@ -19,6 +19,7 @@ use super::command;
 mod cache;
 mod faults;
 mod flips;
+mod foreign;
 mod freeze;
 mod server;
 
@@ -30,6 +31,9 @@ const UUID_AT: u64 = 1_024 + 0x68;
 
 /// File that is written to see what a disk does; stores have no hidden ones.
 const PROBE: &str = ".chaos-probe";
+
+/// The folder on a disk that its process uses: the store of a node, or all that a member keeps.
+const STORE: &str = "store";
 
 /// A file system in a file, with the folder where it is mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +47,30 @@ pub struct Disk {
 }
 
 impl Disk {
+    /// The disk that is mounted at this folder, and served by this program. Its image is beside the folder.
+    #[must_use]
+    pub fn at(folder: PathBuf) -> Self {
+        let program = std::env::current_exe().unwrap_or_else(|_| "ashlar".into());
+        let server = vec![program.display().to_string(), "chaos".to_owned(), "disk".to_owned()];
+        Self { image: folder.with_extension("img"), folder, server }
+    }
+
+    /// All disks in a folder, mounted or not.
+    #[must_use]
+    pub fn all_in(folder: &Path) -> Vec<Self> {
+        let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        let images = paths.filter(|path| path.extension().is_some_and(|kind| kind == "img"));
+        let mut all: Vec<Self> = images.map(|image| Self::at(image.with_extension(""))).collect();
+        all.sort_unstable_by(|one, other| one.folder.cmp(&other.folder));
+        all
+    }
+
+    /// The folder on it that its process uses.
+    #[must_use]
+    pub fn store(&self) -> PathBuf {
+        self.folder.join(STORE)
+    }
+
     /// Makes the file system of this size if there is none. It takes only as much room on the host
     /// as is written.
     ///
@@ -83,6 +111,7 @@ impl Disk {
     pub fn mount(&self) -> anyhow::Result<()> {
         self.unmount()?;
         self.switch_on()?;
+        self.take_own_store_back()?;
         self.give_room()
     }
 

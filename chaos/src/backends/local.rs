@@ -3,8 +3,8 @@
 //! A process whose hold file exists is not started again. That is how `ashlar dev kill` keeps one
 //! away, and how faults do it here; the content tells whose the file is. With `--netns` each process
 //! has a network namespace with the interfaces `primary` and `replication` (`port.rs`).
-//! With `--disks` each node has a disk of its own, which `disk.rs` hurts, and with `--clocks` each
-//! process a clock (`clock.rs`).
+//! With `--disks` each has a disk of its own, which `disk.rs` hurts, and with `--clocks` a
+//! clock (`clock.rs`).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -41,7 +41,7 @@ pub struct Supervised {
     pub namespace: Option<String>,
     /// Where the cables from there end in the switch, by network.
     pub plugs: Vec<(Network, Interface)>,
-    /// The disk of its first store, if it has one of its own.
+    /// Its disk, if it has one of its own.
     pub disk: Option<Disk>,
     /// Its clock, if it has one of its own.
     pub clock: Option<Clock>,
@@ -90,13 +90,13 @@ impl Backend for Local {
             | Fault::Delay { network, .. } => {
                 process.port(network)?.inject(injury.fault, &self.delays)
             }
-            Fault::Disk(fault) if fault.keeps_away() => {
-                // The node first: it must not tell others that its disk has failed.
-                let disk = process.disk()?;
-                process.end(Signal::SIGKILL)?;
-                self.disks.begin(disk, fault)
-            }
-            Fault::Disk(fault) => self.disks.begin(process.disk()?, fault),
+            Fault::Disk(fault) => self.disks.begin(process.disk()?, fault, || {
+                if fault.keeps_away() {
+                    process.end(Signal::SIGKILL)
+                } else {
+                    process.signal(Signal::SIGKILL)
+                }
+            }),
             Fault::Limit { resource, .. } => limits::tighten(process.pid()?, resource),
             Fault::Clock(jump) => process.clock()?.set(jump),
         }

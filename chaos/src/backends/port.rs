@@ -22,7 +22,7 @@ impl Port {
         match fault {
             Fault::Cut { way: Way::Both, .. } => self.link(&["set", "down"]).map(drop),
             Fault::Cut { way, .. } => self.filter(way),
-            Fault::Loss { way, percent, .. } => self.cable.lose(way, percent),
+            Fault::Loss { way, percent, only, .. } => self.cable.lose(way, percent, only),
             Fault::Rate { way, mbit, .. } => self.cable.slow_down(way, mbit),
             Fault::Delay { millis, percent, .. } => {
                 delays.begin(&self.arrivals(), Delay { millis, percent })

@@ -82,10 +82,13 @@ impl Scope {
         if !is_role(target) && !others.is_empty() {
             return Err(format!("strikes {target}, and {} may not be struck", others.join(", ")));
         }
-        if self.candidates(target).is_empty() {
-            return Err(format!("strikes {target}, which none of the named processes can be"));
+        let mut struck = std::iter::once(target).chain(step.with);
+        match struck.find(|target| self.candidates(*target).is_empty()) {
+            Some(target) => {
+                Err(format!("strikes {target}, which none of the named processes can be"))
+            }
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Most processes of a kind that are away at the same time. One whose fault has ended counts for as long as other
@@ -119,7 +122,9 @@ fn nodes_needed(scenario: &Scenario) -> usize {
     let roles = [Target::Primary, Target::Secondary, Target::OtherSecondary];
     let struck = |moment: Duration| {
         let lasting = scenario.steps.iter().filter(|step| lasts_at(step, moment));
-        roles.iter().filter(|role| lasting.clone().any(|step| step.of == **role)).count()
+        let is_struck =
+            |role: Target| lasting.clone().any(|step| step.of == role || step.with == Some(role));
+        roles.into_iter().filter(|role| is_struck(*role)).count()
     };
     scenario.steps.iter().map(|step| struck(step.at)).max().unwrap_or_default()
 }

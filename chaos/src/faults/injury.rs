@@ -57,6 +57,24 @@ impl Way {
     }
 }
 
+/// Which packets a network loses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Packets {
+    /// Only those from and to this address.
+    pub peer: Option<IpAddr>,
+    /// Only those with more bytes.
+    pub above: Option<u16>,
+}
+
+impl fmt::Display for Packets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bytes) = self.above {
+            write!(f, ", in packets above {bytes} bytes")?;
+        }
+        self.peer.map_or(Ok(()), |peer| write!(f, ", with {peer}"))
+    }
+}
+
 /// What is wrong with a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -67,16 +85,18 @@ pub enum DiskFault {
     Full,
     /// It answers with errors only.
     Error,
-    /// It has no power, nor has its node: writes that were not flushed are lost or torn.
+    /// It has no power, nor has its process: writes that were not flushed are lost or torn.
     PowerCut,
     /// Single bits of its content have changed.
     FlippedBits,
     /// Its node is switched off, and finds it empty at the next start.
     Replaced,
+    /// Its node starts with the store of another one.
+    Foreign,
 }
 
 impl DiskFault {
-    /// Whether its node is killed, and stays away until the fault ends.
+    /// Whether its process is killed, and stays away until the fault ends.
     pub(crate) const fn keeps_away(self) -> bool {
         matches!(self, Self::PowerCut | Self::Replaced)
     }
@@ -119,6 +139,9 @@ pub enum Fault {
         way: Way,
         /// How many of a hundred.
         percent: u8,
+        /// Of these.
+        #[serde(default)]
+        only: Packets,
     },
     /// On a slow network.
     Rate {
@@ -203,9 +226,12 @@ impl fmt::Display for Injury {
                 };
                 write!(f, "cut {process} off the {} network{way}", network.name())
             }
-            Fault::Loss { network, way, percent } => {
+            Fault::Loss { network, way, percent, only } => {
                 let (does, network) = (way.verb(), network.name());
-                write!(f, "lose {percent} % of what {process} {does} on the {network} network")
+                write!(
+                    f,
+                    "lose {percent} % of what {process} {does} on the {network} network{only}"
+                )
             }
             Fault::Rate { network, way, mbit } => {
                 let (does, network) = (way.verb(), network.name());
@@ -225,6 +251,7 @@ impl fmt::Display for Injury {
             Fault::Disk(DiskFault::PowerCut) => write!(f, "cut the power of {process}"),
             Fault::Disk(DiskFault::FlippedBits) => write!(f, "flip bits on the disk of {process}"),
             Fault::Disk(DiskFault::Replaced) => write!(f, "give {process} an empty disk"),
+            Fault::Disk(DiskFault::Foreign) => write!(f, "give {process} the disk of another node"),
             Fault::Limit { resource: Resource::Descriptors, .. } => {
                 write!(f, "give {process} no further descriptor")
             }
@@ -269,7 +296,8 @@ mod tests {
     fn one_direction_of_a_network_has_one_loss_and_one_rate_at_a_time() {
         let injury = |fault| Injury { fault, ..kill("node-1") };
         let network = Network::Primary;
-        let loss = |way| injury(Fault::Loss { network, way, percent: 10 });
+        let loss =
+            |way| injury(Fault::Loss { network, way, percent: 10, only: Packets::default() });
         let rate = |way| injury(Fault::Rate { network, way, mbit: 5 });
         assert!(loss(Way::Both).is_like(&loss(Way::In)));
         assert!(rate(Way::Out).is_like(&rate(Way::Both)));

@@ -8,9 +8,11 @@ use ashlar_env::task::{Task, spawn_named};
 use ashlar_proto::v1;
 use tokio::time::sleep;
 
+use super::april::mib;
 use super::load::volume_of_task;
 use crate::api::Api;
 use crate::record::Shared;
+use crate::verdict::Check;
 
 /// Pause between two looks.
 const EVERY: Duration = Duration::from_millis(500);
@@ -18,12 +20,17 @@ const EVERY: Duration = Duration::from_millis(500);
 /// A volume also counts as stuck if one of its requests has waited for longer: the control plane may not know.
 const WAITS_MAX: Duration = Duration::from_secs(3);
 
+/// Looks between the beginnings of two minutes in which searches are counted.
+const MINUTES_APART: usize = 10;
+
 /// A zone at one moment.
 #[derive(Clone, Debug)]
-pub(super) struct Seen {
+pub(crate) struct Seen {
     pub(super) at: Instant,
     /// Number of its volumes.
     pub(super) volumes: usize,
+    /// Number of their chunks.
+    pub(crate) chunks: u32,
     /// Ids of those whose writes cannot proceed.
     pub(super) stuck: BTreeSet<String>,
     /// Number of volumes with a chunk that lacks copies.
@@ -66,6 +73,7 @@ impl Seen {
         Self {
             at: Instant::now(),
             volumes: status.volumes.len(),
+            chunks: status.chunks.unwrap_or_default().total,
             stuck: stuck.map(|volume| volume.id.clone()).collect(),
             degraded: degraded.count(),
             nodes: status.nodes.iter().map(counters).collect(),
@@ -75,21 +83,21 @@ impl Seen {
 
 /// Somebody who looks all the time.
 #[derive(Debug)]
-pub(super) struct Looks {
+pub(crate) struct Looks {
     seen: Arc<Mutex<Vec<Seen>>>,
     _task: Task<()>,
 }
 
 impl Looks {
     /// Begins to look at a zone, and at the requests to these volumes there.
-    pub(super) fn start(api: Api, load: Shared, in_use: Vec<String>) -> Self {
+    pub(crate) fn start(api: Api, load: Shared, in_use: Vec<String>) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let looking = look(api, load, in_use, seen.clone());
         Self { seen, _task: spawn_named("chaos-looks", looking).abort_on_drop() }
     }
 
     /// Everything that was seen until now, in order.
-    pub(super) fn seen(&self) -> Vec<Seen> {
+    pub(crate) fn seen(&self) -> Vec<Seen> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -144,6 +152,29 @@ pub(super) fn work(seen: &[Seen]) -> BTreeMap<u32, Work> {
     all
 }
 
+/// Whether every node has searched at most so often in any minute, from the first of these looks to the last.
+pub(crate) fn searches(seen: &[Seen], max: u32) -> Check {
+    let in_minute_from = |first: usize| {
+        let rest = seen.get(first..)?;
+        let end = rest.first()?.at + Duration::from_secs(60);
+        let minute = rest.get(..rest.partition_point(|look| look.at <= end))?;
+        work(minute).values().map(|done| done.searches).max()
+    };
+    let most = (0..seen.len()).step_by(MINUTES_APART).filter_map(in_minute_from).max();
+    let work = work(seen);
+    let all: u64 = work.values().map(|done| done.searches).sum();
+    let copied = mib(work.values().map(|done| done.copied_bytes).sum());
+    Check {
+        name: "searches",
+        promise: format!("no node searches for places more than {max} times a minute"),
+        passed: most.is_some_and(|most| most <= u64::from(max)),
+        found: most.map_or_else(
+            || "no node was seen".to_owned(),
+            |most| format!("at most {most}; in all {all} searches, and {copied:.1} MiB copied"),
+        ),
+    }
+}
+
 /// Nodes with another process at the last of these looks than at the first.
 pub(super) fn restarted(seen: &[Seen]) -> Vec<u32> {
     let Some((first, last)) = seen.first().zip(seen.last()) else { return Vec::new() };
@@ -181,6 +212,7 @@ pub(super) mod tests {
         Seen {
             at: first + Duration::from_secs(seconds),
             volumes: 2,
+            chunks: 2,
             stuck: stuck.iter().map(|id| (*id).to_owned()).collect(),
             degraded: 0,
             nodes: vec![Counters { node: 1, start, done }],
@@ -197,6 +229,15 @@ pub(super) mod tests {
         assert_eq!(longest("b"), Some(Duration::from_secs(3)));
         assert_eq!(longest("a"), Some(Duration::from_secs(1)));
         assert_eq!(longest("c"), None);
+    }
+
+    #[test]
+    fn searches_count_in_the_worst_minute() {
+        let now = Instant::now();
+        let at = |seconds| look(now, seconds, &[], (1, if seconds < 300 { 5 } else { 25 }));
+        let seen: Vec<Seen> = (0..600).map(at).collect();
+        assert_eq!([19, 20].map(|max| searches(&seen, max).passed), [false, true]);
+        assert!(!searches(&[], 20).passed);
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Judges how a zone stood an outage, and its neighbour: one check for each limit of the scenario.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::april::mib;
 use super::compared::{Compared, Took, compare};
 use super::copies::Copies;
-use super::looks::{Seen, Work, longest_stuck, restarted, work};
+use super::looks::{Seen, Work, longest_stuck, restarted, searches, work};
 use super::report::{NeighbourReport, NodeWork, OutageReport, Stuck};
 use crate::scenario::Outage;
 use crate::verdict::{Check, check, seconds};
@@ -104,7 +104,7 @@ impl Facts {
             self.full(),
             self.served_again(),
             self.settles(report),
-            self.searches(report),
+            searches(self.since_struck(), self.limits.searches_max),
             self.copies(report),
             self.keeps_running(),
         ];
@@ -160,28 +160,6 @@ impl Facts {
                 0 => "the zone did not answer then".to_owned(),
                 _ => format!("{:.1} % were", report.settled_stuck_percent),
             },
-        }
-    }
-
-    fn searches(&self, report: &OutageReport) -> Check {
-        let looks = self.since_struck();
-        let time = looks.first().zip(looks.last());
-        let time = time.map_or(Duration::ZERO, |(first, last)| last.at - first.at);
-        let minutes = (time.as_secs_f64() / 60.0).max(1.0);
-        let max = self.limits.searches_max;
-        let most = report.work.iter().max_by_key(|node| node.searches);
-        let each = |searches: u64| searches as f64 / minutes;
-        Check {
-            name: "searches",
-            promise: format!("no node searches for places more than {max} times a minute"),
-            passed: most.is_none_or(|node| each(node.searches) <= f64::from(max)),
-            found: most.map_or_else(
-                || "no node is known".to_owned(),
-                |node| {
-                    let (all, each) = (report.searches, each(node.searches));
-                    format!("node-{} did {each:.1} times, all together {all} times", node.node)
-                },
-            ),
         }
     }
 
@@ -258,6 +236,7 @@ mod tests {
     use super::*;
     use crate::api::Holders;
     use crate::scenario::Scenario;
+    use std::time::Duration;
 
     /// What is seen of a zone with the volumes `a` and `b`, second by second.
     fn seen(

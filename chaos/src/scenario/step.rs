@@ -39,6 +39,10 @@ pub struct Step {
     pub way: Option<Way>,
     /// How many of a hundred packets are lost or late; only with `loss` and `delay`.
     pub percent: Option<u8>,
+    /// Only packets from and to this process are lost; only with `loss`.
+    pub with: Option<Target>,
+    /// Only packets of more bytes are lost; only with `loss`.
+    pub above: Option<u16>,
     /// Most that passes in each direction, in Mbit/s; only with `rate`.
     pub mbit: Option<u32>,
     /// By how much packets arrive late, in milliseconds; only with `delay`.
@@ -82,18 +86,20 @@ pub enum Verb {
     Rate,
     /// A network delivers late.
     Delay,
-    /// The disk of its store stands still.
+    /// Its disk stands still.
     DiskStall,
-    /// The disk of its store has no room left.
+    /// Its disk has no room left.
     DiskFull,
-    /// The disk of its store fails.
+    /// Its disk fails.
     DiskError,
-    /// It is killed, and the disk of its store loses or tears what was not flushed.
+    /// It is killed, and its disk loses or tears what was not flushed.
     PowerCut,
     /// Bits flip on the disk of its store, in blocks of the run's volume.
     FlipBits,
     /// It is killed, and its store is gone when it starts again.
     DiskReplace,
+    /// It is killed, and finds a copy of another node's store in the place of its own until the fault ends.
+    DiskSwap,
     /// It can open no further file or connection.
     NoDescriptors,
     /// It gets no more memory.
@@ -123,6 +129,7 @@ impl Verb {
             Self::PowerCut => Some(DiskFault::PowerCut),
             Self::FlipBits => Some(DiskFault::FlippedBits),
             Self::DiskReplace => Some(DiskFault::Replaced),
+            Self::DiskSwap => Some(DiskFault::Foreign),
             _ => None,
         }
     }
@@ -145,6 +152,7 @@ impl fmt::Display for Verb {
             Self::PowerCut => "power-cut",
             Self::FlipBits => "flip-bits",
             Self::DiskReplace => "disk-replace",
+            Self::DiskSwap => "disk-swap",
             Self::NoDescriptors => "no-descriptors",
             Self::NoMemory => "no-memory",
             Self::ClockJump => "clock-jump",
@@ -179,11 +187,7 @@ impl Networks {
 impl Step {
     /// Whether regions of this kind have its fault.
     pub(super) fn runs_on(&self, kind: Kind) -> bool {
-        match kind {
-            Kind::Netns => true,
-            Kind::Processes => !self.fault.is_of_network(),
-            Kind::Compose => !matches!(self.needs(), Some(Equipment::Disks | Equipment::Clocks)),
-        }
+        kind != Kind::Processes || !self.fault.is_of_network()
     }
 
     /// What the processes must have for it.
@@ -202,7 +206,8 @@ impl Step {
             | Verb::DiskError
             | Verb::PowerCut
             | Verb::FlipBits
-            | Verb::DiskReplace => Some(Equipment::Disks),
+            | Verb::DiskReplace
+            | Verb::DiskSwap => Some(Equipment::Disks),
             Verb::ClockJump => Some(Equipment::Clocks),
         }
     }
@@ -214,8 +219,10 @@ impl Step {
             return Err("`by` belongs to `clock-jump`, which needs it");
         }
         let is_member = matches!(self.of, Target::Leader | Target::Members | Target::Member(_));
-        if self.fault.disk_fault().is_some() && is_member {
-            return Err("only disks of nodes can be hurt");
+        if matches!(self.fault, Verb::FlipBits | Verb::DiskReplace | Verb::DiskSwap) && is_member {
+            return Err(
+                "only nodes recover from this: a member with a wrong log needs an operator",
+            );
         }
         if self.fault == Verb::DiskStall && self.lasts > DISK_STALL_MAX {
             return Err("`disk-stall` lasts 60s at most: sync(2) waits for it on the whole host");
@@ -250,11 +257,22 @@ impl Step {
         if of_network && self.network.is_none() {
             return Err("a fault of a network needs `network`: primary, replication or both");
         }
+        let is_partial = self.with.is_some() || self.above.is_some();
+        if is_partial && self.fault != Verb::Loss {
+            return Err("`with` and `above` belong to `loss`");
+        }
+        if matches!(self.with, Some(Target::Nodes | Target::SomeNodes(_) | Target::Members)) {
+            return Err("`with` is one process");
+        }
+        if self.with == Some(self.of) {
+            return Err("`with` is another process than `of`");
+        }
         match (self.fault, self.percent) {
+            (Verb::Loss, Some(100)) if is_partial => {}
             (Verb::Loss, None) => return Err("`loss` needs `percent`"),
             (_, None) | (Verb::Loss | Verb::Delay, Some(1..=99)) => {}
             (Verb::Loss | Verb::Delay, Some(_)) => {
-                return Err("`percent` is at least 1 and at most 99");
+                return Err("`percent` is at least 1 and at most 99; 100 needs `with` or `above`");
             }
             (_, Some(_)) => return Err("`percent` belongs to `loss` and `delay`"),
         }

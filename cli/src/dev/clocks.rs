@@ -27,24 +27,30 @@ fn place(layout: &Layout, process: &str) -> Clock {
 /// # Errors
 /// If this host lacks what it takes, or a file cannot be written.
 pub(super) fn prepare(layout: &Layout, cluster: &Cluster, wanted: bool) -> Result<(), Failure> {
-    let what = "give each process a clock of its own";
-    let failed = |error: std::io::Error| Failure::new(Kind::Error, what).because(error);
     match fs::remove_dir_all(layout.clocks()) {
-        Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed(error)),
-        Ok(()) | Err(_) => {}
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(Failure::new(Kind::Error, "delete the clocks of the last run").because(error))
+        }
+        _ if wanted => cluster.processes().try_for_each(|process| give(layout, &process).map(drop)),
+        _ => Ok(()),
     }
-    if !wanted {
-        return Ok(());
-    }
+}
+
+/// Gives a process a clock that is right.
+///
+/// # Errors
+/// If this host lacks what it takes, or a file cannot be written.
+pub(super) fn give(layout: &Layout, process: &str) -> Result<Clock, Failure> {
+    let what = "give each process a clock of its own";
     if let Some(missing) = Clock::missing() {
         return Err(Failure::new(Kind::Usage, what)
             .because(missing)
             .try_next("`apt install libfaketime` on Debian, or run it without --clocks"));
     }
-    fs::create_dir_all(layout.clocks()).map_err(failed)?;
-    let right = |process: String| place(layout, &process).set(Jump::default());
-    let set = cluster.processes().try_for_each(right);
-    set.map_err(|error| Failure::caused_by(what, &error))
+    let (clock, folder) = (place(layout, process), fs::create_dir_all(layout.clocks()));
+    folder.map_err(|error| Failure::new(Kind::Error, what).because(error))?;
+    clock.set(Jump::default()).map_err(|error| Failure::caused_by(what, &error))?;
+    Ok(clock)
 }
 
 /// Environment variables that give a process its clock; none if it has that of the host.

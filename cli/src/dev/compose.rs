@@ -8,7 +8,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use super::counts::NodeCounts;
-use super::layout::{MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
+use super::equipment::Equipment;
+use super::layout::{Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
 use crate::failure::{Failure, Kind};
 use crate::process;
 use crate::render::quoted;
@@ -35,18 +36,20 @@ pub(super) struct Compose {
     /// Control-plane members per zone: 1, 3 or 5.
     #[arg(long, default_value_t = MEMBERS_DEFAULT)]
     members: u8,
+    #[command(flatten)]
+    equipment: Equipment,
     /// Write it to this file.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }
 
-/// Prints the file, or writes it where it is wanted.
+/// Prints the file, or writes it where it is wanted. Disks and clocks are made in the folder of `layout`.
 ///
 /// # Errors
-/// If a control plane cannot have so many members, or the file cannot be written.
-pub(super) fn run(wanted: &Compose) -> Result<(), Failure> {
+/// If a control plane cannot have so many members, the host cannot give disks or clocks, or the file cannot be written.
+pub(super) fn run(wanted: &Compose, layout: &Layout) -> Result<(), Failure> {
     super::check_members(Some(wanted.members))?;
-    let text = wanted.text();
+    let text = wanted.text(layout)?;
     let Some(path) = &wanted.file else {
         process::end_on_broken_pipe();
         return std::io::stdout()
@@ -63,7 +66,7 @@ pub(super) fn run(wanted: &Compose) -> Result<(), Failure> {
 
 impl Compose {
     /// The whole file.
-    fn text(&self) -> String {
+    fn text(&self, layout: &Layout) -> Result<String, Failure> {
         let definition = DEFINITION.lines().skip_while(|line| line.starts_with('#'));
         let definition = definition.collect::<Vec<_>>().join("\n");
         let mut paragraphs = Vec::new();
@@ -71,12 +74,16 @@ impl Compose {
             let begins = |zone: &&str| paragraph.starts_with(&format!("  {zone}-member-1:\n"));
             match ZONE_NAMES.iter().position(begins) {
                 // All zones take the place of the first one.
-                Some(0) => paragraphs.extend((1..).zip(self.zones()).map(|zone| self.zone(zone))),
+                Some(0) => {
+                    for zone in (1..).zip(self.zones()) {
+                        paragraphs.push(self.zone(zone, layout)?);
+                    }
+                }
                 Some(_) => {}
                 None => paragraphs.push(self.in_this_size(paragraph)),
             }
         }
-        format!("{}{}\n", self.head(), paragraphs.join("\n\n"))
+        Ok(format!("{}{}\n", self.head(), paragraphs.join("\n\n")))
     }
 
     /// Names of the zones.
@@ -86,8 +93,9 @@ impl Compose {
 
     fn head(&self) -> String {
         let Self { zones, nodes, members, .. } = self;
+        let more = self.equipment.options();
         format!(
-            "# Written by `ashlar dev compose --zones {zones} --nodes {nodes} --members {members}`.\n\
+            "# Written by `ashlar dev compose --zones {zones} --nodes {nodes} --members {members}{more}`.\n\
              #\n\
              #   docker-compose up -d\n\
              #   docker-compose exec client ashlar status\n\
@@ -99,26 +107,28 @@ impl Compose {
     }
 
     /// Members and nodes of a zone.
-    fn zone(&self, (zone, name): (u8, &str)) -> String {
+    fn zone(&self, (zone, name): (u8, &str), layout: &Layout) -> Result<String, Failure> {
         let members = (1..=self.members).map(|number| ("member", number, MEMBER_FIRST + number));
         let nodes = 1..=self.nodes.of_zone(usize::from(zone - 1));
         let nodes = nodes.map(|number| ("node", number, number));
-        let parts = members.chain(nodes).map(|(noun, number, address)| {
+        let mut lines = Vec::new();
+        for (noun, number, address) in members.chain(nodes) {
+            let service = format!("{name}-{noun}-{number}");
             let network = |network: &str, variable: &str, usual: &str| {
                 let prefix = format!("${{{variable}:-{usual}}}");
                 format!("      {network}: {{ipv4_address: \"{prefix}.{zone}.{address}\"}}")
             };
-            [
-                format!("  {name}-{noun}-{number}:"),
+            lines.extend([
+                format!("  {service}:"),
                 "    <<: *part".to_owned(),
                 format!("    command: [\"{noun}\", \"{name}\", \"{number}\"]"),
                 "    networks:".to_owned(),
                 network("primary", "ASHLAR_PRIMARY", "10.71"),
                 network("replication", "ASHLAR_REPLICATION", "10.72"),
-            ]
-            .join("\n")
-        });
-        parts.collect::<Vec<_>>().join("\n")
+            ]);
+            lines.extend(self.equipment.give(layout, &service)?);
+        }
+        Ok(lines.join("\n"))
     }
 
     /// A paragraph of the definition with the lists that depend on the size.
@@ -148,7 +158,8 @@ mod tests {
     use super::*;
 
     fn file(zones: u8, nodes: NodeCounts, members: u8) -> String {
-        Compose { zones, nodes, members, file: None }.text()
+        let plain = Compose { zones, nodes, members, equipment: Equipment::default(), file: None };
+        plain.text(&Layout::new("/nonexistent".as_ref())).unwrap()
     }
 
     /// What follows the comment at the head.

@@ -1,19 +1,19 @@
-//! Disks of the nodes' own (`ashlar dev --disks`), which `ashlar chaos` can hurt one by one.
+//! Disks of the processes' own (`ashlar dev --disks`), which `ashlar chaos` can hurt one by one.
 //!
-//! Each is a file system in a sparse file, for the first store of a node. The store's usual folder
-//! is a link into it, not the place where it is mounted: while the disk is away, the node must not
-//! find an empty folder, in which it would make a new store.
+//! Each is a file system in a sparse file, for the first store of a node or the folder of a member. The usual folder is
+//! a link into it, not the place where it is mounted: while the disk is away, the process must not find an empty
+//! folder, in which it would begin anew.
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use ashlar_chaos::backends::Disk;
 use nix::unistd::geteuid;
 
 use super::config::CAPACITY_BYTES;
-use super::layout::{Cluster, Layout};
+use super::layout::{Cluster, Layout, ZoneEntry};
 use crate::failure::{Failure, Kind};
 
 /// Size of a disk: what a store needs for its capacity, and some more (docs/disk.md).
@@ -30,7 +30,7 @@ const FUSE: &str = "/dev/fuse";
 pub(super) struct Disks(Vec<Disk>);
 
 impl Disks {
-    /// Lets every disk go on that `ashlar chaos` has stalled. Until then its node cannot end, not
+    /// Lets every disk go on that `ashlar chaos` has stalled. Until then its process cannot end, not
     /// even by SIGKILL.
     pub(super) fn resume(&self) {
         for disk in &self.0 {
@@ -57,56 +57,107 @@ pub(super) fn disk_of(layout: &Layout, process: &str) -> Option<Disk> {
 }
 
 fn place(layout: &Layout, process: &str) -> Disk {
-    let folder = layout.root().join("disks").join(process);
-    let program = std::env::current_exe().unwrap_or_else(|_| "ashlar".into());
-    let server = vec![program.display().to_string(), "chaos".to_owned(), "disk".to_owned()];
-    Disk { image: folder.with_extension("img"), folder, server }
+    Disk::at(layout.disks().join(process))
 }
 
-/// Mounts the disks of all nodes that have one. `wanted`: every node gets one.
+/// Mounts the disks of all processes that have one. `wanted`: every process gets one.
 ///
 /// # Errors
-/// If this host cannot mount them, or a node has a store without a disk of its own.
+/// If this host cannot mount them, or a process has data without a disk of its own.
 pub(super) fn mount_all(
     layout: &Layout,
     cluster: &Cluster,
     wanted: bool,
 ) -> Result<Disks, Failure> {
-    let nodes =
-        cluster.zones.iter().flat_map(|zone| zone.nodes.iter().map(|node| zone.node_name(node)));
     let mut disks = Disks(Vec::new());
-    for node in nodes {
-        let disk = place(layout, &node);
+    for (process, link) in cluster.zones.iter().flat_map(|zone| links(layout, zone)) {
+        let disk = place(layout, &process);
         if !wanted && !disk.image.exists() {
             continue;
         }
-        let what = format!("give {node} a disk of its own");
+        let what = format!("give {process} a disk of its own");
         check_host(&what)?;
-        let store = layout.data(&node).join("store");
-        if fs::symlink_metadata(&store).is_ok_and(|there| !there.is_symlink()) {
+        if fs::symlink_metadata(layout.root().join(&link)).is_ok_and(|there| !there.is_symlink()) {
             return Err(Failure::new(Kind::Conflict, what)
-                .because("the cluster was created without disks, and has stores")
+                .because("it was created without one, and has data")
                 .try_next("run it without --disks, or use --dir for a new cluster"));
         }
         disks.0.push(disk.clone());
-        prepare(&disk, &node, &store).map_err(|error| Failure::caused_by(what, &error))?;
+        let made = prepare(&disk).and_then(|()| make_link(layout, &link, &disk));
+        made.map_err(|error| Failure::caused_by(what, &error))?;
     }
     Ok(disks)
 }
 
-fn prepare(disk: &Disk, node: &str, store: &Path) -> anyhow::Result<()> {
-    let what = || format!("create {}", store.display());
-    for folder in [disk.folder.parent(), store.parent()].into_iter().flatten() {
-        fs::create_dir_all(folder).with_context(what)?;
-    }
+/// The processes of a zone, each with its link, as seen from the cluster's folder.
+fn links(layout: &Layout, zone: &ZoneEntry) -> Vec<(String, PathBuf)> {
+    let data = |process: &str| within(layout, &layout.data(process));
+    let nodes = zone.nodes.iter().map(|node| zone.node_name(node));
+    let members = zone.members.iter().map(|member| zone.member_name(member));
+    let nodes = nodes.map(|node| (node.clone(), data(&node).join("store")));
+    nodes.chain(members.map(|member| (member.clone(), data(&member)))).collect()
+}
+
+fn within(layout: &Layout, path: &Path) -> PathBuf {
+    path.strip_prefix(layout.root()).unwrap_or(path).to_owned()
+}
+
+/// Makes a disk if there is none, and mounts it anew.
+fn prepare(disk: &Disk) -> anyhow::Result<()> {
+    let what = || format!("create {}", disk.store().display());
+    fs::create_dir_all(disk.folder.parent().unwrap_or(&disk.folder)).with_context(what)?;
     disk.make(DISK_BYTES)?;
     disk.mount()?;
-    fs::create_dir_all(disk.folder.join("store")).with_context(what)?;
-    if store.is_symlink() {
+    fs::create_dir_all(disk.store()).with_context(what)
+}
+
+fn make_link(layout: &Layout, link: &Path, disk: &Disk) -> anyhow::Result<()> {
+    let path = layout.root().join(link);
+    if path.is_symlink() {
         return Ok(());
     }
     // Relative, so that the cluster's folder can be moved.
-    symlink(Path::new("../../disks").join(node).join("store"), store).with_context(what)
+    let up: PathBuf = link.components().skip(1).map(|_| "..").collect();
+    let made = fs::create_dir_all(path.parent().unwrap_or(&path))
+        .and_then(|()| symlink(up.join(within(layout, &disk.store())), &path));
+    made.with_context(|| format!("create {}", path.display()))
+}
+
+/// The disk of a container, mounted until [`unmount_all`]. One that works stays as it is: it may be in use.
+///
+/// # Errors
+/// If this host cannot mount it.
+pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<Disk, Failure> {
+    let (disk, what) = (place(layout, process), format!("give {process} a disk of its own"));
+    check_host(&what)?;
+    if !disk.works() || !disk.store().exists() {
+        prepare(&disk).map_err(|error| Failure::caused_by(what, &error))?;
+    }
+    Ok(disk)
+}
+
+/// `ashlar dev unmount`: the disks of containers, and those that a killed `dev` has left.
+///
+/// # Errors
+/// If one stays mounted; the others do not.
+pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
+    let of_containers = Disk::all_in(&layout.of_containers().disks()).into_iter();
+    let (in_use, mut all): (Vec<Disk>, Vec<Disk>) =
+        of_containers.partition(Disk::is_in_a_container);
+    if !layout.is_held() {
+        all.extend(Disk::all_in(&layout.disks()));
+    }
+    let mounted = all.iter().filter(|disk| disk.is_mounted()).count();
+    let outcomes: Vec<anyhow::Result<()>> = all.iter().map(Disk::unmount).collect();
+    let outcome: anyhow::Result<()> = outcomes.into_iter().collect();
+    outcome.map_err(|error| Failure::caused_by("unmount a disk", &error))?;
+    super::say(&format!("{mounted} disks in {} are unmounted", layout.root().display()));
+    if in_use.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(Kind::Conflict, format!("unmount {} more", in_use.len()))
+        .because("their containers run")
+        .try_next("`docker-compose down` first"))
 }
 
 /// Refuses early if this process cannot mount disks.

@@ -419,6 +419,16 @@ impl Layout {
         self.root.join("clocks")
     }
 
+    /// Images of the processes' own disks, and the folders where they are mounted.
+    pub(crate) fn disks(&self) -> PathBuf {
+        self.root.join("disks")
+    }
+
+    /// Where containers have their disks and clocks. They have the same names as processes here.
+    pub(crate) fn of_containers(&self) -> Self {
+        Self::new(&self.root.join("compose"))
+    }
+
     /// Folder with the state of attachments.
     pub(crate) fn attachments(&self) -> PathBuf {
         self.root.join("attach")

@@ -25,6 +25,7 @@ mod control;
 mod counts;
 mod demo;
 mod disks;
+mod equipment;
 mod layout;
 mod networks;
 mod readiness;
@@ -75,7 +76,7 @@ pub(crate) struct Arguments {
     /// network that can be cut like real ones (needs root; kept for later runs in the same folder).
     #[arg(long)]
     netns: bool,
-    /// Give each node a disk of its own for its first store, which `ashlar chaos` can stall, fill,
+    /// Give each member, and the first store of each node, a disk of its own, which `ashlar chaos` can stall, fill,
     /// break, damage and switch off (needs root, loop devices and FUSE; kept for later runs in the same folder).
     #[arg(long)]
     disks: bool,
@@ -116,8 +117,10 @@ enum Command {
         #[arg(required = true, add = completion::processes())]
         names: Vec<String>,
     },
-    /// Print a file for Docker Compose with a region of another size than docker-compose.yml has.
+    /// Print a file for Docker Compose with a region of another size, or with disks and clocks for `ashlar chaos`.
     Compose(compose::Compose),
+    /// Unmount the disks of containers that are down, and those that a killed `dev` has left.
+    Unmount,
 }
 
 /// Runs a cluster until Ctrl-C or SIGTERM, or sends a command to a running one.
@@ -125,11 +128,13 @@ enum Command {
 /// # Errors
 /// If the folder is in use or contains another cluster, or a process cannot be started.
 pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+    let layout = || absolute(&arguments.dir).map(|root| Layout::new(&root));
     match &arguments.command {
         Some(Command::Stop { names }) => control::stop(&arguments.dir, names, Signal::SIGTERM),
         Some(Command::Kill { names }) => control::stop(&arguments.dir, names, Signal::SIGKILL),
         Some(Command::Start { names }) => control::start(&arguments.dir, names),
-        Some(Command::Compose(wanted)) => compose::run(wanted),
+        Some(Command::Compose(wanted)) => compose::run(wanted, &layout()?.of_containers()),
+        Some(Command::Unmount) => disks::unmount_all(&layout()?),
         None => run_cluster(arguments),
     }
 }

@@ -55,18 +55,19 @@ pub(super) fn environment() -> Vec<(&'static str, OsString)> {
 /// The containers; gone with their networks, disks and image when this is dropped.
 #[derive(Debug)]
 pub(super) struct Containers {
+    ashlar: PathBuf,
     folder: PathBuf,
 }
 
 impl Containers {
-    /// Makes the image and starts them, all but the client.
+    /// Makes the image and starts them, all but the client, with these options of `ashlar dev compose`.
     ///
     /// # Errors
     /// If Docker fails, or not all nodes come up.
-    pub(super) fn start(ashlar: &Path, folder: &Path) -> anyhow::Result<Self> {
-        let file = "dev compose --zones 2 --file docker-compose.yml";
-        programs::run("file", &mut dev::command(ashlar, file), folder)?;
-        let containers = Self { folder: folder.to_owned() };
+    pub(super) fn start(ashlar: &Path, folder: &Path, equipment: &[&str]) -> anyhow::Result<Self> {
+        let containers = Self { ashlar: ashlar.to_owned(), folder: folder.to_owned() };
+        let mut file = dev::command(ashlar, "dev compose --zones 2 --file docker-compose.yml");
+        programs::run("file", file.args(equipment), folder)?;
         let mut image = Command::new(crate::repository().join("docker/offline.sh"));
         image.envs(environment()).env("ASHLAR_BIN", ashlar);
         programs::run("image", &mut image, folder)?;
@@ -96,6 +97,11 @@ impl Drop for Containers {
         let ended = down.current_dir(&self.folder).process_group(0).output();
         if !ended.is_ok_and(|ended| ended.status.success()) {
             eprintln!("not all containers are gone: `docker ps -a` shows them");
+        }
+        let mut unmount = dev::command(&self.ashlar, "dev unmount");
+        let unmounted = unmount.current_dir(&self.folder).process_group(0).output();
+        if !unmounted.is_ok_and(|unmounted| unmounted.status.success()) {
+            eprintln!("disks are still mounted in {}", self.folder.display());
         }
         let image = environment().into_iter().find(|(name, _)| *name == "ASHLAR_IMAGE");
         let mut remove = Command::new("docker");

@@ -72,14 +72,8 @@ pub(super) fn succeeds(program: &str, arguments: &[&str]) -> bool {
 ///
 /// # Errors
 /// If the user interrupts it, or there is no place for them.
-pub(super) fn equipment(
-    ashlar: &Path,
-    mut backends: impl Iterator<Item = Backend>,
-) -> anyhow::Result<Vec<&'static str>> {
+pub(super) fn equipment(ashlar: &Path) -> anyhow::Result<Vec<&'static str>> {
     let mut found = Vec::new();
-    if backends.all(|backend| backend == Backend::Compose) {
-        return Ok(found);
-    }
     for option in EQUIPMENT {
         let folder = create_folder()?;
         let arguments = format!("dev --zones 1 --members 1 --no-mount {option}");
@@ -117,7 +111,7 @@ enum Parts {
 }
 
 impl Region {
-    /// Starts one with this equipment, which containers never have; or with these options of `ashlar dev` alone.
+    /// Starts one with this equipment, or with these options of `ashlar dev` alone.
     ///
     /// # Errors
     /// If it does not start.
@@ -131,7 +125,9 @@ impl Region {
         let folder = create_folder()?;
         let parts = match (own, backend) {
             (Some(options), _) => {
-                let command = dev::command(ashlar, &format!("dev --no-mount {options}"));
+                let mut command = dev::command(ashlar, &format!("dev --no-mount {options}"));
+                let lacks_networks = backend == Backend::Netns && !options.contains("--netns");
+                command.args(lacks_networks.then_some("--netns"));
                 Parts::Processes { _dev: Dev::start(command, folder.path())? }
             }
             (None, Backend::Processes | Backend::Netns) => {
@@ -140,7 +136,7 @@ impl Region {
                 Parts::Processes { _dev: Dev::start(command, folder.path())? }
             }
             (None, Backend::Compose) => {
-                Parts::Containers(Containers::start(ashlar, folder.path())?)
+                Parts::Containers(Containers::start(ashlar, folder.path(), equipment)?)
             }
         };
         Ok(Self { backend, ashlar: ashlar.to_owned(), parts, folder })

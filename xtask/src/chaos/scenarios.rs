@@ -29,9 +29,10 @@ impl Scenario {
     pub(super) fn impossible_on(&self, backend: Backend) -> Option<Row> {
         let options = self.own_region.as_deref()?;
         let has_networks = options.split(' ').any(|option| option == "--netns");
-        let own = if has_networks { Backend::Netns } else { Backend::Processes };
-        let why = format!("needs a region of its own, which is one of {}", own.name());
-        (backend != own).then(|| Row {
+        let is_possible =
+            backend == Backend::Netns || (backend == Backend::Processes && !has_networks);
+        let why = "an outage has a region of its own".to_owned();
+        (!is_possible).then_some(Row {
             backend,
             scenario: self.name.clone(),
             outcome: Outcome::Impossible(why),
@@ -106,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_region_of_its_own_is_of_one_kind() {
+    fn a_region_of_its_own_is_never_one_of_containers() {
         let [april, cut, few, _kill]: [Scenario; 4] = all().try_into().unwrap();
         let runs_on = |scenario: &Scenario| {
             let runs = |backend: &&Backend| scenario.impossible_on(**backend).is_none();
             Backend::ALL.iter().filter(runs).copied().collect::<Vec<_>>()
         };
         assert_eq!(runs_on(&april), [Backend::Netns]);
-        assert_eq!(runs_on(&few), [Backend::Processes]);
+        assert_eq!(runs_on(&few), [Backend::Processes, Backend::Netns]);
         assert_eq!(runs_on(&cut), Backend::ALL, "`ashlar chaos run` says where it can");
     }
 }

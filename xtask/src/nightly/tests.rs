@@ -36,7 +36,7 @@ const TESTS: &[LongTest] = &[
     test("stopped-primary", 4, &["-p", "ashlar-tests", "--test", "live", "stopped_primary::"]),
     test("outages", 12, &["-p", "ashlar-tests", "--test", "live", "outages::"]),
     test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
-    test("real-sizes", 7, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
+    test("real-sizes", 9, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
     test("network-table", 5, &["-p", "ashlar-tests", "--test", "live", "network_table::"]),
     test("recovery", 8, &["-p", "ashlar-tests", "--test", "live", "recovery"]),
     test("many-chunks", 95, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),

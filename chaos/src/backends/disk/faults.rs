@@ -8,6 +8,7 @@
 //! | power cut | the same, and the disk loses its write cache (`cache.rs`) | lost and torn writes, when it is back |
 //! | flipped bits | blocks of the run are changed at rest (`flips.rs`) | wrong content, without an error |
 //! | replaced | the store is deleted | an empty folder |
+//! | foreign | a copy of another node's store takes its place (`foreign.rs`) | that store |
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -22,7 +23,7 @@ use nix::libc;
 
 use super::flips::Flips;
 use super::freeze::Stall;
-use super::{Disk, PROBE, ask};
+use super::{Disk, PROBE, STORE, ask};
 use crate::faults::DiskFault;
 
 /// Shuts a file system down; the same for ext4 and XFS.
@@ -34,8 +35,7 @@ const WITHOUT_FLUSH: u32 = 2;
 /// Takes all room of a disk.
 const FILLER: &str = ".chaos-full";
 
-/// The folder of the store, and its name while it is deleted.
-const STORE: &str = "store";
+/// The name of a store while it is deleted.
 const FORMER: &str = ".chaos-former";
 
 /// Bytes that the filler takes at once, at first and at last.
@@ -58,7 +58,17 @@ impl DiskFaults {
         self.flips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(in crate::backends) fn begin(&self, disk: &Disk, fault: DiskFault) -> anyhow::Result<()> {
+    /// Begins the fault. `kill` ends the process that uses the disk, for the faults that need it.
+    pub(in crate::backends) fn begin(
+        &self,
+        disk: &Disk,
+        fault: DiskFault,
+        kill: impl Fn() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        // The process first: it must not tell others that its disk has failed.
+        if fault.keeps_away() {
+            kill()?;
+        }
         match fault {
             DiskFault::Stall => {
                 let stall = Stall::begin(&disk.open()?)?;
@@ -70,6 +80,7 @@ impl DiskFaults {
             DiskFault::PowerCut => disk.switch_off().and_then(|()| disk.shut_down()),
             // Once its node has ended, which could write until then.
             DiskFault::Replaced => disk.open().map(drop),
+            DiskFault::Foreign => disk.put_in_store_of(&disk.neighbour()?, kill),
             DiskFault::FlippedBits => {
                 self.flips().insert(disk.folder.clone(), Flips::begin(disk)?);
                 Ok(())
@@ -98,13 +109,14 @@ impl DiskFaults {
             DiskFault::Error => Ok(disk.has_failed()),
             DiskFault::PowerCut => Ok(!disk.has_power()),
             DiskFault::Replaced => disk.empty().map(|()| true),
+            DiskFault::Foreign => Ok(disk.is_foreign_store_opened()),
             DiskFault::FlippedBits => {
                 self.flips().get_mut(&disk.folder).map_or(Ok(false), Flips::strike)
             }
         }
     }
 
-    /// Ends the fault. `restart` ends the node that uses the disk, which is started again: after an
+    /// Ends the fault. `restart` ends the process that uses the disk, which is started again: after an
     /// error, it opens its store at the next start only.
     pub(in crate::backends) fn end(
         &self,
@@ -119,6 +131,14 @@ impl DiskFaults {
                 disk.resume()
             }
             DiskFault::Full => disk.give_room(),
+            DiskFault::Foreign => {
+                let was_used = disk.is_foreign_store_used();
+                if disk.take_own_store_back()? {
+                    restart();
+                }
+                ensure!(!was_used, "the node has taken the store of another one for its own");
+                Ok(())
+            }
             // The region has to repair these.
             DiskFault::Replaced => Ok(()),
             DiskFault::FlippedBits => {
@@ -159,7 +179,9 @@ impl Disk {
         fs::remove_dir_all(former).context("delete the store")
     }
 
-    fn works(&self) -> bool {
+    /// Whether it is mounted, has power, and has not failed. Waits for a disk that stands still.
+    #[must_use]
+    pub fn works(&self) -> bool {
         self.has_power() && self.is_mounted() && !self.has_failed()
     }
 
@@ -218,12 +240,12 @@ mod tests {
         let Some(mounted) = Mounted::new() else { return };
         let (disk, faults) = (&mounted.disk, DiskFaults::default());
         let full = DiskFault::Full;
-        faults.begin(disk, full).unwrap();
+        faults.begin(disk, full, || Ok(())).unwrap();
         assert!(faults.has_struck(disk, full).unwrap());
         faults.end(disk, full, || ()).unwrap();
         faults.end(disk, full, || ()).unwrap();
         disk.write().unwrap();
-        faults.begin(disk, full).unwrap();
+        faults.begin(disk, full, || Ok(())).unwrap();
         disk.mount().unwrap();
         disk.write().unwrap();
     }
@@ -236,7 +258,7 @@ mod tests {
         let mut file = File::create(&path).unwrap();
         file.write_all(b"synced").and_then(|()| file.sync_all()).unwrap();
         File::open(&disk.folder).unwrap().sync_all().unwrap();
-        faults.begin(disk, DiskFault::Error).unwrap();
+        faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
         assert!(faults.has_struck(disk, DiskFault::Error).unwrap());
         assert_eq!(file.write_all(b"!").unwrap_err().raw_os_error(), Some(libc::EIO));
         // Once while a node still has files open, and once after its end.
@@ -247,7 +269,7 @@ mod tests {
             assert_eq!((fs::read(&path).unwrap(), restarts.get()), (b"synced".to_vec(), 1));
             faults.end(disk, DiskFault::Error, || panic!("it is whole")).unwrap();
             drop(open);
-            faults.begin(disk, DiskFault::Error).unwrap();
+            faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
         }
     }
 
@@ -267,7 +289,7 @@ mod tests {
         for at in (MIB..2 * MIB).step_by(BLOCK_BYTES) {
             direct.write_all_at(block, at as u64).unwrap();
         }
-        faults.begin(disk, cut).unwrap();
+        faults.begin(disk, cut, || Ok(())).unwrap();
         assert!(faults.has_struck(disk, cut).unwrap());
         faults.end(disk, cut, || ()).unwrap();
         faults.end(disk, cut, || panic!("it has power")).unwrap();
@@ -292,7 +314,7 @@ mod tests {
             file.write_all_at(&content, 0).and_then(|()| file.sync_all()).unwrap();
         };
         write(0..4);
-        faults.begin(disk, flipped).unwrap();
+        faults.begin(disk, flipped, || Ok(())).unwrap();
         assert!(!faults.has_struck(disk, flipped).unwrap());
         write(4..9);
         assert!((0..2).all(|_| faults.has_struck(disk, flipped).unwrap()));

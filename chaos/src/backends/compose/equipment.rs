@@ -1,0 +1,116 @@
+//! Disks and clocks of containers: folders and files of the host, which `ashlar dev compose` has mounted into them.
+//!
+//! A container keeps the file system that was in a folder when it started. So a disk that is mounted anew needs a new
+//! start of its container.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use nix::sys::stat::{major, minor};
+use serde_json::Value;
+
+use super::{Compose, has};
+use crate::backends::clock::FILE_VARIABLE;
+use crate::backends::{Clock, Disk};
+use crate::faults::DiskFault;
+
+/// Where a container has its disk (`docker/entry.sh`).
+pub const DISK: &str = "/disk";
+
+impl Compose {
+    pub(super) fn disk(&self, process: &str) -> anyhow::Result<Disk> {
+        let disk = disk_in(&self.look(process)?).filter(|disk| disk.image.exists());
+        disk.with_context(|| format!("{process} has no disk of its own"))
+    }
+
+    pub(super) fn clock(&self, process: &str) -> anyhow::Result<Clock> {
+        let clock = clock_in(&self.look(process)?).filter(|clock| clock.file.exists());
+        clock.with_context(|| format!("{process} has no clock of its own"))
+    }
+
+    pub(super) fn hurt_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
+        let id = self.id(process)?;
+        self.disks.begin(&self.disk(process)?, fault, || self.docker(&["kill", id]))?;
+        if fault == DiskFault::Foreign { self.start_ended(process) } else { Ok(()) }
+    }
+
+    pub(super) fn is_disk_hurt(&self, process: &str, fault: DiskFault) -> anyhow::Result<bool> {
+        if fault.keeps_away() && has(&self.look(process)?, "Running") {
+            return Ok(false);
+        }
+        self.disks.has_struck(&self.disk(process)?, fault)
+    }
+
+    pub(super) fn heal_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
+        // It may have been created anew, without a disk.
+        let Some(disk) = disk_in(&self.look(process)?) else { return Ok(()) };
+        self.disks.end(&disk, fault, || ())?;
+        match fault {
+            DiskFault::Stall | DiskFault::Full | DiskFault::FlippedBits => Ok(()),
+            // Also if the disk is well: the run that has healed it may have been killed just then.
+            DiskFault::Error | DiskFault::Foreign => self.restart(process),
+            DiskFault::PowerCut | DiskFault::Replaced => self.start_ended(process),
+        }
+    }
+
+    /// Kills the container if it runs, and starts it at once.
+    fn restart(&self, process: &str) -> anyhow::Result<()> {
+        let id = self.id(process)?;
+        // It fails if the container has just ended by itself.
+        self.docker(&["kill", id]).ok();
+        self.docker(&["restart", "-t", "0", id])
+    }
+}
+
+impl Disk {
+    /// Whether a container has it that runs.
+    #[must_use]
+    pub fn is_in_a_container(&self) -> bool {
+        let Some(root) = self.open().ok().and_then(|root| root.metadata().ok()) else {
+            return false;
+        };
+        let mount = format!(" {}:{} / {DISK} ", major(root.dev()), minor(root.dev()));
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let mut mounts =
+            processes.filter_map(|it| fs::read_to_string(it.path().join("mountinfo")).ok());
+        mounts.any(|mounts| mounts.contains(&mount))
+    }
+}
+
+/// The disk in the output of `docker inspect`.
+fn disk_in(container: &Value) -> Option<Disk> {
+    let mut mounts = container.get("Mounts")?.as_array()?.iter();
+    let mount = mounts.find(|mount| mount.get("Destination").is_some_and(|place| place == DISK))?;
+    Some(Disk::at(PathBuf::from(mount.get("Source")?.as_str()?)))
+}
+
+/// The clock in the output of `docker inspect`. Its file has the same path on the host.
+fn clock_in(container: &Value) -> Option<Clock> {
+    let mut variables = container.pointer("/Config/Env")?.as_array()?.iter();
+    let file =
+        variables.find_map(|line| line.as_str()?.strip_prefix(FILE_VARIABLE)?.strip_prefix('='));
+    file.map(|file| Clock { file: PathBuf::from(file) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn disk_and_clock_are_those_that_the_container_was_given() {
+        let container = json!({
+            "Config": {"Env": ["ASHLAR_ZONES=a", "FAKETIME_TIMESTAMP_FILE=/my/clocks/a-node-1"]},
+            "Mounts": [
+                {"Source": "/volumes/data", "Destination": "/var/lib/ashlar"},
+                {"Source": "/my/disks/a-node-1", "Destination": "/disk"},
+            ],
+        });
+        assert_eq!(disk_in(&container).unwrap().image, PathBuf::from("/my/disks/a-node-1.img"));
+        assert_eq!(clock_in(&container).unwrap().file, PathBuf::from("/my/clocks/a-node-1"));
+        let plain = json!({"Config": {"Env": ["ASHLAR_ZONES=a"]}, "Mounts": []});
+        assert_eq!((disk_in(&plain), clock_in(&plain)), (None, None));
+    }
+}
