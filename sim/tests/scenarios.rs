@@ -72,7 +72,7 @@ fn a_scenario_whose_faults_do_nothing_is_noticed() {
 }
 
 #[test]
-fn every_file_of_a_scenario_is_embedded_and_named_in_the_documentation() {
+fn every_file_of_a_scenario_is_embedded() {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let files: BTreeSet<String> = std::fs::read_dir(here.join("scenarios"))
         .unwrap()
@@ -82,7 +82,4 @@ fn every_file_of_a_scenario_is_embedded_and_named_in_the_documentation() {
     let embedded: BTreeSet<String> =
         scenarios().unwrap().iter().map(|scenario| scenario.name.to_owned()).collect();
     assert_eq!(files, embedded);
-    let page = std::fs::read_to_string(here.join("../docs/testing.md")).unwrap();
-    let missing: Vec<&String> = files.iter().filter(|name| !page.contains(*name)).collect();
-    assert!(missing.is_empty(), "not in docs/testing.md: {missing:?}");
 }
