@@ -95,9 +95,13 @@ fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
     for cut in 1..=cuts {
         let due = mibs * MIB * cut / (2 * cuts);
         wait::until("the copy to go on", WITHIN, || (netns.counted("sent") > due).then_some(()));
-        // In turn its connections break, and it only falls silent.
-        let how = if cut % 2 == 0 { "meta l4proto tcp reject with tcp reset" } else { "drop" };
-        netns.nft(&format!("add rule ip ashlar cut ip daddr {} {how}", addresses(&node)));
+        // In turn its connections break, and it only falls silent. New ones are not refused: that would say that its
+        // process has ended, and such a learner is given up.
+        let to = format!("add rule ip ashlar cut ip daddr {}", addresses(&node));
+        if cut % 2 == 0 {
+            netns.nft(&format!("{to} tcp flags & syn == 0 reject with tcp reset"));
+        }
+        netns.nft(&format!("{to} drop"));
         assert!(!holders(&cluster.chunks("kept")[0]).contains(&node), "it ended before the cut");
         wait::until("the node to be taken for dead", WITHIN, || {
             let is_dead = |one: &Value| one["id"] == node && one["state"] == "dead";
