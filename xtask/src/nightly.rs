@@ -105,7 +105,7 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
         stage("scenarios", minutes(6), Work::Scenarios),
         stage("mutants", MUTANTS, Work::Mutants),
         stage("generated-mutants", minutes(15), Work::Generated),
-        stage("chaos", CHAOS.mul_f64(scale), Work::Chaos),
+        stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, Work::Chaos),
     ];
     let taken = stages.iter().map(|stage| stage.time).sum();
     let named = tests::named(only);
@@ -276,7 +276,7 @@ mod test {
     #[test]
     fn a_night_takes_the_time_that_it_is_given() {
         for day in 0..40 {
-            for night in [minutes(120), NIGHT, minutes(480)] {
+            for night in [minutes(90), NIGHT, minutes(480)] {
                 let planned: Duration = stages(night, day, &[]).iter().map(|s| s.time).sum();
                 assert!(planned <= night, "day {day}, {night:?}: {planned:?}");
                 assert!(planned >= night / 10 * 9, "day {day}, {night:?}: only {planned:?}");
