@@ -100,7 +100,11 @@ check_place() {
     refuse "the disk of $1 is not mounted on the host: run 'ashlar dev compose --disks' again"
   elif [ ! -e "$folder.disk" ]; then
     [ ! -e "$folder" ] || refuse "$1 has data that is not on its new disk; $again"
+    : >"$DISK/.used"
+    sync "$DISK/.used" "$DISK"
     : >"$folder.disk"
+  elif [ ! -e "$DISK/.used" ]; then
+    refuse "the disk of $1 has failed, or is another one than before; $again"
   fi
 }
 

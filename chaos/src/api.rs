@@ -66,7 +66,7 @@ pub(crate) struct Api {
     endpoints: Vec<String>,
     client: ControlPlaneClient,
     /// Numbers of the members that took part whenever the zone was found whole.
-    members: BTreeSet<u64>,
+    pub(crate) members: BTreeSet<u64>,
 }
 
 impl Api {

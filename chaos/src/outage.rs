@@ -93,6 +93,8 @@ impl Volumes {
 struct Scene {
     /// Addresses of the zone's control plane.
     endpoints: Vec<String>,
+    /// Numbers of its members that take part.
+    members: BTreeSet<u64>,
     volumes: Volumes,
     /// The volumes of the zone, in the order of their ids above.
     placed: Vec<Copies>,
@@ -142,7 +144,8 @@ impl Run<'_> {
             }
             None => None,
         };
-        Ok(Scene { endpoints, volumes, placed, promised_percent, load, began, neighbour })
+        let members = api.members;
+        Ok(Scene { endpoints, members, volumes, placed, promised_percent, load, began, neighbour })
     }
 
     /// Creates all volumes, and writes those that nobody will use.
@@ -225,6 +228,7 @@ impl Run<'_> {
         let looks = Looks::start(api()?, load.clone(), in_use.clone());
         let first = in_use.first().cloned().unwrap_or_default();
         let mut storm = self.storm(api()?, load.clone(), first, began);
+        storm.api.members.clone_from(&scene.members);
         let work = async {
             storm.run(self.options.at_least).await;
             self.say("waiting until every chunk has all its copies");
@@ -250,8 +254,9 @@ impl Run<'_> {
         scene: Scene,
         course: Course,
     ) -> Result<Report, RunError> {
-        let Scene { endpoints, volumes, placed, promised_percent, mut load, began, neighbour } =
-            scene;
+        let Scene {
+            endpoints, volumes, placed, promised_percent, mut load, began, neighbour, ..
+        } = scene;
         let (struck, healed) = span_of(&course.strikes, began);
         self.say("reading every block");
         let neighbour = match neighbour {

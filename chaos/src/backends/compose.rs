@@ -260,7 +260,7 @@ impl Backend for Compose {
     fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
         match equipment {
             Equipment::Access => {}
-            Equipment::Disks => drop(self.disk(process)?),
+            Equipment::Disks => self.check_disk(process)?,
             Equipment::Clocks => drop(self.clock(process)?),
         }
         self.check_access(process)

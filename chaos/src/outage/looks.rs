@@ -20,8 +20,7 @@ const EVERY: Duration = Duration::from_millis(500);
 /// A volume also counts as stuck if one of its requests has waited for longer: the control plane may not know.
 const WAITS_MAX: Duration = Duration::from_secs(3);
 
-/// Looks between the beginnings of two minutes in which searches are counted.
-const MINUTES_APART: usize = 10;
+const MINUTE: Duration = Duration::from_secs(60);
 
 /// A zone at one moment.
 #[derive(Clone, Debug)]
@@ -137,30 +136,39 @@ pub(super) fn longest_stuck(
 
 /// What each node has done from the first of these looks to the last.
 pub(super) fn work(seen: &[Seen]) -> BTreeMap<u32, Work> {
+    let sum = |steps: Vec<(Instant, Work)>| Work {
+        searches: steps.iter().map(|(_, more)| more.searches).sum(),
+        copied_bytes: steps.iter().map(|(_, more)| more.copied_bytes).sum(),
+    };
+    steps(seen).into_iter().map(|(node, steps)| (node, sum(steps))).collect()
+}
+
+/// What each node has done from one look to the next, with the time of that.
+fn steps(seen: &[Seen]) -> BTreeMap<u32, Vec<(Instant, Work)>> {
     let mut known: BTreeMap<u32, Counters> = BTreeMap::new();
-    let mut all: BTreeMap<u32, Work> = BTreeMap::new();
-    for now in seen.iter().flat_map(|look| &look.nodes) {
-        let before = *known.entry(now.node).or_insert(*now);
-        let more = since(before, *now);
-        let done = all.entry(now.node).or_default();
-        done.searches += more.map_or(0, |more| more.searches);
-        done.copied_bytes += more.map_or(0, |more| more.copied_bytes);
-        if more.is_some() {
-            known.insert(now.node, *now);
+    let mut all: BTreeMap<u32, Vec<(Instant, Work)>> = BTreeMap::new();
+    for (at, now) in seen.iter().flat_map(|look| look.nodes.iter().map(|node| (look.at, *node))) {
+        let before = known.entry(now.node).or_insert(now);
+        if let Some(more) = since(*before, now) {
+            all.entry(now.node).or_default().push((at, more));
+            *before = now;
         }
     }
     all
 }
 
+/// Most searches within a minute.
+fn most_in_a_minute(steps: &[(Instant, Work)]) -> u64 {
+    let from = |(first, (began, _)): (usize, &(Instant, Work))| {
+        let minute = steps.iter().skip(first).take_while(|(at, _)| *at - *began < MINUTE);
+        minute.map(|(_, more)| more.searches).sum()
+    };
+    steps.iter().enumerate().map(from).max().unwrap_or(0)
+}
+
 /// Whether every node has searched at most so often in any minute, from the first of these looks to the last.
 pub(crate) fn searches(seen: &[Seen], max: u32) -> Check {
-    let in_minute_from = |first: usize| {
-        let rest = seen.get(first..)?;
-        let end = rest.first()?.at + Duration::from_secs(60);
-        let minute = rest.get(..rest.partition_point(|look| look.at <= end))?;
-        work(minute).values().map(|done| done.searches).max()
-    };
-    let most = (0..seen.len()).step_by(MINUTES_APART).filter_map(in_minute_from).max();
+    let most = steps(seen).values().map(|steps| most_in_a_minute(steps)).max();
     let work = work(seen);
     let all: u64 = work.values().map(|done| done.searches).sum();
     let copied = mib(work.values().map(|done| done.copied_bytes).sum());
@@ -238,6 +246,8 @@ pub(super) mod tests {
         let seen: Vec<Seen> = (0..600).map(at).collect();
         assert_eq!([19, 20].map(|max| searches(&seen, max).passed), [false, true]);
         assert!(!searches(&[], 20).passed);
+        let at = |seconds| look(now, seconds, &[], (1, if seconds == 10 { 0 } else { 500 }));
+        assert!(searches(&(0..20).map(at).collect::<Vec<_>>(), 0).passed, "a new leader");
     }
 
     #[test]

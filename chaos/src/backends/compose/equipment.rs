@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use nix::sys::stat::{major, minor};
 use serde_json::Value;
 
@@ -18,11 +18,19 @@ use crate::faults::DiskFault;
 
 /// Where a container has its disk (`docker/entry.sh`).
 pub const DISK: &str = "/disk";
+/// That script writes it on the disk.
+const USED: &str = ".used";
 
 impl Compose {
     pub(super) fn disk(&self, process: &str) -> anyhow::Result<Disk> {
         let disk = disk_in(&self.look(process)?).filter(|disk| disk.image.exists());
         disk.with_context(|| format!("{process} has no disk of its own"))
+    }
+
+    pub(super) fn check_disk(&self, process: &str) -> anyhow::Result<()> {
+        let is_used = self.disk(process)?.folder.join(USED).exists();
+        ensure!(is_used, "{process} does not use its disk: is that mounted, and the image new?");
+        Ok(())
     }
 
     pub(super) fn clock(&self, process: &str) -> anyhow::Result<Clock> {
