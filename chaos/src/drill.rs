@@ -127,9 +127,9 @@ pub async fn drill(
         match &what {
             Notice::Event(line) => log.borrow_mut().push(line.clone()),
             // The named volumes are on the same nodes: their writes wait as well.
-            Notice::Load(load) if load.waits > rules.stall_max => {
-                let found =
-                    format!("a request to the drill's volume waits for {}", seconds(load.waits));
+            Notice::Load(load) if load.longest > rules.stall_max => {
+                let waited = seconds(load.longest);
+                let found = format!("a request to the drill's volume has waited for {waited}");
                 // If another alarm is there already, that one ends the drill.
                 alarm.try_send(PassedLimit::new(Limit::Stall, found)).ok();
             }

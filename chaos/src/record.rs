@@ -22,6 +22,8 @@ pub(crate) struct Record {
     pub(crate) errors: Vec<String>,
     /// Requests in progress, by their task, as events in doubt.
     waiting: BTreeMap<u64, Event>,
+    /// The longest time that one of the events has taken, without those in doubt.
+    took_most: Duration,
     /// The tasks are to end.
     pub(crate) stopped: bool,
     /// A disk is full: writes that need room there show what becomes of them.
@@ -33,9 +35,7 @@ pub(crate) struct Record {
 impl Record {
     /// The longest time that a request has taken or waits.
     pub(crate) fn longest(&self) -> Duration {
-        let ended = self.events.iter().filter(|event| !is_in_doubt(event));
-        let ended = ended.map(|event| event.ended.saturating_duration_since(event.began));
-        ended.chain(self.waits()).max().unwrap_or_default()
+        self.waits().fold(self.took_most, Duration::max)
     }
 
     /// How long each request in progress has waited.
@@ -66,6 +66,8 @@ pub struct Load {
     pub requests: usize,
     /// How long the oldest request in progress has waited.
     pub waits: Duration,
+    /// The longest time that a request has taken or waits. A stall may begin and end between two looks.
+    pub longest: Duration,
 }
 
 /// Record shared by the tasks.
@@ -80,7 +82,7 @@ impl Shared {
     pub(crate) fn load(&self) -> Load {
         let record = self.lock();
         let waits = record.waits().max().unwrap_or_default();
-        Load { requests: record.events.len(), waits }
+        Load { requests: record.events.len(), waits, longest: record.longest() }
     }
 
     /// Tasks whose request has waited for longer than this.
@@ -109,6 +111,10 @@ impl Shared {
     pub(crate) fn end(&self, task: u64, event: Event) {
         let mut record = self.lock();
         record.waiting.remove(&task);
+        if !is_in_doubt(&event) {
+            let took = event.ended.saturating_duration_since(event.began);
+            record.took_most = record.took_most.max(took);
+        }
         record.events.push(event);
     }
 
@@ -160,6 +166,16 @@ mod tests {
         assert!(shared.waiting_for_longer(Duration::from_secs(3_600)).is_empty());
         shared.end(1, Event { ended: event.began, ..event });
         assert!(shared.lock().longest().is_zero());
+    }
+
+    #[test]
+    fn a_stall_that_has_ended_between_two_looks_is_in_the_load() {
+        let (shared, took) = (Shared::default(), Duration::from_millis(1_200));
+        let event = shared.begin(1, 7, 3, true);
+        shared.end(1, Event { ended: event.began + took, ..event });
+        // A request that has failed has no duration.
+        shared.end(2, shared.begin(2, 8, 3, true));
+        assert_eq!((shared.load().waits, shared.load().longest), (Duration::ZERO, took));
     }
 
     #[test]
