@@ -5,8 +5,9 @@
 //! reports when it is writable again. Nothing here knows about requests.
 
 use ashlar_client_core::Input;
-use ashlar_env::tcp::read_ready;
-use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_frame};
+use ashlar_env::disk::RecycledBuf;
+use ashlar_env::tcp::{read_ready, read_ready_into};
+use ashlar_proto::frame::{Frame, FrameError, FrameInput, FrameQueue, next_frame, push_frame};
 use ashlar_types::message::data::{Hello, HelloRefusal, HelloReply, HelloRole};
 use ashlar_types::{Generation, NodeId, SessionId, VolumeId};
 use bytes::BytesMut;
@@ -149,15 +150,16 @@ async fn read_all(
     node: NodeId,
     session: SessionId,
     stream: &TcpStream,
-    mut input: BytesMut,
+    input: BytesMut,
     want_write: &Notify,
     events: &mpsc::Sender<LinkEvent>,
 ) -> ConnectError {
+    let mut input = FrameInput::new(input, READ_BYTES, RecycledBuf::new);
     let mut wants_write = false;
     loop {
         let mut inputs = Vec::new();
         let parsed = loop {
-            match next_frame(&mut input) {
+            match input.next_frame() {
                 Ok(Some(Frame::Message(message))) => {
                     inputs.push(Input::Message { node, session, message });
                 }
@@ -175,9 +177,11 @@ async fn read_all(
         if let Err(error) = parsed {
             return error;
         }
+        let append = |buffer: &mut BytesMut| read_ready(stream, buffer);
+        let read = || input.read(append, |places| read_ready_into(stream, places));
         tokio::select! {
             biased;
-            read = read_some(stream, &mut input) => {
+            read = read_by(stream, read) => {
                 if let Err(error) = read {
                     return error;
                 }
@@ -201,12 +205,20 @@ pub(crate) async fn read_some(
     stream: &TcpStream,
     input: &mut BytesMut,
 ) -> Result<(), ConnectError> {
+    if input.capacity() - input.len() < READ_BYTES / 4 {
+        input.reserve(READ_BYTES);
+    }
+    read_by(stream, || read_ready(stream, input)).await
+}
+
+/// Waits until `read` finds something in the socket.
+async fn read_by(
+    stream: &TcpStream,
+    mut read: impl FnMut() -> io::Result<usize>,
+) -> Result<(), ConnectError> {
     loop {
         stream.readable().await?;
-        if input.capacity() - input.len() < READ_BYTES / 4 {
-            input.reserve(READ_BYTES);
-        }
-        match read_ready(stream, input) {
+        match read() {
             Ok(0) => return Err(ConnectError::Closed),
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}

@@ -4,7 +4,7 @@
 
 use bytes::BytesMut;
 use socket2::SockRef;
-use std::io;
+use std::io::{self, IoSliceMut, Read};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, AsRawFd};
 use tokio::io::Interest;
@@ -46,13 +46,33 @@ pub fn read_ready(from: &impl Connection, input: &mut BytesMut) -> io::Result<us
     if input.len() == input.capacity() {
         input.reserve(READ_BYTES_MIN);
     }
-    let mut last = None;
-    let more = from.when_readable(|| {
+    read_until_short(from, || {
         let free = input.spare_capacity_mut();
         let size = free.len();
         let count = SockRef::from(from).recv(free)?;
         // SAFETY: the kernel has written so many bytes to the free space, which begins at the end.
         unsafe { input.set_len(input.len() + count) };
+        Ok((count, size))
+    })
+}
+
+/// [`read_ready`] into these places, one after the other. They must not all be empty.
+///
+/// # Errors
+/// As for [`read_ready`].
+pub fn read_ready_into(from: &impl Connection, places: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
+    let size = places.iter().map(|place| place.len()).sum();
+    read_until_short(from, || Ok(((&*SockRef::from(from)).read_vectored(places)?, size)))
+}
+
+/// Makes one read, which returns how many bytes it got, and for how many it had room. Fewer are all that have arrived.
+fn read_until_short(
+    from: &impl Connection,
+    read: impl FnOnce() -> io::Result<(usize, usize)>,
+) -> io::Result<usize> {
+    let mut last = None;
+    let more = from.when_readable(|| {
+        let (count, size) = read()?;
         if count == 0 || count == size {
             return Ok(count);
         }

@@ -17,6 +17,7 @@
 //!
 //! Encodes and decodes only: no sockets, and no rules about which side may send which message.
 
+mod input;
 mod message;
 mod queue;
 
@@ -27,6 +28,7 @@ use ashlar_types::message::data::{DataMessage, Hello, HelloReply};
 use bytes::{Buf, Bytes, BytesMut};
 use thiserror::Error;
 
+pub use input::{FrameInput, LARGE_BYTES};
 pub use queue::FrameQueue;
 
 /// Size of the header in bytes.
@@ -93,37 +95,65 @@ pub enum FrameError {
 /// # Errors
 /// If the bytes are not a valid frame; the connection cannot be used any more.
 pub fn next_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
-    let Some(header) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-    let mut fields = Reader::new(header);
-    if u32::get(&mut fields)? != MAGIC {
-        return Err(FrameError::Magic);
-    }
-    let kind = u8::get(&mut fields)?;
-    fields.take(3)?;
-    let (body_len, data_len) = (u32::get(&mut fields)?, u32::get(&mut fields)?);
-    let body_crc = u32::get(&mut fields)?;
-    let header_crc = u32::get(&mut fields)?;
-    let (summed, _) = header.split_at(HEADER_BYTES - 4);
-    if crc32c::crc32c(summed) != header_crc {
-        return Err(FrameError::HeaderChecksum);
-    }
-    let (body_bytes, data_bytes) = (body_len as usize, data_len as usize);
-    if body_bytes > BODY_BYTES_MAX || data_bytes > IO_BYTES_MAX || data_bytes % BLOCK_SIZE != 0 {
-        return Err(FrameError::TooLarge { body_len, data_len });
-    }
-    let total = HEADER_BYTES + body_bytes + data_bytes;
+    let Some(header) = Header::at(input)? else { return Ok(None) };
+    let total = header.head_bytes() + header.data_bytes;
     if input.len() < total {
         // One allocation for the whole frame instead of doubling with each read.
         input.reserve(total - input.len());
         return Ok(None);
     }
-    let mut frame = input.split_to(total);
-    frame.advance(HEADER_BYTES);
-    let body = frame.split_to(body_bytes);
-    if crc32c::crc32c(&body) != body_crc {
-        return Err(FrameError::BodyChecksum);
+    let body = header.take_body(input)?;
+    message::decode(header.kind, &body, input.split_to(header.data_bytes).freeze()).map(Some)
+}
+
+/// The verified header of a frame.
+#[derive(Clone, Copy, Debug)]
+struct Header {
+    kind: u8,
+    body_bytes: usize,
+    data_bytes: usize,
+    body_crc: u32,
+}
+
+impl Header {
+    /// The header at the front of `input`, if it has arrived.
+    fn at(input: &[u8]) -> Result<Option<Self>, FrameError> {
+        let Some(header) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let mut fields = Reader::new(header);
+        if u32::get(&mut fields)? != MAGIC {
+            return Err(FrameError::Magic);
+        }
+        let kind = u8::get(&mut fields)?;
+        fields.take(3)?;
+        let (body_len, data_len) = (u32::get(&mut fields)?, u32::get(&mut fields)?);
+        let body_crc = u32::get(&mut fields)?;
+        let header_crc = u32::get(&mut fields)?;
+        let (summed, _) = header.split_at(HEADER_BYTES - 4);
+        if crc32c::crc32c(summed) != header_crc {
+            return Err(FrameError::HeaderChecksum);
+        }
+        let (body_bytes, data_bytes) = (body_len as usize, data_len as usize);
+        if body_bytes > BODY_BYTES_MAX || data_bytes > IO_BYTES_MAX || data_bytes % BLOCK_SIZE != 0
+        {
+            return Err(FrameError::TooLarge { body_len, data_len });
+        }
+        Ok(Some(Self { kind, body_bytes, data_bytes, body_crc }))
     }
-    message::decode(kind, &body, frame.freeze()).map(Some)
+
+    /// Bytes of the frame before its blocks.
+    const fn head_bytes(&self) -> usize {
+        HEADER_BYTES + self.body_bytes
+    }
+
+    /// Takes these bytes, which have arrived, from the front of `input`. Returns the body.
+    fn take_body(&self, input: &mut BytesMut) -> Result<BytesMut, FrameError> {
+        input.advance(HEADER_BYTES);
+        let body = input.split_to(self.body_bytes);
+        if crc32c::crc32c(&body) != self.body_crc {
+            return Err(FrameError::BodyChecksum);
+        }
+        Ok(body)
+    }
 }
 
 /// Checks the structure and checksums of received content.
@@ -157,16 +187,15 @@ pub fn push_message(message: &DataMessage, out: &mut FrameQueue) {
 }
 
 fn header(kind: u8, body: &[u8], data_len: usize) -> [u8; HEADER_BYTES] {
-    let mut bytes = Vec::with_capacity(HEADER_BYTES);
-    MAGIC.put(&mut bytes);
-    bytes.extend_from_slice(&[kind, 0, 0, 0]);
-    u32::try_from(body.len()).unwrap_or(u32::MAX).put(&mut bytes);
-    u32::try_from(data_len).unwrap_or(u32::MAX).put(&mut bytes);
-    crc32c::crc32c(body).put(&mut bytes);
-    let sum = crc32c::crc32c(&bytes);
-    sum.put(&mut bytes);
+    let length = |bytes: usize| u32::try_from(bytes).unwrap_or(u32::MAX);
+    let fields =
+        [MAGIC, u32::from(kind), length(body.len()), length(data_len), crc32c::crc32c(body)];
     let mut header = [0; HEADER_BYTES];
-    header.copy_from_slice(&bytes);
+    let (summed, sum) = header.split_at_mut(HEADER_BYTES - 4);
+    for (bytes, field) in summed.chunks_exact_mut(4).zip(fields) {
+        bytes.copy_from_slice(&field.to_le_bytes());
+    }
+    sum.copy_from_slice(&crc32c::crc32c(summed).to_le_bytes());
     header
 }
 

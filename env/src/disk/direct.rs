@@ -1,12 +1,13 @@
 //! The real disk: a folder of the file system, with O_DIRECT where it is supported.
 //!
-//! If the file system refuses O_DIRECT (tmpfs on older kernels), files are opened buffered and the
-//! reason is logged once. Durability is the same, because every sync is an fdatasync. The folder
-//! stays locked while the value lives: two processes on one store would destroy it.
+//! If the file system refuses O_DIRECT, files are opened buffered and the reason is logged once.
+//! Durability is the same, because every sync is an fdatasync. On tmpfs there is no cache to bypass,
+//! so it is not asked for. The folder stays locked while the value lives: two processes on one
+//! store would destroy it.
 #![allow(unsafe_code, reason = "pwritev2 has no safe wrapper with RWF_DSYNC")]
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -25,6 +26,8 @@ const LOCK_NAME: &str = ".lock";
 /// refused after that.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
+/// Most parts of one vectored write: `IOV_MAX` of Linux.
+const PARTS_MAX: usize = 1024;
 
 /// A locked folder of files. Dropping it releases the lock.
 #[derive(Debug)]
@@ -74,7 +77,7 @@ impl RealDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create_new(how.creates()).mode(0o640);
         let path = self.folder.join(name);
-        if how.is_direct() && !self.refused_direct.load(Ordering::Relaxed) {
+        if how.is_direct() && !self.in_memory && !self.refused_direct.load(Ordering::Relaxed) {
             match options.clone().custom_flags(libc::O_DIRECT).open(&path) {
                 Ok(file) => return Ok((file, true)),
                 Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {
@@ -217,17 +220,25 @@ impl DiskFile for RealFile {
     }
 
     fn write_durable(&self, buf: &[u8], offset: u64) -> Result<(), DiskError> {
-        self.check(buf, offset)?;
+        self.write_parts_durable(&[buf], offset)
+    }
+
+    fn write_parts_durable(&self, parts: &[&[u8]], offset: u64) -> Result<(), DiskError> {
+        parts.iter().try_for_each(|part| self.check(part, offset))?;
         // One call instead of two saves a sixth of the latency of a group commit.
-        match pwrite_dsync(&self.file, buf, offset) {
-            Ok(n) if n == buf.len() => Ok(()),
+        match pwrite_dsync(&self.file, parts, offset) {
+            Ok(n) if n == parts.iter().map(|part| part.len()).sum::<usize>() => return Ok(()),
             // A short write, or a file system without RWF_DSYNC: write and sync separately.
-            Ok(_) => self.write_at(buf, offset).and_then(|()| self.sync_data()),
-            Err(e) if matches!(e.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINTR)) => {
-                self.write_at(buf, offset).and_then(|()| self.sync_data())
-            }
-            Err(e) => Err(io_error("write", &self.name, &e)),
+            Ok(_) => {}
+            Err(e) if matches!(e.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINTR)) => {}
+            Err(e) => return Err(io_error("write", &self.name, &e)),
         }
+        let mut at = offset;
+        for part in parts {
+            self.write_at(part, at)?;
+            at = at.saturating_add(part.len() as u64);
+        }
+        self.sync_data()
     }
 
     fn preallocate(&self, size: u64) -> Result<(), DiskError> {
@@ -270,13 +281,17 @@ impl DiskFile for RealFile {
     }
 }
 
-/// `pwritev2` with `RWF_DSYNC`: the bytes are durable on return.
-fn pwrite_dsync(file: &File, buf: &[u8], offset: u64) -> io::Result<usize> {
-    let part = libc::iovec { iov_base: buf.as_ptr().cast_mut().cast(), iov_len: buf.len() };
+/// `pwritev2` with `RWF_DSYNC`: the bytes are durable on return. It is short if there are too many parts for one call.
+fn pwrite_dsync(file: &File, parts: &[&[u8]], offset: u64) -> io::Result<usize> {
+    let slices: Vec<IoSlice<'_>> =
+        parts.iter().take(PARTS_MAX).map(|part| IoSlice::new(part)).collect();
+    let count = i32::try_from(slices.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
     let offset = i64::try_from(offset).map_err(|_| io::ErrorKind::InvalidInput)?;
-    // SAFETY: `part` describes `buf`, which outlives the call; the call only reads it.
-    let n =
-        unsafe { libc::pwritev2(file.as_raw_fd(), &raw const part, 1, offset, libc::RWF_DSYNC) };
+    // SAFETY: an `IoSlice` has the layout of an `iovec`. These describe `parts`, which outlive the
+    // call; it only reads them.
+    let n = unsafe {
+        libc::pwritev2(file.as_raw_fd(), slices.as_ptr().cast(), count, offset, libc::RWF_DSYNC)
+    };
     usize::try_from(n).map_err(|_| io::Error::last_os_error())
 }
 
@@ -333,6 +348,22 @@ mod tests {
         let file = disk.open("f", OpenHow::CREATE.direct()).unwrap();
         if file.is_direct() {
             assert!(matches!(file.write_at(&[0; 100], 0), Err(DiskError::Misaligned { .. })));
+        }
+    }
+
+    #[test]
+    fn parts_are_written_in_order_also_if_they_are_too_many_for_one_call() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RealDisk::open(dir.path()).unwrap();
+        let file = disk.open("f", OpenHow::CREATE.direct()).unwrap();
+        for count in [3, PARTS_MAX + 5] {
+            let page = |nth: usize| AlignedBuf::copied(&(count + nth).to_le_bytes());
+            let pages: Vec<AlignedBuf> = (0..count).map(page).collect();
+            let parts: Vec<&[u8]> = pages.iter().map(|page| &page[..]).collect();
+            file.write_parts_durable(&parts, 4096).unwrap();
+            let mut back = AlignedBuf::zeroed(count * 4096);
+            file.read_at(&mut back, 4096).unwrap();
+            assert!(back.chunks(4096).eq(parts), "{count}");
         }
     }
 

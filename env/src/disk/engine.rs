@@ -6,11 +6,14 @@
 //! not block, so that io_uring would wake a thread of the kernel. Each operation owns its buffer,
 //! so no pointer dangles however a batch ends.
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
+use bytes::Bytes;
+
 use super::uring::Uring;
-use super::{AlignedBuf, DiskError, DiskFile};
+use super::{DiskError, DiskFile, RecycledBuf};
 
 /// Operations in flight at once. More than 32 does not make a disk faster; it only raises the
 /// latency of everything else on it.
@@ -47,16 +50,40 @@ impl std::str::FromStr for EngineChoice {
     }
 }
 
-/// Direction of an operation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IoKind {
+/// What an operation does, with its memory.
+#[derive(Debug)]
+pub enum IoBuf {
     /// Fill the buffer from the file.
-    Read,
+    Read(RecycledBuf),
     /// Write the buffer to the file.
-    Write,
+    Write(RecycledBuf),
+    /// Write blocks from where they are; the file must [accept](super::accepts) them.
+    WriteShared(Bytes),
 }
 
-/// One read or write of the first `len` bytes of `buf` at `offset`.
+impl IoBuf {
+    /// The content, without a copy.
+    #[must_use]
+    pub fn into_bytes(self) -> Bytes {
+        match self {
+            Self::Read(buf) | Self::Write(buf) => Bytes::from_owner(buf),
+            Self::WriteShared(bytes) => bytes,
+        }
+    }
+}
+
+impl Deref for IoBuf {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Read(buf) | Self::Write(buf) => buf,
+            Self::WriteShared(bytes) => bytes,
+        }
+    }
+}
+
+/// One read or write of all of `buf` at `offset`.
 #[derive(Debug)]
 pub struct IoOp {
     /// The file.
@@ -64,11 +91,7 @@ pub struct IoOp {
     /// Byte offset in the file.
     pub offset: u64,
     /// The memory; comes back with the result.
-    pub buf: AlignedBuf,
-    /// Number of bytes; a multiple of the file's alignment, at most the buffer's length.
-    pub len: usize,
-    /// Direction.
-    pub kind: IoKind,
+    pub buf: IoBuf,
     /// Outcome; set by [`IoEngine::run`].
     pub result: Result<(), DiskError>,
     /// Set and used by the caller only.
@@ -76,11 +99,10 @@ pub struct IoOp {
 }
 
 impl IoOp {
-    /// An operation over the whole buffer.
+    /// An operation that has not run yet.
     #[must_use]
-    pub fn new(file: Arc<dyn DiskFile>, kind: IoKind, offset: u64, buf: AlignedBuf) -> Self {
-        let len = buf.len();
-        Self { file, offset, buf, len, kind, result: Ok(()), tag: 0 }
+    pub fn new(file: Arc<dyn DiskFile>, offset: u64, buf: IoBuf) -> Self {
+        Self { file, offset, buf, result: Ok(()), tag: 0 }
     }
 
     /// Runs the operation in the calling thread.
@@ -91,17 +113,9 @@ impl IoOp {
     /// Runs what is left of the operation after `done` bytes.
     pub(super) fn finish_from(&mut self, done: usize) {
         let offset = self.offset.saturating_add(u64::try_from(done).unwrap_or(u64::MAX));
-        let Some(rest) = self.buf.get_mut(done..self.len) else {
-            self.result = Err(DiskError::Misaligned {
-                name: self.file.name().to_owned(),
-                offset: self.offset,
-                len: self.len,
-            });
-            return;
-        };
-        self.result = match self.kind {
-            IoKind::Read => self.file.read_at(rest, offset),
-            IoKind::Write => self.file.write_at(rest, offset),
+        self.result = match &mut self.buf {
+            IoBuf::Read(buf) => self.file.read_at(buf.get_mut(done..).unwrap_or_default(), offset),
+            written => self.file.write_at(written.get(done..).unwrap_or_default(), offset),
         };
     }
 }
@@ -234,7 +248,7 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Disk, OpenHow, RealDisk, mem::MemDisk};
+    use super::super::{AlignedBuf, Disk, OpenHow, RealDisk, mem::MemDisk};
     use super::*;
 
     fn write_then_read(engine: &mut IoEngine, disk: &dyn Disk) {
@@ -242,15 +256,18 @@ mod tests {
         file.preallocate(1 << 20).unwrap();
         let writes = (0..100u8).map(|i| {
             let buf = AlignedBuf::copied(&[i; 4096]);
-            IoOp::new(file.clone(), IoKind::Write, u64::from(i) * 4096, buf)
+            let buf = match i % 2 {
+                0 => IoBuf::Write(buf.into()),
+                _ => IoBuf::WriteShared(Bytes::from_owner(buf)),
+            };
+            IoOp::new(file.clone(), u64::from(i) * 4096, buf)
         });
         let done = engine.run(writes.collect());
         assert_eq!(done.len(), 100);
         assert!(done.iter().all(|op| op.result.is_ok()), "{done:?}");
         let reads = (0..101u64).map(|i| {
             let offset = if i == 100 { 1 << 20 } else { i * 4096 };
-            let buf = AlignedBuf::zeroed(4096);
-            let mut op = IoOp::new(file.clone(), IoKind::Read, offset, buf);
+            let mut op = IoOp::new(file.clone(), offset, IoBuf::Read(RecycledBuf::new(4096)));
             op.tag = i;
             op
         });

@@ -19,6 +19,7 @@ mod aligned;
 mod direct;
 mod engine;
 pub mod mem;
+mod recycled;
 mod unsynced;
 mod uring;
 
@@ -28,7 +29,8 @@ use std::sync::Arc;
 
 pub use aligned::AlignedBuf;
 pub use direct::RealDisk;
-pub use engine::{BATCH_DEPTH, EngineChoice, IoEngine, IoKind, IoOp};
+pub use engine::{BATCH_DEPTH, EngineChoice, IoBuf, IoEngine, IoOp};
+pub use recycled::RecycledBuf;
 pub use unsynced::Unsynced;
 
 /// Alignment of memory, offset and length for files opened `direct`. 4 KiB is a multiple of every
@@ -210,6 +212,20 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
         self.sync_data()
     }
 
+    /// [`DiskFile::write_durable`] of several parts, one after the other, as one write. Each must be
+    /// one that the file [`accepts`].
+    ///
+    /// # Errors
+    /// As for [`DiskFile::write_durable`].
+    fn write_parts_durable(&self, parts: &[&[u8]], offset: u64) -> Result<(), DiskError> {
+        if self.is_direct() {
+            parts.iter().try_for_each(|part| check_aligned(self.name(), part, offset))?;
+        }
+        let whole = parts.concat();
+        let aligned = AlignedBuf::copied(&whole);
+        self.write_durable(aligned.get(..whole.len()).unwrap_or_default(), offset)
+    }
+
     /// Grows the file to at least `size` bytes of allocated, zeroed space. Never shrinks it.
     ///
     /// # Errors
@@ -234,6 +250,12 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
     /// The file descriptor for batch I/O; `None` for files in memory.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
+}
+
+/// Whether whole blocks can be written to the file from where they are, without an aligned copy.
+#[must_use]
+pub fn accepts(file: &dyn DiskFile, blocks: &[u8]) -> bool {
+    !file.is_direct() || blocks.as_ptr().addr().is_multiple_of(IO_ALIGN)
 }
 
 /// Writes zeros over `from..to` (multiples of [`IO_ALIGN`]), so that later writes there need no

@@ -14,7 +14,7 @@ use std::os::fd::AsRawFd;
 use io_uring::{IoUring, opcode, types};
 
 use super::DiskError;
-use super::engine::{BATCH_DEPTH, IoKind, IoOp};
+use super::engine::{BATCH_DEPTH, IoBuf, IoOp};
 
 /// An io_uring instance; used by one thread at a time.
 pub struct Uring {
@@ -72,14 +72,15 @@ impl Uring {
             op.run_inline();
             return false;
         };
-        let (Ok(len), Some(part)) = (u32::try_from(op.len), op.buf.get_mut(..op.len)) else {
-            // Sets the error for a length out of range.
-            op.finish_from(usize::MAX);
+        let Ok(len) = u32::try_from(op.buf.len()) else {
+            op.run_inline();
             return false;
         };
-        let entry = match op.kind {
-            IoKind::Read => opcode::Read::new(fd, part.as_mut_ptr(), len).offset(op.offset).build(),
-            IoKind::Write => opcode::Write::new(fd, part.as_ptr(), len).offset(op.offset).build(),
+        let entry = match &mut op.buf {
+            IoBuf::Read(buf) => {
+                opcode::Read::new(fd, buf.as_mut_ptr(), len).offset(op.offset).build()
+            }
+            written => opcode::Write::new(fd, written.as_ptr(), len).offset(op.offset).build(),
         };
         let entry = entry.user_data(u64::try_from(index).unwrap_or(u64::MAX));
         // SAFETY: `op` owns buffer and descriptor, and `run` keeps it until the completion has been
@@ -112,22 +113,17 @@ impl Uring {
 
 /// Turns a completion into the operation's result.
 fn finish(op: &mut IoOp, result: i32) {
+    let (is_read, len) = (matches!(op.buf, IoBuf::Read(_)), op.buf.len());
     match usize::try_from(result) {
-        Ok(n) if n == op.len => op.result = Ok(()),
-        Ok(0) if op.kind == IoKind::Read => {
-            op.result = Err(DiskError::PastEnd {
-                name: op.file.name().to_owned(),
-                offset: op.offset,
-                len: op.len,
-            });
+        Ok(n) if n == len => op.result = Ok(()),
+        Ok(0) if is_read => {
+            op.result =
+                Err(DiskError::PastEnd { name: op.file.name().to_owned(), offset: op.offset, len });
         }
         Ok(n) => op.finish_from(n),
         Err(_) if matches!(-result, libc::EINTR | libc::EAGAIN) => op.run_inline(),
         Err(_) => {
-            let what = match op.kind {
-                IoKind::Read => "read",
-                IoKind::Write => "write",
-            };
+            let what = if is_read { "read" } else { "write" };
             let e = io::Error::from_raw_os_error(-result);
             op.result = Err(super::direct::io_error(what, op.file.name(), &e));
         }

@@ -10,9 +10,10 @@
 //! ([`Credit`]), one batch per reader.
 
 use super::{ConnectionNumber, NetEvent};
+use ashlar_env::disk::RecycledBuf;
 use ashlar_env::task::spawn_named;
 use ashlar_env::tcp::{self, SentPackets};
-use ashlar_proto::frame::{Frame, FrameError, FrameQueue, next_frame, push_message};
+use ashlar_proto::frame::{Frame, FrameError, FrameInput, FrameQueue, push_message};
 use ashlar_types::BLOCK_SIZE;
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 use ashlar_types::message::data::DataMessage;
@@ -144,9 +145,17 @@ pub(crate) fn request_bytes(message: &DataMessage) -> Option<usize> {
 /// # Errors
 /// If the socket failed, or the other side closed it.
 pub(crate) async fn read_some(stream: &TcpStream, input: &mut BytesMut) -> Result<(), ReadEnd> {
+    read_by(stream, || tcp::read_ready(stream, input)).await
+}
+
+/// Waits until `read` finds something in the socket.
+async fn read_by(
+    stream: &TcpStream,
+    mut read: impl FnMut() -> io::Result<usize>,
+) -> Result<(), ReadEnd> {
     loop {
         stream.readable().await?;
-        match tcp::read_ready(stream, input) {
+        match read() {
             Ok(0) => return Err(ReadEnd::Closed),
             Ok(_) => return Ok(()),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -160,10 +169,11 @@ pub(crate) async fn read_some(stream: &TcpStream, input: &mut BytesMut) -> Resul
 pub(crate) async fn read_frames(
     connection: ConnectionNumber,
     stream: &TcpStream,
-    mut input: BytesMut,
+    input: BytesMut,
     credit: Option<&Credit>,
     events: &mpsc::Sender<NetEvent>,
 ) -> ReadEnd {
+    let mut input = FrameInput::new(input, READ_BYTES, RecycledBuf::new);
     loop {
         let (messages, end) = parse(&mut input);
         let batch = Batch { connection, messages, events };
@@ -177,10 +187,9 @@ pub(crate) async fn read_frames(
         if let Some(end) = end {
             return end;
         }
-        if input.capacity() - input.len() < READ_BYTES / 4 {
-            input.reserve(READ_BYTES);
-        }
-        if let Err(end) = read_some(stream, &mut input).await {
+        let append = |buffer: &mut BytesMut| tcp::read_ready(stream, buffer);
+        let read = || input.read(append, |places| tcp::read_ready_into(stream, places));
+        if let Err(end) = read_by(stream, read).await {
             return end;
         }
     }
@@ -231,10 +240,10 @@ impl Batch<'_> {
 
 /// Parses all complete frames at the front of `input`; also returns why reading must stop, if it
 /// must.
-fn parse(input: &mut BytesMut) -> (Vec<DataMessage>, Option<ReadEnd>) {
+fn parse(input: &mut FrameInput<RecycledBuf>) -> (Vec<DataMessage>, Option<ReadEnd>) {
     let mut messages = Vec::new();
     loop {
-        match next_frame(input) {
+        match input.next_frame() {
             Ok(Some(Frame::Message(message))) => messages.push(message),
             Ok(Some(Frame::Hello(_) | Frame::HelloReply(_))) => {
                 return (messages, Some(ReadEnd::SecondHello));

@@ -18,11 +18,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IoEngine, IoKind, IoOp};
+use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
 
 use super::format::{
-    PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize, put,
+    PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize,
 };
 use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
 use super::outgrown::{StateFiles, may_pass};
@@ -51,7 +51,7 @@ pub(crate) struct Applier {
     pub(crate) begun: u64,
     pub(crate) engine: IoEngine,
     /// Buffers of one block, for reuse.
-    pub(crate) spare: Vec<AlignedBuf>,
+    pub(crate) spare: Vec<RecycledBuf>,
     pub(crate) reporter: Reporter,
 }
 
@@ -263,7 +263,7 @@ impl Applier {
                 let offset = base + u64::from(first.first) * as_u64(BLOCK_SIZE);
                 bytes += buf.len();
                 any = true;
-                ops.push(IoOp::new(self.shared.data.clone(), IoKind::Write, offset, buf));
+                ops.push(IoOp::new(self.shared.data.clone(), offset, buf));
                 if bytes >= BATCH_BYTES || ops.len() >= BATCH_OPS {
                     self.run_batch(std::mem::take(&mut ops))?;
                     bytes = 0;
@@ -289,7 +289,7 @@ impl Applier {
             let crc = page.get(8..12).and_then(|b| b.first_chunk()).copied().unwrap_or_default();
             pages.push(PageState { copy, crc: u32::from_le_bytes(crc), checkpoint: number });
             let offset = (u64::from(slot) * 2 + u64::from(copy)) * as_u64(PAGE);
-            ops.push(IoOp::new(self.shared.map_file.clone(), IoKind::Write, offset, page));
+            ops.push(IoOp::new(self.shared.map_file.clone(), offset, IoBuf::Write(page.into())));
             // Write in batches: a deleted volume may have a million slots.
             if ops.len() >= BATCH_OPS {
                 self.run_batch(std::mem::take(&mut ops))?;
@@ -312,26 +312,31 @@ impl Applier {
     fn run_batch(&mut self, ops: Vec<IoOp>) -> Result<(), DiskError> {
         for op in self.engine.run(ops) {
             op.result?;
-            if op.buf.len() == BLOCK_SIZE && self.spare.len() < BATCH_OPS {
-                self.spare.push(op.buf);
+            if let IoBuf::Write(buf) = op.buf
+                && buf.len() == BLOCK_SIZE
+                && self.spare.len() < BATCH_OPS
+            {
+                self.spare.push(buf);
             }
         }
         Ok(())
     }
 
-    /// Copies adjacent contents into one aligned buffer.
-    fn gather(&mut self, run: &[(BlockRange, BlockContent)]) -> AlignedBuf {
+    /// Adjacent contents as one write. They are copied, unless there is one that the file accepts where it is.
+    fn gather(&mut self, run: &[(BlockRange, BlockContent)]) -> IoBuf {
+        if let [(_, BlockContent::Data { bytes, .. })] = run
+            && accepts(&*self.shared.data, bytes)
+        {
+            return IoBuf::WriteShared(bytes.clone());
+        }
         let blocks: usize = run.iter().map(|(range, _)| as_usize(u64::from(range.count))).sum();
         let spare = if blocks == 1 { self.spare.pop() } else { None };
-        let mut buf = spare.unwrap_or_else(|| AlignedBuf::zeroed(blocks * BLOCK_SIZE));
-        let mut at = 0;
-        for (range, content) in run {
-            if let BlockContent::Data { bytes, .. } = content {
-                put(&mut buf, at, bytes);
-            }
-            at += as_usize(u64::from(range.count)) * BLOCK_SIZE;
-        }
-        buf
+        let mut buf = spare.unwrap_or_else(|| RecycledBuf::new(blocks * BLOCK_SIZE));
+        buf.copy_from(run.iter().map(|(_, content)| match content {
+            BlockContent::Data { bytes, .. } => &bytes[..],
+            BlockContent::Hole | BlockContent::Placed { .. } => unreachable!("nothing to write"),
+        }));
+        IoBuf::Write(buf)
     }
 
     /// Publishes the result: new map and reservations, one layer less, free space in the journal.

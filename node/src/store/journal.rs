@@ -15,7 +15,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IO_ALIGN};
+use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IO_ALIGN, accepts};
 use ashlar_node_core::record::Record;
 use ashlar_types::codec::Reader;
 use ashlar_types::{BLOCK_SIZE, StartNumber, StoreId, Sums};
@@ -57,7 +57,7 @@ pub(crate) struct Journal {
     tail: u64,
     /// Whether the last group has no content of its own, so that none needs to follow it.
     sealed: bool,
-    /// Buffers for reuse: header and entries, then the whole group.
+    /// Buffers for reuse: header and entries, then these with the blocks that have to be copied.
     head: Vec<u8>,
     group: AlignedBuf,
 }
@@ -138,14 +138,10 @@ impl Journal {
             put(&mut self.head, at + 4, &kept.to_le_bytes());
             blocks += count;
         }
-        let payload = self.prepare(blocks);
-        let mut at = payload;
         let journalled = records.iter().filter(|queued| queued.slots.is_empty());
-        for content in journalled.filter_map(|queued| queued.record.content()) {
-            put(&mut self.group, at, &content.data);
-            at += content.data.len();
-        }
-        self.staged(as_u32(records.len()), blocks, GroupKind::Records)
+        let contents = journalled.filter_map(|queued| queued.record.content());
+        let parts = self.prepare(contents.map(|content| &content.data));
+        self.staged(as_u32(records.len()), (blocks, parts), GroupKind::Records)
     }
 
     /// Encodes one part of a checkpoint.
@@ -157,26 +153,43 @@ impl Journal {
             self.head.extend_from_slice(&[0; 4]);
             self.head.extend_from_slice(bytes);
         }
-        self.prepare(0);
-        self.staged(as_u32(part.len()), 0, kind)
+        let parts = self.prepare(std::iter::empty());
+        self.staged(as_u32(part.len()), (0, parts), kind)
     }
 
-    /// Copies header and entries into a buffer with space for `blocks`; returns the offset of the
-    /// blocks.
-    fn prepare(&mut self, blocks: usize) -> usize {
-        let payload = self.head.len().next_multiple_of(PAGE);
-        let whole = payload + blocks * BLOCK_SIZE;
+    /// Copies header and entries into the group buffer, and the contents that the file does not
+    /// accept where they are. Returns the parts of the group.
+    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<Part> {
+        let contents = contents.filter(|content| !content.is_empty());
+        let is_accepted = |content: &Bytes| accepts(&*self.file, content);
+        let mut at = self.head.len().next_multiple_of(PAGE);
+        let copied = contents.clone().filter(|content| !is_accepted(content));
+        let whole = at + copied.map(Bytes::len).sum::<usize>();
         if self.group.len() < whole {
             self.group = AlignedBuf::zeroed(whole.next_power_of_two());
         }
         put(&mut self.group, 0, &self.head);
-        if let Some(padding) = self.group.get_mut(self.head.len()..payload) {
+        if let Some(padding) = self.group.get_mut(self.head.len()..at) {
             padding.fill(0);
         }
-        payload
+        let mut parts = vec![Part::Buffered(0..at)];
+        for content in contents {
+            if is_accepted(content) {
+                parts.push(Part::Shared(content.clone()));
+                continue;
+            }
+            put(&mut self.group, at, content);
+            let end = at + content.len();
+            match parts.last_mut() {
+                Some(Part::Buffered(before)) => before.end = end,
+                _shared => parts.push(Part::Buffered(at..end)),
+            }
+            at = end;
+        }
+        parts
     }
 
-    fn staged(&self, entries: u32, blocks: usize, kind: GroupKind) -> Staged {
+    fn staged(&self, entries: u32, (blocks, parts): (usize, Vec<Part>), kind: GroupKind) -> Staged {
         let Cursor { end, number, chain } = self.cursor;
         let mut head = GroupHead {
             head_bytes: as_u32(self.head.len()),
@@ -194,7 +207,7 @@ impl Journal {
         if into + head.len() > self.size {
             head.position = end - into + self.size;
         }
-        Staged { head }
+        Staged { head, parts }
     }
 
     /// Whether the staged group can be written without overwriting what replay needs.
@@ -216,8 +229,13 @@ impl Journal {
     pub(crate) fn write(&mut self, staged: &Staged) -> Result<(), DiskError> {
         let head = &staged.head;
         let chain = head.seal(&mut self.group);
-        let bytes = self.group.get(..as_usize(head.len())).unwrap_or_default();
-        self.file.write_durable(bytes, head.position % self.size)?;
+        let parts = staged.parts.iter().map(|part| match part {
+            Part::Buffered(range) => self.group.get(range.clone()).unwrap_or_default(),
+            Part::Shared(content) => content,
+        });
+        let parts: Vec<&[u8]> = parts.collect();
+        debug_assert_eq!(as_u64(parts.iter().map(|part| part.len()).sum()), head.len());
+        self.file.write_parts_durable(&parts, head.position % self.size)?;
         self.cursor = Cursor { end: staged.end(), number: head.number + 1, chain };
         // A seal has no entries, and a checkpoint only repeats earlier content.
         self.sealed = head.entries == 0 || head.kind != GroupKind::Records;
@@ -229,6 +247,16 @@ impl Journal {
 #[derive(Debug)]
 pub(crate) struct Staged {
     head: GroupHead,
+    parts: Vec<Part>,
+}
+
+/// A part of a group that is to be written.
+#[derive(Debug)]
+enum Part {
+    /// These bytes of the group buffer.
+    Buffered(Range<usize>),
+    /// Content that stays where it has arrived.
+    Shared(Bytes),
 }
 
 impl Staged {

@@ -7,9 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use ashlar_env::disk::{AlignedBuf, IoKind, IoOp};
+use ashlar_env::disk::{IoBuf, IoOp, RecycledBuf};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
-use bytes::Bytes;
 
 use super::apply::{Applier, SlotWork};
 use super::format::{SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_bad};
@@ -61,16 +60,16 @@ impl Applier {
         for from in &plan.from {
             let base = u64::from(from.slot) * SLOT_BYTES;
             for run in runs(&from.blocks) {
-                let buf = AlignedBuf::zeroed(as_usize(u64::from(run.count)) * BLOCK_SIZE);
+                let buf = RecycledBuf::new(as_usize(u64::from(run.count)) * BLOCK_SIZE);
                 let offset = base + u64::from(run.first) * as_u64(BLOCK_SIZE);
-                let op = IoOp::new(self.shared.data.clone(), IoKind::Read, offset, buf);
+                let op = IoOp::new(self.shared.data.clone(), offset, IoBuf::Read(buf));
                 let read = self.engine.run(vec![op]).pop()?;
                 let sums: Vec<u32> = run.blocks().filter_map(|b| from.blocks.get(b)).collect();
                 if read.result.is_err() || first_bad(&read.buf, sums.iter().copied()).is_some() {
                     return None;
                 }
                 run.blocks().for_each(|b| blocks.set(b, from.blocks.get(b)));
-                let bytes = Bytes::from_owner(read.buf);
+                let bytes = read.buf.into_bytes();
                 writes.push((run, BlockContent::Data { sums: SumRun::of(&sums), bytes }));
             }
             let change =

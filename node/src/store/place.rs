@@ -17,11 +17,11 @@
 
 use std::collections::BTreeMap;
 
-use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile, IoEngine, IoKind, IoOp};
+use ashlar_env::disk::{DiskError, DiskFile, IoBuf, IoEngine, IoOp, RecycledBuf, accepts};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId, Sums};
 
-use super::format::{SLOT_BLOCKS, as_u64, as_usize, put};
+use super::format::{SLOT_BLOCKS, as_u64, as_usize, slice};
 use super::map::slots_of;
 use super::shared::State;
 
@@ -284,12 +284,19 @@ pub(crate) fn write_placed(
         let mut from = 0;
         for ((_, part), slot) in slots_of(content.range).zip(&queued.slots) {
             let bytes = as_usize(u64::from(part.count)) * BLOCK_SIZE;
-            let mut buf = AlignedBuf::zeroed(bytes);
-            put(&mut buf, 0, content.data.get(from..from + bytes).unwrap_or_default());
+            let blocks = slice(&content.data, from, from + bytes);
+            assert_eq!(blocks.len(), bytes, "a large write has no holes");
+            let buf = if accepts(&**file, &blocks) {
+                IoBuf::WriteShared(blocks)
+            } else {
+                let mut copy = RecycledBuf::new(bytes);
+                copy.copy_from([&blocks[..]]);
+                IoBuf::Write(copy)
+            };
             from += bytes;
             let block = u64::from(*slot) * u64::from(SLOT_BLOCKS) + u64::from(part.first);
             let offset = block * as_u64(BLOCK_SIZE);
-            ops.push(IoOp::new(file.clone(), IoKind::Write, offset, buf));
+            ops.push(IoOp::new(file.clone(), offset, buf));
         }
     }
     if let [one] = ops.as_slice() {

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use ashlar_env::disk::{AlignedBuf, IoEngine, IoKind, IoOp};
+use ashlar_env::disk::{IoBuf, IoEngine, IoOp, RecycledBuf};
 use ashlar_node_core::Line;
 use ashlar_types::limit::SURVEY_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Sums};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::format::{as_usize, first_bad};
 use super::overlay::BlockContent;
@@ -43,8 +43,8 @@ impl Reader {
         for (job, tag) in jobs.iter().zip(0u64..) {
             for (range, piece) in &job.pieces {
                 if let Piece::Disk { offset, .. } = piece {
-                    let buf = AlignedBuf::zeroed(as_usize(u64::from(range.count)) * BLOCK_SIZE);
-                    let mut op = IoOp::new(self.shared.data.clone(), IoKind::Read, *offset, buf);
+                    let buf = RecycledBuf::new(as_usize(u64::from(range.count)) * BLOCK_SIZE);
+                    let mut op = IoOp::new(self.shared.data.clone(), *offset, IoBuf::Read(buf));
                     op.tag = (tag << 32) | u64::from(range.first);
                     ops.push(op);
                 }
@@ -86,7 +86,7 @@ fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -> ReadDone 
         }
         let sums = std::mem::take(sums);
         let sums = super::overlay::SumRun::of(&sums);
-        *piece = Piece::Memory(BlockContent::Data { sums, bytes: Bytes::from_owner(op.buf) });
+        *piece = Piece::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
     }
     let result = failed.map_or_else(|| Ok(assemble(job.request.range, &job.pieces)), Err);
     ReadDone { ticket, result }
@@ -122,7 +122,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> Blo
         return BlockData { range, sums: Sums::Full(sums), data: bytes.clone() };
     }
     let mut all = Vec::with_capacity(as_usize(u64::from(range.count)));
-    let mut data = BytesMut::new();
+    let mut data = Vec::new();
     for (part, content) in memory {
         match content {
             BlockContent::Hole => all.extend(part.blocks().map(|_| None)),
@@ -130,7 +130,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> Blo
             BlockContent::Placed { .. } => {}
             BlockContent::Data { sums, bytes } => {
                 all.extend((0..part.blocks().count()).map(|nth| Some(sums.get(nth))));
-                data.extend_from_slice(bytes);
+                data.push(bytes);
             }
         }
     }
@@ -141,7 +141,20 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> Blo
     } else {
         Sums::Mixed(all)
     };
-    BlockData { range, sums, data: data.freeze() }
+    BlockData { range, sums, data: joined(&data) }
+}
+
+/// Runs of whole blocks, one after the other.
+fn joined(runs: &[&Bytes]) -> Bytes {
+    match runs {
+        [] => Bytes::new(),
+        [one] => Bytes::clone(one),
+        _several => {
+            let mut whole = RecycledBuf::new(runs.iter().map(|run| run.len()).sum());
+            whole.copy_from(runs.iter().map(|run| &run[..]));
+            Bytes::from_owner(whole)
+        }
+    }
 }
 
 #[cfg(test)]

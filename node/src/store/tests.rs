@@ -15,8 +15,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use ashlar_env::dice::SeededDice;
-use ashlar_env::disk::Disk;
 use ashlar_env::disk::mem::MemDisk;
+use ashlar_env::disk::{AlignedBuf, Disk};
 use ashlar_types::{
     BLOCK_SIZE, ChunkConfig, ChunkIndex, Epoch, Generation, Incarnation, ReplicaId, Sums, VolumeId,
 };
@@ -58,7 +58,10 @@ pub(super) fn content(first: u32, count: u32, mark: u8, mixed: bool) -> BlockDat
     let sums: Vec<_> =
         range.blocks().map(|b| (!(mixed && b.is_multiple_of(3))).then_some(sum)).collect();
     let blocks = sums.iter().flatten().count();
-    let data = Bytes::from(vec![mark; blocks * BLOCK_SIZE]);
+    // Content with an even mark is aligned, and written from where it is. Other content has to be copied.
+    let (skipped, bytes) = (usize::from(mark % 2), blocks * BLOCK_SIZE);
+    let data = Bytes::from_owner(AlignedBuf::copied(&vec![mark; skipped + bytes]));
+    let data = data.slice(skipped..skipped + bytes);
     let sums = if blocks == 0 {
         Sums::Holes
     } else if blocks == sums.len() {

@@ -8,6 +8,7 @@ use ashlar_types::message::cluster::{ControlDown, ControlUp, Heartbeat, Order, R
 use ashlar_types::message::data::{
     HelloRole, Lane, Network, NotReady, PeerRefusal, Refusal, Stamp,
 };
+use std::io::Read;
 
 fn chunk() -> ChunkId {
     ChunkId { volume: VolumeId { zone: "a".parse().unwrap(), uuid: 7 }, index: ChunkIndex(3) }
@@ -185,4 +186,61 @@ fn holes_without_end_are_taken_without_a_walk_over_them() {
         let data = BlockData::holes(BlockRange::new(0, count));
         assert_eq!(verified(data.clone()), Ok(data));
     }
+}
+
+/// The frames in `bytes`, each read of which brings at most `step` of them; and how many were appended to the
+/// shared buffer.
+fn received(mut bytes: &[u8], step: usize) -> Result<(Vec<Frame>, usize), FrameError> {
+    let mut input = FrameInput::new(BytesMut::new(), 128 << 10, |len| vec![0xee; len]);
+    let (mut frames, mut appended) = (Vec::new(), 0);
+    while !bytes.is_empty() {
+        let some = &bytes[..step.min(bytes.len())];
+        let append = |buffer: &mut BytesMut| {
+            let count = some.len().min(buffer.capacity() - buffer.len());
+            buffer.extend_from_slice(&some[..count]);
+            appended += count;
+            Ok(count)
+        };
+        let count = input.read(append, |places| (&*some).read_vectored(places)).unwrap();
+        assert!(count > 0, "it would be taken for the end of the connection");
+        bytes = &bytes[count..];
+        while let Some(frame) = input.next_frame()? {
+            frames.push(frame);
+        }
+    }
+    Ok((frames, appended))
+}
+
+fn read_done(blocks: u8) -> Frame {
+    Frame::Message(DataMessage::ReadDone { id: RequestId(1), data: content_of(blocks) })
+}
+
+#[test]
+fn small_and_large_frames_arrive_whole_however_they_are_cut() {
+    let sized = [16, 1, 255, 255, 15, 17, 16, 16, 2].map(read_done);
+    let frames = [some_frames(), sized.to_vec(), some_frames(), vec![read_done(16)]].concat();
+    let bytes = encoded(&frames);
+    for step in [1, 23, 1_000, 4_096, 65_536, 70_001, usize::MAX] {
+        assert!(received(&bytes, step).unwrap().0 == frames, "{step}");
+    }
+}
+
+#[test]
+fn of_large_frames_in_a_row_only_the_first_read_passes_the_shared_buffer() {
+    let bytes = encoded(&[16, 255, 16, 16, 100].map(read_done));
+    assert_eq!(received(&bytes, usize::MAX).unwrap().1, 128 << 10);
+}
+
+#[test]
+fn damage_to_a_large_frame_is_noticed_wherever_it_is() {
+    let whole = encoded(&[read_done(40)]);
+    let damaged = |at: usize| {
+        let mut bytes = whole.to_vec();
+        bytes[at] ^= 1;
+        received(&bytes, 10_000).unwrap_err()
+    };
+    assert_eq!(damaged(9), FrameError::HeaderChecksum);
+    assert_eq!(damaged(HEADER_BYTES + 3), FrameError::BodyChecksum);
+    assert_eq!(damaged(1_000), FrameError::DataChecksum { block: 9 });
+    assert_eq!(damaged(whole.len() - 1), FrameError::DataChecksum { block: 48 });
 }

@@ -24,8 +24,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "crash points: a group of the journal is synced before it is reported",
         changes: &[(
             "node/src/store/journal.rs",
-            "self.file.write_durable(bytes, head.position % self.size)?",
-            "self.file.write_at(bytes, head.position % self.size)?",
+            "self.file.write_parts_durable(&parts, head.position % self.size)?",
+            "self.file.write_at(&AlignedBuf::copied(&parts.concat()), head.position % self.size)?",
         )],
         noticed_by: &[POINTS, Check::Region(POWER_CUT)],
     },

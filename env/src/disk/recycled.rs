@@ -1,0 +1,163 @@
+//! Large buffers that are used again.
+//!
+//! The C library gives large blocks back to the kernel when they are freed. The next one then takes a page fault for
+//! every 4 KiB, which costs more than everything else that is done with its content.
+
+use std::collections::VecDeque;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Mutex, PoisonError};
+
+use super::{AlignedBuf, IO_ALIGN};
+
+/// Smaller buffers are not kept: the C library reuses them itself.
+const BYTES_MIN: usize = 64 << 10;
+
+/// Most bytes that a process keeps in unused buffers.
+const SPARE_BYTES_MAX: usize = 8 << 20;
+
+static SPARE: Mutex<Spare> = Mutex::new(Spare { buffers: VecDeque::new(), bytes: 0 });
+
+/// Unused buffers, oldest first.
+#[derive(Debug, Default)]
+struct Spare {
+    buffers: VecDeque<AlignedBuf>,
+    bytes: usize,
+}
+
+impl Spare {
+    /// The newest one, which is most likely still in a cache, that has this length or up to twice as much.
+    fn take(&mut self, len: usize) -> Option<AlignedBuf> {
+        let at = self.buffers.iter().rposition(|buffer| (len..2 * len).contains(&buffer.len()))?;
+        self.buffers.remove(at).inspect(|buffer| self.bytes -= buffer.len())
+    }
+
+    /// Keeps a buffer. Returns the oldest ones if they are too many now.
+    fn keep(&mut self, buffer: AlignedBuf) -> Vec<AlignedBuf> {
+        self.bytes += buffer.len();
+        self.buffers.push_back(buffer);
+        let mut surplus = Vec::new();
+        while let Some(oldest) = self.buffers.pop_front_if(|_| self.bytes > SPARE_BYTES_MAX) {
+            self.bytes -= oldest.len();
+            surplus.push(oldest);
+        }
+        surplus
+    }
+}
+
+/// An aligned buffer that is kept for the next user when it is dropped. It begins with the content of the last one, which
+/// may belong to another volume: pass on only what has been overwritten.
+#[derive(Debug)]
+pub struct RecycledBuf {
+    /// Taken when it is dropped.
+    memory: Option<AlignedBuf>,
+    /// Bytes of it that are used.
+    len: usize,
+}
+
+impl RecycledBuf {
+    /// `len` bytes, rounded up to a non-zero multiple of [`IO_ALIGN`].
+    #[must_use]
+    pub fn new(len: usize) -> Self {
+        let len = len.max(1).next_multiple_of(IO_ALIGN);
+        let spare = || SPARE.lock().unwrap_or_else(PoisonError::into_inner).take(len);
+        let spare = (len >= BYTES_MIN).then(spare).flatten();
+        Self { memory: Some(spare.unwrap_or_else(|| AlignedBuf::zeroed(len))), len }
+    }
+
+    /// Overwrites all of it with these parts, one after the other.
+    ///
+    /// # Panics
+    /// If they are not as long together: former content would be passed on.
+    pub fn copy_from<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
+        let mut rest = &mut self[..];
+        for part in parts {
+            let (next, after) = rest.split_at_mut(part.len());
+            next.copy_from_slice(part);
+            rest = after;
+        }
+        assert!(rest.is_empty(), "{} bytes of a buffer keep their former content", rest.len());
+    }
+}
+
+impl From<AlignedBuf> for RecycledBuf {
+    fn from(buffer: AlignedBuf) -> Self {
+        Self { len: buffer.len(), memory: Some(buffer) }
+    }
+}
+
+impl Drop for RecycledBuf {
+    fn drop(&mut self) {
+        if let Some(buffer) = self.memory.take_if(|buffer| buffer.len() >= BYTES_MIN) {
+            let surplus = SPARE.lock().unwrap_or_else(PoisonError::into_inner).keep(buffer);
+            // Not under the lock: it may take a system call.
+            drop(surplus);
+        }
+    }
+}
+
+impl Deref for RecycledBuf {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.memory.as_ref().and_then(|memory| memory.get(..self.len)).unwrap_or_default()
+    }
+}
+
+impl DerefMut for RecycledBuf {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        self.memory.as_mut().and_then(|memory| memory.get_mut(..self.len)).unwrap_or_default()
+    }
+}
+
+impl AsRef<[u8]> for RecycledBuf {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl AsMut<[u8]> for RecycledBuf {
+    fn as_mut(&mut self) -> &mut [u8] {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_buffer_that_fits_is_used_again() {
+        let mut spare = Spare::default();
+        for (mark, len) in [(1, BYTES_MIN), (2, BYTES_MIN), (3, 2 * BYTES_MIN)] {
+            assert!(spare.keep(AlignedBuf::copied(&vec![mark; len])).is_empty());
+        }
+        assert!(spare.take(2 * BYTES_MIN + IO_ALIGN).is_none());
+        let marks = [(); 3].map(|()| spare.take(BYTES_MIN).map(|buffer| buffer[0]));
+        assert_eq!((marks, spare.bytes), ([Some(2), Some(1), None], 2 * BYTES_MIN));
+    }
+
+    #[test]
+    fn a_longer_buffer_that_is_used_again_has_the_length_that_was_asked_for() {
+        let longer = 100 * IO_ALIGN;
+        drop(RecycledBuf::new(longer));
+        let buffer = RecycledBuf::new(longer - 2 * IO_ALIGN + 1);
+        assert_eq!((buffer.len(), buffer.as_ptr().addr() % IO_ALIGN), (longer - IO_ALIGN, 0));
+    }
+
+    #[test]
+    #[should_panic(expected = "keep their former content")]
+    fn a_copy_leaves_nothing_of_the_last_user() {
+        RecycledBuf::new(2 * IO_ALIGN).copy_from([&[7; IO_ALIGN][..]]);
+    }
+
+    #[test]
+    fn lengths_that_nobody_asks_for_any_more_make_room() {
+        let mut spare = Spare::default();
+        for pages in 16..300 {
+            spare.keep(AlignedBuf::zeroed(pages * IO_ALIGN));
+            let bytes: usize = spare.buffers.iter().map(|buffer| buffer.len()).sum();
+            assert!(bytes == spare.bytes && bytes <= SPARE_BYTES_MAX, "{bytes}");
+        }
+        assert!(spare.take(16 * IO_ALIGN).is_none() && spare.take(299 * IO_ALIGN).is_some());
+    }
+}

@@ -1,0 +1,111 @@
+//! Received bytes that wait to become frames.
+//!
+//! Small frames share a buffer, so that one read takes many. The blocks of a large frame are read into a buffer of
+//! their own, which the caller provides. If that is aligned, they go to a disk from there, and are never copied.
+
+use super::{Frame, FrameError, Header, message};
+use bytes::{Buf, Bytes, BytesMut};
+use std::io::{self, IoSliceMut};
+
+/// Blocks of at least so many bytes get a buffer of their own. It costs a read for each frame.
+pub const LARGE_BYTES: usize = 64 << 10;
+
+/// Most bytes that are read ahead behind a large frame, because the next one is probably large too: its header, and its
+/// body with the checksums of 256 blocks.
+const AHEAD_BYTES: usize = 2 << 10;
+
+/// See the module. `B` is the buffer of a large frame.
+#[derive(Debug)]
+pub struct FrameInput<B> {
+    shared: BytesMut,
+    /// Size of the shared buffer.
+    read_bytes: usize,
+    /// Returns a buffer of this length. Its content does not matter.
+    allocate: fn(usize) -> B,
+    /// The large frame whose blocks are arriving. It comes before what is in the shared buffer.
+    large: Option<Large<B>>,
+    /// Whether the last frame that has begun is large.
+    was_large: bool,
+}
+
+#[derive(Debug)]
+struct Large<B> {
+    kind: u8,
+    body: BytesMut,
+    blocks: B,
+    /// Bytes of the blocks that have arrived.
+    arrived: usize,
+}
+
+impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
+    /// Begins with bytes that have `arrived`. One read takes up to `read_bytes` of small frames.
+    pub fn new(arrived: BytesMut, read_bytes: usize, allocate: fn(usize) -> B) -> Self {
+        Self { shared: arrived, read_bytes, allocate, large: None, was_large: false }
+    }
+
+    /// Takes the next complete frame. Call it again until it returns `None`, then [`Self::read`].
+    ///
+    /// # Errors
+    /// If the bytes are not a valid frame; the connection cannot be used any more.
+    ///
+    /// # Panics
+    /// If `allocate` returns a buffer of another length.
+    pub fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
+        if let Some(large) =
+            self.large.take_if(|large| large.arrived == large.blocks.as_ref().len())
+        {
+            return message::decode(large.kind, &large.body, Bytes::from_owner(large.blocks))
+                .map(Some);
+        }
+        if self.large.is_some() {
+            return Ok(None);
+        }
+        let Some(header) = Header::at(&self.shared)? else { return Ok(None) };
+        self.was_large = header.data_bytes >= LARGE_BYTES;
+        let Some(arrived) = self.shared.len().checked_sub(header.head_bytes()) else {
+            return Ok(None);
+        };
+        if arrived >= header.data_bytes {
+            let body = header.take_body(&mut self.shared)?;
+            let blocks = self.shared.split_to(header.data_bytes).freeze();
+            return message::decode(header.kind, &body, blocks).map(Some);
+        }
+        if self.was_large {
+            let body = header.take_body(&mut self.shared)?;
+            let mut blocks = (self.allocate)(header.data_bytes);
+            assert_eq!(blocks.as_ref().len(), header.data_bytes, "a buffer of another length");
+            self.shared.copy_to_slice(blocks.as_mut().split_at_mut(arrived).0);
+            self.large = Some(Large { kind: header.kind, body, blocks, arrived });
+        }
+        Ok(None)
+    }
+
+    /// Reads once from the connection, and returns what that has returned: either by `append`, into the free space of
+    /// a buffer, or by `fill`, into several places.
+    ///
+    /// # Errors
+    /// That of the read.
+    pub fn read(
+        &mut self,
+        append: impl FnOnce(&mut BytesMut) -> io::Result<usize>,
+        fill: impl FnOnce(&mut [IoSliceMut<'_>]) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        let least = if self.was_large { AHEAD_BYTES } else { self.read_bytes / 4 };
+        if self.shared.capacity() - self.shared.len() < least {
+            self.shared.reserve(self.read_bytes);
+        }
+        if !self.was_large {
+            return append(&mut self.shared);
+        }
+        let rest =
+            self.large.as_mut().and_then(|large| large.blocks.as_mut().get_mut(large.arrived..));
+        let (rest, mut ahead) = (rest.unwrap_or_default(), [0; AHEAD_BYTES]);
+        let missing = rest.len();
+        let count = fill(&mut [IoSliceMut::new(rest), IoSliceMut::new(&mut ahead)])?;
+        if let Some(large) = &mut self.large {
+            large.arrived += count.min(missing);
+        }
+        self.shared.extend_from_slice(ahead.split_at(count.saturating_sub(missing)).0);
+        Ok(count)
+    }
+}
