@@ -3,8 +3,8 @@
 //! All operations run in one task, so that the generator uses little CPU compared to the device.
 //! Written blocks differ from each other, so that nothing in the path can deduplicate them.
 
-use std::cell::RefCell;
 use std::future::Future;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use anyhow::Context;
@@ -63,7 +63,7 @@ struct Shared {
 /// # Errors
 /// If the workload is invalid, or an operation fails.
 pub async fn run(device: &impl Device, workload: &Workload) -> Result<Report, BenchError> {
-    let shared = RefCell::new(Shared::new(workload)?);
+    let shared = Mutex::new(Shared::new(workload)?);
     let began = Instant::now();
     let mut workers: FuturesUnordered<_> =
         (0..workload.depth).map(|_| work(device, workload, &shared, began)).collect();
@@ -72,7 +72,7 @@ pub async fn run(device: &impl Device, workload: &Workload) -> Result<Report, Be
     }
     drop(workers);
     let elapsed = began.elapsed();
-    let latency = shared.into_inner().latency;
+    let latency = shared.into_inner().unwrap_or_else(PoisonError::into_inner).latency;
     Ok(Report::new(workload, latency.len(), elapsed, Latency::of(&latency)))
 }
 
@@ -111,14 +111,18 @@ fn buffers(workload: &Workload) -> Vec<Bytes> {
         .collect()
 }
 
+fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 async fn work(
     device: &impl Device,
     workload: &Workload,
-    shared: &RefCell<Shared>,
+    shared: &Mutex<Shared>,
     began: Instant,
 ) -> anyhow::Result<()> {
     while began.elapsed() < workload.duration {
-        let (operation, offset) = shared.borrow_mut().sequence.draw();
+        let (operation, offset) = lock(shared).sequence.draw();
         let started = Instant::now();
         match operation {
             Operation::Read => {
@@ -126,7 +130,7 @@ async fn work(
                 data.with_context(|| format!("read at {offset}"))?;
             }
             Operation::Write => {
-                let data = shared.borrow_mut().buffer();
+                let data = lock(shared).buffer();
                 device.write(offset, data).await.with_context(|| format!("write at {offset}"))?;
                 if workload.flush {
                     device.flush().await.with_context(|| format!("flush after {offset}"))?;
@@ -135,7 +139,7 @@ async fn work(
         }
         let nanos = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         // The histogram grows automatically, and no latency is too large for it.
-        shared.borrow_mut().latency.record(nanos).ok();
+        lock(shared).latency.record(nanos).ok();
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ashlar_bench::{BenchError, CpuTime, Device, Latency, Pattern, Report, Workload};
 use ashlar_client::{Volume, VolumeOptions};
+use ashlar_env::task::spawn_named;
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -106,7 +107,14 @@ async fn measure(arguments: &Arguments, zone: &Zone) -> Result<Report, Failure> 
         span_bytes: arguments.span.unwrap_or(size_bytes).min(size_bytes),
         seed: arguments.seed,
     };
-    let outcome = run_workload(&OfVolume(&volume), &workload, arguments.fill).await;
+    // A task of its own: between its tasks and the future that it was started with, a runtime looks at all sockets,
+    // which would be twice more for each operation.
+    let fill = arguments.fill;
+    let load = spawn_named("bench", async move {
+        (run_workload(&OfVolume(&volume), &workload, fill).await, volume)
+    });
+    let (outcome, volume) =
+        load.await.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
     let detached = volume.detach(DETACH_WITHIN).await;
     let report = outcome.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
     detached.map_err(|error| connect::from_control("detach the volume", &error))?;
