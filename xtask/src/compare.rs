@@ -16,6 +16,8 @@ use loads::{LOADS, Load, RUN_TIME, Run};
 use subjects::Subjects;
 use table::{Former, Row, Table};
 
+mod bars;
+pub(crate) mod ladder;
 mod loads;
 mod subjects;
 mod table;

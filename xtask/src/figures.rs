@@ -61,6 +61,10 @@ mod tests {
             let text = fs::read_to_string(crate::repository().join(page.path)).unwrap();
             with_figures(&text, &page.begin(), "").is_some()
         };
-        assert!(has_place(&crate::compare::PAGE) && has_place(&crate::chaos::PAGE));
+        assert!(
+            [crate::compare::PAGE, crate::compare::ladder::PAGE, crate::chaos::PAGE]
+                .iter()
+                .all(has_place)
+        );
     }
 }

@@ -40,6 +40,8 @@ usage: cargo xtask <command>
                                      replicas are in FOLDER (/dev/shm); --json keeps the result, --before fails if
                                      a ratio is 10 % worse than in such a file, --page updates
                                      docs/performance.md
+  ladder [--turns N] [--dir FOLDER] [--page]
+                                     where the CPU time of a write goes: each stage alone, beside a whole zone
   chaos [--backend NAME...] [--scenario NAME...] [--minutes N] [--json FILE] [--page]
                                      every scenario of `ashlar chaos` on each kind of region that this host can
                                      have (processes, netns, compose), or on those that are named: verdict, longest
@@ -63,6 +65,10 @@ fn main() -> ExitCode {
         },
         ["compare", options @ ..] => match compare::Options::parse(options) {
             Some(options) => compare::run(&options),
+            None => return not_understood(),
+        },
+        ["ladder", options @ ..] => match compare::Options::parse(options) {
+            Some(options) => compare::ladder::run(&options),
             None => return not_understood(),
         },
         ["chaos", options @ ..] => match chaos::Options::parse(options) {

@@ -64,6 +64,16 @@ impl Load {
         )
     }
 
+    /// Whether it has neither reads nor flushes.
+    pub(super) const fn only_writes(&self) -> bool {
+        self.reads == 0 && !self.flush
+    }
+
+    /// Arguments of the ladder.
+    pub(super) fn for_ladder(&self) -> [String; 2] {
+        [self.block_kib, self.depth].map(|number| number.to_string())
+    }
+
     /// Options of `ashlar bench`.
     pub(super) fn for_bench(&self) -> String {
         let Self { reads, block_kib, depth, .. } = self;

@@ -65,8 +65,17 @@ impl Subjects {
     /// # Errors
     /// If an operation fails.
     pub(super) fn turn(&self, load: &Load) -> anyhow::Result<[Run; 3]> {
+        let [yardstick, library] = self.yardstick_and_library(load)?;
+        Ok([yardstick, library, self.zone.export.run(load, &self.zone.processes()?)?])
+    }
+
+    /// The first two of these.
+    ///
+    /// # Errors
+    /// If an operation fails.
+    pub(super) fn yardstick_and_library(&self, load: &Load) -> anyhow::Result<[Run; 2]> {
         let yardstick = self.yardstick.export.run(load, &[self.yardstick.program.id()])?;
-        Ok([yardstick, self.zone.run(load)?, self.zone.export.run(load, &self.zone.processes()?)?])
+        Ok([yardstick, self.zone.run(load)?])
     }
 }
 

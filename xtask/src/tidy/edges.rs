@@ -63,7 +63,18 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     // Says the protocol again in its own words, so that a mistake in the cores is not repeated.
     ("ashlar-model", &[]),
-    ("ashlar-bench", &["ashlar-types", "ashlar-client"]),
+    // Its ladder measures the parts of a node one by one.
+    (
+        "ashlar-bench",
+        &[
+            "ashlar-types",
+            "ashlar-proto",
+            "ashlar-env",
+            "ashlar-node-core",
+            "ashlar-node",
+            "ashlar-client",
+        ],
+    ),
     // Judges a running region from outside: its API, and volumes through the client library.
     ("ashlar-chaos", &["ashlar-proto", "ashlar-env", "ashlar-client"]),
     (

@@ -1,0 +1,106 @@
+//! One store: records go to its journal, and their blocks to the data file later.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail};
+use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_node::store::{Events, NoSpace, Owner, Store, StoreEvent, StoreOptions};
+use ashlar_node_core::record::{JournalSeq, Record};
+use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, NodeId};
+
+use crate::{Cost, Load, chunk, own_cpu};
+
+/// Bytes that are overwritten: what one of four nodes has of a volume of 1 GiB.
+pub(crate) const SPAN_BYTES: u64 = 768 << 20;
+
+const CHUNK_BYTES: u64 = 64 << 20;
+
+/// The journal is all that a store does outside its apply thread. Large writes go to the data file there too.
+pub(crate) fn measure(load: Load, folder: &Path, span_bytes: u64) -> anyhow::Result<Vec<Cost>> {
+    let mut writer = Writer::open(folder)?;
+    // First writes take longer.
+    let large = Load { bytes: 1 << 20, ..load }.content();
+    for offset in (0..span_bytes).step_by(large.data.len()) {
+        writer.write(&large, [offset])?;
+    }
+    let (content, bytes, mut dice) = (load.content(), load.bytes as u64, SeededDice::new(1));
+    let (began, all, applying, mut writes) = (Instant::now(), own_cpu()?, apply_cpu()?, 0);
+    while writes == 0 || began.elapsed() < load.time {
+        writer.write(&content, (0..load.depth).map(|_| dice.below(span_bytes / bytes) * bytes))?;
+        writes += load.depth;
+    }
+    let (elapsed, apply) = (began.elapsed(), apply_cpu()? - applying);
+    let journal = (own_cpu()? - all).saturating_sub(apply);
+    let cost = |(name, cpu)| Cost { name, writes, elapsed, cpu };
+    Ok([("journal", journal), ("apply", apply)].map(cost).into())
+}
+
+struct Writer {
+    store: Store,
+    events: Receiver<StoreEvent>,
+    last: JournalSeq,
+}
+
+impl Writer {
+    fn open(folder: &Path) -> anyhow::Result<Self> {
+        let (sender, events) = channel();
+        let sink: Events = Arc::new(move |event| drop(sender.send(event)));
+        let (owner, options) =
+            (Owner { zone: chunk(0).volume.zone, node: NodeId(1) }, StoreOptions::default());
+        let opened = Store::open_folder(folder, options, owner, &mut SeededDice::new(1), sink)?;
+        Ok(Self { store: opened.store, events, last: JournalSeq(0) })
+    }
+
+    /// Writes the content to all these offsets at once, and waits until that is durable.
+    fn write(
+        &mut self,
+        content: &BlockData,
+        offsets: impl IntoIterator<Item = u64>,
+    ) -> anyhow::Result<()> {
+        let mut records = Vec::new();
+        for offset in offsets {
+            let first = u32::try_from(offset % CHUNK_BYTES / BLOCK_SIZE as u64)?;
+            let data =
+                BlockData { range: BlockRange::new(first, content.range.count), ..content.clone() };
+            self.last.0 += 1;
+            records.push((
+                self.last,
+                Record::Fill { chunk: chunk(u32::try_from(offset / CHUNK_BYTES)?), data },
+            ));
+        }
+        while let Err(none) = self.store.append(&mut records) {
+            if none != NoSpace::Soon {
+                bail!(none);
+            }
+            self.next_durable()?;
+        }
+        while self.next_durable()? != Some(self.last) {}
+        Ok(())
+    }
+
+    /// Waits for the next event.
+    fn next_durable(&self) -> anyhow::Result<Option<JournalSeq>> {
+        match self.events.recv()? {
+            StoreEvent::Durable(seq) => Ok(Some(seq)),
+            StoreEvent::Read(_) | StoreEvent::Space(_) => Ok(None),
+            StoreEvent::Failed(failure) => bail!(failure),
+        }
+    }
+}
+
+/// CPU time of the store's apply thread so far.
+fn apply_cpu() -> anyhow::Result<Duration> {
+    let threads = fs::read_dir("/proc/self/task")?.flatten().map(|thread| thread.path());
+    let mut nanos = 0;
+    for thread in threads {
+        if fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim() == "store-apply") {
+            let times = fs::read_to_string(thread.join("schedstat"))?;
+            nanos += times.split(' ').next().context("no CPU time of a thread")?.parse::<u64>()?;
+        }
+    }
+    Ok(Duration::from_nanos(nanos))
+}

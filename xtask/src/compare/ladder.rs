@@ -1,0 +1,205 @@
+//! `cargo xtask ladder`: where the CPU time of a write goes.
+//!
+//! Runs each stage alone (`bench/examples/ladder/`), in turns with nbdkit and a whole zone.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, bail, ensure};
+
+use super::loads::{LOADS, Load, Run};
+use super::subjects::Subjects;
+use super::table::{median, sorted};
+use super::{Options, bars};
+use crate::figures::Page;
+use crate::{host, programs};
+
+/// Where the table goes.
+pub(crate) const PAGE: Page =
+    Page { path: "docs/performance.md", command: "cargo xtask ladder --page" };
+
+/// Where the drawing goes.
+const DRAWING: &str = "docs/write-cost.svg";
+
+/// Arguments of the ladder, in the order in which they are run.
+const STAGES: [&str; 6] = ["checksum", "framing", "fan-out", "store", "nbd", "fuse"];
+
+/// What a write through the library is made of: name in the ladder's output, how often a write passes it, and what it is.
+const PARTS: [(&str, f64, &str); 5] = [
+    ("fan-out", 1.0, "TCP to three nodes"),
+    ("checksum", 1.0, "checksums in the client"),
+    ("framing", 3.0, "three frames, verified"),
+    ("journal", 3.0, "three journals"),
+    ("apply", 3.0, "three data files"),
+];
+
+/// The difference between these and the whole.
+const REST: &str = "the rest";
+
+/// What was measured of one load in one turn, by name.
+type Turn = BTreeMap<String, Run>;
+
+/// The turns of one load.
+#[derive(Debug)]
+struct Column {
+    load: &'static str,
+    turns: Vec<Turn>,
+}
+
+/// Measures and prints the table.
+///
+/// # Errors
+/// As for a comparison.
+pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+    ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
+    super::tools::check_tools()?;
+    let (ashlar, ladder) = (crate::build_release()?, build()?);
+    programs::catch_signals()?;
+    eprintln!("starting nbdkit and a zone in {}", options.place.display());
+    let subjects = Subjects::start(&ashlar, &options.place)?;
+    subjects.fill()?;
+    let mut columns = Vec::new();
+    for load in LOADS.iter().filter(|load| load.only_writes()) {
+        let turn = |turn| {
+            eprintln!("{}, turn {turn} of {}", load.name, options.turns);
+            measure(&subjects, &ladder, load)
+        };
+        let turns = (1..=options.turns).map(turn).collect::<anyhow::Result<_>>()?;
+        columns.push(Column { load: load.name, turns });
+    }
+    let figures = markdown(&host::describe(subjects.folder()), &columns);
+    print!("{figures}");
+    if options.page {
+        PAGE.write(&crate::repository(), &figures)?;
+        let bars: Vec<_> = columns.iter().map(|column| (column.load, column.parts())).collect();
+        fs::write(crate::repository().join(DRAWING), bars::svg(&bars)).context(DRAWING)?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Builds the ladder. The binary's package is named too, so that both share what they depend on.
+fn build() -> anyhow::Result<PathBuf> {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
+    cargo.args(["-p", "ashlar-cli", "-p", "ashlar-bench", "--example", "ladder"]);
+    ensure!(cargo.status().context("run cargo build")?.success(), "cargo build failed");
+    Ok(crate::target_folder().join("release/examples/ladder"))
+}
+
+fn measure(subjects: &Subjects, ladder: &Path, load: &Load) -> anyhow::Result<Turn> {
+    let [yardstick, library] = subjects.yardstick_and_library(load)?;
+    let mut turn = Turn::from([("nbdkit".to_owned(), yardstick), ("library".to_owned(), library)]);
+    for stage in STAGES {
+        let mut command = Command::new(ladder);
+        command.arg(stage).args(load.for_ladder()).arg(".");
+        match programs::run("ladder", &mut command, subjects.folder()) {
+            Ok(output) => turn.extend(parse(&output)?),
+            // Not everybody may mount.
+            Err(error) if stage == "fuse" => eprintln!("FUSE is not measured: {error:#}"),
+            Err(error) => return Err(error.context(stage)),
+        }
+    }
+    Ok(turn)
+}
+
+fn parse(output: &str) -> anyhow::Result<Turn> {
+    let line = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        [name, iops, cpu] => {
+            Ok((name.to_owned(), Run { iops: iops.parse()?, cpu_micros: cpu.parse()? }))
+        }
+        _ => bail!("the ladder has printed {line:?}"),
+    };
+    output.lines().map(line).collect()
+}
+
+impl Column {
+    /// The median of the turns that have a value; not a number if none has.
+    fn median(&self, value: impl Fn(&Turn) -> Option<f64>) -> f64 {
+        median(&sorted(self.turns.iter().filter_map(value)))
+    }
+
+    fn micros(&self, name: &str) -> f64 {
+        self.median(|turn| Some(turn.get(name)?.cpu_micros))
+    }
+
+    /// Writes per second as a part of nbdkit's.
+    fn ratio(&self, name: &str) -> f64 {
+        self.median(|turn| Some(turn.get(name)?.iops / turn.get("nbdkit")?.iops))
+    }
+
+    /// Microseconds of each part of a write. The rest is negative if the stages cost more alone than together.
+    fn parts(&self) -> Vec<(&'static str, f64)> {
+        let parts = PARTS.map(|(name, times, what)| (what, times * self.micros(name)));
+        let rest = self.micros("library") - parts.iter().map(|(_, micros)| micros).sum::<f64>();
+        parts.into_iter().chain([(REST, rest)]).collect()
+    }
+
+    /// Its cells, each with the name of its row.
+    fn cells(&self) -> Vec<(&'static str, String)> {
+        let others = [
+            ("**a write through the library**", "library"),
+            ("NBD export, on top", "nbd"),
+            ("FUSE export, on top", "fuse"),
+            ("nbdkit with fio", "nbdkit"),
+        ];
+        let times =
+            self.parts().into_iter().chain(others.map(|(what, name)| (what, self.micros(name))));
+        let mut cells: Vec<_> = times.map(|(what, micros)| (what, shown(micros))).collect();
+        for (what, name) in
+            [("ratio to nbdkit: library", "library"), ("ratio to nbdkit: TCP alone", "fan-out")]
+        {
+            cells.push((what, format!("{:.2}", self.ratio(name))));
+        }
+        cells
+    }
+}
+
+fn shown(micros: f64) -> String {
+    match micros {
+        _ if micros.is_nan() => "-".to_owned(),
+        ..10.0 => format!("{micros:.1}"),
+        _ => format!("{micros:.0}"),
+    }
+}
+
+fn markdown(host: &str, columns: &[Column]) -> String {
+    let turns = columns.first().map_or(0, |column| column.turns.len());
+    let loads: Vec<&str> = columns.iter().map(|column| column.load).collect();
+    let mut text = format!(
+        "{host}. CPU time per write in µs, and ratios of writes per second: medians of {turns} turns.\n\n\
+         | 4 KiB unless named | {} |\n|---|{}\n",
+        loads.join(" | "),
+        "--:|".repeat(loads.len())
+    );
+    let columns: Vec<_> = columns.iter().map(Column::cells).collect();
+    for (row, (what, _)) in columns.first().into_iter().flatten().enumerate() {
+        let cells = columns.iter().filter_map(|cells| Some(cells.get(row)?.1.as_str()));
+        writeln!(text, "| {what} | {} |", cells.collect::<Vec<_>>().join(" | ")).ok();
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stages_count_as_often_as_a_write_passes_them_and_the_rest_fills_the_whole() {
+        let output = "nbdkit 1000 30\nlibrary 200 100\nfan-out 500 40\nchecksum 1 0.5\nframing 1 1\n\
+                      journal 1 5\napply 1 2.5\nnbd 1 7\n";
+        let text =
+            markdown("host", &[Column { load: "small", turns: vec![parse(output).unwrap()] }]);
+        for row in [
+            "| three journals | 15 |",
+            "| the rest | 34 |",
+            "| FUSE export, on top | - |",
+            "| ratio to nbdkit: TCP alone | 0.50 |",
+        ] {
+            assert!(text.lines().any(|line| line == row), "{row} is not in {text}");
+        }
+        assert!(parse("journal 5").is_err());
+    }
+}
