@@ -69,6 +69,7 @@ fn abort(cluster: &Cluster, file: &str) -> Result<(), String> {
     assert_nothing_is_left(cluster);
 
     let abort = &report["aborted"];
+    assert!(abort.is_null() || code == 1, "{abort}");
     let [noticed, healed] = ["noticed_seconds", "healed_seconds"].map(|name| abort[name].as_f64());
     let took = healed.zip(noticed).map(|(healed, noticed)| healed - noticed);
     let is_it = abort["limit"] == "stall" && took.is_some_and(|took| took < 2.0);

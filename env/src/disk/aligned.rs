@@ -2,40 +2,29 @@
 //!
 //! A zeroed allocation of fixed length, aligned to [`IO_ALIGN`]. It can be passed on as `Bytes`
 //! without a copy (`Bytes::from_owner`).
-#![allow(unsafe_code, reason = "std has no safe aligned allocation")]
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fmt;
 use std::ops::{Deref, DerefMut};
-use std::ptr::NonNull;
 
 use super::IO_ALIGN;
 
 /// An owned byte buffer whose address is a multiple of [`IO_ALIGN`].
 pub struct AlignedBuf {
-    start: NonNull<u8>,
-    layout: Layout,
+    /// Padding, then the buffer. It never grows, so it never moves.
+    memory: Vec<u8>,
+    padding: usize,
 }
 
-// SAFETY: the buffer owns plain bytes; nothing else refers to them, and any thread may free them.
-unsafe impl Send for AlignedBuf {}
-// SAFETY: a shared reference gives access to `&[u8]` only.
-unsafe impl Sync for AlignedBuf {}
-
 impl AlignedBuf {
-    /// `len` zero bytes, rounded up to a non-zero multiple of [`IO_ALIGN`].
-    ///
-    /// # Panics
-    /// If `len` is within a page of `isize::MAX`; named limits keep all lengths far below it.
+    /// `len` zero bytes, rounded up to a non-zero multiple of [`IO_ALIGN`]. Pages that are new from the kernel take no
+    /// memory until they are used; an allocation with an alignment would write zeroes to all of them.
     #[must_use]
-    #[allow(clippy::expect_used, reason = "a length beyond isize::MAX is a bug")]
     pub fn zeroed(len: usize) -> Self {
-        let rounded = len.max(1).next_multiple_of(IO_ALIGN);
-        let layout = Layout::from_size_align(rounded, IO_ALIGN).expect("buffer length is in range");
-        // SAFETY: the layout has a non-zero size.
-        let start = unsafe { alloc_zeroed(layout) };
-        let Some(start) = NonNull::new(start) else { handle_alloc_error(layout) };
-        Self { start, layout }
+        let len = len.max(1).next_multiple_of(IO_ALIGN);
+        let mut memory = vec![0; len + IO_ALIGN];
+        let padding = memory.as_ptr().addr().wrapping_neg() % IO_ALIGN;
+        memory.truncate(padding + len);
+        Self { memory, padding }
     }
 
     /// A buffer that starts with a copy of `bytes`; the rest is zero.
@@ -53,15 +42,13 @@ impl Deref for AlignedBuf {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
-        // SAFETY: `start` points to `layout.size()` initialised bytes that live as long as `self`.
-        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.layout.size()) }
+        self.memory.split_at(self.padding).1
     }
 }
 
 impl DerefMut for AlignedBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as for deref, and self is borrowed exclusively.
-        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.layout.size()) }
+        self.memory.split_at_mut(self.padding).1
     }
 }
 
@@ -71,16 +58,9 @@ impl AsRef<[u8]> for AlignedBuf {
     }
 }
 
-impl Drop for AlignedBuf {
-    fn drop(&mut self) {
-        // SAFETY: allocated in `zeroed` with the same layout, and freed only here.
-        unsafe { dealloc(self.start.as_ptr(), self.layout) }
-    }
-}
-
 impl fmt::Debug for AlignedBuf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "AlignedBuf({} bytes)", self.layout.size())
+        write!(f, "AlignedBuf({} bytes)", self.len())
     }
 }
 
@@ -95,5 +75,19 @@ mod tests {
         assert_eq!(buf.as_ptr().addr() % IO_ALIGN, 0);
         assert!(buf.iter().all(|b| *b == 0));
         assert_eq!(&AlignedBuf::copied(b"abc")[..4], b"abc\0");
+    }
+
+    /// A peer that announces a large frame, and never sends it, must not cost its memory.
+    #[test]
+    fn new_pages_take_no_memory_until_they_are_used() {
+        use std::os::unix::fs::FileExt;
+        // So large that the C library takes it from the kernel, whatever other tests have freed.
+        let buf = AlignedBuf::zeroed(256 << 20);
+        let size = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).unwrap().unwrap();
+        let page = (buf.as_ptr().addr() + buf.len() / 2) as u64 / size.unsigned_abs();
+        let mut entry = [0; 8];
+        let pages = std::fs::File::open("/proc/self/pagemap").unwrap();
+        pages.read_exact_at(&mut entry, page * 8).unwrap();
+        assert_eq!(u64::from_ne_bytes(entry) >> 63, 0, "the page is present");
     }
 }

@@ -25,9 +25,13 @@ struct Spare {
 }
 
 impl Spare {
-    /// The newest one, which is most likely still in a cache, that has this length or up to twice as much.
+    /// The newest one, which is most likely still in a cache, that has this length or up to a quarter more. Content
+    /// may stay in it until a checkpoint, so more would be wasted for long.
     fn take(&mut self, len: usize) -> Option<AlignedBuf> {
-        let at = self.buffers.iter().rposition(|buffer| (len..2 * len).contains(&buffer.len()))?;
+        let at = self
+            .buffers
+            .iter()
+            .rposition(|buffer| (len..=len + len / 4).contains(&buffer.len()))?;
         self.buffers.remove(at).inspect(|buffer| self.bytes -= buffer.len())
     }
 
@@ -131,7 +135,7 @@ mod tests {
         for (mark, len) in [(1, BYTES_MIN), (2, BYTES_MIN), (3, 2 * BYTES_MIN)] {
             assert!(spare.keep(AlignedBuf::copied(&vec![mark; len])).is_empty());
         }
-        assert!(spare.take(2 * BYTES_MIN + IO_ALIGN).is_none());
+        assert!(spare.take(BYTES_MIN + IO_ALIGN).is_none());
         let marks = [(); 3].map(|()| spare.take(BYTES_MIN).map(|buffer| buffer[0]));
         assert_eq!((marks, spare.bytes), ([Some(2), Some(1), None], 2 * BYTES_MIN));
     }

@@ -274,6 +274,16 @@ fn behind_hellos() -> Vec<Kind> {
             frames,
         ),
         kind(
+            "stranger: a large frame that is cut short",
+            (Door::Replication, After::EndsAndReads),
+            |dice, world| {
+                let hello = encoded(&Frame::Hello(stranger(dice, world, Lane::Data)));
+                let (data_len, count) = (DATA_MAX >> dice.below(5), dice.below(8_000));
+                [hello, header(MAGIC, dice.byte(), 0, data_len, 0), dice.bytes(count)].concat()
+            },
+            frames,
+        ),
+        kind(
             "stranger: bodies of any kind",
             (Door::Replication, After::EndsAndReads),
             |dice, world| {
