@@ -1,7 +1,8 @@
 //! `cargo xtask compare`: how fast Ashlar is, as a part of what nbdkit's memory plugin reaches in the same run.
 //!
 //! Decides what is measured in which order, and what the user gets: progress and losses on standard error, the
-//! table on standard output. Each load runs in turns: nbdkit, the client library, the NBD export, and again.
+//! table on standard output. Each load runs in turns: nbdkit, the client library, the NBD export, Ceph where it
+//! is installed, and again.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -17,6 +18,8 @@ use subjects::Subjects;
 use table::{Former, Row, Table};
 
 mod bars;
+mod ceph;
+mod fio;
 pub(crate) mod ladder;
 mod loads;
 mod subjects;
@@ -46,16 +49,23 @@ pub(crate) struct Options {
     before: Option<PathBuf>,
     /// Whether `docs/performance.md` gets the table.
     page: bool,
+    /// Whether Ceph takes part if it is installed.
+    ceph: bool,
 }
 
 impl Options {
     /// From the command line; nothing, if it is not understood.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let place = PathBuf::from(PLACE);
-        let mut options = Self { turns: TURNS, place, json: None, before: None, page: false };
+        let mut options =
+            Self { turns: TURNS, place, json: None, before: None, page: false, ceph: true };
         loop {
             arguments = match arguments {
                 [] => return Some(options),
+                ["--no-ceph", rest @ ..] => {
+                    options.ceph = false;
+                    rest
+                }
                 ["--page", rest @ ..] => {
                     options.page = true;
                     rest
@@ -112,10 +122,12 @@ fn read_former(path: &Path) -> anyhow::Result<Former> {
 }
 
 fn measure(ashlar: &Path, options: &Options) -> anyhow::Result<Table> {
-    let runs = u32::try_from(LOADS.len())? * options.turns * 3;
+    let ceph = options.ceph.then(tools::ceph_version).flatten();
+    let runs = u32::try_from(LOADS.len())? * options.turns * (3 + u32::from(ceph.is_some()));
     eprintln!("{runs} runs take {}", minutes(RUN_TIME * runs));
-    eprintln!("starting nbdkit and a zone in {}", options.place.display());
-    let subjects = Subjects::start(ashlar, &options.place)?;
+    let others = if ceph.is_some() { "nbdkit, Ceph" } else { "nbdkit" };
+    eprintln!("starting {others} and a zone in {}", options.place.display());
+    let subjects = Subjects::start(ashlar, &options.place, ceph.is_some())?;
     eprintln!("filling the volumes");
     subjects.fill()?;
     let (mut rows, mut costs) = (Vec::new(), Vec::new());
@@ -129,21 +141,27 @@ fn measure(ashlar: &Path, options: &Options) -> anyhow::Result<Table> {
         }
     }
     rows.append(&mut costs);
-    Ok(Table { host: host::describe(subjects.folder()), rows })
+    Ok(Table { host: host::describe(subjects.folder()), ceph, rows })
 }
 
-fn measure_turn(subjects: &Subjects, load: &Load, turn: u32) -> anyhow::Result<[Run; 3]> {
+/// The runs of nbdkit, the library and the NBD export; and that of Ceph.
+type Turn = ([Run; 3], Option<Run>);
+
+fn measure_turn(subjects: &Subjects, load: &Load, turn: u32) -> anyhow::Result<Turn> {
     let runs = subjects.turn(load).context(load.name)?;
+    let ceph = subjects.on_ceph(load).context(load.name)?;
     let [yardstick, library, nbd] = runs.map(|run| run.iops);
+    let of_ceph = ceph.map(|run| format!(", Ceph {:.0}/s", run.iops)).unwrap_or_default();
     eprintln!(
-        "{}, turn {turn}: nbdkit {yardstick:.0}/s, library {library:.0}/s, NBD {nbd:.0}/s",
+        "{}, turn {turn}: nbdkit {yardstick:.0}/s, library {library:.0}/s, NBD {nbd:.0}/s{of_ceph}",
         load.name
     );
-    Ok(runs)
+    Ok((runs, ceph))
 }
 
-fn row(name: String, is_cost: bool, turns: &[[Run; 3]], value: fn(Run) -> f64) -> Row {
-    Row { name, is_cost, turns: turns.iter().map(|runs| runs.map(value)).collect() }
+fn row(name: String, is_cost: bool, turns: &[Turn], value: fn(Run) -> f64) -> Row {
+    let ceph = turns.iter().filter_map(|(_, ceph)| ceph.map(value)).collect();
+    Row { name, is_cost, turns: turns.iter().map(|(runs, _)| runs.map(value)).collect(), ceph }
 }
 
 /// Says what has become slower.
@@ -179,8 +197,9 @@ mod tests {
             json: Some(PathBuf::from("new.json")),
             before: Some(PathBuf::from("old.json")),
             page: true,
+            ceph: false,
         };
-        let line = "--turns 5 --dir here --page --json new.json --before old.json";
+        let line = "--turns 5 --dir here --page --no-ceph --json new.json --before old.json";
         assert_eq!(read(line), Some(all));
         for wrong in
             ["--turns 0", "--turns 101", "--turns x", "--json", "--json --page", "--fast 1", "here"]

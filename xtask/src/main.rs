@@ -35,11 +35,11 @@ usage: cargo xtask <command>
   nightly [--hours N] [--resume] [STAGE...]
                                      the long runs, in stages that fit into the time (3 hours); --resume goes
                                      on with the stages that an interrupted run has left
-  compare [--turns N] [--dir FOLDER] [--json FILE] [--before FILE] [--page]
-                                     how fast Ashlar is beside nbdkit's memory plugin, each load in N turns (3);
-                                     replicas are in FOLDER (/dev/shm); --json keeps the result, --before fails if
-                                     a ratio is 10 % worse than in such a file, --page updates
-                                     docs/performance.md
+  compare [--turns N] [--dir FOLDER] [--json FILE] [--before FILE] [--no-ceph] [--page]
+                                     how fast Ashlar is beside nbdkit's memory plugin, and Ceph where it is
+                                     installed, each load in N turns (3); replicas are in FOLDER (/dev/shm); --json
+                                     keeps the result, --before fails if a ratio is 10 % worse than in such a file,
+                                     --page updates docs/performance.md
   ladder [--turns N] [--dir FOLDER] [--page]
                                      where the CPU time of a write goes: each stage alone, beside a whole zone
   chaos [--backend NAME...] [--scenario NAME...] [--minutes N] [--json FILE] [--page]

@@ -59,7 +59,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let (ashlar, ladder) = (crate::build_release()?, build()?);
     programs::catch_signals()?;
     eprintln!("starting nbdkit and a zone in {}", options.place.display());
-    let subjects = Subjects::start(&ashlar, &options.place)?;
+    let subjects = Subjects::start(&ashlar, &options.place, false)?;
     subjects.fill()?;
     let mut columns = Vec::new();
     for load in LOADS.iter().filter(|load| load.only_writes()) {

@@ -1,4 +1,4 @@
-//! What is compared: nbdkit's memory plugin, and a zone of this build through its client library and over NBD.
+//! What is compared: nbdkit's memory plugin, a zone of this build through its client library and over NBD, and Ceph.
 //!
 //! Starts them in a folder of their own, fills their volumes, and runs loads on them. Dropping them ends
 //! everything and removes the folder.
@@ -12,6 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
+use super::ceph::{self, Ceph};
+use super::fio::Fio;
 use super::loads::{Load, Run};
 use super::tools;
 use crate::dev::{self, Dev};
@@ -29,6 +31,7 @@ pub(super) struct Subjects {
     // Dropped in this order: the folder goes when nobody uses it.
     yardstick: Yardstick,
     zone: Zone,
+    ceph: Option<Ceph>,
     folder: Folder,
 }
 
@@ -37,11 +40,14 @@ impl Subjects {
     ///
     /// # Errors
     /// If there is no room, or something does not start.
-    pub(super) fn start(ashlar: &Path, place: &Path) -> anyhow::Result<Self> {
+    pub(super) fn start(ashlar: &Path, place: &Path, with_ceph: bool) -> anyhow::Result<Self> {
         let folder = create_folder(place)?;
+        tools::check_room(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })?;
         let yardstick = Yardstick::start(folder.path())?;
         let zone = Zone::start(ashlar, folder.path())?;
-        Ok(Self { yardstick, zone, folder })
+        let ceph = with_ceph.then(|| Ceph::start(folder.path())).transpose();
+        let ceph = ceph.context("start Ceph; --no-ceph leaves it out")?;
+        Ok(Self { yardstick, zone, ceph, folder })
     }
 
     /// The folder with the replicas.
@@ -56,6 +62,7 @@ impl Subjects {
     pub(super) fn fill(&self) -> anyhow::Result<()> {
         self.yardstick.export.fill()?;
         self.zone.export.fill()?;
+        self.ceph.iter().try_for_each(|ceph| ceph.fio().fill())?;
         self.zone.ashlar(&format!("bench {VOLUME} --overwrite --fill --seconds 1"))?;
         self.zone.wait_until_whole()
     }
@@ -69,7 +76,15 @@ impl Subjects {
         Ok([yardstick, library, self.zone.export.run(load, &self.zone.processes()?)?])
     }
 
-    /// The first two of these.
+    /// Runs a load on Ceph, if that takes part.
+    ///
+    /// # Errors
+    /// If an operation fails.
+    pub(super) fn on_ceph(&self, load: &Load) -> anyhow::Result<Option<Run>> {
+        self.ceph.as_ref().map(|ceph| ceph.fio().run(load, &ceph.processes())).transpose()
+    }
+
+    /// Runs a load on the yardstick and through the library.
     ///
     /// # Errors
     /// If an operation fails.
@@ -82,45 +97,12 @@ impl Subjects {
 /// The folder of a comparison.
 fn create_folder(place: &Path) -> anyhow::Result<Folder> {
     let path = std::path::absolute(place)?.join("ashlar-compare");
-    let folder = match Folder::create(path.clone()) {
+    match Folder::create(path.clone()) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => bail!(
             "{} exists: another comparison is running, or one was killed. If none is running, remove it",
             path.display()
         ),
-        created => created.with_context(|| format!("create {}", path.display()))?,
-    };
-    tools::check_room(folder.path(), ROOM_MIB)?;
-    Ok(folder)
-}
-
-/// An NBD export that fio can use.
-#[derive(Debug)]
-struct Export {
-    folder: PathBuf,
-    /// Its socket, seen from the folder: a short path without special characters, whatever the folder is.
-    socket: &'static str,
-}
-
-impl Export {
-    fn fill(&self) -> anyhow::Result<()> {
-        self.fio("--rw=write --bs=1m --iodepth=4").map(drop)
-    }
-
-    /// `servers` are the processes that serve the export, whose CPU time counts too.
-    fn run(&self, load: &Load, servers: &[u32]) -> anyhow::Result<Run> {
-        let before = programs::cpu_time(servers);
-        let report = self.fio(&load.for_fio())?;
-        Run::of_fio(&report, programs::cpu_time(servers).saturating_sub(before))
-    }
-
-    fn fio(&self, options: &str) -> anyhow::Result<String> {
-        let mut fio = Command::new("fio");
-        // As a thread the job ends with fio. The map of blocks already written would cost time, and
-        // `ashlar bench` has none.
-        fio.args(["--name=compare", "--ioengine=nbd", "--thread", "--norandommap"]);
-        fio.arg(format!("--uri=nbd+unix:///?socket={}", self.socket));
-        fio.arg("--output-format=json").args(options.split(' '));
-        programs::run("fio", &mut fio, &self.folder)
+        created => created.with_context(|| format!("create {}", path.display())),
     }
 }
 
@@ -128,14 +110,14 @@ impl Export {
 #[derive(Debug)]
 struct Yardstick {
     program: Program,
-    export: Export,
+    export: Fio,
 }
 
 impl Yardstick {
     fn start(folder: &Path) -> anyhow::Result<Self> {
-        let export = Export { folder: folder.to_owned(), socket: "nbdkit.sock" };
+        let socket = "nbdkit.sock";
         let mut nbdkit = Command::new("nbdkit");
-        nbdkit.args(["--foreground", "--exit-with-parent", "--unix", export.socket]);
+        nbdkit.args(["--foreground", "--exit-with-parent", "--unix", socket]);
         // It writes the file when it accepts connections.
         nbdkit.args(["--pidfile", "nbdkit.pid", "memory", "size=1G"]);
         let mut program = Program::start("nbdkit", &mut nbdkit, folder)?;
@@ -143,7 +125,7 @@ impl Yardstick {
             ensure!(!program.has_ended()?, "nbdkit has ended");
             Ok(folder.join("nbdkit.pid").exists().then_some(()))
         })?;
-        Ok(Self { program, export })
+        Ok(Self { program, export: Fio::nbd(folder, socket) })
     }
 }
 
@@ -155,13 +137,13 @@ const VOLUME: &str = "library";
 struct Zone {
     _dev: Dev,
     ashlar: PathBuf,
-    export: Export,
+    export: Fio,
 }
 
 impl Zone {
     fn start(ashlar: &Path, folder: &Path) -> anyhow::Result<Self> {
         let dev = Dev::start(dev::command(ashlar, "dev --zones 1 --no-mount"), folder)?;
-        let export = Export { folder: folder.to_owned(), socket: "region/run/demo.sock" };
+        let export = Fio::nbd(folder, "region/run/demo.sock");
         let zone = Self { _dev: dev, ashlar: ashlar.to_owned(), export };
         zone.ashlar(&format!("volume create {VOLUME} --size 1GiB --copies 3 --wait --timeout 60"))?;
         Ok(zone)

@@ -22,6 +22,8 @@ pub(super) struct Row {
     pub(super) is_cost: bool,
     /// A value of nbdkit, of the library and of the NBD export for each turn.
     pub(super) turns: Vec<[f64; 3]>,
+    /// Ceph's value for each turn, if it has taken part.
+    pub(super) ceph: Vec<f64>,
 }
 
 /// The ratios of one row and one client.
@@ -37,6 +39,8 @@ struct Ratio {
 pub(super) struct Table {
     /// What it was measured on.
     pub(super) host: String,
+    /// The version of Ceph, if it has taken part.
+    pub(super) ceph: Option<String>,
     pub(super) rows: Vec<Row>,
 }
 
@@ -86,11 +90,15 @@ impl Table {
     /// As Markdown.
     pub(super) fn markdown(&self) -> String {
         let turns = self.rows.first().map_or(0, |row| row.turns.len());
+        let (ceph, its_columns) = match &self.ceph {
+            Some(version) => (format!(" Ceph {version} | ratio |"), "--:|--:|"),
+            None => (String::new(), ""),
+        };
         let mut text = format!(
             "{}. Operations per second, and their ratio to nbdkit's: medians of {turns} turns, with the \
              lowest and highest ratio.\n\n\
-             | 4 KiB unless named | nbdkit | library | ratio | NBD | ratio |\n\
-             |---|--:|--:|--:|--:|--:|\n",
+             | 4 KiB unless named | nbdkit | library | ratio | NBD | ratio |{ceph}\n\
+             |---|--:|--:|--:|--:|--:|{its_columns}\n",
             self.host
         );
         for row in &self.rows {
@@ -98,11 +106,15 @@ impl Table {
             let [yardstick, library, nbd] = row.medians().map(|value| grouped(value) + unit);
             let [of_library, of_nbd] = row.ratios();
             let name = &row.name;
-            writeln!(
-                text,
-                "| {name} | {yardstick} | {library} | {of_library} | {nbd} | {of_nbd} |"
-            )
-            .ok();
+            write!(text, "| {name} | {yardstick} | {library} | {of_library} | {nbd} | {of_nbd} |")
+                .ok();
+            if self.ceph.is_some() {
+                let ceph = grouped(median(&sorted(row.ceph.iter().copied())));
+                let ratios =
+                    row.ceph.iter().zip(&row.turns).map(|(ceph, [yardstick, ..])| ceph / yardstick);
+                write!(text, " {ceph}{unit} | {} |", Ratio::of(ratios)).ok();
+            }
+            text.push('\n');
         }
         text
     }
@@ -116,6 +128,7 @@ impl Table {
                 "is_cost": row.is_cost,
                 "ratios": { "library": library, "nbd": nbd },
                 "turns": row.turns,
+                "ceph": row.ceph,
             })
         };
         json!({ "host": self.host, "rows": self.rows.iter().map(row).collect::<Vec<_>>() })
@@ -202,8 +215,9 @@ mod tests {
             name: (*name).to_owned(),
             is_cost: *is_cost,
             turns: turns.to_vec(),
+            ceph: Vec::new(),
         };
-        Table { host: "2 cores".to_owned(), rows: rows.iter().map(row).collect() }
+        Table { host: "2 cores".to_owned(), ceph: None, rows: rows.iter().map(row).collect() }
     }
 
     #[test]
@@ -213,6 +227,16 @@ mod tests {
         let table = table(&[("write", false, &turns)]);
         let line = "| write | 10,000 | 1,500 | 0.15 (0.15 to 0.15) | 1,000 | 0.10 (0.10 to 0.10) |";
         assert!(table.markdown().lines().any(|found| found == line), "{}", table.markdown());
+    }
+
+    #[test]
+    fn ceph_has_columns_if_it_has_taken_part() {
+        let mut table = table(&[("CPU", true, &[[20.0, 60.0, 80.0]])]);
+        assert!(!table.markdown().contains("Ceph"));
+        (table.ceph, table.rows[0].ceph) = (Some("16.2".to_owned()), vec![1_000.0]);
+        let text = table.markdown();
+        assert!(text.contains("| ratio | Ceph 16.2 | ratio |\n"), "{text}");
+        assert!(text.ends_with("| 1,000 µs | 50.00 (50.00 to 50.00) |\n"), "{text}");
     }
 
     #[test]

@@ -51,6 +51,18 @@ pub(super) fn check_tools() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The version of Ceph, if all is installed that a comparison with it needs.
+pub(super) fn ceph_version() -> Option<String> {
+    let version = |program| {
+        let output = Command::new(program).arg("--version").output().ok()?;
+        // "ceph version 16.2.15 (...)"
+        String::from_utf8_lossy(&output.stdout).split(' ').nth(2).map(str::to_owned)
+    };
+    let engine =
+        Tool { name: "fio with its engine rbd", command: &["fio", "--enghelp"], line: "rbd" };
+    version("ceph-mon").and(version("rbd")).and(version("ceph-osd")).filter(|_| engine.is_there())
+}
+
 /// Checks that a folder has free space.
 ///
 /// # Errors
