@@ -127,10 +127,10 @@ fn encoded(frames: &[Frame]) -> BytesMut {
     while !queue.is_empty() {
         let mut slices = [std::io::IoSlice::new(&[]); 4];
         let used = queue.io_slices(&mut slices);
-        let written: usize = slices[..used].iter().map(|s| s.len()).sum::<usize>().min(100);
-        let flat: Vec<u8> = slices[..used].iter().flat_map(|s| s.iter().copied()).collect();
-        bytes.extend_from_slice(&flat[..written]);
-        queue.advance(written);
+        let written: Vec<u8> =
+            slices[..used].iter().flat_map(|s| s.iter().copied()).take(100).collect();
+        bytes.extend_from_slice(&written);
+        queue.advance(written.len());
     }
     assert_eq!(bytes.len(), total);
     bytes
