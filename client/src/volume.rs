@@ -118,7 +118,8 @@ impl Volume {
         };
         let mut dice = SeededDice::system();
         let chance = Box::new(move || dice.next_u64());
-        let core = VolumeCore::new(settings, map.configs, chance, crc32c::crc32c);
+        let sums = |blocks: &[u8]| ashlar_proto::checksum::of_blocks(blocks).collect();
+        let core = VolumeCore::new(settings, map.configs, chance, sums);
         let (queue, queue_in) = mpsc::channel(SUBMISSIONS_MAX);
         let (asks, asks_in) = mpsc::channel(16);
         let (cached_map_out, cached_map) = watch::channel(Arc::new(CachedMap::default()));

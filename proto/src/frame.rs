@@ -159,17 +159,18 @@ impl Header {
 /// Checks the structure and checksums of received content.
 fn verified(data: BlockData) -> Result<BlockData, FrameError> {
     data.check()?;
-    // A range of holes has nothing to verify. Iterating over it would let a frame of 41 bytes, with
-    // any length that its sender claims, keep a thread busy for minutes, even before the hello.
-    if data.sums == Sums::Holes {
-        return Ok(data);
-    }
-    for (block, content) in data.iter() {
-        if let Some((sum, bytes)) = content
-            && crc32c::crc32c(&bytes) != sum
-        {
-            return Err(FrameError::DataChecksum { block });
-        }
+    let mut found = crate::checksum::of_blocks(&data.data);
+    let mut is_wrong = |sum: &u32| found.next() != Some(*sum);
+    let wrong = match &data.sums {
+        // A range of holes has nothing to verify. Iterating over it would let a frame of 41 bytes, with
+        // any length that its sender claims, keep a thread busy for minutes, even before the hello.
+        Sums::Holes => None,
+        Sums::Full(sums) => sums.iter().position(is_wrong),
+        Sums::Mixed(sums) => sums.iter().position(|sum| sum.as_ref().is_some_and(&mut is_wrong)),
+    };
+    drop(found);
+    if let Some(block) = wrong.and_then(|nth| data.range.blocks().nth(nth)) {
+        return Err(FrameError::DataChecksum { block });
     }
     Ok(data)
 }

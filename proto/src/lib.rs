@@ -5,6 +5,7 @@
 //! [`reason`] lists all typed errors of the API, [`token`] is the signed proof of an attachment,
 //! [`within`] adds deadlines to calls, and [`reach`] makes the connections for them.
 
+pub mod checksum;
 pub mod client;
 pub mod convert;
 pub mod frame;

@@ -88,7 +88,8 @@ impl SimClient {
         let kept = settings.clone();
         let mut retry_dice = SeededDice::stream(seed, "client retries");
         let chance = Box::new(move || retry_dice.next_u64());
-        let core = VolumeCore::new(settings, configs, chance, crc32c::crc32c);
+        let sums = |blocks: &[u8]| ashlar_proto::checksum::of_blocks(blocks).collect();
+        let core = VolumeCore::new(settings, configs, chance, sums);
         Self {
             number,
             core,

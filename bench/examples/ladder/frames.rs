@@ -5,9 +5,10 @@ use std::io::{IoSlice, Read};
 use std::time::{Duration, Instant};
 
 use ashlar_env::disk::RecycledBuf;
+use ashlar_proto::checksum;
 use ashlar_proto::frame::{FrameInput, FrameQueue, push_message};
 use ashlar_types::message::data::DataMessage;
-use ashlar_types::{BLOCK_SIZE, Epoch, Lsn};
+use ashlar_types::{Epoch, Lsn};
 use bytes::BytesMut;
 
 use crate::{Cost, Load, chunk};
@@ -20,8 +21,7 @@ pub(crate) fn checksum(load: Load) -> Cost {
     let (content, began, mut writes) = (load.content(), Instant::now(), 0);
     while writes == 0 || began.elapsed() < load.time {
         for _ in 0..load.depth {
-            let blocks = black_box(&content.data).chunks(BLOCK_SIZE);
-            black_box(blocks.map(crc32c::crc32c).collect::<Vec<_>>());
+            black_box(checksum::of_blocks(black_box(&content.data)).collect::<Vec<_>>());
         }
         writes += load.depth;
     }

@@ -379,8 +379,7 @@ fn write_parts(
 
 /// Blocks with their checksums, which go to the disk: the one place where the content of writes is summed.
 pub(crate) fn with_sums(checksum: Checksum, range: BlockRange, data: Bytes) -> BlockData {
-    let sums = data.chunks(BLOCK_SIZE).map(checksum).collect();
-    BlockData { range, sums: Sums::Full(sums), data }
+    BlockData { range, sums: Sums::Full(checksum(&data)), data }
 }
 
 #[cfg(test)]

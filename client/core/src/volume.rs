@@ -31,8 +31,8 @@ pub(crate) const TICK: Duration = Duration::from_millis(10);
 /// Source of random numbers: 64 random bits per call.
 pub type Dice = Box<dyn FnMut() -> u64 + Send>;
 
-/// CRC32C of a block. Nodes store it with the block and verify it.
-pub type Checksum = fn(&[u8]) -> u32;
+/// CRC32C of each of these blocks. Nodes store it with the block and verify it.
+pub type Checksum = fn(&[u8]) -> Vec<u32>;
 
 /// One attached volume.
 pub struct VolumeCore {

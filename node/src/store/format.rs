@@ -408,10 +408,8 @@ pub(crate) fn as_u32(n: usize) -> u32 {
 /// Verifies the blocks of `bytes` against `sums`; returns the index of the first damaged block, if
 /// any.
 pub(crate) fn first_bad(bytes: &[u8], sums: impl Iterator<Item = u32>) -> Option<usize> {
-    bytes
-        .chunks(BLOCK_SIZE)
-        .zip(sums)
-        .position(|(block, sum)| block.len() != BLOCK_SIZE || crc32c::crc32c(block) != sum)
+    let blocks = bytes.chunks(BLOCK_SIZE).zip(ashlar_proto::checksum::of_blocks(bytes));
+    blocks.zip(sums).position(|((block, found), sum)| block.len() != BLOCK_SIZE || found != sum)
 }
 
 /// A slice of a shared buffer; empty if out of range.
