@@ -3,7 +3,7 @@
 //! Heartbeats are therefore sent and answered in time however busy the machine's task is, and never
 //! wait behind data (design.md section 5). `ashlar_node_core::beats` makes the decisions.
 
-use crate::bounded_sender::{self, BoundedSender, Loss};
+use crate::bounded_sender::{self, BoundedReceiver, BoundedSender, Loss};
 use crate::net::dial::{Diallers, Sources};
 use crate::net::table::ConnectionTable;
 use crate::net::{BeatConnection, EVENTS_MAX, Net, NetEvent, connection};
@@ -13,14 +13,15 @@ use ashlar_env::tcp::SentPackets;
 use ashlar_node_core::{
     BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, Endpoint, Input, NodeIdentity, Timing,
 };
-use ashlar_types::Time;
 use ashlar_types::message::cluster::PeerAddress;
+use ashlar_types::{StoreId, Time};
 use std::io;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::time::MissedTickBehavior;
 
 /// Interval between ticks. A heartbeat is due every 150 ms.
@@ -41,24 +42,48 @@ pub(crate) enum ToBeats {
     Peers(Vec<PeerAddress>),
 }
 
-impl ToBeats {
-    /// Progress and settled exceptions are repeated, so they may be lost. An order to stop granting
-    /// leases is sent once, as is the end of a volume.
-    pub(crate) const fn loss(&self) -> Loss {
-        match self {
-            Self::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => Loss::Allowed,
-            Self::Order(BeatOrder::Except { .. } | BeatOrder::Ended(_)) | Self::Peers(_) => {
+/// The machine's way to this thread.
+#[derive(Debug)]
+pub(crate) struct BeatOrders {
+    sender: BoundedSender<ToBeats>,
+    /// Stores with little room, as they were named last.
+    short_of_space: Vec<StoreId>,
+}
+
+impl BeatOrders {
+    pub(crate) const fn new(sender: BoundedSender<ToBeats>) -> Self {
+        Self { sender, short_of_space: Vec::new() }
+    }
+
+    /// Progress and settled exceptions are repeated, so they may be lost. But peers have to hear of a full store at once.
+    /// An order to stop granting leases is sent once, as is the end of a volume.
+    pub(crate) fn send(&mut self, order: ToBeats) {
+        let loss = match &order {
+            ToBeats::Order(BeatOrder::Progress { short_of_space, .. })
+                if *short_of_space != self.short_of_space =>
+            {
+                self.short_of_space.clone_from(short_of_space);
                 Loss::Never
             }
-        }
+            ToBeats::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => Loss::Allowed,
+            ToBeats::Order(BeatOrder::Except { .. } | BeatOrder::Ended(_)) | ToBeats::Peers(_) => {
+                Loss::Never
+            }
+        };
+        self.sender.send(order, loss);
+    }
+
+    /// See [`BoundedSender::flush`].
+    pub(crate) fn flush(&mut self) {
+        self.sender.flush();
     }
 }
 
 /// The machine's side of the channels.
 #[derive(Debug)]
 pub(crate) struct BeatsEnd {
-    pub(crate) orders: BoundedSender<ToBeats>,
-    pub(crate) news: mpsc::Receiver<BeatNews>,
+    pub(crate) orders: BeatOrders,
+    pub(crate) news: BoundedReceiver<BeatNews>,
 }
 
 /// The running thread. It ends when the [`BeatsEnd`] is dropped.
@@ -100,7 +125,7 @@ pub(crate) fn start(
     let thread = spawn_thread("beats", move || {
         runtime.block_on(beats.run(ordered, received, accepted));
     })?;
-    Ok((BeatsEnd { orders, news }, BeatsThread(thread)))
+    Ok((BeatsEnd { orders: BeatOrders::new(orders), news }, BeatsThread(thread)))
 }
 
 fn now() -> Time {
@@ -122,7 +147,7 @@ struct Beats {
 impl Beats {
     async fn run(
         mut self,
-        mut orders: mpsc::Receiver<ToBeats>,
+        mut orders: BoundedReceiver<ToBeats>,
         mut net: mpsc::Receiver<NetEvent>,
         mut accepted: mpsc::Receiver<BeatConnection>,
     ) {
@@ -132,20 +157,25 @@ impl Beats {
         counts.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut events = Vec::new();
         loop {
+            let mut is_tick = false;
             tokio::select! {
-                order = orders.recv() => match order {
-                    Some(order) => self.on_order(order),
-                    None => return,
-                },
+                () = orders.woken() => {}
                 _ = net.recv_many(&mut events, EVENTS_MAX) => {}
                 Some(connection) = accepted.recv() => self.take_over(connection),
-                _ = ticks.tick() => self.on_tick(),
+                _ = ticks.tick() => is_tick = true,
                 _ = counts.tick() => self.count_packets(),
             }
-            // Handle all orders before the frames that arrived with them: a lease requested now
-            // must respect the latest exceptions.
-            while let Ok(order) = orders.try_recv() {
-                self.on_order(order);
+            // Handle all orders first: a lease requested now must respect the latest exceptions,
+            // and a beat tell the latest progress.
+            loop {
+                match orders.try_recv() {
+                    Ok(order) => self.on_order(order),
+                    Err(TryRecvError::Empty) => break,
+                    Err(TryRecvError::Disconnected) => return,
+                }
+            }
+            if is_tick {
+                self.on_tick();
             }
             for event in events.drain(..) {
                 self.on_event(event);
@@ -264,5 +294,29 @@ fn input_of(input: Input) -> Option<BeatInput> {
         Input::LinkUp { node, network, .. } => Some(BeatInput::LinkUp(node, network)),
         Input::LinkDown { node, network, .. } => Some(BeatInput::LinkDown(node, network)),
         _of_no_connection => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Waker};
+
+    /// Otherwise a store would acknowledge what its spare slots take before primaries know that it is full.
+    #[test]
+    fn progress_wakes_the_thread_only_when_a_store_gets_full_or_has_room_again() {
+        let (sender, inbox) = bounded_sender::channel();
+        let mut orders = BeatOrders::new(sender);
+        let wakes = |short: &[StoreId]| {
+            let (at, short_of_space) = (Time::ZERO, short.to_vec());
+            orders.send(ToBeats::Order(BeatOrder::Progress {
+                at,
+                short_of_space,
+                has_control: true,
+            }));
+            std::pin::pin!(inbox.woken()).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        };
+        let (none, one): (&[StoreId], &[StoreId]) = (&[], &[StoreId(1)]);
+        assert_eq!([none, one, one, none].map(wakes), [false, true, false, true]);
     }
 }

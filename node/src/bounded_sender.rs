@@ -1,11 +1,16 @@
 //! A bounded channel between two threads of the node on which the sender never waits.
 //!
 //! When the receiver falls behind, messages that a later one repeats are dropped. Messages that
-//! must arrive are kept at the sender, in order; there is at most one of them for each replica.
+//! must arrive are kept at the sender, in order: one for each replica at most, and for each time that
+//! a store gets full or has room again.
+//!
+//! Only these wake the receiver, unless many others wait: it takes all with its next tick, and before
+//! any frame. Wake-ups are most of what an idle node costs.
 
 use std::collections::VecDeque;
-use tokio::sync::mpsc;
-use tokio::sync::mpsc::error::TrySendError;
+use std::sync::Arc;
+use tokio::sync::mpsc::error::{TryRecvError, TrySendError};
+use tokio::sync::{Notify, mpsc};
 
 /// Capacity of the channel.
 const MESSAGES_MAX: usize = 1_024;
@@ -13,9 +18,9 @@ const MESSAGES_MAX: usize = 1_024;
 /// Whether a message may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Loss {
-    /// A later message repeats its content.
+    /// A later message repeats its content, and it may wait for the receiver's next tick.
     Allowed,
-    /// The message must arrive.
+    /// The message must arrive, and soon.
     Never,
 }
 
@@ -24,12 +29,43 @@ pub(crate) enum Loss {
 pub(crate) struct BoundedSender<T> {
     to: mpsc::Sender<T>,
     kept: VecDeque<T>,
+    /// Dropped after `to`, so that the receiver finds the channel closed.
+    wake: Wake,
+}
+
+#[derive(Debug)]
+struct Wake(Arc<Notify>);
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
+}
+
+/// The receiving side.
+#[derive(Debug)]
+pub(crate) struct BoundedReceiver<T> {
+    from: mpsc::Receiver<T>,
+    wake: Arc<Notify>,
 }
 
 /// Creates the channel.
-pub(crate) fn channel<T>() -> (BoundedSender<T>, mpsc::Receiver<T>) {
-    let (to, from) = mpsc::channel(MESSAGES_MAX);
-    (BoundedSender { to, kept: VecDeque::new() }, from)
+pub(crate) fn channel<T>() -> (BoundedSender<T>, BoundedReceiver<T>) {
+    let ((to, from), wake) = (mpsc::channel(MESSAGES_MAX), Arc::new(Notify::new()));
+    let sender = BoundedSender { to, kept: VecDeque::new(), wake: Wake(Arc::clone(&wake)) };
+    (sender, BoundedReceiver { from, wake })
+}
+
+impl<T> BoundedReceiver<T> {
+    /// Waits until messages have to be taken, or the sender is dropped.
+    pub(crate) async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    /// Takes the next message.
+    pub(crate) fn try_recv(&mut self) -> Result<T, TryRecvError> {
+        self.from.try_recv()
+    }
 }
 
 impl<T> BoundedSender<T> {
@@ -47,6 +83,9 @@ impl<T> BoundedSender<T> {
         } else if loss == Loss::Never {
             self.kept.push_back(message);
         }
+        if loss == Loss::Never || self.to.capacity() < MESSAGES_MAX / 2 {
+            self.wake.0.notify_one();
+        }
     }
 
     /// Sends the kept messages as far as there is room.
@@ -56,6 +95,7 @@ impl<T> BoundedSender<T> {
                 self.kept.push_front(message);
                 return;
             }
+            self.wake.0.notify_one();
         }
     }
 }
@@ -87,5 +127,26 @@ mod tests {
             sender.flush();
         }
         assert_eq!(came[MESSAGES_MAX - 1..], [5_001, 5_003]);
+    }
+
+    #[test]
+    fn the_receiver_is_woken_by_what_must_arrive_by_many_others_and_by_the_end() {
+        let (mut sender, mut inbox) = channel();
+        let is_woken = |inbox: &BoundedReceiver<usize>| {
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            std::pin::pin!(inbox.woken()).poll(&mut context).is_ready()
+        };
+        sender.send(0, Loss::Allowed);
+        assert!(!is_woken(&inbox));
+        sender.send(1, Loss::Never);
+        assert!(is_woken(&inbox));
+        (2..MESSAGES_MAX / 2).for_each(|number| sender.send(number, Loss::Allowed));
+        assert!(!is_woken(&inbox));
+        sender.send(0, Loss::Allowed);
+        assert!(is_woken(&inbox), "long before any is dropped");
+        while inbox.try_recv().is_ok() {}
+        drop(sender);
+        assert!(is_woken(&inbox));
+        assert_eq!(inbox.try_recv(), Err(TryRecvError::Disconnected));
     }
 }

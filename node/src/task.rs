@@ -5,7 +5,8 @@
 //! the control plane), passes it to the core with a single reading of the clock, and applies the
 //! effects in batches: all records to the journal at once, all reads at once. What the turn has to
 //! send leaves at its end, with one vectored write per connection, because each write wakes another
-//! process. The task makes no decisions, and waits only for new events.
+//! process. The task makes no decisions, and waits for new events, not for a disk (but see
+//! `ring_reads.rs`).
 //!
 //! When a store fails, nothing is known about its disk any more: the store and its replicas are
 //! removed, and the node registers again without them. When the last store fails, the task ends
@@ -13,8 +14,8 @@
 //! reached.
 
 use crate::admission::Admission;
-use crate::beats::ToBeats;
-use crate::bounded_sender::{BoundedSender, Loss};
+use crate::beats::{BeatOrders, ToBeats};
+use crate::bounded_sender::BoundedReceiver;
 use crate::huge_pages::HugePages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
@@ -108,7 +109,7 @@ pub(crate) struct EventSources {
     pub(crate) net: mpsc::Receiver<NetEvent>,
     pub(crate) control: mpsc::Receiver<ControlEvent>,
     pub(crate) store: Arc<StoreEvents>,
-    pub(crate) beats: mpsc::Receiver<BeatNews>,
+    pub(crate) beats: BoundedReceiver<BeatNews>,
 }
 
 /// What the machine is connected to, except for its stores.
@@ -116,7 +117,7 @@ pub(crate) struct EventSources {
 pub(crate) struct Links {
     pub(crate) table: ConnectionTable,
     /// To the heartbeat thread.
-    pub(crate) beats: BoundedSender<ToBeats>,
+    pub(crate) beats: BeatOrders,
     /// Announces the ids of the working stores, for hellos and registrations.
     pub(crate) working_stores: watch::Sender<Vec<StoreId>>,
     /// Accepted attachments; forgotten when their volume leaves the node.
@@ -133,7 +134,7 @@ pub(crate) struct Machine<S> {
     clock: Arc<dyn Clock>,
     table: ConnectionTable,
     /// To the heartbeat thread.
-    beats: BoundedSender<ToBeats>,
+    beats: BeatOrders,
     /// The working stores; never empty.
     stores: Vec<StoreQueue<S>>,
     /// Announces their ids, for hellos and registrations.
@@ -201,6 +202,9 @@ impl<S: Storage + 'static> Machine<S> {
         let mut yielded = self.last_tick;
         loop {
             if std::mem::replace(&mut yielded, self.last_tick) != self.last_tick {
+                // A round that came a moment too early would have no tick.
+                let now = Time::from_nanos(self.clock.now_nanos());
+                ticks.reset_after((self.last_tick + TICK).since(now));
                 // While rounds are long, other threads always have something new, and nothing below would ever wait:
                 // no connection would have its turn.
                 tokio::task::yield_now().await;
@@ -212,7 +216,7 @@ impl<S: Storage + 'static> Machine<S> {
                         return Ok(self.stores.into_iter().map(|queue| queue.store).collect());
                     }
                     _ = sources.net.recv_many(&mut events, crate::net::EVENTS_MAX) => {}
-                    Some(news) = sources.beats.recv() => self.inputs.push(Input::Beats(news)),
+                    () = sources.beats.woken() => {}
                     () = sources.store.came() => {}
                     Some(event) = sources.control.recv() => self.on_control(event),
                     () = self.control.room() => self.control.flush(),
@@ -294,9 +298,7 @@ impl<S: Storage + 'static> Machine<S> {
 
     fn apply_effects(&mut self) {
         for order in self.out.drain_orders() {
-            let order = ToBeats::Order(order);
-            let loss = order.loss();
-            self.beats.send(order, loss);
+            self.beats.send(ToBeats::Order(order));
         }
         for effect in self.out.drain() {
             match effect {
@@ -315,7 +317,7 @@ impl<S: Storage + 'static> Machine<S> {
                 Effect::Told(message) => {
                     if let ControlDown::Peers(peers) = &message {
                         self.table.update_peers(peers, &mut self.inputs);
-                        self.beats.send(ToBeats::Peers(peers.clone()), Loss::Never);
+                        self.beats.send(ToBeats::Peers(peers.clone()));
                     }
                     // While there is no stream, the order is repeated.
                     let _full = self.relayed.try_send(message);
@@ -394,7 +396,7 @@ impl<S: Storage + 'static> Machine<S> {
 
     fn update_peers(&mut self, peers: &[PeerAddress]) {
         self.table.update_peers(peers, &mut self.inputs);
-        self.beats.send(ToBeats::Peers(peers.to_vec()), Loss::Never);
+        self.beats.send(ToBeats::Peers(peers.to_vec()));
     }
 }
 

@@ -117,7 +117,7 @@ impl Rig {
         let (living, stores) = watch::channel(vec![StoreId(5)]);
         let (events, _) = mpsc::channel(1);
         let (beat_connections, _) = crate::beats::accepted_channel();
-        let (beats, _) = crate::bounded_sender::channel();
+        let beats = BeatOrders::new(crate::bounded_sender::channel().0);
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let sources = Sources { primary: ip, replication: ip };
         let table = ConnectionTable::new(
@@ -368,7 +368,7 @@ async fn a_failed_store_ends_the_task() {
     let rig = Rig::new();
     let (_keep, net) = mpsc::channel(1);
     let (_keep_too, control) = mpsc::channel(1);
-    let (_keep_as_well, beats) = mpsc::channel(1);
+    let (_keep_as_well, beats) = crate::bounded_sender::channel();
     let store_events = Arc::new(StoreEvents::default());
     let sources = EventSources { net, control, store: Arc::clone(&store_events), beats };
     let disk = DiskError::NotFound { name: "journal".into() };
@@ -437,7 +437,7 @@ async fn other_tasks_run_between_long_rounds_however_many_events_wait() {
     machine.clock = Arc::new(Overloaded(clock.clone()));
     let (events, control) = mpsc::channel(1_000);
     (0..1_000).for_each(|_| events.try_send(ControlEvent::Closed).unwrap());
-    let ((_net, net), (_beats, beats)) = (mpsc::channel(1), mpsc::channel(1));
+    let ((_net, net), (_beats, beats)) = (mpsc::channel(1), crate::bounded_sender::channel());
     let sources = EventSources { net, control, store: Arc::default(), beats };
     let other = ashlar_env::task::spawn_named("other", async move { clock.now_nanos() });
     let ran_at = tokio::select! {
