@@ -28,11 +28,19 @@ pub(crate) fn measure(load: Load, folder: &Path, span_bytes: u64) -> anyhow::Res
         writer.write(&large, [offset])?;
     }
     let (content, bytes, mut dice) = (load.content(), load.bytes as u64, SeededDice::new(1));
-    let (began, all, applying, mut writes) = (Instant::now(), own_cpu()?, apply_cpu()?, 0);
-    while writes == 0 || began.elapsed() < load.time {
-        writer.write(&content, (0..load.depth).map(|_| dice.below(span_bytes / bytes) * bytes))?;
-        writes += load.depth;
-    }
+    let mut run = || {
+        let (began, mut writes) = (Instant::now(), 0);
+        while writes == 0 || began.elapsed() < load.time {
+            writer
+                .write(&content, (0..load.depth).map(|_| dice.below(span_bytes / bytes) * bytes))?;
+            writes += load.depth;
+        }
+        anyhow::Ok(writes)
+    };
+    // The first large overwrites make the data file grow.
+    run()?;
+    let (began, all, applying) = (Instant::now(), own_cpu()?, apply_cpu()?);
+    let writes = run()?;
     let (elapsed, apply) = (began.elapsed(), apply_cpu()? - applying);
     let journal = (own_cpu()? - all).saturating_sub(apply);
     let cost = |(name, cpu)| Cost { name, writes, elapsed, cpu };

@@ -160,7 +160,7 @@ impl Column {
 fn shown(micros: f64) -> String {
     match micros {
         _ if micros.is_nan() => "-".to_owned(),
-        ..10.0 => format!("{micros:.1}"),
+        -10.0..10.0 => format!("{micros:.1}"),
         _ => format!("{micros:.0}"),
     }
 }
