@@ -18,6 +18,7 @@ mod known_peers;
 mod log_line;
 mod net;
 mod revoked;
+mod ring_reads;
 mod seam;
 mod server;
 mod startup_gate;

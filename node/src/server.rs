@@ -172,7 +172,7 @@ fn log_start(
 
 async fn serve(
     config: &Config,
-    opened: Vec<(usize, Opened)>,
+    mut opened: Vec<(usize, Opened)>,
     store_events: Arc<StoreEvents>,
     beats: &mut Option<BeatsThread>,
     shutdown: impl Future<Output = ()>,
@@ -207,6 +207,7 @@ async fn serve(
         admission: Arc::clone(&admission),
         relayed,
     };
+    crate::ring_reads::start(&mut opened, config.io_engine)?;
     let mut machine = machine(config, me, opened, links);
     let known = known_peers::load(&config.data_dir);
     machine.on_control(ControlEvent::KnownPeers(known.clone()));

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use nix::fcntl::{FallocateFlags, fallocate};
+use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 
 use super::{Disk, DiskError, DiskFile, OpenHow, check_aligned, check_name};
@@ -79,7 +79,15 @@ impl RealDisk {
         let path = self.folder.join(name);
         if how.is_direct() && !self.in_memory && !self.refused_direct.load(Ordering::Relaxed) {
             match options.clone().custom_flags(libc::O_DIRECT).open(&path) {
-                Ok(file) => return Ok((file, true)),
+                Ok(file) => {
+                    // A read would otherwise wait for the file system's journal, to note its time. Only the owner
+                    // of a file may turn that off.
+                    let flags = FcntlArg::F_SETFL(OFlag::O_DIRECT | OFlag::O_NOATIME);
+                    if let Err(error) = fcntl(&file, flags) {
+                        tracing::info!(file = %path.display(), %error, "cannot turn off access times");
+                    }
+                    return Ok((file, true));
+                }
                 Err(e) if e.raw_os_error() == Some(libc::EINVAL) => {
                     tracing::info!(
                         folder = %self.folder.display(),

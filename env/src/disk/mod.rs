@@ -13,12 +13,13 @@
 //!    are multiples of [`IO_ALIGN`].
 //!
 //! All calls block. Run them on threads of their own, never on a task of the data path, except
-//! where [`DiskFile::never_waits`] allows it.
+//! where [`DiskFile::never_waits`] allows it. Such a task may read through a [`ReadRing`].
 
 mod aligned;
 mod direct;
 mod engine;
 pub mod mem;
+mod read_ring;
 mod recycled;
 mod unsynced;
 mod uring;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 pub use aligned::AlignedBuf;
 pub use direct::RealDisk;
 pub use engine::{BATCH_DEPTH, EngineChoice, IoBuf, IoEngine, IoOp};
+pub use read_ring::ReadRing;
 pub use recycled::RecycledBuf;
 pub use unsynced::Unsynced;
 

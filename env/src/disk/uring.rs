@@ -30,10 +30,7 @@ impl fmt::Debug for Uring {
 impl Uring {
     /// Creates the ring. Fails if the kernel or the sandbox refuses it.
     pub(super) fn start() -> io::Result<Self> {
-        let ring = IoUring::new(BATCH_DEPTH)?;
-        // Some sandboxes allow the set-up but refuse submissions, so try an empty one.
-        ring.submit()?;
-        Ok(Self { ring })
+        start_ring().map(|ring| Self { ring })
     }
 
     /// Runs all operations; see [`super::IoEngine::run`].
@@ -51,7 +48,8 @@ impl Uring {
             if in_flight == 0 && next >= ops.len() {
                 return ops;
             }
-            self.wait(in_flight);
+            // With half of them, a long batch costs one system call per 16 operations, and the disk always has work.
+            enter(&self.ring, in_flight.div_ceil(2));
             let done: Vec<(usize, i32)> = self
                 .ring
                 .completion()
@@ -92,21 +90,23 @@ impl Uring {
         }
         true
     }
+}
 
-    /// Submits, and waits until at least half of the operations in flight are done. A long batch
-    /// thus costs one system call per 16 operations, and the disk always has work.
-    fn wait(&mut self, in_flight: usize) {
-        let want = in_flight.div_ceil(2);
-        while let Err(e) = self.ring.submit_and_wait(want) {
-            // Returning with operations in flight would free memory that the kernel still writes
-            // to.
-            match e.raw_os_error() {
-                Some(libc::EINTR | libc::EAGAIN | libc::EBUSY) => {}
-                _ => {
-                    tracing::error!(error = %e, "io_uring_enter failed; aborting");
-                    std::process::abort();
-                }
-            }
+/// A ring with [`BATCH_DEPTH`] places.
+pub(super) fn start_ring() -> io::Result<IoUring> {
+    let ring = IoUring::new(BATCH_DEPTH)?;
+    // Some sandboxes allow the set-up but refuse submissions, so try an empty one.
+    ring.submit()?;
+    Ok(ring)
+}
+
+/// Submits what is queued, and waits until so many operations are done.
+pub(super) fn enter(ring: &IoUring, done: usize) {
+    while let Err(e) = ring.submit_and_wait(done) {
+        // Returning with operations in flight would free memory that the kernel still writes to.
+        if !matches!(e.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::EBUSY)) {
+            tracing::error!(error = %e, "io_uring_enter failed; aborting");
+            std::process::abort();
         }
     }
 }

@@ -13,8 +13,9 @@
 //! `ashlar_node_core` does.
 //!
 //! A store has four threads (journal, apply, read, grow) and starts none per request. If the store
-//! is in memory, its callers write a few records and read a few blocks themselves. Results arrive in
-//! batches through a callback, which must not block. For files and formats see `docs/disk.md`.
+//! is in memory, its callers write a few records and read a few blocks themselves. From a disk they
+//! may read those through a [`RingReader`]. Results arrive in batches through a callback, which must
+//! not block. For files and formats see `docs/disk.md`.
 
 mod apply;
 mod carry;
@@ -29,6 +30,7 @@ mod outgrown;
 mod overlay;
 mod place;
 mod reader;
+mod ring_reader;
 mod room;
 mod rot;
 mod scan;
@@ -45,6 +47,7 @@ use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{BlockData, BlockRange, ChunkId, NodeId, StartNumber, StoreId, ZoneId};
 
+pub use ring_reader::RingReader;
 pub use threads::Store;
 
 /// Options of a store.

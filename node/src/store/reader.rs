@@ -15,6 +15,9 @@ use crate::log_line::log_line;
 
 use super::{ReadDone, ReadError, ReadRequest};
 
+/// Blocks of a batch that is read from memory: 256 KiB.
+const IN_MEMORY_BLOCKS: u32 = 64;
+
 /// A resolved read that needs the disk.
 #[derive(Debug)]
 pub(crate) struct ReadJob {
@@ -32,9 +35,19 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Takes all waiting jobs.
+    /// Takes all waiting jobs. From memory nothing is read side by side, so there it takes only what stays in the
+    /// processor's cache until it is verified. That is sent while the next jobs are read.
     pub(crate) fn take(&self) -> Vec<ReadJob> {
-        self.shared.lock().reads.drain(..).collect()
+        let mut state = self.shared.lock();
+        let mut blocks = 0;
+        let is_enough = |job: &ReadJob| {
+            blocks += job.request.range.count;
+            blocks >= IN_MEMORY_BLOCKS
+        };
+        let in_memory = self.shared.data.never_waits();
+        let last = in_memory.then(|| state.reads.iter().position(is_enough)).flatten();
+        let count = last.map_or(state.reads.len(), |last| last + 1);
+        state.reads.drain(..count).collect()
     }
 
     /// Reads the blocks, verifies them and assembles the results.
@@ -54,20 +67,29 @@ impl Reader {
         read.sort_by_key(|op| op.tag);
         let mut read = read.into_iter();
         let done = jobs.iter_mut().map(|job| finish(job, &mut read)).collect();
-        let mut state = self.shared.lock();
-        for job in &jobs {
-            if let Some(count) = state.reading.get_mut(job.parity) {
-                *count -= 1;
-            }
-        }
-        drop(state);
-        self.shared.apply_wake.notify();
+        note_ended(&self.shared, &jobs);
         done
     }
 }
 
+/// These jobs use the data file no more, so a checkpoint may overwrite their places.
+pub(super) fn note_ended(shared: &Shared, jobs: &[ReadJob]) {
+    let mut state = shared.lock();
+    for job in jobs {
+        if let Some(count) = state.reading.get_mut(job.parity) {
+            *count -= 1;
+        }
+    }
+    // The apply thread waits for reads only while it has a checkpoint.
+    let is_awaited = state.applying;
+    drop(state);
+    if is_awaited {
+        shared.apply_wake.notify();
+    }
+}
+
 /// Completes the pieces of a job with the blocks that were read, which are in the same order.
-fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -> ReadDone {
+pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -> ReadDone {
     let (chunk, ticket) = (job.request.chunk, job.request.ticket);
     let mut failed = None;
     for (range, piece) in &mut job.pieces {

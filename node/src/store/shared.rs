@@ -324,8 +324,7 @@ impl Shared {
         (places, made)
     }
 
-    /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the read
-    /// thread.
+    /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the disk.
     pub(crate) fn begin_read(state: &mut State, request: ReadRequest) -> Resolved {
         let mut pieces = Vec::new();
         if request.survey {

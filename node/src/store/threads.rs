@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ashlar_env::clock::Clock;
 use ashlar_env::dice::Dice;
 use ashlar_env::disk::{Disk, DiskError, IoEngine, RealDisk};
 use ashlar_node_core::Line;
@@ -16,6 +17,7 @@ use super::commit::{CommitStep, Committer};
 use super::growth::{RETRY_INTERVAL, grow_thread};
 use super::open::{self, Parts};
 use super::reader::Reader;
+use super::ring_reader::RingReader;
 use super::shared::{ApplyJob, GROUP_DELAY_MAX, Resolved, Shared};
 use super::{
     Events, NoSpace, Numbered, OpenError, Opened, Owner, ReadDone, ReadRequest, Reporter, Space,
@@ -41,6 +43,7 @@ pub struct Store {
     /// Of the journal thread, unless a caller writes to a journal in memory.
     committer: Arc<Mutex<Committer>>,
     writes_at_once: bool,
+    ring: Option<Arc<RingReader>>,
     /// Some FUSE file systems report no link for any file.
     counts_links: bool,
     reporter: Reporter,
@@ -85,6 +88,7 @@ impl Store {
             shared: shared.clone(),
             committer: committer.clone(),
             writes_at_once,
+            ring: None,
             counts_links: !is_unlinked(&shared),
             reporter: reporter.clone(),
             threads: Vec::new(),
@@ -155,15 +159,25 @@ impl Store {
         Ok(())
     }
 
+    /// Lets small reads bypass the read thread, if the disk and the host allow it. The caller of
+    /// [`Store::read`] has to complete them from now on, and may have to wait for a disk that hangs.
+    pub fn read_through_ring(&mut self, clock: Arc<dyn Clock>) -> Option<Arc<RingReader>> {
+        let new =
+            || RingReader::new(self.shared.clone(), self.reporter.clone(), clock).map(Arc::new);
+        self.ring = self.ring.take().or_else(new);
+        self.ring.clone()
+    }
+
     /// Starts reads, which see every record appended before. Returns the results that are available
     /// from memory; the others arrive as [`StoreEvent::Read`].
     #[must_use]
     pub fn read(&self, requests: Vec<ReadRequest>) -> Vec<ReadDone> {
         let mut done = Vec::new();
         let mut waiting = false;
-        let mut at_once = Vec::new();
+        let (mut at_once, mut for_ring) = (Vec::new(), Vec::new());
         let in_memory = self.shared.data.never_waits();
         let mut blocks_left = if in_memory { READ_AT_ONCE_BLOCKS_MAX } else { 0 };
+        let ring = self.ring.as_ref().filter(|ring| !ring.rests());
         let mut state = self.shared.lock();
         for request in requests {
             match Shared::begin_read(&mut state, request) {
@@ -175,8 +189,12 @@ impl Store {
                     at_once.push(job);
                 }
                 Resolved::Disk(job) => {
-                    waiting = true;
-                    state.reads.push_back(job);
+                    if let Some((offset, len)) = ring.and(RingReader::place_of(&job)) {
+                        for_ring.push((job, offset, len));
+                    } else {
+                        waiting = true;
+                        state.reads.push_back(job);
+                    }
                 }
             }
         }
@@ -184,11 +202,19 @@ impl Store {
         if waiting {
             self.shared.read_wake.notify();
         }
+        if let Some(ring) = ring.filter(|_| !for_ring.is_empty()) {
+            ring.begin(for_ring);
+        }
         if !at_once.is_empty() {
             let mut reader = Reader { shared: self.shared.clone(), engine: IoEngine::Inline };
             done.append(&mut reader.run(at_once));
         }
         done
+    }
+
+    #[cfg(test)]
+    pub(super) const fn shared(&self) -> &Arc<Shared> {
+        &self.shared
     }
 
     /// Space for data.
@@ -235,6 +261,8 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
+        // A checkpoint may wait for them.
+        self.ring.iter().for_each(|ring| ring.complete_all());
         self.shared.lock().stopping = true;
         self.shared.journal_wake.notify();
         for thread in self.threads.drain(..) {
@@ -368,6 +396,10 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
         let Some(job) = applier.take_job() else { continue };
         let mut state = shared.lock();
         while !Applier::earlier_reads_done(&state) {
+            // The read thread ends then, and repeats no read that fails in the ring.
+            if state.failed.is_some() {
+                return;
+            }
             state = shared.apply_wake.wait(state);
         }
         drop(state);

@@ -2,8 +2,9 @@
 //! restart.
 
 use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use ashlar_env::clock::{Clock, ManualClock};
 use ashlar_env::dice::Dice;
 
 use super::*;
@@ -18,10 +19,16 @@ fn open_in(folder: &std::path::Path, options: StoreOptions) -> (Opened, Receiver
     (opened, events)
 }
 
+/// A new folder beside the test program: the usual place may be in memory.
+fn folder_on_disk() -> tempfile::TempDir {
+    tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
+}
+
 /// A store under test and its expected content.
 struct Live {
     opened: Opened,
     events: Receiver<StoreEvent>,
+    ring: Option<Arc<RingReader>>,
     seq: u64,
     durable: u64,
     model: Model,
@@ -30,7 +37,18 @@ struct Live {
 
 impl Live {
     fn new((opened, events): (Opened, Receiver<StoreEvent>), model: Model) -> Self {
-        Self { opened, events, seq: 0, durable: 0, model, answers: BTreeMap::new() }
+        Self { opened, events, ring: None, seq: 0, durable: 0, model, answers: BTreeMap::new() }
+    }
+
+    /// `false` if the host or the file system has no ring to give.
+    #[allow(clippy::print_stdout, reason = "a test that is skipped says so")]
+    fn read_through_ring(&mut self, clock: Arc<dyn Clock>) -> bool {
+        self.ring = self.opened.store.read_through_ring(clock);
+        if self.ring.is_none() {
+            assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI needs io_uring and O_DIRECT");
+            println!("SKIP: no io_uring, or no O_DIRECT");
+        }
+        self.ring.is_some()
     }
 
     fn append(&mut self, record: Record) {
@@ -44,6 +62,7 @@ impl Live {
     }
 
     fn take_event(&mut self) {
+        self.ring.iter().for_each(|ring| ring.complete_all());
         match self.events.recv_timeout(TIMEOUT).expect("an event in time") {
             StoreEvent::Durable(seq) => {
                 assert!(seq.0 > self.durable, "durable numbers rise");
@@ -86,15 +105,18 @@ impl Live {
     }
 }
 
-fn mixed_load(engine: EngineChoice, rounds: u32) {
-    let dir = tempfile::tempdir().unwrap();
+fn mixed_load(engine: EngineChoice, by_ring: bool) {
+    let dir = folder_on_disk();
     let options = StoreOptions { engine, journal_bytes: 1 << 20, ..SMALL };
     let mut live = Live::new(open_in(dir.path(), options), Model::default());
     assert!(live.opened.new);
+    if by_ring && !live.read_through_ring(Arc::new(ManualClock::new(0))) {
+        return;
+    }
     let mut dice = SeededDice::new(5);
     live.append(adopt(0, 1, 1));
     let pick = |dice: &mut SeededDice| u32::try_from(dice.below(1000)).unwrap();
-    for i in 0..rounds {
+    for i in 0..200_u32 {
         for _ in 0..8 {
             let first = pick(&mut dice);
             live.append(fill(first % 3, first, 1 + first % 2, (i % 250) as u8 + 1));
@@ -138,12 +160,131 @@ fn mixed_load(engine: EngineChoice, rounds: u32) {
 
 #[test]
 fn a_mixed_load_reads_its_own_writes_and_survives_a_restart_by_threads() {
-    mixed_load(EngineChoice::Threads, 200);
+    mixed_load(EngineChoice::Threads, false);
 }
 
 #[test]
 fn a_mixed_load_reads_its_own_writes_and_survives_a_restart_by_the_chosen_engine() {
-    mixed_load(EngineChoice::Auto, 200);
+    mixed_load(EngineChoice::Auto, false);
+}
+
+#[test]
+fn a_mixed_load_reads_its_own_writes_and_survives_a_restart_by_the_ring() {
+    mixed_load(EngineChoice::Auto, true);
+}
+
+/// A store that reads through a ring, with blocks 0 to 15 of chunk 0 in its data file alone.
+fn with_ring(folder: &std::path::Path) -> Option<Live> {
+    let mut live = Live::new(open_in(folder, SMALL), Model::default());
+    live.append(fill(0, 0, 16, 2));
+    live.await_durable();
+    live.read_through_ring(Arc::new(ManualClock::new(0))).then_some(live)
+}
+
+fn wait_until(what: &str, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        assert!(began.elapsed() < TIMEOUT, "not in time: {what}");
+        std::thread::yield_now();
+    }
+}
+
+fn begin_checkpoint(shared: &Shared) {
+    shared.lock().checkpoint_wanted = true;
+    shared.journal_wake.notify();
+    wait_until("a checkpoint", || shared.lock().applying);
+}
+
+#[test]
+fn a_read_in_the_ring_counts_for_a_checkpoint_and_is_completed_when_the_store_ends() {
+    let dir = folder_on_disk();
+    let Some(mut live) = with_ring(dir.path()) else { return };
+    let shared = live.opened.store.shared().clone();
+    live.begin_read(1, 0, 3);
+    live.append(fill(0, 3, 1, 4));
+    begin_checkpoint(&shared);
+    assert!(!apply::Applier::earlier_reads_done(&shared.lock()));
+    let Live { opened, events, .. } = live;
+    drop(opened);
+    assert_eq!(shared.lock().checkpoints, 1);
+    let reads = events.try_iter().filter_map(|event| match event {
+        StoreEvent::Read(done) => Some(done),
+        _other => None,
+    });
+    let marks: Vec<u8> = reads.flatten().map(|done| done.result.unwrap().data[0]).collect();
+    assert_eq!(marks, [2], "what was there when the read began");
+}
+
+/// The read thread has ended with the store, and repeats no read that fails in the ring.
+#[test]
+fn a_failed_store_ends_although_a_checkpoint_waits_for_a_read_that_fails() {
+    let dir = folder_on_disk();
+    let Some(mut live) = with_ring(dir.path()) else { return };
+    let (shared, data) = (live.opened.store.shared().clone(), dir.path().join("data"));
+    std::fs::File::create(&data).unwrap();
+    live.begin_read(1, 0, 3);
+    begin_checkpoint(&shared);
+    std::fs::remove_file(data).unwrap();
+    live.opened.store.check_files();
+    // This test, the handle, its committer and its ring are left.
+    wait_until("the end of its threads", || Arc::strong_count(&shared) == 4);
+    drop(live);
+    assert_eq!(shared.lock().checkpoints, 0);
+}
+
+#[test]
+fn a_ring_that_has_held_its_caller_up_leaves_reads_to_the_thread_for_a_while() {
+    /// Each reading shows 10 ms more.
+    #[derive(Debug)]
+    struct Slow(ManualClock);
+    impl Clock for Slow {
+        fn now_nanos(&self) -> u64 {
+            self.0.advance(10_000_000);
+            self.0.now_nanos()
+        }
+        fn wall_millis(&self) -> u64 {
+            0
+        }
+    }
+    let dir = folder_on_disk();
+    let mut live = Live::new(open_in(dir.path(), SMALL), Model::default());
+    let clock = Arc::new(Slow(ManualClock::new(0)));
+    if !live.read_through_ring(clock.clone()) {
+        return;
+    }
+    live.append(fill(0, 0, 16, 2));
+    live.await_durable();
+    // Nobody completes what is in the ring from now on.
+    let ring = live.ring.take().unwrap();
+    live.begin_read(1, 0, 3);
+    live.begin_read(2, 0, 3);
+    assert_eq!(live.answer(2), Some(2));
+    assert!(live.answers.is_empty() && ring.rests());
+    clock.0.advance(5_000_000_000);
+    assert!(!ring.rests());
+}
+
+#[test]
+fn a_read_in_the_ring_finds_damage_and_the_read_thread_names_a_failure() {
+    use std::os::unix::fs::FileExt;
+    let dir = folder_on_disk();
+    let Some(mut live) = with_ring(dir.path()) else { return };
+    let data = std::fs::File::options().write(true).open(dir.path().join("data")).unwrap();
+    data.write_all_at(&[3], 5 * BLOCK_SIZE as u64).unwrap();
+    data.set_len(8 * BLOCK_SIZE as u64).unwrap();
+    for block in [4, 5, 9] {
+        live.begin_read(block.into(), 0, block);
+    }
+    while live.answers.len() < 3 {
+        live.take_event();
+    }
+    assert_eq!(live.answer(4), Some(2));
+    assert!(matches!(live.answers[&5], Err(ReadError::Damaged { .. })));
+    let short = &live.answers[&9];
+    assert!(
+        matches!(short, Err(ReadError::Disk { cause: DiskError::PastEnd { .. }, .. })),
+        "{short:?}"
+    );
 }
 
 #[test]
@@ -252,7 +393,7 @@ fn a_journal_that_falls_idle_is_sealed() {
         bytes.iter().rposition(|byte| *byte != 0).unwrap() / BLOCK_SIZE
     };
     // The record takes a page for the header and a block.
-    let since = std::time::Instant::now();
+    let since = Instant::now();
     while blocks() < 2 {
         assert!(since.elapsed() < TIMEOUT, "no seal came");
         std::thread::yield_now();

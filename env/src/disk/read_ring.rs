@@ -1,0 +1,146 @@
+//! Reads over io_uring that nobody waits for: the caller begins them, and takes them when the ring is readable.
+//!
+//! So a thread that serves sockets can read from a disk without waking another one. The kernel does not block it for the
+//! read, but may while the queue of the device is full, or for metadata that it has not cached.
+#![allow(
+    unsafe_code,
+    reason = "the caller of submission must guarantee that buffers outlive the operation"
+)]
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+
+use io_uring::{IoUring, opcode, types};
+
+use super::RecycledBuf;
+use super::engine::BATCH_DEPTH;
+use super::uring::{enter, start_ring};
+
+/// Reads of one file, each with a `T` of the caller. Dropping it waits for those that the kernel has.
+pub struct ReadRing<T> {
+    ring: IoUring,
+    file: OwnedFd,
+    /// By their number in the ring; at most [`BATCH_DEPTH`].
+    in_flight: BTreeMap<u64, (T, RecycledBuf)>,
+    /// With offset and length.
+    waiting: VecDeque<(T, u64, u32)>,
+    next: u64,
+}
+
+impl<T> ReadRing<T> {
+    /// A ring for this file.
+    ///
+    /// # Errors
+    /// If the kernel or the sandbox refuses io_uring.
+    pub fn new(file: BorrowedFd<'_>) -> io::Result<Self> {
+        let (ring, file) = (start_ring()?, file.try_clone_to_owned()?);
+        Ok(Self { ring, file, in_flight: BTreeMap::new(), waiting: VecDeque::new(), next: 0 })
+    }
+
+    /// Begins reads, each of so many bytes at an offset, both multiples of [`IO_ALIGN`](super::IO_ALIGN).
+    pub fn begin(&mut self, reads: impl IntoIterator<Item = (T, u64, u32)>) {
+        self.waiting.extend(reads);
+        self.submit();
+    }
+
+    /// Takes the reads that have ended, and begins those that have waited for them. One that has failed, or is short, has
+    /// no content: a plain call can repeat it, and tell why.
+    pub fn take(&mut self) -> Vec<(T, Option<RecycledBuf>)> {
+        let mut ended = Vec::new();
+        for entry in self.ring.completion() {
+            let Some((read, buf)) = self.in_flight.remove(&entry.user_data()) else {
+                unreachable!("the end of a read that has not begun")
+            };
+            let is_whole = usize::try_from(entry.result()) == Ok(buf.len());
+            ended.push((read, is_whole.then_some(buf)));
+        }
+        self.submit();
+        ended
+    }
+
+    /// Blocks until a read has ended; `false` if there is none to wait for.
+    pub fn wait(&mut self) -> bool {
+        let is_busy = !self.in_flight.is_empty();
+        if is_busy {
+            enter(&self.ring, 1);
+        }
+        is_busy
+    }
+
+    fn submit(&mut self) {
+        while self.in_flight.len() < BATCH_DEPTH as usize
+            && let Some((read, offset, len)) = self.waiting.pop_front()
+        {
+            let (_, buf) =
+                self.in_flight.entry(self.next).or_insert((read, RecycledBuf::new(len as usize)));
+            assert!(buf.len() == len as usize, "a read of whole pages");
+            let entry = opcode::Read::new(types::Fd(self.file.as_raw_fd()), buf.as_mut_ptr(), len);
+            let entry = entry.offset(offset).build().user_data(self.next);
+            self.next += 1;
+            // SAFETY: the buffer has this length, and stays in `in_flight` until its completion has been seen, also when
+            // the ring is dropped. Moving it there does not move its memory.
+            let queued = unsafe { self.ring.submission().push(&entry) };
+            assert!(queued.is_ok(), "the ring has a place for each read in flight");
+        }
+        // The kernel stops at an entry that it refuses.
+        while !self.ring.submission().is_empty() {
+            enter(&self.ring, 0);
+        }
+    }
+}
+
+impl<T> AsFd for ReadRing<T> {
+    /// Readable while [`ReadRing::take`] has something.
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        // SAFETY: the ring keeps its descriptor open for as long as it is borrowed.
+        unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
+    }
+}
+
+impl<T> Drop for ReadRing<T> {
+    fn drop(&mut self) {
+        self.waiting.clear();
+        while self.wait() {
+            self.take();
+        }
+    }
+}
+
+impl<T> fmt::Debug for ReadRing<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ReadRing({} in flight, {} waiting)", self.in_flight.len(), self.waiting.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{AlignedBuf, Disk, OpenHow, RealDisk};
+    use super::*;
+
+    #[test]
+    #[allow(clippy::print_stdout, reason = "a test that is skipped says so")]
+    fn more_reads_than_the_ring_has_places_end_and_a_short_one_has_no_content() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = RealDisk::open(folder.path()).unwrap();
+        let file = disk.open("data", OpenHow::CREATE.direct()).unwrap();
+        let content: Vec<u8> = (0..100).flat_map(|mark| [mark; 4096]).collect();
+        file.write_at(&AlignedBuf::copied(&content), 0).unwrap();
+        let Ok(mut ring) = ReadRing::new(file.fd().unwrap()) else {
+            assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI needs io_uring");
+            return println!("SKIP: io_uring is refused");
+        };
+        // The last one reaches beyond the end.
+        ring.begin((0..100_usize).map(|nth| (nth, nth as u64 * 4096, 8192)));
+        assert_eq!(ring.in_flight.len(), BATCH_DEPTH as usize);
+        let mut ended = BTreeMap::new();
+        while ring.wait() {
+            ended.extend(ring.take());
+        }
+        assert_eq!(ended.len(), 100);
+        for (nth, buf) in ended {
+            assert!(buf.as_deref() == content.get(nth * 4096..(nth + 2) * 4096), "read {nth}");
+        }
+    }
+}
