@@ -193,7 +193,10 @@ fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
 
 #[test]
 fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
-    let small = "mount -t tmpfs -o size=4m small \"${TMPDIR:-/tmp}\"";
+    // Not the whole temporary folder: this program may be in it.
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path().display();
+    let small = &format!("export TMPDIR='{folder}'; mount -t tmpfs -o size=4m small \"$TMPDIR\"");
     let test = "format::a_host_without_room_for_a_new_file_system_is_refused_at_once";
     if !(have(&NEEDS) && have(&["mkfs.ext4", "unshare"])) || runs_apart(test, small) {
         return;
