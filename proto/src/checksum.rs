@@ -47,7 +47,7 @@ mod tests {
     /// Stored checksums were made by the crate.
     #[test]
     fn any_number_of_blocks_at_any_address_has_the_sums_of_the_crate() {
-        let bytes = (0..3 * BLOCK_SIZE as u32).map(|at| at.wrapping_mul(0x9e37_79b9).to_le_bytes());
+        let bytes = (0..12_000_u32).map(|at| at.wrapping_mul(0x9e37_79b9).to_le_bytes());
         let bytes: Vec<u8> = bytes.flatten().collect();
         for skipped in 0..9 {
             for len in (0..=10 * BLOCK_SIZE).step_by(BLOCK_SIZE / 2) {

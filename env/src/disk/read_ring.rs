@@ -7,7 +7,7 @@
     reason = "the caller of submission must guarantee that buffers outlive the operation"
 )]
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -24,8 +24,6 @@ pub struct ReadRing<T> {
     file: OwnedFd,
     /// By their number in the ring; at most [`BATCH_DEPTH`].
     in_flight: BTreeMap<u64, (T, RecycledBuf)>,
-    /// With offset and length.
-    waiting: VecDeque<(T, u64, u32)>,
     next: u64,
 }
 
@@ -36,46 +34,19 @@ impl<T> ReadRing<T> {
     /// If the kernel or the sandbox refuses io_uring.
     pub fn new(file: BorrowedFd<'_>) -> io::Result<Self> {
         let (ring, file) = (start_ring()?, file.try_clone_to_owned()?);
-        Ok(Self { ring, file, in_flight: BTreeMap::new(), waiting: VecDeque::new(), next: 0 })
+        Ok(Self { ring, file, in_flight: BTreeMap::new(), next: 0 })
     }
 
-    /// Begins reads, each of so many bytes at an offset, both multiples of [`IO_ALIGN`](super::IO_ALIGN).
-    pub fn begin(&mut self, reads: impl IntoIterator<Item = (T, u64, u32)>) {
-        self.waiting.extend(reads);
-        self.submit();
-    }
-
-    /// Takes the reads that have ended, and begins those that have waited for them. One that has failed, or is short, has
-    /// no content: a plain call can repeat it, and tell why.
-    pub fn take(&mut self) -> Vec<(T, Option<RecycledBuf>)> {
-        let mut ended = Vec::new();
-        for entry in self.ring.completion() {
-            let Some((read, buf)) = self.in_flight.remove(&entry.user_data()) else {
-                unreachable!("the end of a read that has not begun")
-            };
-            let is_whole = usize::try_from(entry.result()) == Ok(buf.len());
-            ended.push((read, is_whole.then_some(buf)));
-        }
-        self.submit();
-        ended
-    }
-
-    /// Blocks until a read has ended; `false` if there is none to wait for.
-    pub fn wait(&mut self) -> bool {
-        let is_busy = !self.in_flight.is_empty();
-        if is_busy {
-            enter(&self.ring, 1);
-        }
-        is_busy
-    }
-
-    fn submit(&mut self) {
-        while self.in_flight.len() < BATCH_DEPTH as usize
-            && let Some((read, offset, len)) = self.waiting.pop_front()
-        {
-            let (_, buf) =
-                self.in_flight.entry(self.next).or_insert((read, RecycledBuf::new(len as usize)));
+    /// Begins reads, each of so many bytes at an offset, both multiples of [`IO_ALIGN`](super::IO_ALIGN). Takes no more
+    /// of them than it has places for.
+    ///
+    /// # Panics
+    /// If a length is no such multiple.
+    pub fn begin(&mut self, reads: &mut impl Iterator<Item = (T, u64, u32)>) {
+        for (read, offset, len) in reads.take(BATCH_DEPTH as usize - self.in_flight.len()) {
+            let buf = RecycledBuf::new(len as usize);
             assert!(buf.len() == len as usize, "a read of whole pages");
+            let (_, buf) = self.in_flight.entry(self.next).or_insert((read, buf));
             let entry = opcode::Read::new(types::Fd(self.file.as_raw_fd()), buf.as_mut_ptr(), len);
             let entry = entry.offset(offset).build().user_data(self.next);
             self.next += 1;
@@ -89,6 +60,29 @@ impl<T> ReadRing<T> {
             enter(&self.ring, 0);
         }
     }
+
+    /// Takes the reads that have ended; never blocks. One that has failed, or is short, has no content: a plain call can
+    /// repeat it, and tell why.
+    pub fn take(&mut self) -> Vec<(T, Option<RecycledBuf>)> {
+        let mut ended = Vec::new();
+        for entry in self.ring.completion() {
+            let Some((read, buf)) = self.in_flight.remove(&entry.user_data()) else {
+                unreachable!("the end of a read that has not begun")
+            };
+            let is_whole = usize::try_from(entry.result()) == Ok(buf.len());
+            ended.push((read, is_whole.then_some(buf)));
+        }
+        ended
+    }
+
+    /// Blocks until a read has ended; `false` if there is none to wait for.
+    pub fn wait(&mut self) -> bool {
+        let is_busy = !self.in_flight.is_empty();
+        if is_busy {
+            enter(&self.ring, 1);
+        }
+        is_busy
+    }
 }
 
 impl<T> AsFd for ReadRing<T> {
@@ -101,7 +95,6 @@ impl<T> AsFd for ReadRing<T> {
 
 impl<T> Drop for ReadRing<T> {
     fn drop(&mut self) {
-        self.waiting.clear();
         while self.wait() {
             self.take();
         }
@@ -110,7 +103,7 @@ impl<T> Drop for ReadRing<T> {
 
 impl<T> fmt::Debug for ReadRing<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReadRing({} in flight, {} waiting)", self.in_flight.len(), self.waiting.len())
+        write!(f, "ReadRing({} in flight)", self.in_flight.len())
     }
 }
 
@@ -121,7 +114,7 @@ mod tests {
 
     #[test]
     #[allow(clippy::print_stdout, reason = "a test that is skipped says so")]
-    fn more_reads_than_the_ring_has_places_end_and_a_short_one_has_no_content() {
+    fn reads_are_taken_as_the_ring_has_places_and_a_short_one_has_no_content() {
         let folder = tempfile::tempdir().unwrap();
         let disk = RealDisk::open(folder.path()).unwrap();
         let file = disk.open("data", OpenHow::CREATE.direct()).unwrap();
@@ -132,11 +125,13 @@ mod tests {
             return println!("SKIP: io_uring is refused");
         };
         // The last one reaches beyond the end.
-        ring.begin((0..100_usize).map(|nth| (nth, nth as u64 * 4096, 8192)));
-        assert_eq!(ring.in_flight.len(), BATCH_DEPTH as usize);
+        let mut reads = (0..100_usize).map(|nth| (nth, nth as u64 * 4096, 8192));
+        ring.begin(&mut reads);
+        assert_eq!(reads.len(), 100 - BATCH_DEPTH as usize);
         let mut ended = BTreeMap::new();
         while ring.wait() {
             ended.extend(ring.take());
+            ring.begin(&mut reads);
         }
         assert_eq!(ended.len(), 100);
         for (nth, buf) in ended {

@@ -56,11 +56,6 @@ impl RingReader {
         Some(Self { ring: Mutex::new(ring), descriptor, clock, rests_until, shared, reporter })
     }
 
-    /// Whether new reads have to go to the read thread now.
-    pub(super) fn rests(&self) -> bool {
-        self.clock.now_nanos() < self.rests_until.load(Ordering::Relaxed)
-    }
-
     /// Offset and length of what a job needs from the disk, if that is one small piece.
     pub(super) fn place_of(job: &ReadJob) -> Option<(u64, u32)> {
         let mut places = job.pieces.iter().filter_map(|(range, piece)| match piece {
@@ -71,19 +66,29 @@ impl RingReader {
         is_small.then(|| places.next().filter(|_| places.next().is_none())).flatten()
     }
 
-    /// Begins jobs, each with its place.
+    /// Begins jobs, each with its place. The read thread gets those for which the ring has no room.
     pub(super) fn begin(&self, jobs: Vec<(ReadJob, u64, u32)>) {
-        self.timed(|ring| ring.begin(jobs));
+        let now = || Time::from_nanos(self.clock.now_nanos());
+        let (began, mut jobs) = (now(), jobs.into_iter());
+        if began.as_nanos() >= self.rests_until.load(Ordering::Relaxed) {
+            self.ring().begin(&mut jobs);
+            let ended = now();
+            if ended.since(began) >= HELD_UP {
+                self.rests_until.store((ended + REST).as_nanos(), Ordering::Relaxed);
+            }
+        }
+        if jobs.len() > 0 {
+            self.pass_to_thread(jobs.map(|(job, ..)| job));
+        }
     }
 
     /// Verifies the reads that have ended, and reports them as [`StoreEvent::Read`].
     pub fn complete(&self) {
-        let ended = self.timed(ReadRing::take);
+        let ended = self.ring().take();
         let (mut jobs, mut done) = (Vec::new(), Vec::new());
         for (mut job, content) in ended {
             let Some(content) = content else {
-                self.shared.lock().reads.push_back(job);
-                self.shared.read_wake.notify();
+                self.pass_to_thread([job]);
                 continue;
             };
             let read = IoOp::new(self.shared.data.clone(), 0, IoBuf::Read(content));
@@ -103,14 +108,9 @@ impl RingReader {
         }
     }
 
-    /// Makes a call that may begin reads.
-    fn timed<T>(&self, call: impl FnOnce(&mut ReadRing<ReadJob>) -> T) -> T {
-        let now = || Time::from_nanos(self.clock.now_nanos());
-        let (began, outcome, ended) = (now(), call(&mut self.ring()), now());
-        if ended.since(began) >= HELD_UP {
-            self.rests_until.store((ended + REST).as_nanos(), Ordering::Relaxed);
-        }
-        outcome
+    fn pass_to_thread(&self, jobs: impl IntoIterator<Item = ReadJob>) {
+        self.shared.lock().reads.extend(jobs);
+        self.shared.read_wake.notify();
     }
 
     fn ring(&self) -> MutexGuard<'_, ReadRing<ReadJob>> {

@@ -177,7 +177,7 @@ impl Store {
         let (mut at_once, mut for_ring) = (Vec::new(), Vec::new());
         let in_memory = self.shared.data.never_waits();
         let mut blocks_left = if in_memory { READ_AT_ONCE_BLOCKS_MAX } else { 0 };
-        let ring = self.ring.as_ref().filter(|ring| !ring.rests());
+        let ring = self.ring.as_ref();
         let mut state = self.shared.lock();
         for request in requests {
             match Shared::begin_read(&mut state, request) {

@@ -118,7 +118,7 @@ impl Zone {
         };
         let known = if rng.chance(50) { configs.clone() } else { vec![] };
         let mut dice = Rng(seed ^ 1);
-        let sums = |blocks: &[u8]| blocks.chunks(ashlar_types::BLOCK_SIZE).map(checksum).collect();
+        let sums = |blocks: &[u8]| blocks.chunks(BLOCK_SIZE).map(checksum).collect();
         let core = VolumeCore::new(settings, known, Box::new(move || dice.next()), sums);
         Self {
             rng,

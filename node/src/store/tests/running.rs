@@ -259,9 +259,24 @@ fn a_ring_that_has_held_its_caller_up_leaves_reads_to_the_thread_for_a_while() {
     live.begin_read(1, 0, 3);
     live.begin_read(2, 0, 3);
     assert_eq!(live.answer(2), Some(2));
-    assert!(live.answers.is_empty() && ring.rests());
     clock.0.advance(5_000_000_000);
-    assert!(!ring.rests());
+    live.begin_read(3, 0, 3);
+    live.begin_read(4, 0, 3);
+    assert_eq!(live.answer(4), Some(2));
+    assert!(live.answers.is_empty(), "the first read and the third are in the ring");
+    ring.complete_all();
+    assert_eq!([live.answer(1), live.answer(3)], [Some(2); 2]);
+}
+
+#[test]
+fn reads_for_which_the_ring_has_no_room_go_to_the_thread() {
+    let dir = folder_on_disk();
+    let Some(mut live) = with_ring(dir.path()) else { return };
+    // Nobody completes what is in the ring.
+    live.ring = None;
+    (0..40).for_each(|ticket| live.begin_read(ticket, 0, 3));
+    assert!((32..40).all(|ticket| live.answer(ticket) == Some(2)));
+    assert!(live.answers.is_empty());
 }
 
 #[test]
