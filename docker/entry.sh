@@ -112,7 +112,14 @@ check_place() {
 run_part() {
   # A clock of its own (`ashlar dev compose --clocks`). Not for health checks: each would leave files in memory.
   if [ -n "${ASHLAR_PRELOAD:-}" ]; then export LD_PRELOAD="$ASHLAR_PRELOAD"; fi
-  exec ashlar "$1" run --config /run/ashlar.toml
+  # `ashlar chaos` leaves these files for a drift, and for another release (`ashlar dev compose --other-release`).
+  if [ -n "${ASHLAR_PRELOAD:-}" ] && [ -e "$FAKETIME_TIMESTAMP_FILE.drift" ]; then
+    read -r ASHLAR_CLOCK_DRIFT <"$FAKETIME_TIMESTAMP_FILE.drift"
+    export ASHLAR_CLOCK_DRIFT
+  fi
+  local program=ashlar
+  if [ -e "${ASHLAR_RELEASE_MARK:-}" ]; then program="${ASHLAR_RELEASE_MARK%/*}/ashlar"; fi
+  exec "$program" "$1" run --config /run/ashlar.toml
 }
 
 # Health needs to know which part this container is.

@@ -18,8 +18,10 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_proto::within::BoundedChannel;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
+
+use crate::backends::Role;
 
 /// How long one member may take to accept a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -157,6 +159,19 @@ impl Api {
         None
     }
 
+    /// Waits until a node is up, or a member takes part.
+    ///
+    /// # Errors
+    /// If the zone does not say so within `within`.
+    pub(crate) async fn await_part(&mut self, role: &Role, within: Duration) -> anyhow::Result<()> {
+        let seen = async {
+            while !self.look().await.is_ok_and(|status| has_part(&status, role)) {
+                sleep(ASK_INTERVAL).await;
+            }
+        };
+        timeout(within, seen).await.ok().context("it takes no part in the zone: see its log")
+    }
+
     /// Creates a volume; returns its id.
     ///
     /// # Errors
@@ -173,7 +188,7 @@ impl Api {
             chunk_bytes,
             ..Default::default()
         };
-        self.create(CALL_WITHIN, request).await
+        self.create(CALL_WITHIN, request).await.map_err(explain)
     }
 
     /// Asks whether a volume could be created, and changes nothing.
@@ -192,21 +207,58 @@ impl Api {
             dry_run: true,
             ..Default::default()
         };
-        self.create(within, request).await.map(drop)
+        self.create(within, request).await.map(drop).map_err(explain)
     }
 
     async fn create(
         &mut self,
         within: Duration,
         request: v1::CreateVolumeRequest,
-    ) -> anyhow::Result<String> {
+    ) -> Result<String, CallError> {
         let (client_token, zone) = (client_token(), self.zone.clone());
         let request = v1::CreateVolumeRequest { client_token, zone, ..request };
         let answer = self.call(within, |channel| {
             let request = request.clone();
             async move { VolumeServiceClient::new(channel).create_volume(request).await }
         });
-        Ok(answer.await.map_err(explain)?.volume.unwrap_or_default().id)
+        Ok(answer.await?.volume.unwrap_or_default().id)
+    }
+
+    /// Asks for a volume that has no room. Returns whether it was refused for that; otherwise the zone was busy or silent.
+    ///
+    /// # Errors
+    /// If it is created, or refused without a reason.
+    pub(crate) async fn ask_for_too_much(
+        &mut self,
+        name: &str,
+        size_bytes: u64,
+    ) -> anyhow::Result<bool> {
+        let request =
+            v1::CreateVolumeRequest { name: name.to_owned(), size_bytes, ..Default::default() };
+        match self.create(ANSWER_WITHIN, request).await {
+            Ok(_) => Err(anyhow!("a volume of {size_bytes} bytes was created")),
+            Err(CallError::Refused(status)) => match ApiError::from_status(&status) {
+                Some(error) => Ok(error.reason == Reason::InsufficientVolumeCapacity),
+                None => Err(anyhow!("refused without a reason: {status}")),
+            },
+            Err(CallError::Unanswered { .. }) => Ok(false),
+        }
+    }
+
+    /// Grows a volume, and waits until it has the size.
+    ///
+    /// # Errors
+    /// What the control plane refused, that it did not answer, or that it takes too long.
+    pub(crate) async fn grow_volume(&mut self, id: &str, size_bytes: u64) -> anyhow::Result<()> {
+        let (volume, client_token) = (id.to_owned(), client_token());
+        let request = v1::GrowVolumeRequest { volume, size_bytes, client_token, dry_run: false };
+        let answer = self.call(CALL_WITHIN, |channel| {
+            let request = request.clone();
+            async move { VolumeServiceClient::new(channel).grow_volume(request).await }
+        });
+        answer.await.map_err(explain)?;
+        self.await_until(id, |volume| volume.geometry.unwrap_or_default().size_bytes >= size_bytes)
+            .await
     }
 
     /// Waits until a new volume can be attached.
@@ -214,6 +266,15 @@ impl Api {
     /// # Errors
     /// If that takes too long, or the control plane does not answer.
     pub(crate) async fn await_volume(&mut self, id: &str) -> anyhow::Result<()> {
+        self.await_until(id, |volume| volume.state() != v1::VolumeState::Creating).await
+    }
+
+    /// Waits until the new chunks of a volume are served, which `is_ready` tells.
+    async fn await_until(
+        &mut self,
+        id: &str,
+        is_ready: impl Fn(&v1::Volume) -> bool,
+    ) -> anyhow::Result<()> {
         let deadline = Instant::now() + CALL_WITHIN;
         loop {
             let request = v1::GetVolumeRequest { volume: id.to_owned(), ..Default::default() };
@@ -222,7 +283,7 @@ impl Api {
                 async move { VolumeServiceClient::new(channel).get_volume(request).await }
             });
             let volume = answer.await.map_err(explain)?.volume.unwrap_or_default();
-            if volume.state() != v1::VolumeState::Creating {
+            if is_ready(&volume) {
                 return Ok(());
             }
             anyhow::ensure!(Instant::now() < deadline, "its chunks are not served in time");
@@ -299,12 +360,25 @@ fn is_whole(status: &v1::GetStatusResponse) -> bool {
     all_up && status.leader != 0 && chunks.whole == chunks.total
 }
 
+fn takes_part(member: &v1::Member) -> bool {
+    (member.leader || member.reachable) && member.forgetful.is_empty()
+}
+
+fn has_part(status: &v1::GetStatusResponse, role: &Role) -> bool {
+    match role {
+        Role::Node(id) => {
+            status.nodes.iter().any(|node| node.id == *id && node.state() == v1::NodeState::Up)
+        }
+        Role::Member { id, .. } => {
+            status.members.iter().any(|member| member.id == *id && takes_part(member))
+        }
+    }
+}
+
 /// Adds the members that take part now to those that did. Returns whether all of these do that are still members.
 fn note_members(known: &mut BTreeSet<u64>, status: &v1::GetStatusResponse) -> bool {
-    let takes_part =
-        |member: &&v1::Member| (member.leader || member.reachable) && member.forgetful.is_empty();
-    known.extend(status.members.iter().filter(takes_part).map(|member| member.id));
-    status.members.iter().all(|member| takes_part(&member) || !known.contains(&member.id))
+    known.extend(status.members.iter().filter(|member| takes_part(member)).map(|member| member.id));
+    status.members.iter().all(|member| takes_part(member) || !known.contains(&member.id))
 }
 
 /// Whether another member, or the same one later, may answer what this one did not.

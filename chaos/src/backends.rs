@@ -21,10 +21,13 @@ mod limits;
 pub mod local;
 mod namespace;
 mod port;
+pub mod release;
+mod start;
 
 pub use cable::Interface;
 pub use clock::Clock;
 pub use disk::{Disk, serve_disk};
+pub use release::Release;
 
 /// Kinds of regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,7 +51,7 @@ impl fmt::Display for Kind {
     }
 }
 
-/// What processes must have for some faults. `ashlar dev` gives them disks and clocks when asked to.
+/// What processes must have for some faults. `ashlar dev` gives them disks, clocks and releases when asked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Equipment {
     /// A disk for each process.
@@ -57,11 +60,13 @@ pub enum Equipment {
     Clocks,
     /// This program reaches their network namespaces and limits: in containers only as root, on their host.
     Access,
+    /// Another release that each process can run.
+    Releases,
 }
 
 impl Equipment {
-    /// All of it.
-    pub(crate) const ALL: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
+    /// What a soak may use. Not releases: other scenarios may bar the way back to an earlier one (CHANGELOG.md).
+    pub(crate) const OF_SOAKS: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
 }
 
 impl fmt::Display for Equipment {
@@ -70,6 +75,7 @@ impl fmt::Display for Equipment {
             Self::Disks => "disks",
             Self::Clocks => "clocks",
             Self::Access => "networks or limits from inside",
+            Self::Releases => "releases",
         })
     }
 }

@@ -27,6 +27,7 @@ pub mod report;
 mod rounds;
 pub mod run;
 pub mod scenario;
+mod side;
 mod soak;
 pub mod stamp;
 mod storm;

@@ -39,7 +39,8 @@ fn is_same(one: &Step, other: &Step) -> bool {
         (Verb::Pause, Verb::Pause)
         | (Verb::NoDescriptors, Verb::NoDescriptors)
         | (Verb::NoMemory, Verb::NoMemory)
-        | (Verb::ClockJump, Verb::ClockJump) => true,
+        | (Verb::ClockJump, Verb::ClockJump)
+        | (Verb::ClockDrift | Verb::OtherRelease, Verb::ClockDrift | Verb::OtherRelease) => true,
         (one, other) => {
             (one.keeps_away() && other.keeps_away())
                 || (one.disk_fault().is_some() && other.disk_fault().is_some())

@@ -23,6 +23,7 @@ use crate::record::{Load, Shared};
 use crate::replicas::{equal_after_load, not_compared};
 use crate::report::{Report, timeline};
 use crate::scenario::Scenario;
+use crate::side::SideLoads;
 use crate::storm::Storm;
 use crate::undo::UndoFile;
 use crate::verdict::{self, Evidence, judge};
@@ -343,18 +344,30 @@ impl Run<'_> {
         }
     }
 
-    /// Creates and attaches the volume; returns it with its id.
-    async fn volume(&self, api: &mut Api) -> anyhow::Result<(Volume, String)> {
-        let (name, faults) = (self.place.volume, self.place.faults);
+    /// Creates a volume that is deleted at the end; returns its id once it can be attached.
+    pub(crate) async fn create(
+        &self,
+        api: &mut Api,
+        name: &str,
+        bytes: u64,
+    ) -> anyhow::Result<String> {
+        let faults = self.place.faults;
         self.say(&format!("creating the volume {name}"));
         let creating = self.creating.lock().await;
         faults.record(|undo| undo.volume(name))?;
-        let id = api.create_volume(name, VOLUME_BYTES, CHUNK_BYTES).await;
+        let id = api.create_volume(name, bytes, CHUNK_BYTES).await;
         let id = id.with_context(|| format!("create the volume {name}"))?;
         faults.record(|undo| undo.created(name, &id))?;
         drop(creating);
         let served = api.await_volume(&id).await;
         served.with_context(|| format!("create the volume {name}"))?;
+        Ok(id)
+    }
+
+    /// Creates and attaches the volume; returns it with its id.
+    async fn volume(&self, api: &mut Api) -> anyhow::Result<(Volume, String)> {
+        let name = self.place.volume;
+        let id = self.create(api, name, VOLUME_BYTES).await?;
         let volume = Volume::attach(api.endpoints(), &id, client(false)).await;
         Ok((volume.with_context(|| format!("attach the volume {name}"))?, id))
     }
@@ -407,6 +420,7 @@ impl Run<'_> {
         let mut api = self.whole_zone().await?;
         let (volume, id) = self.volume(&mut api).await?;
         let idle = self.reader(&api, &id).await?;
+        let side_loads = SideLoads::start(self, &mut api).await?;
         let neighbours = self.neighbours();
         let mut workload = Workload::start(volume, idle, self.options.at_least, self.seed);
         let observer = Api::new(self.place.zone, api.endpoints().to_vec())?;
@@ -425,6 +439,7 @@ impl Run<'_> {
         let (lasted, strikes) = (began.elapsed(), std::mem::take(&mut storm.strikes));
         self.say("reading every block");
         workload.stop(END_WITHIN).await;
+        let side_loads = side_loads.end(self.stall_max()).await;
         if self.options.wrong_block {
             workload.damage().await?;
         }
@@ -450,12 +465,16 @@ impl Run<'_> {
         let seen = looks.seen();
         let chunks = seen.first().map_or(0, |first| first.chunks);
         report.add(searches(&seen, SEARCHES_MAX.saturating_add(chunks)));
+        side_loads.into_iter().for_each(|check| report.add(check));
         Ok(report)
     }
 
+    fn stall_max(&self) -> Duration {
+        self.options.stall_max.unwrap_or(self.scenario.stall_max)
+    }
+
     pub(crate) fn report(&self, evidence: Evidence, began: Instant, lasted: Duration) -> Report {
-        let stall_max = self.options.stall_max.unwrap_or(self.scenario.stall_max);
-        let checks = judge(&evidence, stall_max, self.scenario.whole_within);
+        let checks = judge(&evidence, self.stall_max(), self.scenario.whole_within);
         Report {
             scenario: self.scenario.name.clone(),
             about: self.scenario.about.clone(),

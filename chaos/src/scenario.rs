@@ -17,6 +17,7 @@ mod outage;
 mod step;
 mod target;
 
+pub use crate::side::SideLoad;
 use files::FILES;
 pub use outage::Outage;
 use step::span;
@@ -46,6 +47,9 @@ pub struct Scenario {
     pub nodes_min: usize,
     /// Set if the run fills the zone first, and watches all of it.
     pub outage: Option<Outage>,
+    /// Hard uses of the zone beside the usual load.
+    #[serde(default)]
+    pub side_loads: Vec<SideLoad>,
     /// The faults.
     #[serde(rename = "step")]
     pub steps: Vec<Step>,
@@ -110,7 +114,17 @@ impl Scenario {
         if scenario.steps.is_empty() {
             return Err(invalid("it has no [[step]]".to_owned()));
         }
+        let loads = &scenario.side_loads;
+        let is_repeated = |load: &&SideLoad| loads.iter().filter(|other| other == load).count() > 1;
+        if let Some(load) = loads.iter().find(is_repeated) {
+            return Err(invalid(format!("`side-loads` names `{load}` twice")));
+        }
         if let Some(outage) = &scenario.outage {
+            if !loads.is_empty() {
+                return Err(invalid(
+                    "[outage] has loads of its own, and no `side-loads`".to_owned(),
+                ));
+            }
             outage.check(&scenario.steps).map_err(|why| invalid(format!("[outage]: {why}")))?;
         }
         for (number, step) in (1..).zip(&scenario.steps) {
@@ -238,6 +252,11 @@ mod tests {
         for (step, word) in [
             ("", "missing field `step`"),
             ("step = []", "no [[step]]"),
+            ("side-loads = [\"tea\"]", "expected one of `one-block`"),
+            (
+                "side-loads = [\"trims\", \"trims\"]\n[[step]]\nfault = \"restart\"\nof = \"leader\"",
+                "names `trims` twice",
+            ),
             ("[[step]]\nfault = \"kill\"\nof = \"primary\"", "step 1: `for` is missing"),
             ("[[step]]\nfault = \"kill\"\nof = \"king\"\nfor = \"1s\"", "`king` is no target"),
             ("[[step]]\nfault = \"kill\"\nof = \"node:x\"\nfor = \"1s\"", "is no target"),
@@ -281,6 +300,10 @@ mod tests {
             ("\"clock-jump\"", "needs it"),
             ("\"clock-jump\"\nby = \"10y\"", "is no jump of a clock"),
             ("\"kill\"\nby = \"+10y\"", "belongs to `clock-jump`"),
+            ("\"clock-drift\"", "needs it"),
+            ("\"clock-drift\"\ndrift = 0", "1 to 50"),
+            ("\"clock-drift\"\ndrift = -128", "1 to 50"),
+            ("\"kill\"\ndrift = 10", "belongs to `clock-drift`"),
         ] {
             let error = step(wrong).unwrap_err();
             assert!(error.contains(word), "{wrong}: {error}");

@@ -89,7 +89,7 @@ impl<'a> Draws<'a> {
         let processes = region.processes.iter().filter(|process| process.zone == zone);
         let processes: Vec<&Process> = processes.collect();
         let is_there = |equipment: &Equipment| region.check(&zone, *equipment).is_ok();
-        let there: Vec<Equipment> = Equipment::ALL.into_iter().filter(is_there).collect();
+        let there: Vec<Equipment> = Equipment::OF_SOAKS.into_iter().filter(is_there).collect();
         let nodes = region.nodes(&zone).count();
         scenarios.retain(|scenario| {
             // A full zone is nothing for the other scenarios.
@@ -212,7 +212,10 @@ mod tests {
     #[test]
     fn every_scenario_is_drawn_before_one_comes_again() {
         let all = Scenario::all().unwrap();
-        let all = all.iter().filter(|scenario| scenario.outage.is_none()).count();
+        let is_drawn = |scenario: &&Scenario| {
+            scenario.outage.is_none() && !scenario.needs().contains(&Equipment::Releases)
+        };
+        let all = all.iter().filter(is_drawn).count();
         let rounds = drawn(&region(Kind::Netns, 4, 3), 7, 2 * all);
         for half in rounds.chunks(all) {
             let mut names: Vec<&String> = half.iter().map(|(name, ..)| name).collect();

@@ -68,6 +68,8 @@ struct Open {
     /// Its position among the strikes.
     strike: usize,
     is_of_node: bool,
+    /// The process, if it has started anew with this fault and has to work with it.
+    restarted: Option<Role>,
     injected: Injected,
 }
 
@@ -212,9 +214,18 @@ impl Storm<'_> {
     async fn heal(&mut self, open: &mut Vec<Open>, limit: Option<Instant>) {
         open.sort_by_key(|fault| Reverse(fault.until));
         let is_due = |fault: &mut Open| limit.is_none_or(|limit| fault.until <= limit);
-        while let Some(Open { until, strike, is_of_node, injected, .. }) = open.pop_if(is_due) {
+        while let Some(Open { until, strike, is_of_node, restarted, injected, .. }) =
+            open.pop_if(is_due)
+        {
             sleep_until(until.into()).await;
-            let outcome = blocking(move || injected.heal()).await;
+            let works = match restarted {
+                // Other faults may keep it, or the control plane, from showing that.
+                Some(role) if open.iter().all(|other| other.restarted.is_some()) => {
+                    self.api.await_part(&role, ANSWER_WITHIN).await
+                }
+                _ => Ok(()),
+            };
+            let outcome = blocking(move || injected.heal()).await.and(works);
             if is_of_node && !open.iter().any(|fault| fault.is_of_node) {
                 self.load.lock().healed += 1;
             }
@@ -254,7 +265,15 @@ impl Storm<'_> {
                         self.load.lock().needs_room = true;
                     }
                     let until = Instant::now() + step.lasts;
-                    open.push(Open { until, step: number, strike, is_of_node, injected });
+                    let restarted = step.fault.restarts_with_it().then(|| target.role.clone());
+                    open.push(Open {
+                        until,
+                        step: number,
+                        strike,
+                        is_of_node,
+                        restarted,
+                        injected,
+                    });
                     // All tasks of the load may have paused when this process stood still for a moment.
                     let in_use = in_use || self.load.is_active();
                     (!in_use).then(|| "the volume was not in use".to_owned())
@@ -461,6 +480,13 @@ mod tests {
         assert_eq!(load.lock().healed, 2, "the client that rests reads after each");
         let not_hit = |strike: &Strike| strike.to_seconds - strike.from_seconds < 0.2;
         assert!(!strikes.iter().any(not_hit), "{strikes:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
+        let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"1ms\"\n";
+        let strikes = strikes(Fake::new(false), steps, 1).await;
+        assert!(strikes[0].problem.as_ref().unwrap().contains("takes no part"), "{strikes:?}");
     }
 
     #[tokio::test]

@@ -202,7 +202,7 @@ fn pace_once(at_least: Duration) -> Duration {
     PACE.max(at_least * 2 / u32::try_from(BLOCKS_ALL).unwrap_or(u32::MAX))
 }
 
-fn content(block: u64, version: u64) -> Bytes {
+pub(crate) fn content(block: u64, version: u64) -> Bytes {
     let mut bytes = vec![0; BLOCK_BYTES];
     stamp::fill(&mut bytes, block, version);
     Bytes::from(bytes)

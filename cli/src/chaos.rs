@@ -269,6 +269,8 @@ impl Place {
             RunError::Unequipped { equipment: Equipment::Clocks, .. } => {
                 failed(Kind::Usage).try_next("`ashlar dev --clocks` in the same folder")
             }
+            RunError::Unequipped { equipment: Equipment::Releases, .. } => failed(Kind::Usage)
+                .try_next("give `ashlar dev` or `ashlar dev compose` its program: --other-release PROGRAM"),
             RunError::Unequipped { equipment: Equipment::Access, .. } => {
                 failed(Kind::Usage).try_next("run it as root on the host of the Docker engine")
             }
@@ -435,6 +437,9 @@ struct ScenarioView {
     /// Options of `ashlar dev` for the region that it needs for itself; absent if it runs beside others.
     #[serde(skip_serializing_if = "Option::is_none")]
     own_region: Option<String>,
+    /// Its region needs `--other-release`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    other_release: bool,
 }
 
 impl From<&Scenario> for ScenarioView {
@@ -444,6 +449,7 @@ impl From<&Scenario> for ScenarioView {
             about: scenario.about.clone(),
             backends: scenario.backends(),
             own_region: scenario.outage.as_ref().map(|outage| outage.region.clone()),
+            other_release: scenario.needs().contains(&Equipment::Releases),
         }
     }
 }

@@ -82,6 +82,7 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
     };
     process::die_with_parent();
     crate::logging::start("info");
+    process::drift_if_asked()?;
     run_member(&path)
 }
 

@@ -116,6 +116,7 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
         Command::Run { config, stores, rack } => {
             process::die_with_parent();
             crate::logging::start("info");
+            process::drift_if_asked()?;
             run_node(&config, stores, rack)
         }
         Command::List { zone: named, watch: true, .. } => {

@@ -4,6 +4,7 @@
 
 use std::os::fd::{FromRawFd, OwnedFd};
 
+use ashlar_env::clock::{self, DRIFT_MAX, DRIFT_VARIABLE};
 use nix::sys::prctl;
 use nix::sys::signal::{SigHandler, SigSet, Signal, signal};
 use nix::unistd::getppid;
@@ -64,6 +65,23 @@ pub(crate) fn clock_state() -> std::io::Result<ClockState> {
     }
     let synchronised = state != libc::TIME_ERROR && answer.status & libc::STA_UNSYNC == 0;
     Ok(ClockState { synchronised, error_micros: u64::try_from(answer.maxerror).unwrap_or(0) })
+}
+
+/// Lets the clock of this member or node drift, if `ashlar chaos` has asked for that.
+///
+/// # Errors
+/// If the variable has no drift.
+pub(crate) fn drift_if_asked() -> Result<(), Failure> {
+    let Some(text) = std::env::var_os(DRIFT_VARIABLE) else { return Ok(()) };
+    let percent = text.to_str().and_then(|text| text.parse::<i8>().ok());
+    let percent =
+        percent.filter(|percent| percent.unsigned_abs() <= DRIFT_MAX).ok_or_else(|| {
+            Failure::new(Kind::Usage, format!("read {DRIFT_VARIABLE}"))
+                .because(format!("it is no percentage from -{DRIFT_MAX} to {DRIFT_MAX}"))
+        })?;
+    clock::drift(percent);
+    tracing::warn!(percent, "injected fault: the clock of this process drifts ({DRIFT_VARIABLE})");
+    Ok(())
 }
 
 /// Makes this process die with the supervisor that started it, however that one ends. Has no effect

@@ -5,7 +5,7 @@
 //! and for the first start number of a node that has lost all its stores.
 
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI8, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::time::{ClockId, clock_gettime};
@@ -22,6 +22,28 @@ pub trait Clock: Send + Sync + fmt::Debug {
     fn wall_millis(&self) -> u64;
 }
 
+/// The variable with which `ashlar chaos` asks a member or node for a [`drift`].
+pub const DRIFT_VARIABLE: &str = "ASHLAR_CLOCK_DRIFT";
+
+/// Largest drift, in percent.
+pub const DRIFT_MAX: u8 = 50;
+
+static DRIFT_PERCENT: AtomicI8 = AtomicI8::new(0);
+
+/// Lets [`SystemClock::now_nanos`] run so many percent fast, or slow below 0, to inject that fault. The clock jumps, so
+/// call it before the first reading. A library such as libfaketime cannot do this: it would also change the deadlines
+/// that threads give to the kernel.
+pub fn drift(percent: i8) {
+    DRIFT_PERCENT.store(percent, Ordering::Relaxed);
+}
+
+fn drifted(nanos: u64, percent: i8) -> u64 {
+    if percent == 0 {
+        return nanos;
+    }
+    (nanos / 100).saturating_mul(100_u64.saturating_add_signed(percent.into()))
+}
+
 /// The system's clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
@@ -33,7 +55,8 @@ impl Clock for SystemClock {
         clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(0, |t| {
             let seconds = u64::try_from(t.tv_sec()).unwrap_or(0);
             let nanos = u64::try_from(t.tv_nsec()).unwrap_or(0);
-            seconds.saturating_mul(1_000_000_000).saturating_add(nanos)
+            let nanos = seconds.saturating_mul(1_000_000_000).saturating_add(nanos);
+            drifted(nanos, DRIFT_PERCENT.load(Ordering::Relaxed))
         })
     }
 
@@ -90,6 +113,11 @@ mod tests {
             last = now;
         }
         assert!(clock.wall_millis() > 1_600_000_000_000);
+    }
+
+    #[test]
+    fn a_clock_that_drifts_is_fast_or_slow_by_so_many_percent() {
+        assert_eq!([0, 10, -10].map(|percent| drifted(5_001, percent)), [5_001, 5_500, 4_500]);
     }
 
     #[test]

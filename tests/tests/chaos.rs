@@ -84,6 +84,18 @@ fn a_region_passes_when_its_primary_is_killed_and_is_as_before() {
 }
 
 #[test]
+fn side_loads_get_right_answers_while_a_node_is_killed() {
+    let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
+    let steps = "side-loads = [\"one-block\", \"trims\", \"takeovers\"]\n\
+                 [[step]]\nat = \"1s\"\nfault = \"kill\"\nof = \"primary\"\nfor = \"1s\"\n";
+    let (code, report) = run(&cluster, &["--file", &scenario(&cluster, steps)]);
+    assert_eq!((code, failed(&report)), (0, Vec::new()), "{:#}", report["checks"]);
+    assert!(report["checks"].to_string().contains("takeovers: "), "{:#}", report["checks"]);
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
 fn a_wrong_block_fails_the_verdict() {
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let step = "[[step]]\nat = \"1s\"\nfault = \"pause\"\nof = \"secondary\"\nfor = \"1s\"\n";
@@ -308,6 +320,38 @@ fn a_clock_is_years_ahead_until_it_is_set_right() {
     let cleaned = cluster.must(&["chaos", "clean"]);
     assert!(cleaned.contains("healed: turn the clock of member-1 by +10y"), "{cleaned}");
     wait_for("ok");
+    assert_nothing_is_left(&cluster);
+    cluster.stop();
+}
+
+#[test]
+fn a_drift_and_another_release_last_until_a_killed_run_is_cleaned_up() {
+    if !needs::has_all("chaos", &[Need::Tool("faketime")]) {
+        return;
+    }
+    // A copy of this program stands for the other release: `cargo xtask chaos` builds a real one.
+    let other = binary::ashlar().to_str().unwrap();
+    let mut cluster =
+        Cluster::start(&["--clocks", "--other-release", other, "--members", "1", "--no-mount"]);
+    let of = |process, file| Some(PathBuf::from(format!("/proc/{}/{file}", cluster.pid(process)?)));
+    let runs_other =
+        || Some(fs::read_link(of("member-1", "exe")?).ok()?.ends_with("releases/ashlar"));
+    let steps = "[[step]]\nfault = \"clock-drift\"\ndrift = 50\nof = \"node:1\"\nfor = \"600s\"\n\
+                 [[step]]\nfault = \"other-release\"\nof = \"member:1\"\nfor = \"600s\"\n";
+    let run = begin(&cluster, steps);
+    wait::until("the member to run the other release", WITHIN, || runs_other()?.then_some(()));
+    wait::until("a peer to distrust the leases of the fast node", WITHIN, || {
+        let log = fs::read_to_string(cluster.folder().join("log/node-2.log")).ok()?;
+        log.contains("clock runs faster than read leases allow").then_some(())
+    });
+    assert_eq!(end(run, Signal::SIGKILL).code(), None);
+    let cleaned = cluster.must(&["chaos", "clean"]);
+    assert!(cleaned.contains("healed: let the clock of node-1 drift by +50 %"), "{cleaned}");
+    wait::until("both to run as before", WITHIN, || {
+        let environment = fs::read_to_string(of("node-1", "environ")?).ok()?;
+        (environment.contains("FAKETIME") && !environment.contains("DRIFT") && !runs_other()?)
+            .then_some(())
+    });
     assert_nothing_is_left(&cluster);
     cluster.stop();
 }

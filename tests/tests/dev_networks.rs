@@ -15,10 +15,10 @@ use ashlar_tests::{binary, needs, wait};
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Namespaces of the cluster by their common beginning; taken away whatever becomes of the test.
-struct Namespaces(String);
+pub(crate) struct Namespaces(String);
 
 impl Namespaces {
-    fn of(cluster: &mut Cluster) -> Self {
+    pub(crate) fn of(cluster: &mut Cluster) -> Self {
         let said = cluster.said();
         let (before, _) = said.split_once("PROCESS").unwrap();
         Self(before.rsplit(' ').next().unwrap().to_owned())
@@ -38,13 +38,16 @@ impl Namespaces {
         names.filter(|name| name.starts_with(&self.0)).collect()
     }
 
-    fn link(&self, process: &str, network: &str, state: &str) {
-        let namespace = format!("{}{process}", self.0);
-        let status = Command::new("ip")
-            .args(["-n", &namespace, "link", "set", network, state])
-            .status()
-            .unwrap();
-        assert!(status.success());
+    /// Runs a program in the network of a process; returns its output.
+    pub(crate) fn run(&self, process: &str, words: &[&str]) -> String {
+        let namespace = format!("--net=/run/netns/{}{process}", self.0);
+        let output = Command::new("nsenter").arg(namespace).args(words).output().unwrap();
+        assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    pub(crate) fn link(&self, process: &str, network: &str, state: &str) {
+        self.run(process, &["ip", "link", "set", network, state]);
     }
 }
 

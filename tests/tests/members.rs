@@ -20,6 +20,8 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+mod cuts;
+
 const WITHIN: Duration = Duration::from_secs(90);
 const BLOCKS: u64 = 256;
 
@@ -112,6 +114,10 @@ impl Zone {
 
     fn remove(&self, id: u64) {
         self.take_out(id);
+        self.wait_removed(id);
+    }
+
+    fn wait_removed(&self, id: u64) {
         let log = self.cluster.folder().join(format!("log/member-{id}.log"));
         wait::until("the removed member to say so", WITHIN, || {
             let said = fs::read_to_string(&log).ok()?;
@@ -126,8 +132,12 @@ impl Zone {
 
     /// Adds a member, starts it, and asks it from then on.
     fn add(&mut self) {
-        let address = free_address(self.added.len());
-        let added = self.must(&["controlplane", "add", &address, "-o", "json"]);
+        self.add_at(&format!("127.77.0.{}", self.added.len() + 1));
+    }
+
+    /// The same with this address of the host.
+    fn add_at(&mut self, ip: &str) {
+        let added = self.must(&["controlplane", "add", &free_address(ip), "-o", "json"]);
         let added: Value = serde_json::from_str(&added).unwrap();
         let folder = self.cluster.folder();
         let member = Member::start(&folder, &added);
@@ -162,10 +172,8 @@ impl Zone {
     }
 }
 
-/// An address of loopback that nobody else in this run has, and a port below those of outgoing
-/// connections.
-fn free_address(number: usize) -> String {
-    let ip = format!("127.77.0.{}", number + 1);
+/// An address that nobody else in this run has, with a port below those of outgoing connections.
+fn free_address(ip: &str) -> String {
     let first = 10_000 + u16::try_from(std::process::id() % 20_000).unwrap();
     let free = |address: &String| std::net::TcpListener::bind(address).is_ok();
     (first..32_000).map(|port| format!("{ip}:{port}")).find(free).unwrap()

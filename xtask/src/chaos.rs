@@ -22,6 +22,7 @@ use table::{Outcome, Row, Table};
 mod containers;
 mod plot;
 mod regions;
+mod released;
 mod scenarios;
 mod table;
 
@@ -152,7 +153,7 @@ fn run_each(
 ) -> anyhow::Result<()> {
     let reports = crate::target_folder().join("chaos");
     fs::create_dir_all(&reports)?;
-    let equipment = regions::equipment(ashlar)?;
+    let equipment = regions::equipment(ashlar, runs.iter().any(|(_, run)| run.other_release))?;
     let (began, mut last) = (Instant::now(), None::<Region>);
     let mut broken: Vec<Backend> = Vec::new();
     let count = u32::try_from(runs.len())?;

@@ -1,15 +1,17 @@
-//! A wall clock of its own for a process, which can jump.
+//! Clocks of its own for a process, which can jump or drift.
 //!
 //! The library libfaketime stands between the process and the C library. To the wall clock it adds the
 //! seconds that a file names, which it reads again every second. Clocks that tell how time passes are
 //! as they were. `ashlar dev --clocks` starts its processes with it.
+//!
+//! A drift is that of the clock of leases and time-outs. The process makes it itself, if a variable asks for it.
 
 use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
-use ashlar_env::clock::{Clock as _, SystemClock};
+use ashlar_env::clock::{Clock as _, DRIFT_VARIABLE, SystemClock};
 use nix::unistd::Pid;
 
 use super::command;
@@ -53,13 +55,16 @@ impl Clock {
     #[must_use]
     pub fn environment(&self) -> Vec<(&'static str, OsString)> {
         let Some(library) = Self::library() else { return Vec::new() };
-        vec![
+        let mut all = vec![
             ("LD_PRELOAD", library.into()),
             (FILE_VARIABLE, self.file.clone().into()),
             ("FAKETIME_CACHE_DURATION", "0".into()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".into()),
             ("NO_FAKE_STAT", "1".into()),
-        ]
+        ];
+        let drift = fs::read_to_string(self.drift_file()).ok();
+        all.extend(drift.map(|percent| (DRIFT_VARIABLE, percent.trim().into())));
+        all
     }
 
     /// Lets the clock jump to where it is so far ahead; without a jump, it is right.
@@ -67,11 +72,21 @@ impl Clock {
     /// # Errors
     /// If the file cannot be written.
     pub fn set(&self, jump: Jump) -> anyhow::Result<()> {
-        let what = || format!("write {}", self.file.display());
-        let draft = self.file.with_extension("new");
-        fs::write(&draft, format!("{:+}\n", jump.seconds())).with_context(what)?;
-        // In one step: the process may be reading it.
-        fs::rename(&draft, &self.file).with_context(what)
+        replace(&self.file, &format!("{:+}\n", jump.seconds()))
+    }
+
+    /// Makes it a clock without jump and drift, for the next start of its process.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn reset(&self) -> anyhow::Result<()> {
+        fs::remove_file(self.drift_file()).ok();
+        self.set(Jump::default())
+    }
+
+    /// While this file exists, the process starts with the drift in it (`docker/entry.sh` too).
+    pub(super) fn drift_file(&self) -> PathBuf {
+        self.file.with_extension("drift")
     }
 
     /// Deletes what the library leaves in memory when its process is killed.
@@ -80,6 +95,20 @@ impl Clock {
             fs::remove_file(Path::new("/dev/shm").join(name)).ok();
         }
     }
+}
+
+/// Writes a file in one step: a process may be reading it.
+pub(super) fn replace(file: &Path, text: &str) -> anyhow::Result<()> {
+    let what = || format!("write {}", file.display());
+    let draft = file.with_extension("new");
+    fs::write(&draft, text).with_context(what)?;
+    fs::rename(&draft, file).with_context(what)
+}
+
+/// Whether a process has started with a drift.
+pub(super) fn drifts(process: Pid) -> bool {
+    let environment = fs::read(format!("/proc/{process}/environ")).unwrap_or_default();
+    environment.split(|byte| *byte == 0).any(|line| line.starts_with(DRIFT_VARIABLE.as_bytes()))
 }
 
 /// Whether the clock of a process has jumped: a program that is started with the same one tells.

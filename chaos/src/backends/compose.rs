@@ -201,6 +201,10 @@ impl Backend for Compose {
             Fault::Limit { resource, .. } => limits::tighten(self.pid(&injury.process)?, resource),
             Fault::Disk(fault) => self.hurt_disk(&injury.process, fault),
             Fault::Clock(jump) => self.clock(&injury.process)?.set(jump),
+            Fault::Drift(_) | Fault::OtherRelease => {
+                self.start(injury)?.begin()?;
+                self.docker(&["restart", id])
+            }
         }
     }
 
@@ -222,6 +226,10 @@ impl Backend for Compose {
             }
             Fault::Disk(fault) => self.is_disk_hurt(&injury.process, fault),
             Fault::Clock(jump) => clock::has_jumped(self.pid(&injury.process)?, jump),
+            Fault::Drift(_) | Fault::OtherRelease => {
+                let start = self.start(injury)?;
+                Ok(self.find_pid(&injury.process)?.is_some_and(|pid| start.is_that_of(pid)))
+            }
         }
     }
 
@@ -245,7 +253,14 @@ impl Backend for Compose {
             Fault::Disk(fault) => self.heal_disk(&injury.process, fault),
             // It may have been created anew, without a clock.
             Fault::Clock(_) => {
-                self.clock(&injury.process).map_or(Ok(()), |clock| clock.set(Jump::default()))
+                let clock = self.find_clock(&injury.process)?;
+                clock.map_or(Ok(()), |clock| clock.set(Jump::default()))
+            }
+            Fault::Drift(_) | Fault::OtherRelease => {
+                // It may have been created anew, without the equipment.
+                let Some(start) = self.find_start(injury)? else { return Ok(()) };
+                let is_due = start.end(|| self.find_pid(&injury.process))?;
+                if is_due { self.docker(&["restart", id]) } else { Ok(()) }
             }
             Fault::Cut { network, .. }
             | Fault::Loss { network, .. }
@@ -262,6 +277,7 @@ impl Backend for Compose {
             Equipment::Access => {}
             Equipment::Disks => self.check_disk(process)?,
             Equipment::Clocks => drop(self.clock(process)?),
+            Equipment::Releases => drop(self.release(process)?),
         }
         self.check_access(process)
     }

@@ -19,7 +19,8 @@ use super::cable::{Cable, Interface};
 use super::delay::Delays;
 use super::disk::{Disk, DiskFaults};
 use super::port::Port;
-use super::{Backend, Clock, Equipment, clock, limits};
+use super::start::Start;
+use super::{Backend, Clock, Equipment, Release, clock, limits};
 use crate::faults::{DiskFault, Fault, Injury, Jump, Network};
 
 /// Content of the hold files of faults. Those of `ashlar dev kill` are empty, and stay.
@@ -45,6 +46,8 @@ pub struct Supervised {
     pub disk: Option<Disk>,
     /// Its clock, if it has one of its own.
     pub clock: Option<Clock>,
+    /// Another release that it can run, if there is one.
+    pub release: Option<Release>,
 }
 
 /// The supervised processes of a region, by name.
@@ -99,6 +102,10 @@ impl Backend for Local {
             }),
             Fault::Limit { resource, .. } => limits::tighten(process.pid()?, resource),
             Fault::Clock(jump) => process.clock()?.set(jump),
+            Fault::Drift(_) | Fault::OtherRelease => {
+                process.start(injury.fault)?.begin()?;
+                process.signal(Signal::SIGTERM)
+            }
         }
     }
 
@@ -119,6 +126,10 @@ impl Backend for Local {
                 limits::is_short_of(|| Ok(process.pid().ok()), resource)
             }
             Fault::Clock(jump) => clock::has_jumped(process.pid()?, jump),
+            Fault::Drift(_) | Fault::OtherRelease => {
+                let start = process.start(injury.fault)?;
+                Ok(process.pid().is_ok_and(|pid| start.is_that_of(pid)))
+            }
         }
     }
 
@@ -154,6 +165,14 @@ impl Backend for Local {
             }
             // A later `dev` may have begun without clocks.
             Fault::Clock(_) => process.clock().map_or(Ok(()), |clock| clock.set(Jump::default())),
+            Fault::Drift(_) | Fault::OtherRelease => {
+                let Ok(start) = process.start(injury.fault) else { return Ok(()) };
+                if start.end(|| Ok(process.pid().ok()))? {
+                    // It may have ended by itself meanwhile.
+                    process.signal(Signal::SIGTERM).ok();
+                }
+                Ok(())
+            }
         }
     }
 
@@ -166,6 +185,9 @@ impl Backend for Local {
             }
             Equipment::Clocks => {
                 found.clock().with_context(|| process.to_owned())?;
+            }
+            Equipment::Releases => {
+                found.start(Fault::OtherRelease).with_context(|| process.to_owned())?;
             }
             Equipment::Access => {}
         }
@@ -250,6 +272,15 @@ impl Supervised {
         self.clock.as_ref().context("it has no clock of its own: use `ashlar dev --clocks`")
     }
 
+    /// How it starts with a drift, or else as the other release.
+    fn start(&self, fault: Fault) -> anyhow::Result<Start> {
+        if let Fault::Drift(percent) = fault {
+            return Ok(Start::Drift(self.clock()?.clone(), percent));
+        }
+        let release = self.release.clone().map(Start::Release);
+        release.context("it has no other release: use `ashlar dev --other-release`")
+    }
+
     /// Where it meets a network.
     fn port(&self, network: Network) -> anyhow::Result<Port> {
         let namespace = self.namespace.clone();
@@ -287,7 +318,7 @@ mod tests {
     /// A process with nothing of its own.
     fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> Supervised {
         let (namespace, plugs, disk, clock) = (None, Vec::new(), None, None);
-        Supervised { lock, pid, hold, namespace, plugs, disk, clock }
+        Supervised { lock, pid, hold, namespace, plugs, disk, clock, release: None }
     }
 
     /// A region whose node 1 has the id of `child`.

@@ -80,6 +80,9 @@ pub async fn preview(
     if scenario.outage.is_some() {
         return Err(too_much("fills the zone with volumes".to_owned()));
     }
+    if !scenario.side_loads.is_empty() {
+        return Err(too_much("has side loads, which all users of the zone feel".to_owned()));
+    }
     scope.check(scenario).map_err(too_much)?;
     check_time(scenario, options.lasts_max).map_err(too_much)?;
     let up = region.clone();

@@ -172,6 +172,10 @@ pub enum Fault {
     },
     /// With a wall clock that is wrong by so much.
     Clock(Jump),
+    /// With a clock that is so many percent fast; slow, if that is below 0.
+    Drift(i8),
+    /// Running another release.
+    OtherRelease,
 }
 
 /// A fault of a process.
@@ -190,6 +194,8 @@ impl Injury {
             (Fault::Kill | Fault::Stop, Fault::Kill | Fault::Stop)
             | (Fault::Pause, Fault::Pause)
             | (Fault::Clock(_), Fault::Clock(_))
+            // Another release may know no drift.
+            | (Fault::Drift(_) | Fault::OtherRelease, Fault::Drift(_) | Fault::OtherRelease)
             // Nothing can be written to a disk that stands still, or deleted there.
             | (Fault::Disk(_), Fault::Disk(_)) => true,
             (Fault::Kill | Fault::Stop, Fault::Disk(fault))
@@ -259,6 +265,10 @@ impl fmt::Display for Injury {
                 write!(f, "give {process} no more memory")
             }
             Fault::Clock(jump) => write!(f, "turn the clock of {process} by {jump}"),
+            Fault::Drift(percent) => {
+                write!(f, "let the clock of {process} drift by {percent:+} %")
+            }
+            Fault::OtherRelease => write!(f, "run {process} as the other release"),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use ashlar_env::clock::DRIFT_MAX;
 use ashlar_env::span::parse_span;
 use serde::{Deserialize, Deserializer};
 
@@ -49,6 +50,8 @@ pub struct Step {
     pub millis: Option<u32>,
     /// How far the clock jumps; only with `clock-jump`.
     pub by: Option<Jump>,
+    /// How many percent the clock is fast, or slow below 0; only with `clock-drift`.
+    pub drift: Option<i8>,
     /// How long the fault lasts; not with `restart`.
     #[serde(rename = "for", deserialize_with = "span", default)]
     pub lasts: Duration,
@@ -106,6 +109,10 @@ pub enum Verb {
     NoMemory,
     /// Its wall clock jumps, and back at the end.
     ClockJump,
+    /// It is restarted with a clock that is fast or slow, and at the end with a right one.
+    ClockDrift,
+    /// It is restarted as another release, and at the end as its own.
+    OtherRelease,
 }
 
 impl Verb {
@@ -118,6 +125,11 @@ impl Verb {
     pub(crate) fn keeps_away(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Restart)
             || self.disk_fault().is_some_and(DiskFault::keeps_away)
+    }
+
+    /// Whether the process is started anew, and is to work with the fault.
+    pub(crate) fn restarts_with_it(self) -> bool {
+        matches!(self, Self::ClockDrift | Self::OtherRelease)
     }
 
     /// What is wrong with the disk; `None` for everything else.
@@ -156,6 +168,8 @@ impl fmt::Display for Verb {
             Self::NoDescriptors => "no-descriptors",
             Self::NoMemory => "no-memory",
             Self::ClockJump => "clock-jump",
+            Self::ClockDrift => "clock-drift",
+            Self::OtherRelease => "other-release",
         })
     }
 }
@@ -208,7 +222,8 @@ impl Step {
             | Verb::FlipBits
             | Verb::DiskReplace
             | Verb::DiskSwap => Some(Equipment::Disks),
-            Verb::ClockJump => Some(Equipment::Clocks),
+            Verb::ClockJump | Verb::ClockDrift => Some(Equipment::Clocks),
+            Verb::OtherRelease => Some(Equipment::Releases),
         }
     }
 
@@ -217,6 +232,12 @@ impl Step {
         self.check_network()?;
         if self.by.is_some() != (self.fault == Verb::ClockJump) {
             return Err("`by` belongs to `clock-jump`, which needs it");
+        }
+        if self.drift.is_some() != (self.fault == Verb::ClockDrift) {
+            return Err("`drift` belongs to `clock-drift`, which needs it");
+        }
+        if self.drift.is_some_and(|drift| !(1..=DRIFT_MAX).contains(&drift.unsigned_abs())) {
+            return Err("`drift` is 1 to 50 percent, or -1 to -50");
         }
         let is_member = matches!(self.of, Target::Leader | Target::Members | Target::Member(_));
         if matches!(self.fault, Verb::FlipBits | Verb::DiskReplace | Verb::DiskSwap) && is_member {

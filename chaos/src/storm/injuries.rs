@@ -18,6 +18,8 @@ pub(super) fn injuries(step: &Step, target: &Process, peer: Option<&Process>) ->
         Verb::NoDescriptors => limit(Resource::Descriptors),
         Verb::NoMemory => limit(Resource::Memory),
         Verb::ClockJump => vec![Fault::Clock(step.by.unwrap_or_default())],
+        Verb::ClockDrift => vec![Fault::Drift(step.drift.unwrap_or_default())],
+        Verb::OtherRelease => vec![Fault::OtherRelease],
         Verb::DiskStall
         | Verb::DiskFull
         | Verb::DiskError

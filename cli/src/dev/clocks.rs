@@ -8,7 +8,6 @@ use std::fs;
 use std::io::ErrorKind;
 
 use ashlar_chaos::backends::Clock;
-use ashlar_chaos::faults::Jump;
 
 use super::layout::{Cluster, Layout};
 use crate::failure::{Failure, Kind};
@@ -49,7 +48,7 @@ pub(super) fn give(layout: &Layout, process: &str) -> Result<Clock, Failure> {
     }
     let (clock, folder) = (place(layout, process), fs::create_dir_all(layout.clocks()));
     folder.map_err(|error| Failure::new(Kind::Error, what).because(error))?;
-    clock.set(Jump::default()).map_err(|error| Failure::caused_by(what, &error))?;
+    clock.reset().map_err(|error| Failure::caused_by(what, &error))?;
     Ok(clock)
 }
 

@@ -49,6 +49,9 @@ pub(super) struct Compose {
 /// If a control plane cannot have so many members, the host cannot give disks or clocks, or the file cannot be written.
 pub(super) fn run(wanted: &Compose, layout: &Layout) -> Result<(), Failure> {
     super::check_members(Some(wanted.members))?;
+    if let Some(other) = &wanted.equipment.other_release {
+        super::releases::prepare(layout, Some(other))?;
+    }
     let text = wanted.text(layout)?;
     let Some(path) = &wanted.file else {
         process::end_on_broken_pipe();

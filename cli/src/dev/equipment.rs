@@ -1,33 +1,37 @@
-//! Disks and clocks for containers (`ashlar dev compose --disks --clocks`), as lines of their services.
+//! Disks, clocks and another release for containers (options of `ashlar dev compose`), as lines of their services.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use ashlar_chaos::backends::{Clock, compose::DISK};
+use ashlar_chaos::backends::{Clock, compose::DISK, release::MARK_VARIABLE};
 use serde_json::Value;
 
 use super::layout::Layout;
-use super::{clocks, disks};
+use super::{clocks, disks, releases};
 use crate::failure::Failure;
 
 /// What every part has mounted (`docker-compose.yml`).
 const DATA: &str = "\"data:/var/lib/ashlar\"";
 
 /// What containers get.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct Equipment {
     /// Give each member and node a disk of its own, which `ashlar chaos` can hurt. The disks are in --dir, and stay
     /// mounted until `ashlar dev unmount` (needs root, loop devices and FUSE).
     #[arg(long)]
     disks: bool,
-    /// Give each member and node a wall clock of its own, which `ashlar chaos` can turn (needs libfaketime).
+    /// Give each member and node clocks of its own, which `ashlar chaos` can turn or let drift (needs libfaketime).
     #[arg(long)]
     clocks: bool,
+    /// The `ashlar` of another release, which `ashlar chaos` can let members and nodes run.
+    #[arg(long, value_name = "PROGRAM")]
+    pub(super) other_release: Option<PathBuf>,
 }
 
 impl Equipment {
     /// Its options, each behind a blank.
-    pub(super) fn options(self) -> String {
-        let all = [(self.disks, " --disks"), (self.clocks, " --clocks")].into_iter();
+    pub(super) fn options(&self) -> String {
+        let release = (self.other_release.is_some(), " --other-release PROGRAM");
+        let all = [(self.disks, " --disks"), (self.clocks, " --clocks"), release].into_iter();
         all.filter_map(|(is_given, option)| is_given.then_some(option)).collect()
     }
 
@@ -35,11 +39,10 @@ impl Equipment {
     ///
     /// # Errors
     /// If this host cannot give it.
-    pub(super) fn give(self, layout: &Layout, service: &str) -> Result<Vec<String>, Failure> {
+    pub(super) fn give(&self, layout: &Layout, service: &str) -> Result<Vec<String>, Failure> {
         let (mut lines, mut mounts) = (Vec::new(), Vec::new());
         if self.clocks {
             let clock = clocks::give(layout, service)?;
-            lines.extend(["    environment:", "      <<: *environment"].map(str::to_owned));
             for (name, value) in clock.environment() {
                 // `docker/entry.sh` loads it into the member or node alone.
                 let name = if name == "LD_PRELOAD" { "ASHLAR_PRELOAD" } else { name };
@@ -47,6 +50,14 @@ impl Equipment {
             }
             let shared = Clock::library().into_iter().chain([layout.clocks()]);
             mounts.extend(shared.map(|path| bind(&path, &path, true)));
+        }
+        let release = releases::release_of(layout, service);
+        if let Some(release) = release.filter(|_| self.other_release.is_some()) {
+            lines.push(format!("      {MARK_VARIABLE}: {}", text(&release.mark)));
+            mounts.push(bind(&layout.releases(), &layout.releases(), true));
+        }
+        if !lines.is_empty() {
+            lines.splice(..0, ["    environment:", "      <<: *environment"].map(str::to_owned));
         }
         if self.disks {
             let disk = disks::mount_for_container(layout, service)?;

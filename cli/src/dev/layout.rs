@@ -7,6 +7,7 @@
 //!       data/<process>/ data of each member and node
 //!       disks/<node>.img disk of a node's first store, mounted beside it (`disks.rs`)
 //!       clocks/<process> how far its clock is ahead, if it has one of its own (`clocks.rs`)
+//!       releases/       another release, and marks of the processes that run it (`releases.rs`)
 //!       attach/<volume>/ state of each attach daemon
 //!       log/<process>.log
 //!       run/<process>.pid, run/demo.sock
@@ -417,6 +418,11 @@ impl Layout {
     /// Folder with the clocks of processes.
     pub(crate) fn clocks(&self) -> PathBuf {
         self.root.join("clocks")
+    }
+
+    /// Folder with another release for the processes.
+    pub(crate) fn releases(&self) -> PathBuf {
+        self.root.join("releases")
     }
 
     /// Images of the processes' own disks, and the folders where they are mounted.

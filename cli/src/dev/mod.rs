@@ -30,6 +30,7 @@ mod layout;
 mod networks;
 mod readiness;
 mod region;
+mod releases;
 mod supervisor;
 
 use counts::NodeCounts;
@@ -80,10 +81,13 @@ pub(crate) struct Arguments {
     /// break, damage and switch off (needs root, loop devices and FUSE; kept for later runs in the same folder).
     #[arg(long)]
     disks: bool,
-    /// Give each process a wall clock of its own, which `ashlar chaos` can turn (needs libfaketime;
+    /// Give each process clocks of its own, which `ashlar chaos` can turn or let drift (needs libfaketime;
     /// for this run only).
     #[arg(long)]
     clocks: bool,
+    /// The `ashlar` of another release, which `ashlar chaos` can let members and nodes run (for this run only).
+    #[arg(long, value_name = "PROGRAM")]
+    other_release: Option<PathBuf>,
     /// Attach the demo volume, but do not mount it.
     #[arg(long)]
     no_mount: bool,
@@ -152,6 +156,7 @@ fn run_cluster(arguments: &Arguments) -> Result<(), Failure> {
     }
     let cluster = layout.open_cluster(Sizes { zones, members, nodes, netns })?;
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
+    releases::prepare(&layout, arguments.other_release.as_deref())?;
     let runtime = connect::runtime()?;
     // From here on a signal must not end this process at once, which would leave disks and networks behind.
     let stop = {

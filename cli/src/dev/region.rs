@@ -14,6 +14,7 @@ use super::clocks::clock_of;
 use super::disks::disk_of;
 use super::layout::{Cluster, Layout};
 use super::networks::plug;
+use super::releases::release_of;
 use crate::failure::Failure;
 
 /// State file of the runs of `ashlar chaos`, in the cluster's folder.
@@ -42,7 +43,8 @@ fn region_of(layout: &Layout, cluster: &Cluster) -> Region {
         let plugs = plugs.collect();
         let (lock, pid, hold) = (layout.root().join("lock"), layout.pid(&name), layout.hold(&name));
         let (disk, clock) = (disk_of(layout, &name), clock_of(layout, &name));
-        (name, Supervised { lock, pid, hold, namespace, plugs, disk, clock })
+        let release = release_of(layout, &name);
+        (name, Supervised { lock, pid, hold, namespace, plugs, disk, clock, release })
     };
     let files: BTreeMap<String, Supervised> = processes.iter().map(files).collect();
     Region {

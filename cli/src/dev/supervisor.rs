@@ -15,8 +15,8 @@ use anyhow::Context;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::clocks;
 use super::layout::Layout;
+use super::{clocks, releases};
 use crate::failure::{Failure, Kind};
 use crate::process::PARENT_VARIABLE;
 
@@ -157,15 +157,19 @@ impl Process {
             .append(true)
             .open(layout.log(&self.name))
             .with_context(|| format!("open the log of {}", self.name))?;
-        let own = std::env::current_exe().context("find this binary")?;
+        let wanted = || {
+            let program = releases::program(layout, &self.name)?;
+            anyhow::Ok((program, clocks::environment(layout, &self.name)))
+        };
+        let (program, environment) = wanted()?;
         // `nsenter` replaces itself with the program, so process id and parent stay the same.
         let mut command = match &self.namespace {
             Some(namespace) => {
                 let mut command = Command::new("nsenter");
-                command.arg(format!("--net=/run/netns/{namespace}")).arg(own);
+                command.arg(format!("--net=/run/netns/{namespace}")).arg(&program);
                 command
             }
-            None => Command::new(own),
+            None => Command::new(&program),
         };
         if self.arguments.first().is_some_and(|noun| noun == "node") {
             command.envs([ashlar_node::huge_pages::ENVIRONMENT]);
@@ -174,7 +178,7 @@ impl Process {
             .args(&self.arguments)
             .env(PARENT_VARIABLE, std::process::id().to_string())
             .env("NO_COLOR", "1")
-            .envs(clocks::environment(layout, &self.name))
+            .envs(environment.clone())
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("share the log")?)
             .stderr(log)
@@ -183,8 +187,8 @@ impl Process {
             .with_context(|| format!("start {}", self.name))?;
         // For users and tests that want to send signals; the supervisor does not need it.
         drop(layout.note_pid(&self.name, child.id()));
-        // Whoever stopped it before that has not found it.
-        if layout.hold(&self.name).exists() {
+        // Whoever stopped it before that, or wanted it to start otherwise, has not found it.
+        if layout.hold(&self.name).exists() || wanted().ok() != Some((program, environment)) {
             drop(child.kill());
         }
         self.child = Some(child);

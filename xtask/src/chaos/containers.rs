@@ -64,7 +64,11 @@ impl Containers {
     ///
     /// # Errors
     /// If Docker fails, or not all nodes come up.
-    pub(super) fn start(ashlar: &Path, folder: &Path, equipment: &[&str]) -> anyhow::Result<Self> {
+    pub(super) fn start(
+        ashlar: &Path,
+        folder: &Path,
+        equipment: &[String],
+    ) -> anyhow::Result<Self> {
         let containers = Self { ashlar: ashlar.to_owned(), folder: folder.to_owned() };
         let mut file = dev::command(ashlar, "dev compose --zones 2 --file docker-compose.yml");
         programs::run("file", file.args(equipment), folder)?;

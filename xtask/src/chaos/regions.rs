@@ -10,6 +10,7 @@ use anyhow::Context;
 use serde_json::Value;
 
 use super::containers::{self, Containers};
+use super::released;
 use super::table::Outcome;
 use crate::dev::{self, Dev};
 use crate::programs::{self, Ended, Folder};
@@ -68,17 +69,21 @@ pub(super) fn succeeds(program: &str, arguments: &[&str]) -> bool {
     Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
 }
 
-/// The equipment that this host can give to processes: found out by small regions that have it.
+/// The equipment that this host can give to processes: found out by small regions that have it. With
+/// `other_release` the last release too, if the repository has it.
 ///
 /// # Errors
-/// If the user interrupts it, or there is no place for them.
-pub(super) fn equipment(ashlar: &Path) -> anyhow::Result<Vec<&'static str>> {
+/// If the user interrupts it, there is no place for them, or that release cannot be built.
+pub(super) fn equipment(ashlar: &Path, other_release: bool) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
+    if other_release && let Some(program) = released::program()? {
+        found.push(format!("--other-release={}", program.display()));
+    }
     for option in EQUIPMENT {
         let folder = create_folder()?;
         let arguments = format!("dev --zones 1 --members 1 --no-mount {option}");
         match Dev::start(dev::command(ashlar, &arguments), folder.path()) {
-            Ok(_region) => found.push(option),
+            Ok(_region) => found.push(option.to_owned()),
             Err(error) => {
                 programs::check_signals()?;
                 eprintln!("without {option}: {error:#}");
@@ -119,7 +124,7 @@ impl Region {
         ashlar: &Path,
         backend: Backend,
         own: Option<&str>,
-        equipment: &[&str],
+        equipment: &[String],
     ) -> anyhow::Result<Self> {
         eprintln!("starting a region for {}", backend.name());
         let folder = create_folder()?;

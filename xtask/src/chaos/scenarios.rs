@@ -16,13 +16,16 @@ pub(super) struct Scenario {
     pub(super) name: String,
     /// Options of `ashlar dev` for the region that it needs for itself, because it is about a whole zone.
     pub(super) own_region: Option<String>,
+    /// Processes run another release in it.
+    pub(super) other_release: bool,
 }
 
 impl Scenario {
     /// From an entry of `ashlar chaos list`.
     fn read(entry: &Value) -> Option<Self> {
         let text = |name: &str| Some(entry.get(name)?.as_str()?.to_owned());
-        Some(Self { name: text("name")?, own_region: text("own_region") })
+        let other_release = entry.get("other_release") == Some(&Value::Bool(true));
+        Some(Self { name: text("name")?, own_region: text("own_region"), other_release })
     }
 
     /// Its row for a kind of region that cannot have it; none if it has to be run there.
@@ -42,8 +45,8 @@ impl Scenario {
     }
 }
 
-/// The scenarios that are named, or all of this build; if time is short, all but those with a region of their own.
-/// These come last.
+/// The scenarios that are named, or all of this build; if time is short, all but those that need a region of their
+/// own, which come last, or the build of another release, which come first.
 ///
 /// # Errors
 /// If there is none with such a name, or the program cannot be run.
@@ -70,10 +73,12 @@ fn choose(all: Vec<Scenario>, named: &[String], is_short: bool) -> anyhow::Resul
     }
     if named.is_empty() {
         chosen = all;
-        chosen.retain(|scenario| scenario.own_region.is_none() || !is_short);
+        chosen.retain(|scenario| {
+            !is_short || (scenario.own_region.is_none() && !scenario.other_release)
+        });
     }
-    // The others share a region.
-    chosen.sort_by_key(|scenario| scenario.own_region.is_some());
+    // The others share a region, and may bar its way back to an earlier release.
+    chosen.sort_by_key(|scenario| (scenario.own_region.is_some(), !scenario.other_release));
     Ok(chosen)
 }
 
@@ -88,6 +93,7 @@ mod tests {
             { "name": "cut", "backends": ["netns"] },
             { "name": "few", "own_region": "--nodes 10" },
             { "name": "kill" },
+            { "name": "mixed", "other_release": true },
         ]);
         listed.as_array().unwrap().iter().filter_map(Scenario::read).collect()
     }
@@ -99,16 +105,16 @@ mod tests {
             let chosen = choose(all(), &named, is_short).map_err(|error| error.to_string())?;
             Ok::<_, String>(chosen.into_iter().map(|scenario| scenario.name).collect::<Vec<_>>())
         };
-        assert_eq!(names(&[], false).unwrap(), ["cut", "kill", "april", "few"]);
+        assert_eq!(names(&[], false).unwrap(), ["mixed", "cut", "kill", "april", "few"]);
         assert_eq!(names(&[], true).unwrap(), ["cut", "kill"]);
         assert_eq!(names(&["few", "kill"], true).unwrap(), ["kill", "few"]);
         let unknown = names(&["kill", "melt"], false).unwrap_err();
-        assert_eq!(unknown, "no scenario `melt`; there are april, cut, few, kill");
+        assert_eq!(unknown, "no scenario `melt`; there are april, cut, few, kill, mixed");
     }
 
     #[test]
     fn a_region_of_its_own_is_never_one_of_containers() {
-        let [april, cut, few, _kill]: [Scenario; 4] = all().try_into().unwrap();
+        let [april, cut, few, ..]: [Scenario; 5] = all().try_into().unwrap();
         let runs_on = |scenario: &Scenario| {
             let runs = |backend: &&Backend| scenario.impossible_on(**backend).is_none();
             Backend::ALL.iter().filter(runs).copied().collect::<Vec<_>>()

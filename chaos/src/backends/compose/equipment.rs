@@ -1,4 +1,4 @@
-//! Disks and clocks of containers: folders and files of the host, which `ashlar dev compose` has mounted into them.
+//! Disks, clocks and releases of containers: files of the host, which `ashlar dev compose` has mounted into them.
 //!
 //! A container keeps the file system that was in a folder when it started. So a disk that is mounted anew needs a new
 //! start of its container.
@@ -13,8 +13,10 @@ use serde_json::Value;
 
 use super::{Compose, has};
 use crate::backends::clock::FILE_VARIABLE;
-use crate::backends::{Clock, Disk};
-use crate::faults::DiskFault;
+use crate::backends::release::MARK_VARIABLE;
+use crate::backends::start::Start;
+use crate::backends::{Clock, Disk, Release};
+use crate::faults::{DiskFault, Fault, Injury};
 
 /// Where a container has its disk (`docker/entry.sh`).
 pub const DISK: &str = "/disk";
@@ -33,9 +35,34 @@ impl Compose {
         Ok(())
     }
 
+    pub(super) fn find_clock(&self, process: &str) -> anyhow::Result<Option<Clock>> {
+        Ok(clock_in(&self.look(process)?).filter(|clock| clock.file.exists()))
+    }
+
     pub(super) fn clock(&self, process: &str) -> anyhow::Result<Clock> {
-        let clock = clock_in(&self.look(process)?).filter(|clock| clock.file.exists());
-        clock.with_context(|| format!("{process} has no clock of its own"))
+        self.find_clock(process)?.with_context(|| format!("{process} has no clock of its own"))
+    }
+
+    fn find_release(&self, process: &str) -> anyhow::Result<Option<Release>> {
+        let release = file_in(&self.look(process)?, MARK_VARIABLE).map(|mark| Release { mark });
+        Ok(release.filter(|release| release.program().exists()))
+    }
+
+    pub(super) fn release(&self, process: &str) -> anyhow::Result<Release> {
+        self.find_release(process)?.with_context(|| format!("{process} has no other release"))
+    }
+
+    /// How a process starts with a drift, or else as the other release.
+    pub(super) fn find_start(&self, injury: &Injury) -> anyhow::Result<Option<Start>> {
+        let process = &injury.process;
+        Ok(match injury.fault {
+            Fault::Drift(by) => self.find_clock(process)?.map(|clock| Start::Drift(clock, by)),
+            _ => self.find_release(process)?.map(Start::Release),
+        })
+    }
+
+    pub(super) fn start(&self, injury: &Injury) -> anyhow::Result<Start> {
+        self.find_start(injury)?.context("its container was made without what that takes")
     }
 
     pub(super) fn hurt_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
@@ -94,12 +121,16 @@ fn disk_in(container: &Value) -> Option<Disk> {
     Some(Disk::at(PathBuf::from(mount.get("Source")?.as_str()?)))
 }
 
-/// The clock in the output of `docker inspect`. Its file has the same path on the host.
+/// The clock in the output of `docker inspect`.
 fn clock_in(container: &Value) -> Option<Clock> {
+    file_in(container, FILE_VARIABLE).map(|file| Clock { file })
+}
+
+/// The file that a variable of a container names. It has the same path on the host.
+fn file_in(container: &Value, variable: &str) -> Option<PathBuf> {
     let mut variables = container.pointer("/Config/Env")?.as_array()?.iter();
-    let file =
-        variables.find_map(|line| line.as_str()?.strip_prefix(FILE_VARIABLE)?.strip_prefix('='));
-    file.map(|file| Clock { file: PathBuf::from(file) })
+    let file = variables.find_map(|line| line.as_str()?.strip_prefix(variable)?.strip_prefix('='));
+    file.map(PathBuf::from)
 }
 
 #[cfg(test)]

@@ -1,0 +1,35 @@
+//! Another release of Ashlar for a process, as during an upgrade or on the way back.
+//!
+//! `ashlar dev --other-release` puts the program into a folder. Whoever starts a process looks there for a mark with
+//! its name, and runs that program instead of its own.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use nix::unistd::Pid;
+
+/// The variable that names the mark in a container (`docker/entry.sh`).
+pub const MARK_VARIABLE: &str = "ASHLAR_RELEASE_MARK";
+
+/// Where a process finds another release.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// While this file exists, the process starts as the other release.
+    pub mark: PathBuf,
+}
+
+impl Release {
+    /// The other program.
+    #[must_use]
+    pub fn program(&self) -> PathBuf {
+        self.mark.with_file_name("ashlar")
+    }
+
+    /// Whether a process runs that program. Its path may be another one in a container.
+    pub(super) fn is_run_by(&self, process: Pid) -> bool {
+        let file = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+        let other = file(self.program());
+        other.is_some() && other == file(format!("/proc/{process}/exe").into())
+    }
+}

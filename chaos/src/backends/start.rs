@@ -1,0 +1,82 @@
+//! Faults that a process gets when it starts: another release, a clock that drifts.
+//!
+//! A file tells whoever starts the process. So such a fault begins and ends with an orderly restart, and outlasts a kill.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use anyhow::Context;
+use nix::unistd::Pid;
+
+use super::{Clock, Release, clock};
+
+/// How a process is to start.
+#[derive(Debug)]
+pub(super) enum Start {
+    /// As another release.
+    Release(Release),
+    /// With a clock that is so many percent fast; slow, if that is below 0.
+    Drift(Clock, i8),
+}
+
+impl Start {
+    fn file(&self) -> PathBuf {
+        match self {
+            Self::Release(release) => release.mark.clone(),
+            Self::Drift(clock, _) => clock.drift_file(),
+        }
+    }
+
+    /// Lets the next starts be so.
+    pub(super) fn begin(&self) -> anyhow::Result<()> {
+        let text = match self {
+            Self::Release(_) => String::new(),
+            Self::Drift(_, percent) => format!("{percent}\n"),
+        };
+        clock::replace(&self.file(), &text)
+    }
+
+    /// Whether a process has started so.
+    pub(super) fn is_that_of(&self, process: Pid) -> bool {
+        match self {
+            Self::Release(release) => release.is_run_by(process),
+            Self::Drift(..) => clock::drifts(process),
+        }
+    }
+
+    /// Lets the next starts be as usual. Returns whether the process, if `find` has one, has to start again for that.
+    pub(super) fn end(
+        &self,
+        find: impl FnOnce() -> anyhow::Result<Option<Pid>>,
+    ) -> anyhow::Result<bool> {
+        let file = self.file();
+        // The file goes first: a process that is not found afterwards starts without it.
+        match fs::remove_file(&file) {
+            Ok(()) => Ok(find()?.is_some()),
+            // The run that has deleted it may have been killed just then.
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                Ok(find()?.is_some_and(|process| self.is_that_of(process)))
+            }
+            Err(error) => Err(error).with_context(|| format!("delete {}", file.display())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_still_runs_the_other_release_starts_again_also_if_the_mark_is_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let release = Release { mark: folder.path().join("node-1") };
+        let (start, this) = (Start::Release(release.clone()), || Ok(Some(Pid::this())));
+        assert!(!start.end(this).unwrap(), "there is no fault");
+        start.begin().unwrap();
+        assert!(release.mark.exists() && !start.is_that_of(Pid::this()));
+        assert!(!start.end(|| Ok(None)).unwrap() && !release.mark.exists());
+        std::os::unix::fs::symlink(std::env::current_exe().unwrap(), release.program()).unwrap();
+        assert!(start.end(this).unwrap());
+    }
+}

@@ -1,0 +1,161 @@
+//! Side loads: hard uses of a zone that a scenario wants beside the run's own load, from before its first fault until
+//! the zone is whole again.
+//!
+//! Each has a volume of its own, works in rounds, and judges each round by itself.
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use ashlar_env::dice::SeededDice;
+use ashlar_env::task::{Task, spawn_named};
+use serde::Deserialize;
+use tokio::time::{Instant, timeout_at};
+
+use crate::api::Api;
+use crate::replicas::replicas_equal;
+use crate::run::Run;
+use crate::verdict::{Check, check, seconds};
+use crate::workload::CHUNK_BYTES;
+
+mod batches;
+mod creates;
+mod progress;
+mod takeovers;
+
+use progress::Progress;
+
+/// Time for the last rounds, and to compare the replicas.
+const END_WITHIN: Duration = Duration::from_secs(120);
+
+/// A side load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SideLoad {
+    /// 1,024 writes to one block at a time.
+    OneBlock,
+    /// Writes that overlap each other, and the border of two chunks.
+    Overlaps,
+    /// Trims and writes that overlap each other.
+    Trims,
+    /// One client after the other grows a volume and takes it, often by force.
+    Takeovers,
+    /// Callers that ask without a pause for a volume that has no room.
+    Creates,
+}
+
+impl fmt::Display for SideLoad {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OneBlock => "one-block",
+            Self::Overlaps => "overlaps",
+            Self::Trims => "trims",
+            Self::Takeovers => "takeovers",
+            Self::Creates => "creates",
+        })
+    }
+}
+
+/// The side loads of a run. Each returns its number of rounds, or what went wrong.
+#[derive(Debug, Default)]
+pub(crate) struct SideLoads(Vec<(SideLoad, Progress, Task<anyhow::Result<u64>>)>);
+
+impl SideLoads {
+    /// Creates their volumes, and starts them.
+    pub(crate) async fn start(run: &Run<'_>, api: &mut Api) -> anyhow::Result<Self> {
+        let mut all = Vec::new();
+        for load in &run.scenario.side_loads {
+            let progress = Progress::new();
+            let task = start(*load, run, api, progress.clone()).await?;
+            all.push((*load, progress, task.abort_on_drop()));
+        }
+        Ok(Self(all))
+    }
+
+    /// Ends them. Returns their check, if there were any.
+    pub(crate) async fn end(self, stall_max: Duration) -> Option<Check> {
+        self.0.iter().for_each(|(_, progress, _)| progress.end());
+        let deadline = Instant::now() + END_WITHIN;
+        let (mut found, mut problems) = (Vec::new(), Vec::new());
+        for (load, progress, task) in self.0 {
+            let ended = timeout_at(deadline, task).await;
+            let (wait, waited) = (progress.longest_wait(), seconds(progress.longest_wait()));
+            match ended {
+                Ok(Ok(Ok(0))) => problems.push(format!("{load}: no round has ended")),
+                Ok(Ok(Ok(_))) if wait > stall_max => {
+                    problems.push(format!("{load}: no answer for {waited}"));
+                }
+                Ok(Ok(Ok(rounds))) => found.push(format!("{load}: {rounds} rounds, {waited}")),
+                Ok(Ok(Err(error))) => problems.push(format!("{load}: {error:#}")),
+                Ok(Err(_)) | Err(_) => problems.push(format!("{load}: a round does not end")),
+            }
+        }
+        let promise = format!("side loads get right answers, {} apart at most", seconds(stall_max));
+        let were_any = !found.is_empty() || !problems.is_empty();
+        were_any.then(|| check("side-loads", promise, &problems, found.join("; ")))
+    }
+}
+
+async fn start(
+    load: SideLoad,
+    run: &Run<'_>,
+    api: &mut Api,
+    progress: Progress,
+) -> anyhow::Result<Task<anyhow::Result<u64>>> {
+    const TASK: &str = "chaos-side-load";
+    let (place, name) = (run.place, format!("{}-{load}", run.place.volume));
+    let shape = match load {
+        SideLoad::OneBlock => batches::ONE_BLOCK,
+        SideLoad::Overlaps => batches::OVERLAPS,
+        SideLoad::Trims => batches::TRIMS,
+        SideLoad::Takeovers => {
+            let id = run.create(api, &name, takeovers::FIRST_BYTES).await?;
+            let api = Api::new(place.zone, api.endpoints().to_vec())?;
+            return Ok(spawn_named(TASK, takeovers::run(api, id, progress)));
+        }
+        SideLoad::Creates => {
+            // In case that the zone has room after all.
+            place.faults.record(|undo| undo.volume(&name))?;
+            return Ok(spawn_named(TASK, creates::run(creates::callers(place)?, name, progress)));
+        }
+    };
+    let id = run.create(api, &name, 2 * CHUNK_BYTES).await?;
+    let dice = SeededDice::stream(run.seed, &format!("chaos {load}"));
+    let batches = batches::Batches::attach(api.endpoints(), id, shape, dice).await;
+    let batches = batches.with_context(|| format!("attach the volume {name}"))?;
+    Ok(spawn_named(TASK, batches.run(progress)))
+}
+
+/// Fails unless all replicas of a volume are equal.
+async fn compare(endpoints: &[String], id: &str) -> anyhow::Result<()> {
+    let equal = replicas_equal(endpoints, id).await;
+    ensure!(equal.passed, "{}", equal.found);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_side_load_that_fails_stalls_hangs_or_does_nothing_fails_the_check() {
+        let stall_max = Duration::from_secs(5);
+        let end = |waits: u64, outcome: anyhow::Result<u64>| async move {
+            let progress = Progress::new();
+            let own = progress.clone();
+            let task = spawn_named("test", async move {
+                tokio::time::sleep(Duration::from_secs(waits)).await;
+                own.answered();
+                outcome
+            });
+            let check = SideLoads(vec![(SideLoad::Trims, progress, task)]).end(stall_max).await;
+            check.filter(|check| !check.passed).map(|check| check.found)
+        };
+        assert_eq!(end(4, Ok(3)).await, None);
+        assert_eq!(end(4, Err(anyhow::anyhow!("no"))).await.unwrap(), "trims: no");
+        assert_eq!(end(4, Ok(0)).await.unwrap(), "trims: no round has ended");
+        assert!(end(6, Ok(3)).await.unwrap().contains("no answer for 6"));
+        assert_eq!(end(600, Ok(3)).await.unwrap(), "trims: a round does not end");
+        assert_eq!(SideLoads::default().end(stall_max).await, None);
+    }
+}

@@ -1,0 +1,50 @@
+//! Callers that ask without a pause for a volume that has no room, as those of April 2011 did.
+//!
+//! They ask another zone if there is one, which forwards the calls. Here it is judged only that they go on being
+//! refused for want of room: the other checks of the run show whether fail-overs and other zones suffer.
+
+use ashlar_env::task::spawn_named;
+
+use super::Progress;
+use crate::api::Api;
+use crate::run::Place;
+
+/// Callers, each with connections of its own.
+const CALLERS: usize = 64;
+
+/// The largest volume that there can be.
+const VOLUME_BYTES: u64 = 64 << 40;
+
+/// Callers for the zone of a run.
+pub(super) fn callers(place: &Place<'_>) -> anyhow::Result<Vec<Api>> {
+    let other = place.region.zones().into_iter().find(|zone| zone != place.zone);
+    let endpoints = place.region.endpoints(other.as_deref().unwrap_or(place.zone));
+    (0..CALLERS).map(|_| Api::new(place.zone, endpoints.clone())).collect()
+}
+
+/// One call after the other; returns how many were refused.
+pub(super) async fn run(
+    callers: Vec<Api>,
+    name: String,
+    progress: Progress,
+) -> anyhow::Result<u64> {
+    let start = |api| spawn_named("chaos-caller", call(api, name.clone(), progress.clone()));
+    let tasks: Vec<_> = callers.into_iter().map(|api| start(api).abort_on_drop()).collect();
+    let mut refused = 0;
+    for task in tasks {
+        refused += task.await??;
+    }
+    Ok(refused)
+}
+
+async fn call(mut api: Api, name: String, progress: Progress) -> anyhow::Result<u64> {
+    let mut refused = 0;
+    while !progress.is_ending() {
+        if api.ask_for_too_much(&name, VOLUME_BYTES).await? {
+            refused += 1;
+            progress.answered();
+        }
+    }
+    progress.answered();
+    Ok(refused)
+}

@@ -1,0 +1,50 @@
+//! What a side load and its run know of each other: when it got answers, and that it is to end.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// Shared by the tasks of one side load, and the run.
+#[derive(Clone, Debug)]
+pub(super) struct Progress(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    last_answer: Instant,
+    longest_wait: Duration,
+    is_ending: bool,
+}
+
+impl Progress {
+    pub(super) fn new() -> Self {
+        let state =
+            State { last_answer: Instant::now(), longest_wait: Duration::ZERO, is_ending: false };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The load has got an answer, or waits for none any more.
+    pub(super) fn answered(&self) {
+        let mut state = self.state();
+        state.longest_wait = state.longest_wait.max(state.last_answer.elapsed());
+        state.last_answer = Instant::now();
+    }
+
+    /// The longest time between two answers.
+    pub(super) fn longest_wait(&self) -> Duration {
+        self.state().longest_wait
+    }
+
+    /// The present round is the last.
+    pub(super) fn end(&self) {
+        self.state().is_ending = true;
+    }
+
+    pub(super) fn is_ending(&self) -> bool {
+        self.state().is_ending
+    }
+}

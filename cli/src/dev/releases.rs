@@ -1,0 +1,100 @@
+//! Another release for the processes (`ashlar dev --other-release`), which `ashlar chaos` can let them run.
+//!
+//! At each start all run this one.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+use ashlar_chaos::backends::Release;
+
+use super::layout::Layout;
+use crate::failure::{Failure, Kind};
+
+/// The other release of a process, if there is one.
+pub(super) fn release_of(layout: &Layout, process: &str) -> Option<Release> {
+    Some(place(layout, process)).filter(|release| release.program().exists())
+}
+
+fn place(layout: &Layout, process: &str) -> Release {
+    Release { mark: layout.releases().join(process) }
+}
+
+/// The program that a process is to run now.
+///
+/// # Errors
+/// If this one cannot be found.
+pub(super) fn program(layout: &Layout, process: &str) -> anyhow::Result<PathBuf> {
+    match release_of(layout, process).filter(|release| release.mark.exists()) {
+        Some(release) => Ok(release.program()),
+        None => std::env::current_exe().context("find this binary"),
+    }
+}
+
+/// Keeps a copy of this program as the other release, which no process runs yet. Without one, there is none.
+///
+/// # Errors
+/// If that is no program of Ashlar, or a file cannot be written.
+pub(super) fn prepare(layout: &Layout, other: Option<&Path>) -> Result<(), Failure> {
+    if let Some(other) = other {
+        let what = format!("use {} as the other release", other.display());
+        check(other)
+            .map_err(|error| Failure::new(Kind::Usage, what).because(format!("{error:#}")))?;
+    }
+    let kept = keep(layout, other);
+    kept.map_err(|error| Failure::new(Kind::Error, "keep the other release").because(error))
+}
+
+/// The folder stays, because containers may have it mounted. `other` may be the copy of the last run.
+fn keep(layout: &Layout, other: Option<&Path>) -> io::Result<()> {
+    let (folder, program) = (layout.releases(), place(layout, "any").program());
+    if let Some(other) = other {
+        let draft = program.with_extension("new");
+        fs::create_dir_all(&folder)?;
+        fs::copy(other, &draft)?;
+        fs::rename(draft, &program)?;
+    } else if !folder.exists() {
+        return Ok(());
+    }
+    for entry in fs::read_dir(folder)? {
+        let path = entry?.path();
+        if other.is_none() || path != program {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+fn check(program: &Path) -> anyhow::Result<()> {
+    // A plain name would be looked up in the search path.
+    let said = Command::new(std::path::absolute(program)?).arg("--version").output()?;
+    ensure!(said.stdout.starts_with(b"ashlar "), "its `--version` is not that of `ashlar`");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_no_release_is_refused_and_no_process_begins_as_that_of_the_last_run() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = Layout::new(folder.path());
+        let left = place(&layout, "node-1");
+        fs::create_dir(layout.releases()).unwrap();
+        for file in [&left.mark, &left.program()] {
+            fs::write(file, "").unwrap();
+        }
+        assert_eq!(program(&layout, "node-1").unwrap(), left.program());
+        assert_ne!(program(&layout, "node-2").unwrap(), left.program());
+        for wrong in ["/bin/true", "/nonexistent", "/"] {
+            assert_eq!(prepare(&layout, Some(Path::new(wrong))).unwrap_err().kind(), Kind::Usage);
+        }
+        keep(&layout, Some(&left.program())).unwrap();
+        assert!(left.program().exists() && !left.mark.exists());
+        prepare(&layout, None).unwrap();
+        assert_eq!(release_of(&layout, "node-1"), None);
+    }
+}

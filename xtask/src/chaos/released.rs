@@ -1,0 +1,59 @@
+//! The program of the last release, for scenarios in which processes run it beside today's.
+//!
+//! It is built once, from the history of the repository, in the profile that builds fastest.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, ensure};
+
+/// The last release: `CHANGELOG.md` is about upgrades from it.
+const COMMIT: &str = "69206d0";
+
+/// Builds it, unless it is there; returns where it is. `None` if the repository lacks its history.
+///
+/// # Errors
+/// If the build fails.
+pub(super) fn program() -> anyhow::Result<Option<PathBuf>> {
+    let folder = crate::target_folder().join("released");
+    let (sources, program) = (folder.join(COMMIT), folder.join(format!("ashlar-{COMMIT}")));
+    if program.exists() {
+        return Ok(Some(program));
+    }
+    let git = || {
+        let mut git = Command::new("git");
+        git.current_dir(crate::repository());
+        git
+    };
+    if !git().args(["cat-file", "-e", COMMIT]).output().is_ok_and(|found| found.status.success()) {
+        eprintln!("without --other-release: the history lacks {COMMIT}");
+        return Ok(None);
+    }
+    eprintln!("building the release {COMMIT}, once: some ten minutes");
+    fs::create_dir_all(&sources)?;
+    let archive = sources.join("sources.tar");
+    run(git().args(["archive", COMMIT, "--output"]).arg(&archive))?;
+    run(Command::new("tar").current_dir(&sources).arg("-xf").arg(&archive))?;
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(&sources).args(["build", "--locked", "--target-dir", "target"]);
+    run(cargo.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0"))?;
+    fs::rename(sources.join("target/debug/ashlar"), &program).context("keep the program")?;
+    fs::remove_dir_all(&sources).context("delete its sources")?;
+    Ok(Some(program))
+}
+
+fn run(command: &mut Command) -> anyhow::Result<()> {
+    let status = command.status().with_context(|| format!("run {command:?}"))?;
+    ensure!(status.success(), "{command:?} has failed");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn it_is_the_release_of_the_changelog() {
+        let line = format!("For upgrades from commit {}.", super::COMMIT);
+        assert!(include_str!("../../../CHANGELOG.md").contains(&line));
+    }
+}
