@@ -5,12 +5,14 @@
 
 mod cpu;
 mod fill;
+mod joined;
 mod report;
 mod run;
 mod workload;
 
 pub use cpu::CpuTime;
 pub use fill::fill;
+pub use joined::Joined;
 pub use report::{Latency, Report};
 pub use run::{BenchError, Device, run};
 pub use workload::{Operation, Pattern, Workload};

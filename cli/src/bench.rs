@@ -1,15 +1,16 @@
-//! `ashlar bench`: measures the performance of a volume through the client library.
+//! `ashlar bench`: measures the performance of volumes through the client library.
 //!
-//! Attaches the volume, runs one workload from `bench/`, detaches and prints the results. With a
+//! Attaches them, runs one workload from `bench/`, detaches and prints the results. With a
 //! cluster of `ashlar dev` it includes the CPU time of all processes of the cluster, which is the
-//! full cost of an operation on one host. Writes overwrite the volume's content.
+//! full cost of an operation on one host. Writes overwrite their content.
 
 use std::time::Duration;
 
-use ashlar_bench::{BenchError, CpuTime, Device, Latency, Pattern, Report, Workload};
+use ashlar_bench::{BenchError, CpuTime, Device, Joined, Latency, Pattern, Report, Workload};
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_env::task::spawn_named;
 use bytes::Bytes;
+use futures::{StreamExt, stream};
 use serde::Serialize;
 
 use crate::connect::{self, Zone};
@@ -20,12 +21,15 @@ use crate::{Global, completion, dev, logging, process, size};
 /// Time limit at the end for requests in flight and for the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
 
+/// Detach calls at the same time.
+const DETACHED_AT_ONCE: usize = 32;
+
 /// Options of `ashlar bench`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Volume to measure, by id or name; must not be attached elsewhere.
-    #[arg(add = completion::volumes())]
-    volume: String,
+    /// Volume to measure, by id or name; must not be attached elsewhere. Several share the operations.
+    #[arg(required = true, value_name = "VOLUME", add = completion::volumes())]
+    volumes: Vec<String>,
     /// Access pattern.
     #[arg(long, value_enum, default_value_t = Access::Random)]
     access: Access,
@@ -38,13 +42,13 @@ pub(crate) struct Arguments {
     /// Operations in flight.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
     depth: u32,
-    /// Flush after each write; both count as one operation.
+    /// Flush all volumes after each write; both count as one operation.
     #[arg(long)]
     flush: bool,
     /// Duration in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Use only this much of the volume, from its start (default: all of it).
+    /// Use only this much of each volume, from its start (default: the size of the smallest).
     #[arg(long, value_parser = size::parse)]
     span: Option<u64>,
     /// Seed of the random offsets.
@@ -57,6 +61,16 @@ pub(crate) struct Arguments {
     /// reads of data.
     #[arg(long, requires = "overwrite")]
     fill: bool,
+}
+
+impl Arguments {
+    /// The volumes, for people.
+    fn names(&self) -> String {
+        match self.volumes.as_slice() {
+            [one] => one.clone(),
+            several => format!("{} volumes", several.len()),
+        }
+    }
 }
 
 /// Order of the offsets.
@@ -76,7 +90,7 @@ pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Re
     process::end_on_broken_pipe();
     logging::start("warn");
     if arguments.reads < 100 && !arguments.overwrite {
-        return Err(Failure::new(Kind::Usage, format!("write to {}", arguments.volume))
+        return Err(Failure::new(Kind::Usage, format!("write to {}", arguments.names()))
             .because("it would overwrite the volume's content")
             .try_next("--overwrite to allow that, or --reads 100"));
     }
@@ -86,44 +100,67 @@ pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Re
 }
 
 async fn measure(arguments: &Arguments, zone: &Zone) -> Result<Report, Failure> {
-    let what = || format!("measure {}", arguments.volume);
-    let options =
-        VolumeOptions { client_name: "ashlar bench".to_owned(), ..VolumeOptions::default() };
-    let volume = Volume::attach(zone.endpoints(), &arguments.volume, options)
-        .await
-        .map_err(|error| connect::from_control(&what(), &error))?;
-    let size_bytes = volume.geometry().size_bytes();
+    let what = || format!("measure {}", arguments.names());
+    let block_bytes = u32::try_from(arguments.block)
+        .map_err(|_| Failure::new(Kind::Usage, what()).because("the block is too large"))?;
+    let devices = attach_all(&arguments.volumes, zone).await?;
+    let sizes = devices.iter().map(|device| device.0.geometry().size_bytes());
+    let each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
     let workload = Workload {
         pattern: match arguments.access {
             Access::Random => Pattern::Random,
             Access::Sequential => Pattern::Sequential,
         },
         read_percent: arguments.reads,
-        block_bytes: u32::try_from(arguments.block)
-            .map_err(|_| Failure::new(Kind::Usage, what()).because("the block is too large"))?,
+        block_bytes,
         depth: arguments.depth,
         flush: arguments.flush,
         duration: Duration::from_secs(arguments.seconds),
-        span_bytes: arguments.span.unwrap_or(size_bytes).min(size_bytes),
+        span_bytes: each_bytes.saturating_mul(devices.len() as u64),
         seed: arguments.seed,
     };
     // A task of its own: between its tasks and the future that it was started with, a runtime looks at all sockets,
     // which would be twice more for each operation.
-    let fill = arguments.fill;
-    let load = spawn_named("bench", async move {
-        (run_workload(&OfVolume(&volume), &workload, fill).await, volume)
-    });
-    let (outcome, volume) =
+    let (fill, joined) = (arguments.fill, Joined { devices, each_bytes });
+    let load =
+        spawn_named("bench", async move { (run_workload(&joined, &workload, fill).await, joined) });
+    let (outcome, joined) =
         load.await.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
-    let detached = volume.detach(DETACH_WITHIN).await;
+    let detached = detach_all(joined.devices).await;
     let report = outcome.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
-    detached.map_err(|error| connect::from_control("detach the volume", &error))?;
-    Ok(report)
+    detached.map(|()| report)
+}
+
+/// Attaches all volumes, or none.
+async fn attach_all(names: &[String], zone: &Zone) -> Result<Vec<OfVolume>, Failure> {
+    let mut attached = Vec::new();
+    for name in names {
+        let options =
+            VolumeOptions { client_name: "ashlar bench".to_owned(), ..VolumeOptions::default() };
+        match Volume::attach(zone.endpoints(), name, options).await {
+            Ok(volume) => attached.push(OfVolume(volume)),
+            Err(error) => {
+                if let Err(failure) = detach_all(attached).await {
+                    tracing::warn!("a volume stays attached: {failure:?}");
+                }
+                return Err(connect::from_control(&format!("measure {name}"), &error));
+            }
+        }
+    }
+    Ok(attached)
+}
+
+/// Returns the first failure; the other volumes are detached all the same.
+async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
+    let each = stream::iter(volumes).map(|volume| volume.0.detach(DETACH_WITHIN));
+    let outcomes: Vec<_> = each.buffer_unordered(DETACHED_AT_ONCE).collect().await;
+    let first: Result<(), _> = outcomes.into_iter().collect();
+    first.map_err(|error| connect::from_control("detach the volume", &error))
 }
 
 /// Fills the device first, if wanted, which is not measured.
 async fn run_workload(
-    device: &OfVolume<'_>,
+    device: &Joined<OfVolume>,
     workload: &Workload,
     fill: bool,
 ) -> Result<Report, BenchError> {
@@ -145,9 +182,9 @@ fn measured_processes() -> Vec<u32> {
     processes
 }
 
-struct OfVolume<'a>(&'a Volume);
+struct OfVolume(Volume);
 
-impl Device for OfVolume<'_> {
+impl Device for OfVolume {
     async fn read(&self, offset: u64, length: u32) -> anyhow::Result<Bytes> {
         Ok(self.0.read(offset, length).await?)
     }

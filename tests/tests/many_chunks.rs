@@ -10,6 +10,7 @@
 )]
 
 pub(crate) mod api;
+mod clients;
 mod elections;
 mod idle;
 mod leader;
