@@ -72,7 +72,7 @@ pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Resul
     switched::write(repository, &sources, &all)?;
     println!("compiling {} rules, each with a switch", all.len());
     let began = Instant::now();
-    let checks = all.iter().flat_map(|mutant| mutant.noticed_by).copied().collect();
+    let checks = chosen.iter().flat_map(|(_, mutant)| mutant.noticed_by).copied().collect();
     let built = Built::new(&sources, &work.join("build"), &checks)?;
     println!("compiled in {} s", began.elapsed().as_secs());
     Ok(try_all(&chosen, &built))

@@ -47,6 +47,11 @@ impl Check {
         Self::Tests { folder, file: "" }
     }
 
+    /// Whether it runs tests that are beside the code.
+    fn runs_units(&self) -> bool {
+        matches!(self, Self::Unit { .. } | Self::Tests { file: "", .. })
+    }
+
     /// The programs that cargo builds from `tests`; the others are beside the code.
     fn programs(&self, sources: &Path) -> anyhow::Result<Vec<String>> {
         match self {
@@ -132,7 +137,9 @@ impl Built {
         let binary = [&["build", "--workspace", "--bin", "ashlar"], files.as_slice()].concat();
         let units = ["test", "--workspace", "--no-run", "--lib"];
         let mut built = build(sources, target, &binary)?;
-        built.extend(build(sources, target, &units)?);
+        if checks.iter().any(Check::runs_units) {
+            built.extend(build(sources, target, &units)?);
+        }
         let (mut programs, mut ashlar) = (Vec::new(), None);
         for artifact in built {
             let text = |place: &str| artifact.pointer(place).and_then(Value::as_str);
