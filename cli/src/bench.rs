@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use anyhow::Context;
 use ashlar_bench::{BenchError, CpuTime, Device, Joined, Latency, Pattern, Report, Workload};
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_env::task::spawn_named;
@@ -27,7 +28,7 @@ const DETACHED_AT_ONCE: usize = 32;
 /// Options of `ashlar bench`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Arguments {
-    /// Volume to measure, by id or name; must not be attached elsewhere. Several share the operations.
+    /// Volume to measure, by id or name; must not be attached elsewhere. Several share random operations.
     #[arg(required = true, value_name = "VOLUME", add = completion::volumes())]
     volumes: Vec<String>,
     /// Access pattern.
@@ -94,6 +95,11 @@ pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Re
             .because("it would overwrite the volume's content")
             .try_next("--overwrite to allow that, or --reads 100"));
     }
+    if arguments.volumes.len() > 1 && arguments.access == Access::Sequential {
+        return Err(Failure::new(Kind::Usage, format!("measure {}", arguments.names()))
+            .because("sequential operations would use one volume at a time")
+            .try_next("name one volume, or use --access random"));
+    }
     let zone = Zone::find(global)?;
     let report = connect::runtime()?.block_on(measure(arguments, &zone))?;
     output.show(&ReportView(report))
@@ -105,7 +111,11 @@ async fn measure(arguments: &Arguments, zone: &Zone) -> Result<Report, Failure> 
         .map_err(|_| Failure::new(Kind::Usage, what()).because("the block is too large"))?;
     let devices = attach_all(&arguments.volumes, zone).await?;
     let sizes = devices.iter().map(|device| device.0.geometry().size_bytes());
-    let each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
+    let mut each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
+    if devices.len() > 1 {
+        // Or the blocks of the next volume would not be aligned.
+        each_bytes -= each_bytes.checked_rem(arguments.block).unwrap_or_default();
+    }
     let workload = Workload {
         pattern: match arguments.access {
             Access::Random => Pattern::Random,
@@ -152,10 +162,12 @@ async fn attach_all(names: &[String], zone: &Zone) -> Result<Vec<OfVolume>, Fail
 
 /// Returns the first failure; the other volumes are detached all the same.
 async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
-    let each = stream::iter(volumes).map(|volume| volume.0.detach(DETACH_WITHIN));
-    let outcomes: Vec<_> = each.buffer_unordered(DETACHED_AT_ONCE).collect().await;
-    let first: Result<(), _> = outcomes.into_iter().collect();
-    first.map_err(|error| connect::from_control("detach the volume", &error))
+    let detach = async |volume: OfVolume| {
+        let what = format!("detach {}", volume.0.id());
+        volume.0.detach(DETACH_WITHIN).await.map_err(|error| connect::from_control(&what, &error))
+    };
+    let each = stream::iter(volumes).map(detach).buffer_unordered(DETACHED_AT_ONCE);
+    each.collect::<Vec<_>>().await.into_iter().collect()
 }
 
 /// Fills the device first, if wanted, which is not measured.
@@ -186,15 +198,15 @@ struct OfVolume(Volume);
 
 impl Device for OfVolume {
     async fn read(&self, offset: u64, length: u32) -> anyhow::Result<Bytes> {
-        Ok(self.0.read(offset, length).await?)
+        self.0.read(offset, length).await.with_context(|| self.0.id())
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> anyhow::Result<()> {
-        Ok(self.0.write(offset, data).await?)
+        self.0.write(offset, data).await.with_context(|| self.0.id())
     }
 
     async fn flush(&self) -> anyhow::Result<()> {
-        Ok(self.0.flush().await?)
+        self.0.flush().await.with_context(|| self.0.id())
     }
 }
 
