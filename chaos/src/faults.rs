@@ -86,6 +86,11 @@ impl Faults {
         self.backend.runs(process)
     }
 
+    /// Whether a process has a fault of some kind now.
+    pub(crate) fn has(&self, process: &str, is_meant: impl Fn(Fault) -> bool) -> bool {
+        self.state().open.values().any(|open| open.process == process && is_meant(open.fault))
+    }
+
     /// Injects a fault into a process that runs.
     ///
     /// # Errors

@@ -303,6 +303,7 @@ mod tests {
             ("\"clock-drift\"", "needs it"),
             ("\"clock-drift\"\ndrift = 0", "1 to 50"),
             ("\"clock-drift\"\ndrift = -128", "1 to 50"),
+            ("\"clock-drift\"\ndrift = 10", "3s at least"),
             ("\"kill\"\ndrift = 10", "belongs to `clock-drift`"),
         ] {
             let error = step(wrong).unwrap_err();

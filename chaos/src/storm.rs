@@ -13,7 +13,7 @@ use tokio::time::{sleep, sleep_until};
 
 use crate::api::{Api, Holders};
 use crate::backends::{Process, Region, Role};
-use crate::faults::{Faults, Injected, Injury, blocking};
+use crate::faults::{Fault, Faults, Injected, Injury, blocking};
 use crate::record::Shared;
 use crate::report::Strike;
 use crate::run::Notice;
@@ -69,7 +69,7 @@ struct Open {
     strike: usize,
     is_of_node: bool,
     /// The process, if it has started anew with this fault and has to work with it.
-    restarted: Option<Role>,
+    restarted: Option<Process>,
     injected: Injected,
 }
 
@@ -218,12 +218,9 @@ impl Storm<'_> {
             open.pop_if(is_due)
         {
             sleep_until(until.into()).await;
-            let works = match restarted {
-                // Other faults may keep it, or the control plane, from showing that.
-                Some(role) if open.iter().all(|other| other.restarted.is_some()) => {
-                    self.api.await_part(&role, ANSWER_WITHIN).await
-                }
-                _ => Ok(()),
+            let works = match restarted.filter(|process| self.can_show_its_part(process)) {
+                Some(process) => self.api.await_part(&process.role, ANSWER_WITHIN).await,
+                None => Ok(()),
             };
             let outcome = blocking(move || injected.heal()).await.and(works);
             if is_of_node && !open.iter().any(|fault| fault.is_of_node) {
@@ -237,6 +234,14 @@ impl Storm<'_> {
             }
             (self.notice)(Notice::Event(format!("{at:5.1} s  healed: {}", strike.fault)));
         }
+    }
+
+    /// Whether neither a process nor the control plane has another fault, which may hide that it works.
+    fn can_show_its_part(&self, process: &Process) -> bool {
+        let needed = |one: &&Process| *one == process || matches!(one.role, Role::Member { .. });
+        let hides = |fault| !matches!(fault, Fault::Drift(_) | Fault::OtherRelease);
+        let mut needed = self.region.processes.iter().filter(needed);
+        !needed.any(|one| self.faults.has(&one.name, hides))
     }
 
     /// Injects the fault of a step, which has this position in the file, into a process.
@@ -265,7 +270,7 @@ impl Storm<'_> {
                         self.load.lock().needs_room = true;
                     }
                     let until = Instant::now() + step.lasts;
-                    let restarted = step.fault.restarts_with_it().then(|| target.role.clone());
+                    let restarted = step.fault.restarts_with_it().then(|| target.clone());
                     open.push(Open {
                         until,
                         step: number,
@@ -484,7 +489,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
-        let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"1ms\"\n";
+        let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
         let strikes = strikes(Fake::new(false), steps, 1).await;
         assert!(strikes[0].problem.as_ref().unwrap().contains("takes no part"), "{strikes:?}");
     }

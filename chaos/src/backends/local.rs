@@ -38,6 +38,8 @@ pub struct Supervised {
     pub pid: PathBuf,
     /// While it exists, the process is not started again.
     pub hold: PathBuf,
+    /// While it exists, the end of the process is no crash: it is started again without a pause.
+    pub signalled: PathBuf,
     /// Name of its network namespace, if it has one.
     pub namespace: Option<String>,
     /// Where the cables from there end in the switch, by network.
@@ -104,7 +106,7 @@ impl Backend for Local {
             Fault::Clock(jump) => process.clock()?.set(jump),
             Fault::Drift(_) | Fault::OtherRelease => {
                 process.start(injury.fault)?.begin()?;
-                process.signal(Signal::SIGTERM)
+                process.restart()
             }
         }
     }
@@ -169,7 +171,7 @@ impl Backend for Local {
                 let Ok(start) = process.start(injury.fault) else { return Ok(()) };
                 if start.end(|| Ok(process.pid().ok()))? {
                     // It may have ended by itself meanwhile.
-                    process.signal(Signal::SIGTERM).ok();
+                    process.restart().ok();
                 }
                 Ok(())
             }
@@ -230,6 +232,13 @@ impl Supervised {
     fn end(&self, signal: Signal) -> anyhow::Result<()> {
         self.keep_away()?;
         self.signal(signal)
+    }
+
+    /// Has the supervisor start the process anew.
+    fn restart(&self) -> anyhow::Result<()> {
+        let what = || format!("write {}", self.signalled.display());
+        fs::write(&self.signalled, "").with_context(what)?;
+        self.signal(Signal::SIGTERM)
     }
 
     /// Makes the hold file. It appears with its content: if this run is killed before it has written
@@ -318,7 +327,8 @@ mod tests {
     /// A process with nothing of its own.
     fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> Supervised {
         let (namespace, plugs, disk, clock) = (None, Vec::new(), None, None);
-        Supervised { lock, pid, hold, namespace, plugs, disk, clock, release: None }
+        let signalled = hold.with_extension("signalled");
+        Supervised { lock, pid, hold, signalled, namespace, plugs, disk, clock, release: None }
     }
 
     /// A region whose node 1 has the id of `child`.

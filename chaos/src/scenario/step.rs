@@ -20,6 +20,9 @@ const MBIT_MAX: u32 = 10_000;
 /// Latest that packets arrive, in milliseconds: beyond this a network counts as down anyway.
 const MILLIS_MAX: u32 = 10_000;
 
+/// Shortest fault with which a process starts anew: until then the zone may still show the process before as up.
+const RESTARTED_MIN: Duration = Duration::from_secs(3);
+
 /// Longest stall of a disk: sync(2) waits for it on the whole host.
 const DISK_STALL_MAX: Duration = Duration::from_secs(60);
 
@@ -253,6 +256,9 @@ impl Step {
         }
         if self.fault != Verb::Restart && self.lasts.is_zero() {
             return Err("`for` is missing: how long the fault lasts");
+        }
+        if self.fault.restarts_with_it() && self.lasts < RESTARTED_MIN {
+            return Err("`for` is 3s at least: the process has to start again");
         }
         if !(1..=TIMES_MAX).contains(&self.times) {
             return Err("`times` is at least 1 and at most 3600");

@@ -7,10 +7,10 @@
 //!       data/<process>/ data of each member and node
 //!       disks/<node>.img disk of a node's first store, mounted beside it (`disks.rs`)
 //!       clocks/<process> how far its clock is ahead, if it has one of its own (`clocks.rs`)
-//!       releases/       another release, and marks of the processes that run it (`releases.rs`)
 //!       attach/<volume>/ state of each attach daemon
 //!       log/<process>.log
 //!       run/<process>.pid, run/demo.sock
+//!       run/releases/   another release, and marks of the processes that run it (`releases.rs`)
 //!       hold/<process>  stopped by `dev stop`: not restarted until `dev start`
 //!       mnt/demo        mount point of the demo volume
 //!       chaos.jsonl     faults of a running `ashlar chaos`
@@ -422,7 +422,7 @@ impl Layout {
 
     /// Folder with another release for the processes.
     pub(crate) fn releases(&self) -> PathBuf {
-        self.root.join("releases")
+        self.root.join("run/releases")
     }
 
     /// Images of the processes' own disks, and the folders where they are mounted.

@@ -43,8 +43,8 @@ fn region_of(layout: &Layout, cluster: &Cluster) -> Region {
         let plugs = plugs.collect();
         let (lock, pid, hold) = (layout.root().join("lock"), layout.pid(&name), layout.hold(&name));
         let (disk, clock) = (disk_of(layout, &name), clock_of(layout, &name));
-        let release = release_of(layout, &name);
-        (name, Supervised { lock, pid, hold, namespace, plugs, disk, clock, release })
+        let (release, signalled) = (release_of(layout, &name), layout.signalled(&name));
+        (name, Supervised { lock, pid, hold, signalled, namespace, plugs, disk, clock, release })
     };
     let files: BTreeMap<String, Supervised> = processes.iter().map(files).collect();
     Region {

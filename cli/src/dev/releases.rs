@@ -83,7 +83,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let layout = Layout::new(folder.path());
         let left = place(&layout, "node-1");
-        fs::create_dir(layout.releases()).unwrap();
+        fs::create_dir_all(layout.releases()).unwrap();
         for file in [&left.mark, &left.program()] {
             fs::write(file, "").unwrap();
         }

@@ -116,13 +116,15 @@ fn a_member_whose_snapshot_is_cut_off_and_loses_its_sender_gets_a_whole_one_and_
         (!nft(&["list", "counter", "ip", "test", "lost"]).contains("packets 0 ")).then_some(())
     });
     assert_eq!(snapshots(), before, "the snapshot is too small to be cut");
-    zone.cluster.must(&["dev", "kill", &name(zone.leader())]);
+    let sender = name(zone.leader());
+    // Or its kernel would send the rest.
+    namespaces.link(&sender, "primary", "down");
     nft(&["delete table ip test"]);
     // It is one of two now.
     zone.create("zzz");
     wait::until("a whole snapshot", WITHIN, || (snapshots() > before).then_some(()));
 
-    zone.cluster.must(&[&["dev", "start"][..], &all.each_ref().map(String::as_str)].concat());
+    namespaces.link(&sender, "primary", "up");
     wait::until("the member to lead", WITHIN, || {
         let leader = zone.leader();
         (leader == behind).then_some(()).or_else(|| {
