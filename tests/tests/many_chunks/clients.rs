@@ -34,6 +34,10 @@ fn a_load_goes_through_a_thousand_volumes_at_once() {
         let is_made = |volume: &v1::Volume| volume.state() == v1::VolumeState::Available;
         api.until("all volumes to serve", |status| status.volumes.iter().all(is_made)).await;
     });
+    // Stores take a MiB for each new replica, some time after its first write: not to be measured.
+    for _ in 0..sized(0_u8, 2) {
+        measure(&cluster, most, 32, 0);
+    }
     eprintln!(" VOLUMES  DEPTH  WRITES/S  CPU µs   READS/S  CPU µs");
     let all = [(1, 1), (1, 32), (1, 1_024), (most / 100, 32), (most / 10, 32)];
     let all = all.into_iter().chain([(most, 1), (most, 32), (most, 1_024)]);
