@@ -7,14 +7,14 @@ use crate::run::Device;
 
 /// The first bytes of each device, one device behind the other.
 #[derive(Debug)]
-pub struct Joined<D> {
+pub struct ConcatDevice<D> {
     /// The devices.
     pub devices: Vec<D>,
     /// Bytes of each.
     pub each_bytes: u64,
 }
 
-impl<D> Joined<D> {
+impl<D> ConcatDevice<D> {
     /// The device in which a request begins, the offset there, and how much of the request it has.
     fn first_part(&self, offset: u64, length: usize) -> anyhow::Result<(&D, u64, usize)> {
         let number = usize::try_from(offset.checked_div(self.each_bytes).context("no bytes")?)?;
@@ -25,7 +25,7 @@ impl<D> Joined<D> {
     }
 }
 
-impl<D: Device> Device for Joined<D> {
+impl<D: Device> Device for ConcatDevice<D> {
     async fn read(&self, offset: u64, length: u32) -> anyhow::Result<Bytes> {
         let (length, mut read) = (usize::try_from(length)?, Vec::new());
         while read.len() < length {
@@ -87,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_goes_to_the_devices_that_have_its_bytes() {
         let devices = (0..3).map(|_| Fake(RefCell::new(b"....".to_vec()))).collect();
-        let joined = Joined { devices, each_bytes: 3 };
+        let joined = ConcatDevice { devices, each_bytes: 3 };
         joined.write(2, Bytes::from_static(b"abcde")).await.unwrap();
         let held: Vec<_> = joined.devices.iter().map(|device| device.0.borrow().clone()).collect();
         assert_eq!(held, [b"..a.", b"bcd.", b"e..."]);

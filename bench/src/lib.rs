@@ -1,6 +1,6 @@
 //! Load generator and measurements.
 //!
-//! [`run()`] executes a [`Workload`] on any [`Device`] and returns a [`Report`]; [`fill()`] writes the
+//! [`run()`] executes a [`Workload`] on any [`Device`] and returns a [`BenchReport`]; [`fill()`] writes the
 //! device before. The caller provides the volume, and the processes whose CPU time is measured.
 
 mod cpu;
@@ -12,7 +12,7 @@ mod workload;
 
 pub use cpu::CpuTime;
 pub use fill::fill;
-pub use joined::Joined;
-pub use report::{Latency, Report};
+pub use joined::ConcatDevice;
+pub use report::{BenchReport, Latency};
 pub use run::{BenchError, Device, run};
 pub use workload::{Operation, Pattern, Workload};

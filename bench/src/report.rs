@@ -38,7 +38,7 @@ impl Latency {
 
 /// The result of one measurement.
 #[derive(Debug, Clone, Serialize)]
-pub struct Report {
+pub struct BenchReport {
     /// The workload.
     pub workload: Workload,
     /// Number of completed operations.
@@ -55,7 +55,7 @@ pub struct Report {
     pub cpu_micros_per_operation: Option<f64>,
 }
 
-impl Report {
+impl BenchReport {
     /// Computes the rates.
     pub(crate) fn new(
         workload: &Workload,

@@ -14,7 +14,7 @@ use hdrhistogram::Histogram;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
 
-use crate::report::{Latency, Report};
+use crate::report::{BenchReport, Latency};
 use crate::workload::{Operation, Sequence, Workload};
 
 /// Number of different buffers to write, used in turn.
@@ -51,7 +51,7 @@ impl std::fmt::Display for BenchError {
 impl std::error::Error for BenchError {}
 
 /// State shared by the workers, which all run in one task.
-struct Shared {
+struct WorkerState {
     sequence: Sequence,
     latency: Histogram<u64>,
     buffers: Vec<Bytes>,
@@ -62,8 +62,8 @@ struct Shared {
 ///
 /// # Errors
 /// If the workload is invalid, or an operation fails.
-pub async fn run(device: &impl Device, workload: &Workload) -> Result<Report, BenchError> {
-    let shared = Mutex::new(Shared::new(workload)?);
+pub async fn run(device: &impl Device, workload: &Workload) -> Result<BenchReport, BenchError> {
+    let shared = Mutex::new(WorkerState::new(workload)?);
     let began = Instant::now();
     let mut workers: FuturesUnordered<_> =
         (0..workload.depth).map(|_| work(device, workload, &shared, began)).collect();
@@ -73,10 +73,10 @@ pub async fn run(device: &impl Device, workload: &Workload) -> Result<Report, Be
     drop(workers);
     let elapsed = began.elapsed();
     let latency = shared.into_inner().unwrap_or_else(PoisonError::into_inner).latency;
-    Ok(Report::new(workload, latency.len(), elapsed, Latency::of(&latency)))
+    Ok(BenchReport::new(workload, latency.len(), elapsed, Latency::of(&latency)))
 }
 
-impl Shared {
+impl WorkerState {
     fn new(workload: &Workload) -> Result<Self, BenchError> {
         if workload.block_bytes == 0 || !workload.block_bytes.is_multiple_of(4096) {
             return Err(BenchError::Workload("the block size must be a multiple of 4096 bytes"));
@@ -101,24 +101,24 @@ impl Shared {
 }
 
 fn buffers(workload: &Workload) -> Vec<Bytes> {
-    let mut dice = SmallRng::seed_from_u64(workload.seed);
+    let mut rng = SmallRng::seed_from_u64(workload.seed);
     (0..BUFFERS)
         .map(|_| {
             let mut bytes = vec![0; usize::try_from(workload.block_bytes).unwrap_or(0)];
-            dice.fill_bytes(&mut bytes);
+            rng.fill_bytes(&mut bytes);
             Bytes::from(bytes)
         })
         .collect()
 }
 
-fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
+fn lock(shared: &Mutex<WorkerState>) -> MutexGuard<'_, WorkerState> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 async fn work(
     device: &impl Device,
     workload: &Workload,
-    shared: &Mutex<Shared>,
+    shared: &Mutex<WorkerState>,
     began: Instant,
 ) -> anyhow::Result<()> {
     while began.elapsed() < workload.duration {

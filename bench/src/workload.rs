@@ -50,7 +50,7 @@ pub struct Workload {
 /// The sequence of operations of a workload.
 #[derive(Debug)]
 pub(crate) struct Sequence {
-    dice: SmallRng,
+    rng: SmallRng,
     pattern: Pattern,
     read_percent: u8,
     block_bytes: u64,
@@ -64,7 +64,7 @@ impl Sequence {
         let block_bytes = u64::from(workload.block_bytes);
         let blocks = workload.span_bytes.checked_div(block_bytes)?;
         (blocks > 0).then(|| Self {
-            dice: SmallRng::seed_from_u64(workload.seed),
+            rng: SmallRng::seed_from_u64(workload.seed),
             pattern: workload.pattern,
             read_percent: workload.read_percent,
             block_bytes,
@@ -76,14 +76,14 @@ impl Sequence {
     /// The next operation and its offset in bytes.
     pub(crate) fn draw(&mut self) -> (Operation, u64) {
         let block = match self.pattern {
-            Pattern::Random => self.dice.random_range(0..self.blocks),
+            Pattern::Random => self.rng.random_range(0..self.blocks),
             Pattern::Sequential => {
                 let block = self.next;
                 self.next = (self.next + 1) % self.blocks;
                 block
             }
         };
-        let read = self.dice.random_range(0..100_u8) < self.read_percent;
+        let read = self.rng.random_range(0..100_u8) < self.read_percent;
         let operation = if read { Operation::Read } else { Operation::Write };
         (operation, block * self.block_bytes)
     }

@@ -7,21 +7,21 @@ use anyhow::{Context, anyhow};
 use ashlar_client::VolumeOptions;
 use ashlar_client::control::{ControlPlane, VolumeMap};
 use ashlar_client::volume::client_token;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member, is_broken,
+    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
 };
-use ashlar_proto::reach::Tcp;
+use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
-use crate::backends::Role;
+use crate::backends::ProcessRole;
 
 /// How long one member may take to accept a connection.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ pub(crate) fn client(reader: bool) -> VolumeOptions {
 
 /// Nodes of a chunk, by role.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Holders {
+pub(crate) struct NodesByRole {
     /// The primary.
     pub(crate) primary: u32,
     /// The others with an up-to-date replica.
@@ -54,7 +54,7 @@ pub(crate) struct Holders {
     pub(crate) copies_min: usize,
 }
 
-impl Holders {
+impl NodesByRole {
     /// All nodes with an up-to-date replica.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = u32> {
         std::iter::once(self.primary).chain(self.secondaries.iter().copied())
@@ -63,7 +63,7 @@ impl Holders {
 
 /// The control plane of one zone.
 #[derive(Debug)]
-pub(crate) struct Api {
+pub(crate) struct ZoneApi {
     zone: String,
     endpoints: Vec<String>,
     client: ControlPlaneClient,
@@ -71,17 +71,17 @@ pub(crate) struct Api {
     pub(crate) members: BTreeSet<u64>,
 }
 
-impl Api {
+impl ZoneApi {
     /// The control plane of `zone`, whose members are at `endpoints`. Call within a tokio runtime.
     ///
     /// # Errors
     /// If there is no address, or one is malformed.
     pub(crate) fn new(zone: &str, endpoints: Vec<String>) -> anyhow::Result<Self> {
-        let member = |endpoint: &String| Member::at(endpoint, &Tcp, CONNECT_WITHIN);
-        let members: Result<Vec<Member>, _> = endpoints.iter().map(member).collect();
+        let member = |endpoint: &String| MemberChannel::at(endpoint, &TcpConnector, CONNECT_WITHIN);
+        let members: Result<Vec<MemberChannel>, _> = endpoints.iter().map(member).collect();
         let members = members.context("use an address")?;
         anyhow::ensure!(!members.is_empty(), "no member of zone {zone} has an address");
-        let client = ControlPlaneClient::new(members, || SeededDice::system().next_u64());
+        let client = ControlPlaneClient::new(members, || SeededRng::system().next_u64());
         Ok(Self { zone: zone.to_owned(), endpoints, client, members: BTreeSet::new() })
     }
 
@@ -163,7 +163,11 @@ impl Api {
     ///
     /// # Errors
     /// If the zone does not say so within `within`.
-    pub(crate) async fn await_part(&mut self, role: &Role, within: Duration) -> anyhow::Result<()> {
+    pub(crate) async fn await_part(
+        &mut self,
+        role: &ProcessRole,
+        within: Duration,
+    ) -> anyhow::Result<()> {
         let seen = async {
             while !self.look().await.is_ok_and(|status| has_part(&status, role)) {
                 sleep(ASK_INTERVAL).await;
@@ -317,7 +321,7 @@ impl Api {
     ///
     /// # Errors
     /// If the control plane does not answer.
-    pub(crate) async fn holders(&self, volume: &str) -> anyhow::Result<Vec<Holders>> {
+    pub(crate) async fn holders(&self, volume: &str) -> anyhow::Result<Vec<NodesByRole>> {
         let mut control = ControlPlane::new(&self.endpoints)?;
         Ok(holders_in(&control.map(volume, &[], CALL_WITHIN).await?.map))
     }
@@ -329,7 +333,7 @@ impl Api {
     pub(crate) async fn holders_of_each<'a>(
         &self,
         volumes: Vec<&'a str>,
-    ) -> anyhow::Result<BTreeMap<&'a str, Vec<Holders>>> {
+    ) -> anyhow::Result<BTreeMap<&'a str, Vec<NodesByRole>>> {
         let mut control = ControlPlane::new(&self.endpoints)?;
         let mut all = BTreeMap::new();
         for volume in volumes {
@@ -345,8 +349,8 @@ impl Api {
     }
 }
 
-fn holders_in(map: &VolumeMap) -> Vec<Holders> {
-    let holders = map.configs.iter().map(|chunk| Holders {
+fn holders_in(map: &VolumeMap) -> Vec<NodesByRole> {
+    let holders = map.configs.iter().map(|chunk| NodesByRole {
         primary: chunk.primary.node.0,
         secondaries: chunk.secondaries().map(|replica| replica.node.0).collect(),
         copies_min: usize::from(chunk.copies_min),
@@ -364,12 +368,12 @@ fn takes_part(member: &v1::Member) -> bool {
     (member.leader || member.reachable) && member.forgetful.is_empty()
 }
 
-fn has_part(status: &v1::GetStatusResponse, role: &Role) -> bool {
+fn has_part(status: &v1::GetStatusResponse, role: &ProcessRole) -> bool {
     match role {
-        Role::Node(id) => {
+        ProcessRole::Node(id) => {
             status.nodes.iter().any(|node| node.id == *id && node.state() == v1::NodeState::Up)
         }
-        Role::Member { id, .. } => {
+        ProcessRole::Member { id, .. } => {
             status.members.iter().any(|member| member.id == *id && takes_part(member))
         }
     }

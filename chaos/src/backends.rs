@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::faults::{Injury, Network};
+use crate::faults::{FaultNetwork, ProcessFault};
 
-mod cable;
 mod clock;
 mod command;
 pub mod compose;
@@ -23,16 +22,17 @@ mod namespace;
 mod port;
 pub mod release;
 mod start;
+mod veth;
 
-pub use cable::Interface;
-pub use clock::Clock;
-pub use disk::{Disk, serve_disk};
+pub use clock::ClockControl;
+pub use disk::{FaultyDisk, serve_disk};
 pub use release::Release;
+pub use veth::Interface;
 
 /// Kinds of regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum BackendKind {
     /// The containers of `docker-compose.yml`.
     Compose,
     /// `ashlar dev --netns`: processes with networks of their own.
@@ -41,7 +41,7 @@ pub enum Kind {
     Processes,
 }
 
-impl fmt::Display for Kind {
+impl fmt::Display for BackendKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Compose => "compose",
@@ -53,7 +53,7 @@ impl fmt::Display for Kind {
 
 /// What processes must have for some faults. `ashlar dev` gives them disks, clocks and releases when asked to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Equipment {
+pub enum Capabilities {
     /// A disk for each process.
     Disks,
     /// A wall clock for each process.
@@ -64,12 +64,12 @@ pub enum Equipment {
     Releases,
 }
 
-impl Equipment {
+impl Capabilities {
     /// What a soak may use. Not releases: other scenarios may bar the way back to an earlier one (CHANGELOG.md).
     pub(crate) const OF_SOAKS: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
 }
 
-impl fmt::Display for Equipment {
+impl fmt::Display for Capabilities {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Disks => "disks",
@@ -92,7 +92,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// If it cannot be found out.
-    fn complete(&self, injury: Injury) -> anyhow::Result<Injury> {
+    fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         Ok(injury)
     }
 
@@ -100,30 +100,30 @@ pub trait Backend: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// If the process does not run, or a tool fails.
-    fn inject(&self, injury: &Injury) -> anyhow::Result<()>;
+    fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()>;
 
     /// Whether the fault has taken effect.
     ///
     /// # Errors
     /// If a tool fails.
-    fn has_struck(&self, injury: &Injury) -> anyhow::Result<bool>;
+    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool>;
 
     /// Ends the fault; does nothing if there is none.
     ///
     /// # Errors
     /// If a tool fails.
-    fn heal(&self, injury: &Injury) -> anyhow::Result<()>;
+    fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()>;
 
     /// Checks that a process has this, and that it can be hurt.
     ///
     /// # Errors
     /// What is missing.
-    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()>;
+    fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()>;
 }
 
 /// What a process is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum ProcessRole {
     /// A storage node with its number.
     Node(u32),
     /// A member of the control plane.
@@ -137,31 +137,31 @@ pub enum Role {
 
 /// A process of a region.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct RegionProcess {
     /// Its name, such as `a-node-1`.
     pub name: String,
     /// Its zone.
     pub zone: String,
     /// What it is.
-    pub role: Role,
+    pub role: ProcessRole,
     /// Its networks that can be cut, with its address on each.
-    pub links: Vec<(Network, IpAddr)>,
+    pub links: Vec<(FaultNetwork, IpAddr)>,
 }
 
 /// A region that runs.
 #[derive(Clone, Debug)]
-pub struct Region {
+pub struct RunningRegion {
     /// Its kind.
-    pub kind: Kind,
+    pub kind: BackendKind,
     /// All its processes.
-    pub processes: Vec<Process>,
+    pub processes: Vec<RegionProcess>,
     /// Injects the faults.
     pub backend: Arc<dyn Backend>,
     /// State file of the runs on this region.
     pub undo: PathBuf,
 }
 
-impl Region {
+impl RunningRegion {
     /// Names of the zones, in order.
     #[must_use]
     pub fn zones(&self) -> Vec<String> {
@@ -172,16 +172,16 @@ impl Region {
     }
 
     /// The storage nodes of a zone.
-    pub(crate) fn nodes(&self, zone: &str) -> impl Iterator<Item = &Process> {
+    pub(crate) fn nodes(&self, zone: &str) -> impl Iterator<Item = &RegionProcess> {
         let in_zone = self.processes.iter().filter(move |process| process.zone == zone);
-        in_zone.filter(|process| matches!(process.role, Role::Node(_)))
+        in_zone.filter(|process| matches!(process.role, ProcessRole::Node(_)))
     }
 
     /// Checks that all processes of a zone have this, and that it can be hurt.
     ///
     /// # Errors
     /// What is missing.
-    pub fn check(&self, zone: &str, equipment: Equipment) -> anyhow::Result<()> {
+    pub fn check(&self, zone: &str, equipment: Capabilities) -> anyhow::Result<()> {
         let mut meant = self.processes.iter().filter(|process| process.zone == zone);
         meant.try_for_each(|process| self.backend.check(&process.name, equipment))
     }
@@ -192,7 +192,7 @@ impl Region {
     /// If the backend cannot tell.
     pub fn is_up(&self) -> anyhow::Result<bool> {
         for process in &self.processes {
-            let is_member = matches!(process.role, Role::Member { .. });
+            let is_member = matches!(process.role, ProcessRole::Member { .. });
             if is_member && self.backend.runs(&process.name)? {
                 return Ok(true);
             }
@@ -204,9 +204,9 @@ impl Region {
     #[must_use]
     pub fn endpoints(&self, zone: &str) -> Vec<String> {
         let members = self.processes.iter().filter(|process| process.zone == zone);
-        let endpoint = |process: &Process| match &process.role {
-            Role::Member { endpoint, .. } if !endpoint.is_empty() => Some(endpoint.clone()),
-            Role::Member { .. } | Role::Node(_) => None,
+        let endpoint = |process: &RegionProcess| match &process.role {
+            ProcessRole::Member { endpoint, .. } if !endpoint.is_empty() => Some(endpoint.clone()),
+            ProcessRole::Member { .. } | ProcessRole::Node(_) => None,
         };
         members.filter_map(endpoint).collect()
     }

@@ -4,28 +4,28 @@ use std::sync::Arc;
 
 use anyhow::Context;
 
-use crate::api::Api;
-use crate::backends::Region;
+use crate::api::ZoneApi;
+use crate::backends::RunningRegion;
 use crate::faults::{Faults, blocking};
-use crate::run::RunError;
-use crate::undo::{Leftovers, UndoFile};
+use crate::run::ChaosError;
+use crate::undo::{UndoFile, UndoLog};
 
 /// Heals what a killed run has left, and deletes its volume. Returns what there was.
 ///
 /// # Errors
-/// [`RunError::Busy`] while a run goes on; [`RunError::Left`] if something stays.
-pub async fn clean(region: &Region) -> Result<Leftovers, RunError> {
+/// [`ChaosError::Busy`] while a run goes on; [`ChaosError::Left`] if something stays.
+pub async fn clean(region: &RunningRegion) -> Result<UndoLog, ChaosError> {
     if !region.undo.exists() {
-        return Ok(Leftovers::default());
+        return Ok(UndoLog::default());
     }
-    let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(RunError::Busy) };
+    let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(ChaosError::Busy) };
     let faults = Faults::new(region.backend.clone(), undo, left.faults.clone());
-    undo_all(region, &faults).await.map_err(RunError::Left)?;
+    undo_all(region, &faults).await.map_err(ChaosError::Left)?;
     Ok(left)
 }
 
 /// Heals all faults, deletes the volumes, and then the state file.
-pub(crate) async fn undo_all(region: &Region, faults: &Arc<Faults>) -> anyhow::Result<()> {
+pub(crate) async fn undo_all(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
     let all = faults.clone();
     let healed = blocking(move || all.heal_all()).await;
     // Tried in any case; a fault that stays is the worse news.
@@ -34,7 +34,7 @@ pub(crate) async fn undo_all(region: &Region, faults: &Arc<Faults>) -> anyhow::R
     faults.record(|undo| undo.remove())
 }
 
-async fn delete_volumes(region: &Region, faults: &Arc<Faults>) -> anyhow::Result<()> {
+async fn delete_volumes(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
     let volumes = faults.record(|undo| Ok(undo.volumes().to_vec()))?;
     if volumes.is_empty() {
         return Ok(());
@@ -43,7 +43,7 @@ async fn delete_volumes(region: &Region, faults: &Arc<Faults>) -> anyhow::Result
     // deleted only if every zone answers.
     let zones = region.zones();
     let endpoints = zones.iter().flat_map(|zone| region.endpoints(zone)).collect();
-    let mut api = Api::new("", endpoints)?;
+    let mut api = ZoneApi::new("", endpoints)?;
     for volume in volumes {
         let id = faults.record(|undo| Ok(undo.id_or_name(&volume).to_owned()))?;
         let deleted = api.delete_volume(&id).await;

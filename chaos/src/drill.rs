@@ -12,24 +12,24 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use crate::api::Api;
-use crate::backends::Region;
-use crate::run::{Notice, Options, Place, RunError, begin, run_at};
+use crate::api::ZoneApi;
+use crate::backends::RunningRegion;
+use crate::run::{ChaosError, RunNotice, RunOptions, RunTarget, begin, run_at};
 use crate::scenario::Scenario;
 use crate::verdict::seconds;
 
+mod inventory;
 mod preview;
 mod readers;
 mod report;
 mod rules;
 mod scope;
-mod survey;
 mod watch;
 
+pub use inventory::WatchedVolume;
 pub use preview::{PlannedFault, Preview, preview};
 pub use report::DrillReport;
-pub use rules::Limit;
-pub use survey::WatchedVolume;
+pub use rules::AbortLimit;
 pub use watch::{Abort, HEALED_WITHIN};
 
 use readers::Readers;
@@ -85,12 +85,12 @@ pub enum DrillError {
     },
     /// As for any run.
     #[error(transparent)]
-    Run(#[from] RunError),
+    Run(#[from] ChaosError),
 }
 
 impl From<anyhow::Error> for DrillError {
     fn from(error: anyhow::Error) -> Self {
-        Self::Run(RunError::Other(error))
+        Self::Run(ChaosError::Other(error))
     }
 }
 
@@ -100,21 +100,21 @@ impl From<anyhow::Error> for DrillError {
 /// # Errors
 /// Why there is no result. A drill that was aborted has one.
 pub async fn drill(
-    region: &Region,
+    region: &RunningRegion,
     scenario: &Scenario,
     preview: Preview,
-    notice: &dyn Fn(Notice),
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
 ) -> Result<DrillReport, DrillError> {
     let (began, zone, rules) = (Instant::now(), preview.zone.as_str(), &preview.rules);
-    let mut api = Api::new(zone, region.endpoints(zone))?;
+    let mut api = ZoneApi::new(zone, region.endpoints(zone))?;
     let mut others = others(region, zone)?;
     let (alarm, mut alarms) = mpsc::channel(1);
     let readers = Readers::start(api.endpoints(), &preview.places, rules.stall_max, &alarm);
     let readers = Box::pin(readers).await?;
     let faults = begin(region).await?;
-    let targets = Region { processes: preview.scope.named.clone(), ..region.clone() };
-    let place = Place {
+    let targets = RunningRegion { processes: preview.scope.named.clone(), ..region.clone() };
+    let place = RunTarget {
         region,
         targets: &targets,
         is_drill: true,
@@ -123,17 +123,17 @@ pub async fn drill(
         faults: &faults,
     };
     let log = RefCell::new(Vec::new());
-    let tell = |what: Notice| {
+    let tell = |what: RunNotice| {
         match &what {
-            Notice::Event(line) => log.borrow_mut().push(line.clone()),
+            RunNotice::Event(line) => log.borrow_mut().push(line.clone()),
             // The named volumes are on the same nodes: their writes wait as well.
-            Notice::Load(load) if load.longest > rules.stall_max => {
+            RunNotice::Load(load) if load.longest > rules.stall_max => {
                 let waited = seconds(load.longest);
                 let found = format!("a request to the drill's volume has waited for {waited}");
                 // If another alarm is there already, that one ends the drill.
-                alarm.try_send(PassedLimit::new(Limit::Stall, found)).ok();
+                alarm.try_send(PassedLimit::new(AbortLimit::Stall, found)).ok();
             }
-            Notice::Load(_) | Notice::Round { .. } => {}
+            RunNotice::Load(_) | RunNotice::Round { .. } => {}
         }
         notice(what);
     };
@@ -148,9 +148,9 @@ pub async fn drill(
         let abort = aborted.insert(abort);
         // Before anything is said: a terminal may stand still.
         watch::heal(&faults, began, abort).await;
-        tell(Notice::Event(abort.to_string()));
+        tell(RunNotice::Event(abort.to_string()));
     };
-    let options = Options { stall_max: Some(rules.stall_max), ..Options::default() };
+    let options = RunOptions { stall_max: Some(rules.stall_max), ..RunOptions::default() };
     let outcome = Box::pin(run_at(&place, scenario, &options, &tell, guard)).await;
     let seconds = began.elapsed().as_secs_f64();
     let verdict = concluded(outcome, &mut aborted, seconds)?;
@@ -160,17 +160,17 @@ pub async fn drill(
 }
 
 /// The control planes of the other zones.
-fn others(region: &Region, zone: &str) -> anyhow::Result<Vec<(String, Api)>> {
+fn others(region: &RunningRegion, zone: &str) -> anyhow::Result<Vec<(String, ZoneApi)>> {
     let others = region.zones().into_iter().filter(|other| other != zone);
     let api = |other: String| {
-        let api = Api::new(&other, region.endpoints(&other))?;
+        let api = ZoneApi::new(&other, region.endpoints(&other))?;
         Ok((other, api))
     };
     others.map(api).collect()
 }
 
 /// Calls each of the other zones.
-async fn call_each(others: &mut [(String, Api)]) -> anyhow::Result<()> {
+async fn call_each(others: &mut [(String, ZoneApi)]) -> anyhow::Result<()> {
     for (zone, api) in others {
         let answer = api.status(OTHER_ANSWERS_WITHIN).await;
         answer.map_err(|error| error.context(format!("zone {zone} does not answer")))?;

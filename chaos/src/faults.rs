@@ -13,11 +13,11 @@ use anyhow::{Context, bail, ensure};
 use crate::backends::Backend;
 use crate::undo::UndoFile;
 
-mod injury;
 mod jump;
+mod kinds;
 
-pub use injury::{DiskFault, Fault, Injury, Network, Packets, Resource, Way};
-pub use jump::Jump;
+pub use jump::ClockJump;
+pub use kinds::{Direction, DiskFault, Fault, FaultNetwork, Packets, ProcessFault, Resource};
 
 /// Time for a fault to take effect: an orderly stop in a container may take 20 s.
 const STRIKES_WITHIN: Duration = Duration::from_secs(30);
@@ -39,14 +39,14 @@ pub(crate) async fn blocking<T: Send + 'static>(
 #[derive(Debug)]
 pub struct Faults {
     backend: Arc<dyn Backend>,
-    state: Mutex<State>,
+    state: Mutex<FaultsState>,
 }
 
 #[derive(Debug)]
-struct State {
+struct FaultsState {
     undo: UndoFile,
     /// Injected and not healed.
-    open: BTreeMap<u64, Injury>,
+    open: BTreeMap<u64, ProcessFault>,
     /// The run ends: nothing is injected any more.
     closed: bool,
 }
@@ -57,13 +57,13 @@ impl Faults {
     pub fn new(
         backend: Arc<dyn Backend>,
         undo: UndoFile,
-        left: BTreeMap<u64, Injury>,
+        left: BTreeMap<u64, ProcessFault>,
     ) -> Arc<Self> {
-        let state = Mutex::new(State { undo, open: left, closed: false });
+        let state = Mutex::new(FaultsState { undo, open: left, closed: false });
         Arc::new(Self { backend, state })
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FaultsState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ impl Faults {
     /// # Errors
     /// If the process does not run or has this fault, or if the fault fails; whatever was done of it
     /// is healed then.
-    pub fn inject(self: &Arc<Self>, injury: Injury) -> anyhow::Result<Injected> {
+    pub fn inject(self: &Arc<Self>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
         // Locked all the time, so that `heal_all` waits for it.
         let mut state = self.state();
         if state.closed {
@@ -113,14 +113,14 @@ impl Faults {
         state.open.insert(id, injury.clone());
         let outcome = self.backend.inject(&injury);
         drop(state);
-        let injected = Injected { faults: self.clone(), id, injury };
+        let injected = FaultGuard { faults: self.clone(), id, injury };
         // If it failed, the guard heals.
         outcome.with_context(|| injected.injury.to_string())?;
         Ok(injected)
     }
 
     /// Whether a fault has taken effect.
-    fn has_struck(&self, id: u64, injury: &Injury) -> anyhow::Result<bool> {
+    fn has_struck(&self, id: u64, injury: &ProcessFault) -> anyhow::Result<bool> {
         // Locked all the time: to look may hurt, too. A disk that has room again is filled again.
         let state = self.state();
         ensure!(state.open.contains_key(&id), "`{injury}` has ended");
@@ -164,13 +164,13 @@ impl Drop for Faults {
 
 /// An injected fault; heals when it is dropped.
 #[derive(Debug)]
-pub struct Injected {
+pub struct FaultGuard {
     faults: Arc<Faults>,
     id: u64,
-    injury: Injury,
+    injury: ProcessFault,
 }
 
-impl Injected {
+impl FaultGuard {
     /// Waits until the fault has taken effect: the process is gone or suspended, has no network, its
     /// network has lost a packet or let one wait, or its disk does not take a write.
     ///
@@ -196,7 +196,7 @@ impl Injected {
     }
 }
 
-impl Drop for Injected {
+impl Drop for FaultGuard {
     fn drop(&mut self) {
         if let Err(error) = self.faults.heal(self.id) {
             tracing::warn!("{error:#}; trying again at the end");
@@ -207,25 +207,25 @@ impl Drop for Injected {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::fake::Fake;
+    use crate::backends::fake::FakeBackend;
     use crate::undo::tests::open_again;
 
-    fn kill(process: &str) -> Injury {
-        Injury { process: process.to_owned(), fault: Fault::Kill }
+    fn kill(process: &str) -> ProcessFault {
+        ProcessFault { process: process.to_owned(), fault: Fault::Kill }
     }
 
     #[test]
     fn a_process_has_each_fault_once_and_the_first_one_lasts() {
         let folder = tempfile::tempdir().unwrap();
         let (undo, _) = UndoFile::open(&folder.path().join("undo")).unwrap().unwrap();
-        let fake = Arc::new(Fake::new(false));
+        let fake = Arc::new(FakeBackend::new(false));
         let faults = Faults::new(fake.clone(), undo, BTreeMap::new());
         let first = faults.inject(kill("node-1")).unwrap();
-        let again = Injury { fault: Fault::Stop, ..kill("node-1") };
+        let again = ProcessFault { fault: Fault::Stop, ..kill("node-1") };
         let error = faults.inject(again.clone()).unwrap_err();
         assert_eq!(error.to_string(), "it has this fault already");
         assert!(!fake.is_whole(), "the first one has ended");
-        let other = Injury { fault: Fault::Pause, ..kill("node-1") };
+        let other = ProcessFault { fault: Fault::Pause, ..kill("node-1") };
         assert_eq!(faults.inject(other).unwrap_err().to_string(), "it was not running");
         first.heal().unwrap();
         faults.inject(again).unwrap().heal().unwrap();
@@ -236,7 +236,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("undo");
         for refuses in [false, true] {
-            let fake = Arc::new(Fake::new(refuses));
+            let fake = Arc::new(FakeBackend::new(refuses));
             let whole = || fake.is_whole();
             let (undo, _) = open_again(&path);
             let faults = Faults::new(fake.clone(), undo, BTreeMap::new());

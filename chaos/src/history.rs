@@ -11,7 +11,7 @@ use std::time::Instant;
 
 /// A completed request.
 #[derive(Debug, Clone, Copy)]
-pub struct Event {
+pub struct HistoryEvent {
     /// The block.
     pub block: u64,
     /// Version written or returned.
@@ -26,7 +26,7 @@ pub struct Event {
 
 /// A read that violates linearizability.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Violation {
+pub struct LinearizabilityViolation {
     /// The block.
     pub block: u64,
     /// The version that it returned.
@@ -39,15 +39,15 @@ pub struct Violation {
 
 /// Checks completed requests; returns every read that violates linearizability.
 #[must_use]
-pub fn judge(events: &[Event]) -> Vec<Violation> {
-    let mut by_block: BTreeMap<u64, Vec<Event>> = BTreeMap::new();
+pub fn judge(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
+    let mut by_block: BTreeMap<u64, Vec<HistoryEvent>> = BTreeMap::new();
     for event in events {
         by_block.entry(event.block).or_default().push(*event);
     }
     by_block.into_values().flat_map(|events| judge_block(&events)).collect()
 }
 
-fn judge_block(events: &[Event]) -> Vec<Violation> {
+fn judge_block(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
     // For each moment, the highest version completed by then, and the highest one begun by then.
     let settled = running_maximum(events.iter().map(|event| (event.ended, event.version)));
     let begun = running_maximum(events.iter().filter(|e| e.write).map(|e| (e.began, e.version)));
@@ -57,7 +57,7 @@ fn judge_block(events: &[Event]) -> Vec<Violation> {
         let ceiling = highest_before(&begun, read.ended);
         if read.version < floor || read.version > ceiling {
             let (block, returned) = (read.block, read.version);
-            violations.push(Violation { block, returned, floor, ceiling });
+            violations.push(LinearizabilityViolation { block, returned, floor, ceiling });
         }
     }
     violations
@@ -90,9 +90,9 @@ mod tests {
     fn verdict(requests: &[(bool, u64, u64, u64)]) -> usize {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);
-        let events: Vec<Event> = requests
+        let events: Vec<HistoryEvent> = requests
             .iter()
-            .map(|(write, version, began, ended)| Event {
+            .map(|(write, version, began, ended)| HistoryEvent {
                 block: 7,
                 version: *version,
                 write: *write,

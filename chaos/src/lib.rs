@@ -36,14 +36,16 @@ mod verdict;
 mod workload;
 
 pub use clean::clean;
-pub use outage::{Compared, Moment, NeighbourReport, NodeWork, OutageReport, Stuck};
-pub use plan::{Plan, new_seed};
-pub use record::Load;
+pub use outage::{
+    AprilMilestone, NeighbourReport, NodeWork, OutageReport, P99Comparison, StuckSample,
+};
+pub use plan::{RunPlan, new_seed};
+pub use record::LoadStatus;
 pub use replay::{
-    Before, CheckBefore, ReplayError, ReplayReport, Replayed, Rerun, read_report, replay,
+    CheckBefore, EarlierRun, ReplayError, ReplayReport, ReplayResult, Rerun, read_report, replay,
 };
 pub use replicas::replicas_equal;
 pub use rounds::Round;
-pub use run::{Notice, Options, RunError, run};
+pub use run::{ChaosError, RunNotice, RunOptions, run};
 pub use soak::{SoakReport, soak};
-pub use verdict::Check;
+pub use verdict::CheckResult;

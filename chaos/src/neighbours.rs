@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ashlar_env::task::{Task, spawn_named};
 use tokio::time::sleep;
 
-use crate::api::Api;
+use crate::api::ZoneApi;
 
 /// Pause between two calls to a zone.
 const PACE: Duration = Duration::from_millis(250);
@@ -16,14 +16,14 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// What the calls to the other zones have shown.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Calls {
+pub(crate) struct NeighbourCalls {
     /// How long each took that was answered.
     pub(crate) took: Vec<Duration>,
     /// The others, with zone and reason.
     pub(crate) errors: Vec<String>,
 }
 
-impl Calls {
+impl NeighbourCalls {
     /// The time within which 99 of 100 calls were answered.
     pub(crate) fn p99(&self) -> Duration {
         let mut took = self.took.clone();
@@ -36,14 +36,14 @@ impl Calls {
 /// Running callers, one for each other zone.
 #[derive(Debug)]
 pub(crate) struct Neighbours {
-    calls: Arc<Mutex<Calls>>,
+    calls: Arc<Mutex<NeighbourCalls>>,
     _tasks: Vec<Task<()>>,
 }
 
 impl Neighbours {
     /// Starts to call these zones. One that cannot be called is an error among the calls.
-    pub(crate) fn watch(zones: Vec<(String, anyhow::Result<Api>)>) -> Self {
-        let calls = Arc::new(Mutex::new(Calls::default()));
+    pub(crate) fn watch(zones: Vec<(String, anyhow::Result<ZoneApi>)>) -> Self {
+        let calls = Arc::new(Mutex::new(NeighbourCalls::default()));
         let mut tasks = Vec::new();
         for (zone, api) in zones {
             match api {
@@ -61,12 +61,12 @@ impl Neighbours {
     }
 
     /// What they have seen so far.
-    pub(crate) fn calls(&self) -> Calls {
+    pub(crate) fn calls(&self) -> NeighbourCalls {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-async fn ask(zone: String, mut api: Api, calls: Arc<Mutex<Calls>>) {
+async fn ask(zone: String, mut api: ZoneApi, calls: Arc<Mutex<NeighbourCalls>>) {
     loop {
         let began = Instant::now();
         let outcome = api.status(ANSWER_WITHIN).await;
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn a_zone_without_an_address_is_an_error_of_its_own() {
-        let nowhere = Api::new("b", Vec::new());
+        let nowhere = ZoneApi::new("b", Vec::new());
         let calls = Neighbours::watch(vec![("b".to_owned(), nowhere)]).calls();
         assert!(calls.errors[0].contains("no member of zone b has an address"), "{calls:?}");
     }
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn the_slowest_hundredth_is_left_out() {
         let took = (1..=200).rev().map(Duration::from_millis).collect();
-        assert_eq!(Calls { took, errors: Vec::new() }.p99(), Duration::from_millis(198));
-        assert_eq!(Calls::default().p99(), Duration::ZERO);
+        assert_eq!(NeighbourCalls { took, errors: Vec::new() }.p99(), Duration::from_millis(198));
+        assert_eq!(NeighbourCalls::default().p99(), Duration::ZERO);
     }
 }

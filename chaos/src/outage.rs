@@ -1,7 +1,7 @@
 //! A run on a full zone that loses many nodes at once, with another zone beside it.
 //!
 //! Before the faults, volumes take most of the zone (`fill.rs`), and some of them are in use (`load.rs`), as are some in
-//! the other zone (`beside.rs`). Somebody looks at the zone all the time (`looks.rs`). The steps are carried out as in
+//! the other zone (`neighbour.rs`). Somebody looks at the zone all the time (`poller.rs`). The steps are carried out as in
 //! every run. The verdict has the usual checks, and one for each limit of the scenario (`verdict.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,38 +9,38 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep_until;
 
-use crate::api::Api;
-use crate::backends::Role;
+use crate::api::ZoneApi;
+use crate::backends::ProcessRole;
 use crate::record::is_in_doubt;
 use crate::replicas::{not_compared, replicas_equal};
-use crate::report::{Report, Strike};
-use crate::run::{END_WITHIN, Run, RunError, report_load, unfit};
-use crate::scenario::{Outage, Step, Target, Verb};
+use crate::report::{Injection, RunReport};
+use crate::run::{ChaosError, END_WITHIN, ScenarioRun, report_load, unfit};
+use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Outage};
 use crate::storm::some_nodes;
-use crate::verdict::{Check, Evidence, check, seconds};
+use crate::verdict::{CheckResult, RunEvidence, check, seconds};
 
 mod april;
-mod at_once;
-mod beside;
-mod compared;
+mod concurrent;
 mod copies;
 mod fill;
+mod latency;
 mod load;
-pub(crate) mod looks;
+mod neighbour;
+pub(crate) mod poller;
 mod report;
 mod verdict;
 
-pub use april::Moment;
-pub use compared::Compared;
-pub use report::{NeighbourReport, NodeWork, OutageReport, Stuck};
+pub use april::AprilMilestone;
+pub use latency::P99Comparison;
+pub use report::{NeighbourReport, NodeWork, OutageReport, StuckSample};
 
-use at_once::at_once;
-use beside::Neighbour;
-use copies::{Content, Copies, FULL, written};
-use fill::{CHUNK_BYTES, CHUNKS_IN_USE, Idle, Wanted};
-use load::{Load, Outcome, volume_of_block};
-use looks::{Looks, Seen};
-use verdict::Facts;
+use concurrent::at_once;
+use copies::{ChunkContent, CopyCounts, FULL, written};
+use fill::{CHUNK_BYTES, CHUNKS_IN_USE, IdleVolume, VolumeSpec};
+use load::{LoadOutcome, OutageLoad, volume_of_block};
+use neighbour::Neighbour;
+use poller::{ZonePoller, ZoneSample};
+use verdict::OutageEvidence;
 
 /// Volumes in use in the struck zone: enough for every node to have a copy of some.
 const IN_USE: u64 = 12;
@@ -63,7 +63,7 @@ struct Volumes {
     /// Ids of those in use.
     in_use: Vec<String>,
     /// The others of the zone.
-    idle: Vec<Idle>,
+    idle: Vec<IdleVolume>,
     /// Ids of those in use in the other zone.
     beside: Vec<String>,
 }
@@ -76,8 +76,8 @@ impl Volumes {
     }
 
     /// Bytes that their copies lack, when so much was written into the chunks in use.
-    fn lacking_bytes(&self, placed: &[Copies], written: &BTreeMap<u64, Content>) -> u64 {
-        let of_volume = |(volume, copies): (usize, &Copies)| {
+    fn lacking_bytes(&self, placed: &[CopyCounts], written: &BTreeMap<u64, ChunkContent>) -> u64 {
+        let of_volume = |(volume, copies): (usize, &CopyCounts)| {
             copies.lacking_bytes(|chunk| {
                 let task = volume as u64 * CHUNKS_IN_USE + chunk as u64;
                 let is_idle = volume >= self.in_use.len();
@@ -90,16 +90,16 @@ impl Volumes {
 
 /// Everything that there is before the first fault.
 #[derive(Debug)]
-struct Scene {
+struct OutageSetup {
     /// Addresses of the zone's control plane.
     endpoints: Vec<String>,
     /// Numbers of its members that take part.
     members: BTreeSet<u64>,
     volumes: Volumes,
     /// The volumes of the zone, in the order of their ids above.
-    placed: Vec<Copies>,
+    placed: Vec<CopyCounts>,
     promised_percent: f64,
-    load: Load,
+    load: OutageLoad,
     /// When the load began.
     began: Instant,
     neighbour: Option<Neighbour>,
@@ -107,23 +107,23 @@ struct Scene {
 
 /// What happened then.
 #[derive(Debug)]
-struct Course {
+struct OutageTimeline {
     lasted: Duration,
-    strikes: Vec<Strike>,
+    strikes: Vec<Injection>,
     whole_after: Option<Duration>,
-    seen: Vec<Seen>,
+    seen: Vec<ZoneSample>,
 }
 
-impl Run<'_> {
+impl ScenarioRun<'_> {
     /// The whole run, up to its verdict.
-    pub(crate) async fn outage(&self, limits: &Outage) -> Result<Report, RunError> {
+    pub(crate) async fn outage(&self, limits: &Outage) -> Result<RunReport, ChaosError> {
         let scene = Box::pin(self.set_up(limits)).await?;
         let course = Box::pin(self.strike(limits, &scene)).await?;
         Box::pin(self.conclude(limits, scene, course)).await
     }
 
     /// Fills the zone, and begins to use some volumes.
-    async fn set_up(&self, limits: &Outage) -> Result<Scene, RunError> {
+    async fn set_up(&self, limits: &Outage) -> Result<OutageSetup, ChaosError> {
         let mut api = self.whole_zone().await?;
         let (region, zone) = (self.place.region, self.place.zone);
         let other = region.zones().into_iter().find(|other| limits.neighbour && other != zone);
@@ -135,7 +135,7 @@ impl Run<'_> {
         let placed = self.placed(&api, &volumes).await?;
         self.say("attaching the volumes in use");
         let endpoints = api.endpoints().to_vec();
-        let load = Box::pin(Load::start(&endpoints, &volumes.in_use, PACE)).await?;
+        let load = Box::pin(OutageLoad::start(&endpoints, &volumes.in_use, PACE)).await?;
         let began = Instant::now();
         let neighbour = match other {
             Some(other) => {
@@ -145,24 +145,33 @@ impl Run<'_> {
             None => None,
         };
         let members = api.members;
-        Ok(Scene { endpoints, members, volumes, placed, promised_percent, load, began, neighbour })
+        Ok(OutageSetup {
+            endpoints,
+            members,
+            volumes,
+            placed,
+            promised_percent,
+            load,
+            began,
+            neighbour,
+        })
     }
 
     /// Creates all volumes, and writes those that nobody will use.
     async fn fill(
         &self,
-        api: &mut Api,
+        api: &mut ZoneApi,
         limits: &Outage,
         other: Option<&str>,
-    ) -> Result<Volumes, RunError> {
+    ) -> Result<Volumes, ChaosError> {
         let status = api.status(ANSWER_WITHIN).await?;
         let missing = fill::missing(&status, limits.promised_percent, IN_USE);
         let missing = missing.map_err(|why| unfit(self.scenario, why))?;
         let planned = api.plan_volume(CHUNK_BYTES, CHUNK_BYTES, ANSWER_WITHIN).await;
         planned.map_err(|error| unfit(self.scenario, format!("{error:#}")))?;
         let (region, faults) = (self.place.region, self.place.faults);
-        let wanted = |zone: &str, what: &str, count: u64, chunks: u64| -> Vec<Wanted> {
-            let one = |number| Wanted {
+        let wanted = |zone: &str, what: &str, count: u64, chunks: u64| -> Vec<VolumeSpec> {
+            let one = |number| VolumeSpec {
                 name: format!("{}-{what}-{number}", self.place.volume),
                 zone: zone.to_owned(),
                 endpoints: region.endpoints(zone),
@@ -183,21 +192,22 @@ impl Run<'_> {
         drop(creating);
         let idle = (1..).zip(idle.into_iter().flatten());
         let endpoints = api.endpoints();
-        let idle = idle.map(|(version, id)| Idle { id, endpoints: endpoints.to_vec(), version });
-        let idle: Vec<Idle> = idle.collect();
+        let idle =
+            idle.map(|(version, id)| IdleVolume { id, endpoints: endpoints.to_vec(), version });
+        let idle: Vec<IdleVolume> = idle.collect();
         self.say("writing the volumes that nobody uses");
         fill::write_all(&idle).await?;
         Ok(Volumes { in_use, idle, beside })
     }
 
     /// Where the copies of all volumes are.
-    async fn placed(&self, api: &Api, volumes: &Volumes) -> anyhow::Result<Vec<Copies>> {
+    async fn placed(&self, api: &ZoneApi, volumes: &Volumes) -> anyhow::Result<Vec<CopyCounts>> {
         let struck: BTreeSet<u32> = self.struck().into_keys().collect();
         let ids = volumes.ids();
         let holders = api.holders_of_each(ids.clone()).await?;
         let copies = |id: &str| {
             let chunks = holders.get(id).map(Vec::as_slice).unwrap_or_default();
-            Copies::new(id, chunks, &struck)
+            CopyCounts::new(id, chunks, &struck)
         };
         Ok(ids.into_iter().map(copies).collect())
     }
@@ -205,27 +215,33 @@ impl Run<'_> {
     /// Numbers and names of the nodes that the steps strike.
     fn struck(&self) -> BTreeMap<u32, String> {
         let (region, zone) = (self.place.region, self.place.zone);
-        let of_step = |step: &Step| match step.of {
-            Target::SomeNodes(part) => some_nodes(region, zone, part, self.seed),
-            Target::Node(number) => {
-                region.nodes(zone).filter(|node| node.role == Role::Node(number)).cloned().collect()
-            }
+        let of_step = |step: &FaultStep| match step.of {
+            FaultTarget::SomeNodes(part) => some_nodes(region, zone, part, self.seed),
+            FaultTarget::Node(number) => region
+                .nodes(zone)
+                .filter(|node| node.role == ProcessRole::Node(number))
+                .cloned()
+                .collect(),
             _ => region.nodes(zone).cloned().collect(),
         };
         let struck = self.scenario.steps.iter().flat_map(of_step);
         let named = struck.filter_map(|process| match process.role {
-            Role::Node(id) => Some((id, process.name)),
-            Role::Member { .. } => None,
+            ProcessRole::Node(id) => Some((id, process.name)),
+            ProcessRole::Member { .. } => None,
         });
         named.collect()
     }
 
     /// Carries out the steps, and watches until the zone has had its time to settle.
-    async fn strike(&self, limits: &Outage, scene: &Scene) -> Result<Course, RunError> {
+    async fn strike(
+        &self,
+        limits: &Outage,
+        scene: &OutageSetup,
+    ) -> Result<OutageTimeline, ChaosError> {
         let began = scene.began;
-        let api = || Api::new(self.place.zone, scene.endpoints.clone());
+        let api = || ZoneApi::new(self.place.zone, scene.endpoints.clone());
         let (load, in_use) = (scene.load.shared(), &scene.volumes.in_use);
-        let looks = Looks::start(api()?, load.clone(), in_use.clone());
+        let looks = ZonePoller::start(api()?, load.clone(), in_use.clone());
         let first = in_use.first().cloned().unwrap_or_default();
         let mut storm = self.storm(api()?, load.clone(), first, began);
         storm.api.members.clone_from(&scene.members);
@@ -244,18 +260,25 @@ impl Run<'_> {
             never = report_load(load, self.notice) => match never {},
         };
         let strikes = std::mem::take(&mut storm.strikes);
-        Ok(Course { lasted: began.elapsed(), strikes, whole_after, seen: looks.seen() })
+        Ok(OutageTimeline { lasted: began.elapsed(), strikes, whole_after, seen: looks.seen() })
     }
 
     /// Reads and compares everything, and judges.
     async fn conclude(
         &self,
         limits: &Outage,
-        scene: Scene,
-        course: Course,
-    ) -> Result<Report, RunError> {
-        let Scene {
-            endpoints, volumes, placed, promised_percent, mut load, began, neighbour, ..
+        scene: OutageSetup,
+        course: OutageTimeline,
+    ) -> Result<RunReport, ChaosError> {
+        let OutageSetup {
+            endpoints,
+            volumes,
+            placed,
+            promised_percent,
+            mut load,
+            began,
+            neighbour,
+            ..
         } = scene;
         let (struck, healed) = span_of(&course.strikes, began);
         self.say("reading every block");
@@ -276,7 +299,7 @@ impl Run<'_> {
             not_compared("copies are still missing")
         };
         let written = written(&outcome.events, struck, healed);
-        let facts = Facts {
+        let facts = OutageEvidence {
             limits: limits.clone(),
             began,
             struck,
@@ -291,18 +314,18 @@ impl Run<'_> {
             neighbour,
         };
         let (stall, stall_without_copy) = stalls(&outcome, &facts.volumes);
-        let Outcome { events, errors, last } = outcome;
+        let LoadOutcome { events, errors, last } = outcome;
         let (strikes, whole_after) = (course.strikes, course.whole_after);
         let neighbours = None;
         let evidence =
-            Evidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
+            RunEvidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
         let mut report = self.report(evidence, began, course.lasted);
         amend(&mut report.checks, &lost, volumes.idle.len(), stall_without_copy);
         let mut outage = facts.report();
         report.checks.extend(facts.judge(&outage));
         report.passed = report.checks.iter().all(|check| check.passed);
         if limits.april {
-            let has_lost = |check: &Check| check.name == "nothing-lost" && !check.passed;
+            let has_lost = |check: &CheckResult| check.name == "nothing-lost" && !check.passed;
             let lost_nothing = !report.checks.iter().any(has_lost);
             outage.april = april::beside(&outage, whole_after, lost_nothing);
         }
@@ -312,7 +335,7 @@ impl Run<'_> {
 }
 
 /// Adds to the usual checks what they do not know of.
-fn amend(checks: &mut [Check], lost: &[String], idle: usize, stall_without_copy: Duration) {
+fn amend(checks: &mut [CheckResult], lost: &[String], idle: usize, stall_without_copy: Duration) {
     for check in checks {
         match check.name {
             "nothing-lost" if lost.is_empty() => {
@@ -338,23 +361,23 @@ fn amend(checks: &mut [Check], lost: &[String], idle: usize, stall_without_copy:
 }
 
 /// When the first fault began, and when the last one was healed.
-fn span_of(strikes: &[Strike], began: Instant) -> (Instant, Instant) {
+fn span_of(strikes: &[Injection], began: Instant) -> (Instant, Instant) {
     let at = |seconds: f64| began + Duration::try_from_secs_f64(seconds).unwrap_or_default();
     let first = strikes.iter().map(|strike| strike.from_seconds).fold(f64::MAX, f64::min);
     let last = strikes.iter().map(|strike| strike.to_seconds).fold(0.0, f64::max);
     (at(first), at(last))
 }
 
-fn ends_process(fault: Verb) -> bool {
-    fault.keeps_away() || matches!(fault, Verb::NoMemory | Verb::DiskError)
+fn ends_process(fault: FaultVerb) -> bool {
+    fault.keeps_away() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
 }
 
 /// The longest request to volumes of which each chunk had a copy left, and to the others.
-fn stalls(outcome: &Outcome, volumes: &[Copies]) -> (Duration, Duration) {
+fn stalls(outcome: &LoadOutcome, volumes: &[CopyCounts]) -> (Duration, Duration) {
     let longest = |with_copy: bool| {
         let is_meant = |block| {
             let volume = volumes.get(volume_of_block(block));
-            volume.is_none_or(Copies::has_one_left) == with_copy
+            volume.is_none_or(CopyCounts::has_one_left) == with_copy
         };
         let ended = outcome.events.iter().filter(|event| !is_in_doubt(event));
         let ended = ended.filter(|event| is_meant(event.block));
@@ -364,7 +387,7 @@ fn stalls(outcome: &Outcome, volumes: &[Copies]) -> (Duration, Duration) {
 }
 
 /// Whether all replicas of these volumes are equal.
-async fn compare(endpoints: &[String], ids: Vec<&str>) -> anyhow::Result<Check> {
+async fn compare(endpoints: &[String], ids: Vec<&str>) -> anyhow::Result<CheckResult> {
     let count = ids.len();
     let problems = at_once(ids, |id| compare_one(endpoints, id)).await?;
     let problems: Vec<String> = problems.into_iter().flatten().collect();
@@ -374,20 +397,23 @@ async fn compare(endpoints: &[String], ids: Vec<&str>) -> anyhow::Result<Check> 
 
 /// What is wrong with the replicas of a volume.
 async fn compare_one(endpoints: &[String], id: &str) -> anyhow::Result<Option<String>> {
-    let Check { passed, found, .. } = replicas_equal(endpoints, id).await;
+    let CheckResult { passed, found, .. } = replicas_equal(endpoints, id).await;
     Ok((!passed).then(|| format!("volume {id}: {found}")))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::history::Event;
+    use crate::history::HistoryEvent;
 
     #[test]
     fn the_span_of_the_faults_is_from_the_first_to_the_last() {
         let began = Instant::now();
-        let strike =
-            |from_seconds, to_seconds| Strike { from_seconds, to_seconds, ..Strike::default() };
+        let strike = |from_seconds, to_seconds| Injection {
+            from_seconds,
+            to_seconds,
+            ..Injection::default()
+        };
         let (first, last) = span_of(&[strike(2.0, 9.0), strike(1.0, 3.0)], began);
         let seconds = |at: Instant| at.duration_since(began).as_secs();
         assert_eq!((seconds(first), seconds(last)), (1, 9));
@@ -397,7 +423,7 @@ mod tests {
     #[test]
     fn requests_to_volumes_without_a_copy_count_apart() {
         let now = Instant::now();
-        let event = |volume: u64, seconds| Event {
+        let event = |volume: u64, seconds| HistoryEvent {
             block: volume * CHUNKS_IN_USE * fill::CHUNK_BLOCKS,
             version: 1,
             write: true,
@@ -405,10 +431,10 @@ mod tests {
             ended: now + Duration::from_secs(seconds),
         };
         let events = vec![event(0, 3), event(1, 60), event(0, 2)];
-        let outcome = Outcome { events, errors: Vec::new(), last: BTreeMap::new() };
-        let holders = crate::api::Holders { primary: 1, secondaries: vec![2], copies_min: 1 };
+        let outcome = LoadOutcome { events, errors: Vec::new(), last: BTreeMap::new() };
+        let holders = crate::api::NodesByRole { primary: 1, secondaries: vec![2], copies_min: 1 };
         let copies = |struck: &[u32]| {
-            Copies::new("", std::slice::from_ref(&holders), &struck.iter().copied().collect())
+            CopyCounts::new("", std::slice::from_ref(&holders), &struck.iter().copied().collect())
         };
         let volumes = [copies(&[1]), copies(&[1, 2])];
         let found = stalls(&outcome, &volumes);

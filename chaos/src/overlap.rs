@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use crate::faults::Network;
-use crate::scenario::{Step, Target, Verb};
+use crate::faults::FaultNetwork;
+use crate::scenario::{FaultStep, FaultTarget, FaultVerb};
 
 /// The first two such steps, by their numbers in the file from 1 on. `schedule` is in the order of
 /// time.
-pub(crate) fn find(schedule: &[(Duration, usize, &Step)]) -> Option<(usize, usize)> {
+pub(crate) fn find(schedule: &[(Duration, usize, &FaultStep)]) -> Option<(usize, usize)> {
     for (index, (at, number, step)) in schedule.iter().enumerate() {
         // Each of its targets is healed before the next step.
         if step.one_by_one {
@@ -26,21 +26,26 @@ pub(crate) fn find(schedule: &[(Duration, usize, &Step)]) -> Option<(usize, usiz
 }
 
 /// Whether two steps do the same to the same process.
-fn is_same(one: &Step, other: &Step) -> bool {
-    let both_hit = |network: Network| {
+fn is_same(one: &FaultStep, other: &FaultStep) -> bool {
+    let both_hit = |network: FaultNetwork| {
         [one, other].iter().all(|step| step.network.is_some_and(|meant| meant.include(network)))
     };
-    let same_network = both_hit(Network::Primary) || both_hit(Network::Replication);
+    let same_network = both_hit(FaultNetwork::Primary) || both_hit(FaultNetwork::Replication);
     let (way, other_way) = (one.way.unwrap_or_default(), other.way.unwrap_or_default());
     let same_fault = match (one.fault, other.fault) {
-        (Verb::Cut, Verb::Cut) => way == other_way && same_network,
-        (Verb::Loss, Verb::Loss) | (Verb::Rate, Verb::Rate) => way.meets(other_way) && same_network,
-        (Verb::Delay, Verb::Delay) => same_network,
-        (Verb::Pause, Verb::Pause)
-        | (Verb::NoDescriptors, Verb::NoDescriptors)
-        | (Verb::NoMemory, Verb::NoMemory)
-        | (Verb::ClockJump, Verb::ClockJump)
-        | (Verb::ClockDrift | Verb::OtherRelease, Verb::ClockDrift | Verb::OtherRelease) => true,
+        (FaultVerb::Cut, FaultVerb::Cut) => way == other_way && same_network,
+        (FaultVerb::Loss, FaultVerb::Loss) | (FaultVerb::Rate, FaultVerb::Rate) => {
+            way.meets(other_way) && same_network
+        }
+        (FaultVerb::Delay, FaultVerb::Delay) => same_network,
+        (FaultVerb::Pause, FaultVerb::Pause)
+        | (FaultVerb::NoDescriptors, FaultVerb::NoDescriptors)
+        | (FaultVerb::NoMemory, FaultVerb::NoMemory)
+        | (FaultVerb::ClockJump, FaultVerb::ClockJump)
+        | (
+            FaultVerb::ClockDrift | FaultVerb::OtherRelease,
+            FaultVerb::ClockDrift | FaultVerb::OtherRelease,
+        ) => true,
         (one, other) => {
             (one.keeps_away() && other.keeps_away())
                 || (one.disk_fault().is_some() && other.disk_fault().is_some())
@@ -49,16 +54,16 @@ fn is_same(one: &Step, other: &Step) -> bool {
     same_fault && have_one_in_common(one.of, other.of)
 }
 
-fn have_one_in_common(one: Target, other: Target) -> bool {
+fn have_one_in_common(one: FaultTarget, other: FaultTarget) -> bool {
     match (one, other) {
-        (Target::Node(one), Target::Node(other)) => one == other,
-        (Target::Member(one), Target::Member(other)) => one == other,
-        (Target::Nodes, Target::Nodes | Target::Node(_))
-        | (Target::Node(_), Target::Nodes)
-        | (Target::SomeNodes(_), Target::SomeNodes(_) | Target::Nodes)
-        | (Target::Nodes, Target::SomeNodes(_))
-        | (Target::Members, Target::Members | Target::Member(_))
-        | (Target::Member(_), Target::Members) => true,
+        (FaultTarget::Node(one), FaultTarget::Node(other)) => one == other,
+        (FaultTarget::Member(one), FaultTarget::Member(other)) => one == other,
+        (FaultTarget::Nodes, FaultTarget::Nodes | FaultTarget::Node(_))
+        | (FaultTarget::Node(_), FaultTarget::Nodes)
+        | (FaultTarget::SomeNodes(_), FaultTarget::SomeNodes(_) | FaultTarget::Nodes)
+        | (FaultTarget::Nodes, FaultTarget::SomeNodes(_))
+        | (FaultTarget::Members, FaultTarget::Members | FaultTarget::Member(_))
+        | (FaultTarget::Member(_), FaultTarget::Members) => true,
         _ => false,
     }
 }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use serde::{Deserialize, Serialize};
 
-use crate::run::Options;
+use crate::run::RunOptions;
 use crate::scenario::Scenario;
 
 /// Seeds that are drawn are below this: people read them out and type them.
@@ -13,7 +13,7 @@ pub(crate) const SEEDS: u64 = 1_000_000_000;
 
 /// What decides which faults strike and when, and what the load does.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Plan {
+pub struct RunPlan {
     /// Draws what the load reads and writes.
     pub seed: u64,
     /// Text of the scenario's file.
@@ -26,9 +26,9 @@ pub struct Plan {
     pub stall_max_millis: u64,
 }
 
-impl Plan {
+impl RunPlan {
     /// The plan of a run whose load has this seed.
-    pub(crate) fn of(scenario: &Scenario, options: &Options, seed: u64) -> Self {
+    pub(crate) fn of(scenario: &Scenario, options: &RunOptions, seed: u64) -> Self {
         Self {
             seed,
             scenario: scenario.text.clone(),
@@ -46,5 +46,5 @@ fn millis(time: Duration) -> u64 {
 /// A seed that nobody has chosen.
 #[must_use]
 pub fn new_seed() -> u64 {
-    SeededDice::system().below(SEEDS)
+    SeededRng::system().below(SEEDS)
 }

@@ -1,7 +1,7 @@
 //! Draws a run as SVG: completed requests and the longest wait over time, with the faults behind; and the part of a
 //! zone's volumes that is stuck.
 
-use crate::report::{Point, Strike, escape};
+use crate::report::{Injection, TimelinePoint, escape};
 
 /// Size of the drawing, and of the plots in it.
 const WIDTH: f64 = 960.0;
@@ -35,7 +35,7 @@ const PARTS_HEIGHT: f64 = 240.0;
 const PARTS_MOST: [f64; 5] = [5.0, 10.0, 25.0, 50.0, 100.0];
 
 /// The drawing of a run.
-pub(crate) fn svg(timeline: &[Point], faults: &[Strike]) -> String {
+pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
     let end = timeline.last().map_or(1.0, |point| point.seconds).max(0.1);
     let x = |seconds: f64| LEFT + (RIGHT - LEFT) * (seconds / end).clamp(0.0, 1.0);
     let most = timeline.iter().map(|point| point.requests_per_second).fold(1.0, f64::max);
@@ -63,7 +63,7 @@ pub(crate) fn svg(timeline: &[Point], faults: &[Strike]) -> String {
 }
 
 /// The drawing of a zone's volumes: which part of them is stuck, and which part lacks copies, over time.
-pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Strike]) -> String {
+pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Injection]) -> String {
     let all = || stuck.iter().chain(degraded);
     let end = all().map(|(seconds, _)| *seconds).fold(1.0, f64::max);
     let most = all().map(|(_, percent)| *percent).fold(0.0, f64::max);
@@ -90,8 +90,8 @@ pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Str
 }
 
 /// The times of the faults, behind plots of this height.
-fn shades(faults: &[Strike], x: impl Fn(f64) -> f64, height: f64) -> String {
-    let shade = |fault: &Strike| {
+fn shades(faults: &[Injection], x: impl Fn(f64) -> f64, height: f64) -> String {
+    let shade = |fault: &Injection| {
         let (from, to) = (x(fault.from_seconds), x(fault.to_seconds));
         let width = (to - from).max(2.0);
         format!(
@@ -147,17 +147,17 @@ mod tests {
 
     #[test]
     fn lines_stay_within_the_plots_and_faults_are_marked() {
-        let point = |seconds, requests_per_second, longest_millis| Point {
+        let point = |seconds, requests_per_second, longest_millis| TimelinePoint {
             seconds,
             requests_per_second,
             longest_millis,
         };
         let points = [point(1.0, 100.0, 0.0), point(2.0, 0.0, 1e9)];
-        let fault = Strike {
+        let fault = Injection {
             fault: "kill \"x\"".to_owned(),
             from_seconds: 1.0,
             to_seconds: 99.0,
-            ..Strike::default()
+            ..Injection::default()
         };
         let drawing = svg(&points, &[fault]);
         assert!(drawing.contains("points=\"510.0,30.0 950.0,200.0\""), "{drawing}");
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn parts_of_the_volumes_have_a_scale_that_fits() {
         let (stuck, degraded) = ([(0.0, 0.0), (10.0, 5.0)], [(0.0, 0.0), (10.0, 20.0)]);
-        let drawing = parts(&stuck, &degraded, &[Strike::default()]);
+        let drawing = parts(&stuck, &degraded, &[Injection::default()]);
         assert!(drawing.contains("points=\"70.0,200.0 950.0,166.0\""), "{drawing}");
         assert!(drawing.contains("points=\"70.0,200.0 950.0,64.0\""), "{drawing}");
         assert!(drawing.contains("25 %</text>") && drawing.contains("10 s</text>"), "{drawing}");

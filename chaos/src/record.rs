@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use crate::history::Event;
+use crate::history::HistoryEvent;
 use crate::stamp::{self, BLOCK_BYTES};
 
 /// Time without a completed request after which the volume counts as unused, unless one waits.
@@ -15,13 +15,13 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// What the tasks have seen so far.
 #[derive(Debug, Default)]
-pub(crate) struct Record {
+pub(crate) struct RunRecord {
     /// All requests that have ended, and writes that may yet take effect.
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<HistoryEvent>,
     /// Requests that failed, and blocks with content that no write has produced.
     pub(crate) errors: Vec<String>,
     /// Requests in progress, by their task, as events in doubt.
-    waiting: BTreeMap<u64, Event>,
+    waiting: BTreeMap<u64, HistoryEvent>,
     /// The longest time that one of the events has taken, without those in doubt.
     took_most: Duration,
     /// The tasks are to end.
@@ -32,7 +32,7 @@ pub(crate) struct Record {
     pub(crate) healed: u32,
 }
 
-impl Record {
+impl RunRecord {
     /// The longest time that a request has taken or waits.
     pub(crate) fn longest(&self) -> Duration {
         self.waits().fold(self.took_most, Duration::max)
@@ -55,13 +55,13 @@ impl Record {
 }
 
 /// Whether the request failed, so that nobody knows whether it has taken effect.
-pub(crate) fn is_in_doubt(event: &Event) -> bool {
+pub(crate) fn is_in_doubt(event: &HistoryEvent) -> bool {
     event.ended.saturating_duration_since(event.began) >= FOR_EVER
 }
 
 /// The load as it is now.
 #[derive(Clone, Copy, Debug)]
-pub struct Load {
+pub struct LoadStatus {
     /// Completed requests.
     pub requests: usize,
     /// How long the oldest request in progress has waited.
@@ -72,17 +72,17 @@ pub struct Load {
 
 /// Record shared by the tasks.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shared(Arc<Mutex<Record>>);
+pub(crate) struct SharedRecord(Arc<Mutex<RunRecord>>);
 
-impl Shared {
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Record> {
+impl SharedRecord {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, RunRecord> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn load(&self) -> Load {
+    pub(crate) fn load(&self) -> LoadStatus {
         let record = self.lock();
         let waits = record.waits().max().unwrap_or_default();
-        Load { requests: record.events.len(), waits, longest: record.longest() }
+        LoadStatus { requests: record.events.len(), waits, longest: record.longest() }
     }
 
     /// Tasks whose request has waited for longer than this.
@@ -100,15 +100,15 @@ impl Shared {
     }
 
     /// Begins a request of a task. Until it ends, it is in doubt.
-    pub(crate) fn begin(&self, task: u64, block: u64, version: u64, write: bool) -> Event {
+    pub(crate) fn begin(&self, task: u64, block: u64, version: u64, write: bool) -> HistoryEvent {
         let began = Instant::now();
-        let event = Event { block, version, write, began, ended: began + FOR_EVER };
+        let event = HistoryEvent { block, version, write, began, ended: began + FOR_EVER };
         self.lock().waiting.insert(task, event);
         event
     }
 
     /// Ends the request of a task.
-    pub(crate) fn end(&self, task: u64, event: Event) {
+    pub(crate) fn end(&self, task: u64, event: HistoryEvent) {
         let mut record = self.lock();
         record.waiting.remove(&task);
         if !is_in_doubt(&event) {
@@ -123,7 +123,7 @@ impl Shared {
     pub(crate) fn end_read(
         &self,
         task: u64,
-        event: Event,
+        event: HistoryEvent,
         blocks: impl Iterator<Item = u64>,
         content: &[u8],
     ) -> Vec<(u64, u64)> {
@@ -132,7 +132,7 @@ impl Shared {
         for (block, bytes) in blocks.zip(content.chunks(BLOCK_BYTES)) {
             match stamp::version_of(bytes, block) {
                 Ok(version) => {
-                    self.end(task, Event { block, version, ended, ..event });
+                    self.end(task, HistoryEvent { block, version, ended, ..event });
                     versions.push((block, version));
                 }
                 Err(damage) => self.fail(task, damage.to_string()),
@@ -155,24 +155,24 @@ mod tests {
 
     #[test]
     fn a_request_that_waits_counts_as_a_stall_and_as_activity() {
-        let shared = Shared::default();
+        let shared = SharedRecord::default();
         assert!(!shared.is_active());
         let event = shared.begin(1, 7, 3, true);
         assert!(shared.is_active());
         let began = event.began.checked_sub(Duration::from_millis(20)).unwrap();
-        shared.lock().waiting.insert(1, Event { began, ..event });
+        shared.lock().waiting.insert(1, HistoryEvent { began, ..event });
         assert!(shared.lock().longest() >= Duration::from_millis(20));
         assert_eq!(shared.waiting_for_longer(Duration::from_millis(19)), [1]);
         assert!(shared.waiting_for_longer(Duration::from_secs(3_600)).is_empty());
-        shared.end(1, Event { ended: event.began, ..event });
+        shared.end(1, HistoryEvent { ended: event.began, ..event });
         assert!(shared.lock().longest().is_zero());
     }
 
     #[test]
     fn a_stall_that_has_ended_between_two_looks_is_in_the_load() {
-        let (shared, took) = (Shared::default(), Duration::from_millis(1_200));
+        let (shared, took) = (SharedRecord::default(), Duration::from_millis(1_200));
         let event = shared.begin(1, 7, 3, true);
-        shared.end(1, Event { ended: event.began + took, ..event });
+        shared.end(1, HistoryEvent { ended: event.began + took, ..event });
         // A request that has failed has no duration.
         shared.end(2, shared.begin(2, 8, 3, true));
         assert_eq!((shared.load().waits, shared.load().longest), (Duration::ZERO, took));
@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn a_write_that_never_ends_is_an_error_and_may_be_read_all_the_same() {
-        let mut record = Record::default();
-        let shared = Shared::default();
+        let mut record = RunRecord::default();
+        let shared = SharedRecord::default();
         record.waiting.insert(1, shared.begin(1, 7, 3, true));
         record.waiting.insert(2, shared.begin(2, 7, 0, false));
         record.close();

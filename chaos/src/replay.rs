@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use thiserror::Error;
 
-use crate::backends::{Kind, Region};
-use crate::plan::Plan;
+use crate::backends::{BackendKind, RunningRegion};
+use crate::plan::RunPlan;
 use crate::rounds::{Round, run_each};
-use crate::run::{Notice, Options, RunError};
+use crate::run::{ChaosError, RunNotice, RunOptions};
 use crate::scenario::{Scenario, ScenarioError};
 
 /// An earlier run, as its report tells of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Before {
+pub struct EarlierRun {
     /// Name of the scenario, or its file.
     pub scenario: String,
     /// Kind of the region.
-    pub backend: Kind,
+    pub backend: BackendKind,
     /// The zone that was hit.
     pub zone: String,
     /// Whether every check passed.
@@ -30,7 +30,7 @@ pub struct Before {
     pub checks: Vec<CheckBefore>,
     /// What was to be done. Written once only, with the new result.
     #[serde(skip_serializing)]
-    plan: Plan,
+    plan: RunPlan,
 }
 
 /// A check of an earlier run.
@@ -48,9 +48,9 @@ pub struct CheckBefore {
 #[derive(Clone, Debug)]
 pub struct Rerun {
     /// What the report tells of it.
-    pub before: Before,
+    pub before: EarlierRun,
     scenario: Scenario,
-    options: Options,
+    options: RunOptions,
 }
 
 /// Why a report cannot be replayed.
@@ -81,14 +81,14 @@ pub struct ReplayReport {
     /// Whether all was done again, and every run passed.
     pub passed: bool,
     /// The runs, in order.
-    pub rounds: Vec<Replayed>,
+    pub rounds: Vec<ReplayResult>,
 }
 
 /// A run that was done again.
 #[derive(Clone, Debug, Serialize)]
-pub struct Replayed {
+pub struct ReplayResult {
     /// The earlier result.
-    pub before: Before,
+    pub before: EarlierRun,
     /// The new one.
     #[serde(flatten)]
     pub now: Round,
@@ -111,11 +111,11 @@ pub fn read_report(text: &str) -> Result<Vec<Rerun>, ReplayError> {
 }
 
 fn rerun(run: &str, report: &Value) -> Result<Rerun, ReplayError> {
-    let before = Before::deserialize(report);
+    let before = EarlierRun::deserialize(report);
     let before = before.map_err(|error| ReplayError::Unfit { run: run.to_owned(), error })?;
     let plan = &before.plan;
     let scenario = Scenario::parse(&before.scenario, &plan.scenario)?;
-    let options = Options {
+    let options = RunOptions {
         zone: Some(before.zone.clone()),
         at_least: Duration::from_millis(plan.at_least_millis),
         stall_max: Some(Duration::from_millis(plan.stall_max_millis)),
@@ -129,31 +129,31 @@ fn rerun(run: &str, report: &Value) -> Result<Rerun, ReplayError> {
 /// Does earlier runs again, until a verdict fails, all are done, or `stop` ends. Returns the result up
 /// to then, and why the last run has no verdict. Call it within a tokio runtime.
 pub async fn replay(
-    region: &Region,
+    region: &RunningRegion,
     reruns: Vec<Rerun>,
-    notice: &dyn Fn(Notice),
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
-) -> (ReplayReport, Result<(), RunError>) {
+) -> (ReplayReport, Result<(), ChaosError>) {
     let runs = reruns.iter().map(|rerun| (rerun.scenario.clone(), rerun.options.clone()));
     let (rounds, ended) = run_each(region, runs, notice, stop).await;
     let is_all = rounds.len() == reruns.len();
     let passed = is_all && rounds.iter().all(|round| round.report.passed);
     let both = reruns.into_iter().zip(rounds);
-    let rounds = both.map(|(rerun, now)| Replayed { before: rerun.before, now }).collect();
+    let rounds = both.map(|(rerun, now)| ReplayResult { before: rerun.before, now }).collect();
     (ReplayReport { passed, rounds }, ended)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::Report;
+    use crate::report::RunReport;
     use crate::report::tests::report;
 
     /// A report with all that it takes, of a scenario that began 1.5 s late.
-    fn whole() -> Report {
+    fn whole() -> RunReport {
         let scenario = Scenario::named("kill-and-cut").unwrap();
-        let options = Options { delay: Duration::from_millis(1_500), ..Options::default() };
-        Report { plan: Plan::of(&scenario, &options, 7), ..report() }
+        let options = RunOptions { delay: Duration::from_millis(1_500), ..RunOptions::default() };
+        RunReport { plan: RunPlan::of(&scenario, &options, 7), ..report() }
     }
 
     #[test]
@@ -166,7 +166,7 @@ mod tests {
         let times: Vec<_> = steps.schedule().iter().map(|(at, ..)| at.as_millis()).collect();
         assert_eq!(times, [3_500, 4_000]);
         assert_eq!((before.passed, before.checks[0].name.as_str()), (false, "nothing-lost"));
-        let again = Plan::of(&scenario, &options, 7);
+        let again = RunPlan::of(&scenario, &options, 7);
         assert_eq!(again, whole().plan, "a replay can be replayed");
     }
 

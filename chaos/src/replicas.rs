@@ -8,7 +8,7 @@ use ashlar_client::Volume;
 use ashlar_client::replicas::{Comparison, compare_all};
 use tokio::time::{sleep, timeout};
 
-use crate::verdict::{Check, check};
+use crate::verdict::{CheckResult, check};
 
 /// Time for a comparison. Each node shows 16 MiB a second, which makes 32 s for the volume of a run that is full.
 const COMPARED_WITHIN: Duration = Duration::from_secs(120);
@@ -21,7 +21,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Compares all replicas of a volume (by id or name) to which nobody writes, on the nodes of the zone whose control
 /// plane is at `endpoints`. Call it within a tokio runtime.
-pub async fn replicas_equal(endpoints: &[String], volume: &str) -> Check {
+pub async fn replicas_equal(endpoints: &[String], volume: &str) -> CheckResult {
     match compare_all(endpoints, volume, COMPARED_WITHIN).await {
         Ok(Comparison { replicas: 0, .. }) => not_compared("the volume has no replica"),
         Ok(comparison) => judge(&comparison),
@@ -34,7 +34,7 @@ pub(crate) async fn equal_after_load(
     volume: &Volume,
     endpoints: &[String],
     repaired_within: Duration,
-) -> Check {
+) -> CheckResult {
     match timeout(FLUSHED_WITHIN, volume.flush()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return not_compared(&format!("the last flush failed: {error}")),
@@ -51,12 +51,12 @@ pub(crate) async fn equal_after_load(
 }
 
 /// What nobody could compare may differ: that is no promise kept.
-pub(crate) fn not_compared(why: &str) -> Check {
+pub(crate) fn not_compared(why: &str) -> CheckResult {
     let found = format!("not compared: {why}");
-    Check { passed: false, found, ..judge(&Comparison::default()) }
+    CheckResult { passed: false, found, ..judge(&Comparison::default()) }
 }
 
-fn judge(comparison: &Comparison) -> Check {
+fn judge(comparison: &Comparison) -> CheckResult {
     let Comparison { chunks, replicas, differences } = comparison;
     let problems: Vec<String> = differences.iter().map(ToString::to_string).collect();
     let promise = "all replicas have the same bytes".to_owned();

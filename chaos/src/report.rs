@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use crate::backends::Kind;
-use crate::history::Event;
+use crate::backends::BackendKind;
+use crate::history::HistoryEvent;
 use crate::outage::OutageReport;
-use crate::plan::Plan;
+use crate::plan::RunPlan;
 use crate::plot;
 use crate::record::is_in_doubt;
-use crate::verdict::{Check, seconds};
+use crate::verdict::{CheckResult, seconds};
 
 /// Points of the timeline at most: more cannot be told apart in the plot.
 const POINTS_MAX: u32 = 300;
@@ -20,7 +20,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// A fault that a run has injected.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Strike {
+pub struct Injection {
     /// What was done to which process.
     pub fault: String,
     /// The role that the scenario named.
@@ -36,7 +36,7 @@ pub struct Strike {
 
 /// Requests that ended in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Point {
+pub struct TimelinePoint {
     /// End of the interval, in seconds since the load began.
     pub seconds: f64,
     /// Completed requests per second.
@@ -47,13 +47,13 @@ pub struct Point {
 
 /// Result of a run.
 #[derive(Clone, Debug, Serialize)]
-pub struct Report {
+pub struct RunReport {
     /// Name of the scenario, or its file.
     pub scenario: String,
     /// What it does.
     pub about: String,
     /// Kind of the region.
-    pub backend: Kind,
+    pub backend: BackendKind,
     /// The zone that was hit.
     pub zone: String,
     /// Whether every check passed.
@@ -65,20 +65,24 @@ pub struct Report {
     /// The longest of them.
     pub longest_millis: f64,
     /// One check for each promise.
-    pub checks: Vec<Check>,
+    pub checks: Vec<CheckResult>,
     /// All faults, in order.
-    pub faults: Vec<Strike>,
+    pub faults: Vec<Injection>,
     /// Load and waiting times.
-    pub timeline: Vec<Point>,
+    pub timeline: Vec<TimelinePoint>,
     /// What became of the zone and its neighbour; only if the scenario has an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<OutageReport>,
     /// What it takes to do the same again.
-    pub plan: Plan,
+    pub plan: RunPlan,
 }
 
 /// Sums up the requests since `from`, at equal intervals.
-pub(crate) fn timeline(events: &[Event], from: Instant, lasts: Duration) -> Vec<Point> {
+pub(crate) fn timeline(
+    events: &[HistoryEvent],
+    from: Instant,
+    lasts: Duration,
+) -> Vec<TimelinePoint> {
     let interval = (lasts / POINTS_MAX).max(INTERVAL_MIN);
     let count = lasts.as_millis().div_ceil(interval.as_millis().max(1));
     let count = usize::try_from(count).unwrap_or_default();
@@ -99,7 +103,7 @@ pub(crate) fn timeline(events: &[Event], from: Instant, lasts: Duration) -> Vec<
             *requests += u32::from(number == last);
         }
     }
-    let point = |(number, (requests, longest)): (u32, (u32, Duration))| Point {
+    let point = |(number, (requests, longest)): (u32, (u32, Duration))| TimelinePoint {
         seconds: (interval * (number + 1)).as_secs_f64(),
         requests_per_second: f64::from(requests) / interval.as_secs_f64(),
         longest_millis: longest.as_secs_f64() * 1e3,
@@ -128,9 +132,9 @@ padding:0 1rem;color:#222;background:#fff}table{border-collapse:collapse;width:1
 th,td{text-align:left;padding:.3rem .8rem .3rem 0;border-bottom:1px solid #ddd;vertical-align:top}\
 .pass{color:#176c2f;font-weight:600}.fail{color:#b3261e;font-weight:600}svg{width:100%;height:auto}";
 
-impl Report {
+impl RunReport {
     /// Adds a check to the verdict.
-    pub(crate) fn add(&mut self, check: Check) {
+    pub(crate) fn add(&mut self, check: CheckResult) {
         self.passed &= check.passed;
         self.checks.push(check);
     }
@@ -199,31 +203,35 @@ pub(crate) mod tests {
     use super::*;
 
     /// The report of a run that failed.
-    pub(crate) fn report() -> Report {
-        Report {
+    pub(crate) fn report() -> RunReport {
+        RunReport {
             scenario: "<b>mine</b>.toml".to_owned(),
             about: "a & b \"quoted\"".to_owned(),
-            backend: Kind::Processes,
+            backend: BackendKind::Processes,
             zone: "a".to_owned(),
             passed: false,
             seconds: 12.0,
             requests: 7,
             longest_millis: 2.0,
-            checks: vec![Check {
+            checks: vec![CheckResult {
                 name: "nothing-lost",
                 promise: "no acknowledged write is lost".to_owned(),
                 passed: false,
                 found: "<script>alert(1)</script>".to_owned(),
             }],
-            faults: vec![Strike {
+            faults: vec![Injection {
                 fault: "kill node-1<i>".to_owned(),
                 problem: Some("<u>none</u>".to_owned()),
                 to_seconds: 5.0,
-                ..Strike::default()
+                ..Injection::default()
             }],
-            timeline: vec![Point { seconds: 0.1, requests_per_second: 50.0, longest_millis: 2.0 }],
+            timeline: vec![TimelinePoint {
+                seconds: 0.1,
+                requests_per_second: 50.0,
+                longest_millis: 2.0,
+            }],
             outage: None,
-            plan: Plan::default(),
+            plan: RunPlan::default(),
         }
     }
 
@@ -242,7 +250,7 @@ pub(crate) mod tests {
     fn a_request_shows_in_the_timeline_for_as_long_as_it_waits() {
         let from = Instant::now();
         let at = |millis| from + Duration::from_millis(millis);
-        let event = |began, ended| Event {
+        let event = |began, ended| HistoryEvent {
             block: 0,
             version: 1,
             write: true,

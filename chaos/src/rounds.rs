@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use crate::backends::Region;
-use crate::report::Report;
-use crate::run::{Notice, Options, RunError, run};
+use crate::backends::RunningRegion;
+use crate::report::RunReport;
+use crate::run::{ChaosError, RunNotice, RunOptions, run};
 use crate::scenario::Scenario;
 
 /// One of several runs.
@@ -17,23 +17,23 @@ pub struct Round {
     pub began_seconds: f64,
     /// Its result. Without the timeline if it passed: there may be a thousand of them.
     #[serde(flatten)]
-    pub report: Report,
+    pub report: RunReport,
 }
 
 /// Runs scenarios until a verdict fails, none is left, or `stop` ends. Returns all that have a
 /// verdict, and why the last one has none.
 pub(crate) async fn run_each(
-    region: &Region,
-    runs: impl Iterator<Item = (Scenario, Options)>,
-    notice: &dyn Fn(Notice),
+    region: &RunningRegion,
+    runs: impl Iterator<Item = (Scenario, RunOptions)>,
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
-) -> (Vec<Round>, Result<(), RunError>) {
+) -> (Vec<Round>, Result<(), ChaosError>) {
     let began = Instant::now();
     let mut stop = pin!(stop);
     let mut rounds = Vec::new();
     for (number, (scenario, options)) in (1..).zip(runs) {
         let tell = |passed| {
-            notice(Notice::Round { number, scenario: scenario.name.clone(), passed });
+            notice(RunNotice::Round { number, scenario: scenario.name.clone(), passed });
         };
         tell(None);
         let began_seconds = began.elapsed().as_secs_f64();
@@ -58,27 +58,27 @@ pub(crate) async fn run_each(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::Kind;
-    use crate::backends::fake::Fake;
+    use crate::backends::BackendKind;
+    use crate::backends::fake::FakeBackend;
     use std::cell::RefCell;
     use std::sync::Arc;
 
     #[tokio::test]
     async fn a_run_without_a_verdict_ends_the_others() {
         let folder = tempfile::tempdir().unwrap();
-        let region = Region {
-            kind: Kind::Processes,
+        let region = RunningRegion {
+            kind: BackendKind::Processes,
             processes: Vec::new(),
-            backend: Arc::new(Fake::new(false)),
+            backend: Arc::new(FakeBackend::new(false)),
             undo: folder.path().join("undo"),
         };
         let kill = Scenario::named("kill-primary").unwrap();
         let said = RefCell::new(Vec::new());
-        let notice = |notice: Notice| said.borrow_mut().push(format!("{notice:?}"));
-        let runs = [(kill.clone(), Options::default()), (kill, Options::default())];
+        let notice = |notice: RunNotice| said.borrow_mut().push(format!("{notice:?}"));
+        let runs = [(kill.clone(), RunOptions::default()), (kill, RunOptions::default())];
         let never = std::future::pending();
         let (rounds, ended) = run_each(&region, runs.into_iter(), &notice, never).await;
-        assert!(rounds.is_empty() && matches!(ended, Err(RunError::NoZone(_))), "{ended:?}");
+        assert!(rounds.is_empty() && matches!(ended, Err(ChaosError::NoZone(_))), "{ended:?}");
         assert_eq!(said.borrow().len(), 1, "{said:?}");
     }
 }

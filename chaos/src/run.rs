@@ -12,22 +12,22 @@ use thiserror::Error;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
-use crate::api::{Api, client};
-use crate::backends::{Equipment, Kind, Region};
+use crate::api::{ZoneApi, client};
+use crate::backends::{BackendKind, Capabilities, RunningRegion};
 use crate::clean::undo_all;
 use crate::faults::{Faults, blocking};
 use crate::neighbours::Neighbours;
-use crate::outage::looks::{Looks, searches};
-use crate::plan::{Plan, new_seed};
-use crate::record::{Load, Shared};
+use crate::outage::poller::{ZonePoller, searches};
+use crate::plan::{RunPlan, new_seed};
+use crate::record::{LoadStatus, SharedRecord};
 use crate::replicas::{equal_after_load, not_compared};
-use crate::report::{Report, timeline};
+use crate::report::{RunReport, timeline};
 use crate::scenario::Scenario;
 use crate::side::SideLoads;
-use crate::storm::Storm;
+use crate::storm::FaultSchedule;
 use crate::undo::UndoFile;
-use crate::verdict::{self, Evidence, judge};
-use crate::workload::{CHUNK_BYTES, Seen, VOLUME_BYTES, Workload};
+use crate::verdict::{self, RunEvidence, judge};
+use crate::workload::{CHUNK_BYTES, LoadResults, VOLUME_BYTES, VerifiedLoad};
 
 /// Time for the first answer of the control plane.
 const REACHED_WITHIN: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Options of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Options {
+pub struct RunOptions {
     /// The zone to hit; the first one if it is not given.
     pub zone: Option<String>,
     /// Repeats the scenario until the load has run for this long.
@@ -63,11 +63,11 @@ pub struct Options {
 
 /// Progress of a run.
 #[derive(Clone, Debug)]
-pub enum Notice {
+pub enum RunNotice {
     /// Something has happened.
     Event(String),
     /// The present load.
-    Load(Load),
+    Load(LoadStatus),
     /// One of several runs begins, or has ended.
     Round {
         /// Its number, from 1 on.
@@ -81,7 +81,7 @@ pub enum Notice {
 
 /// Why there is no verdict.
 #[derive(Debug, Error)]
-pub enum RunError {
+pub enum ChaosError {
     /// One run at a time.
     #[error("another run uses this region")]
     Busy,
@@ -105,7 +105,7 @@ pub enum RunError {
         /// Name of the scenario.
         scenario: String,
         /// What they need.
-        equipment: Equipment,
+        equipment: Capabilities,
         /// What is missing.
         why: String,
     },
@@ -144,7 +144,7 @@ pub enum RunError {
     Other(anyhow::Error),
 }
 
-impl From<anyhow::Error> for RunError {
+impl From<anyhow::Error> for ChaosError {
     fn from(error: anyhow::Error) -> Self {
         Self::Other(error)
     }
@@ -153,17 +153,17 @@ impl From<anyhow::Error> for RunError {
 /// Runs a scenario until its verdict, or until `stop` ends. Call it within a tokio runtime.
 ///
 /// # Errors
-/// See [`RunError`]. A failed verdict is a report.
+/// See [`ChaosError`]. A failed verdict is a report.
 pub async fn run(
-    region: &Region,
+    region: &RunningRegion,
     scenario: &Scenario,
-    options: &Options,
-    notice: &dyn Fn(Notice),
+    options: &RunOptions,
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
-) -> Result<Report, RunError> {
+) -> Result<RunReport, ChaosError> {
     let zone = zone_of(region, scenario, options)?;
     let (faults, volume) = (begin(region).await?, volume_name());
-    let place = Place {
+    let place = RunTarget {
         region,
         targets: region,
         is_drill: false,
@@ -175,10 +175,10 @@ pub async fn run(
 }
 
 /// Where a run takes place, and what it may strike there.
-pub(crate) struct Place<'a> {
-    pub(crate) region: &'a Region,
+pub(crate) struct RunTarget<'a> {
+    pub(crate) region: &'a RunningRegion,
     /// The region without the processes that may not be struck.
-    pub(crate) targets: &'a Region,
+    pub(crate) targets: &'a RunningRegion,
     /// Whether there may be such processes.
     pub(crate) is_drill: bool,
     pub(crate) zone: &'a str,
@@ -188,29 +188,29 @@ pub(crate) struct Place<'a> {
 }
 
 /// Takes the region for one run, if it is up and no other run has it.
-pub(crate) async fn begin(region: &Region) -> Result<Arc<Faults>, RunError> {
-    let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(RunError::Busy) };
+pub(crate) async fn begin(region: &RunningRegion) -> Result<Arc<Faults>, ChaosError> {
+    let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(ChaosError::Busy) };
     if !left.is_empty() {
-        return Err(RunError::NotClean);
+        return Err(ChaosError::NotClean);
     }
     let up = region.clone();
     if !blocking(move || up.is_up()).await? {
         undo.remove()?;
-        return Err(RunError::NotUp);
+        return Err(ChaosError::NotUp);
     }
     Ok(Faults::new(region.backend.clone(), undo, Default::default()))
 }
 
 /// Runs a scenario until its verdict, or until `stop` ends, and undoes everything.
 pub(crate) async fn run_at(
-    place: &Place<'_>,
+    place: &RunTarget<'_>,
     scenario: &Scenario,
-    options: &Options,
-    notice: &dyn Fn(Notice),
+    options: &RunOptions,
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
-) -> Result<Report, RunError> {
+) -> Result<RunReport, ChaosError> {
     let creating = Mutex::new(());
-    let run = Run {
+    let run = ScenarioRun {
         place,
         scenario: &scenario.later(options.delay),
         options,
@@ -220,9 +220,9 @@ pub(crate) async fn run_at(
     };
     let outcome = tokio::select! {
         outcome = Box::pin(run.judged()) => outcome,
-        () = stopped(stop, &creating) => Err(RunError::Stopped),
+        () = stopped(stop, &creating) => Err(ChaosError::Stopped),
     };
-    notice(Notice::Event("undoing everything".to_owned()));
+    notice(RunNotice::Event("undoing everything".to_owned()));
     concluded(outcome, undo_all(place.region, place.faults).await)
 }
 
@@ -235,33 +235,33 @@ async fn stopped(stop: impl Future<Output = ()>, creating: &Mutex<()>) {
 
 /// The result of a run once everything was undone, or not: that costs no verdict.
 fn concluded(
-    outcome: Result<Report, RunError>,
+    outcome: Result<RunReport, ChaosError>,
     undone: anyhow::Result<()>,
-) -> Result<Report, RunError> {
+) -> Result<RunReport, ChaosError> {
     match (outcome, undone) {
         (Ok(mut report), undone) => {
             report.add(verdict::undone(&undone));
             Ok(report)
         }
-        (Err(_), Err(error)) => Err(RunError::Left(error)),
+        (Err(_), Err(error)) => Err(ChaosError::Left(error)),
         (Err(error), Ok(())) => Err(error),
     }
 }
 
 /// The zone to hit, if the scenario can be run there.
 pub(crate) fn zone_of(
-    region: &Region,
+    region: &RunningRegion,
     scenario: &Scenario,
-    options: &Options,
-) -> Result<String, RunError> {
+    options: &RunOptions,
+) -> Result<String, ChaosError> {
     let backends = scenario.backends();
     if !backends.contains(&region.kind) {
-        let needs: Vec<String> = backends.iter().map(Kind::to_string).collect();
+        let needs: Vec<String> = backends.iter().map(BackendKind::to_string).collect();
         let needs = needs.join(", ");
         if scenario.outage.is_some() {
             return Err(unfit(scenario, format!("its networks have to be those of {needs}")));
         }
-        return Err(RunError::Unsupported { scenario: scenario.name.clone(), needs });
+        return Err(ChaosError::Unsupported { scenario: scenario.name.clone(), needs });
     }
     let zone = zone_meant(region, options)?;
     let nodes = region.nodes(&zone).count();
@@ -272,22 +272,25 @@ pub(crate) fn zone_of(
     for equipment in scenario.needs() {
         region.check(&zone, equipment).map_err(|why| {
             let (scenario, why) = (scenario.name.clone(), format!("{why:#}"));
-            RunError::Unequipped { scenario, equipment, why }
+            ChaosError::Unequipped { scenario, equipment, why }
         })?;
     }
     Ok(zone)
 }
 
 /// The region is not as the scenario needs it.
-pub(crate) fn unfit(scenario: &Scenario, why: String) -> RunError {
-    RunError::Unfit { scenario: scenario.name.clone(), why, region: scenario.region() }
+pub(crate) fn unfit(scenario: &Scenario, why: String) -> ChaosError {
+    ChaosError::Unfit { scenario: scenario.name.clone(), why, region: scenario.region() }
 }
 
 /// The zone that is named, or the first one.
-pub(crate) fn zone_meant(region: &Region, options: &Options) -> Result<String, RunError> {
+pub(crate) fn zone_meant(
+    region: &RunningRegion,
+    options: &RunOptions,
+) -> Result<String, ChaosError> {
     let zones = region.zones();
     let meant = options.zone.as_ref().or(zones.first()).cloned().unwrap_or_default();
-    if zones.contains(&meant) { Ok(meant) } else { Err(RunError::NoZone(meant)) }
+    if zones.contains(&meant) { Ok(meant) } else { Err(ChaosError::NoZone(meant)) }
 }
 
 /// A name that no other run has.
@@ -296,58 +299,58 @@ pub(crate) fn volume_name() -> String {
 }
 
 /// Reports the load for ever.
-pub(crate) async fn report_load(load: Shared, notice: &dyn Fn(Notice)) -> Infallible {
+pub(crate) async fn report_load(load: SharedRecord, notice: &dyn Fn(RunNotice)) -> Infallible {
     loop {
-        notice(Notice::Load(load.load()));
+        notice(RunNotice::Load(load.load()));
         sleep(NOTICE_INTERVAL).await;
     }
 }
 
 /// The control plane of a zone, with its first answer.
 pub(crate) async fn reach(
-    region: &Region,
+    region: &RunningRegion,
     zone: &str,
-) -> Result<(Api, v1::GetStatusResponse), RunError> {
-    let mut api = Api::new(zone, region.endpoints(zone))?;
+) -> Result<(ZoneApi, v1::GetStatusResponse), ChaosError> {
+    let mut api = ZoneApi::new(zone, region.endpoints(zone))?;
     match api.status(REACHED_WITHIN).await {
         Ok(status) => Ok((api, status)),
         Err(why) => {
             let endpoints = api.endpoints().join(", ");
-            Err(RunError::Unreachable { endpoints, why: format!("{why:#}") })
+            Err(ChaosError::Unreachable { endpoints, why: format!("{why:#}") })
         }
     }
 }
 
-pub(crate) struct Run<'a> {
-    pub(crate) place: &'a Place<'a>,
+pub(crate) struct ScenarioRun<'a> {
+    pub(crate) place: &'a RunTarget<'a>,
     pub(crate) scenario: &'a Scenario,
-    pub(crate) options: &'a Options,
+    pub(crate) options: &'a RunOptions,
     /// Seed of its load, and of the nodes that are struck.
     pub(crate) seed: u64,
-    pub(crate) notice: &'a dyn Fn(Notice),
+    pub(crate) notice: &'a dyn Fn(RunNotice),
     /// Held while its volumes are being created.
     pub(crate) creating: &'a Mutex<()>,
 }
 
-impl Run<'_> {
+impl ScenarioRun<'_> {
     pub(crate) fn say(&self, what: &str) {
-        (self.notice)(Notice::Event(what.to_owned()));
+        (self.notice)(RunNotice::Event(what.to_owned()));
     }
 
     /// The control plane of the zone, once the zone is whole.
-    pub(crate) async fn whole_zone(&self) -> Result<Api, RunError> {
+    pub(crate) async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
         let (mut api, _) = reach(self.place.region, self.place.zone).await?;
         self.say(&format!("waiting until zone {} is whole", self.place.zone));
         match api.whole(WHOLE_BEFORE, Duration::ZERO).await {
             Some(_) => Ok(api),
-            None => Err(RunError::NotWhole(self.place.zone.to_owned())),
+            None => Err(ChaosError::NotWhole(self.place.zone.to_owned())),
         }
     }
 
     /// Creates a volume that is deleted at the end; returns its id once it can be attached.
     pub(crate) async fn create(
         &self,
-        api: &mut Api,
+        api: &mut ZoneApi,
         name: &str,
         bytes: u64,
     ) -> anyhow::Result<String> {
@@ -365,7 +368,7 @@ impl Run<'_> {
     }
 
     /// Creates and attaches the volume; returns it with its id.
-    async fn volume(&self, api: &mut Api) -> anyhow::Result<(Volume, String)> {
+    async fn volume(&self, api: &mut ZoneApi) -> anyhow::Result<(Volume, String)> {
         let name = self.place.volume;
         let id = self.create(api, name, VOLUME_BYTES).await?;
         let volume = Volume::attach(api.endpoints(), &id, client(false)).await;
@@ -373,7 +376,7 @@ impl Run<'_> {
     }
 
     /// The volume for a second client, which only reads.
-    async fn reader(&self, api: &Api, id: &str) -> anyhow::Result<Volume> {
+    async fn reader(&self, api: &ZoneApi, id: &str) -> anyhow::Result<Volume> {
         let volume = Volume::attach(api.endpoints(), id, client(true)).await;
         volume.with_context(|| format!("read the volume {}", self.place.volume))
     }
@@ -381,22 +384,22 @@ impl Run<'_> {
     fn neighbours(&self) -> Option<Neighbours> {
         let others = self.place.region.zones().into_iter().filter(|zone| zone != self.place.zone);
         let api = |zone: String| {
-            let api = Api::new(&zone, self.place.region.endpoints(&zone));
+            let api = ZoneApi::new(&zone, self.place.region.endpoints(&zone));
             (zone, api)
         };
-        let others: Vec<(String, anyhow::Result<Api>)> = others.map(api).collect();
+        let others: Vec<(String, anyhow::Result<ZoneApi>)> = others.map(api).collect();
         (!others.is_empty()).then(|| Neighbours::watch(others))
     }
 
     /// What carries out the steps. A role is one of the volume with this id.
     pub(crate) fn storm(
         &self,
-        api: Api,
-        load: Shared,
+        api: ZoneApi,
+        load: SharedRecord,
         volume: String,
         began: Instant,
-    ) -> Storm<'_> {
-        Storm {
+    ) -> FaultSchedule<'_> {
+        FaultSchedule {
             region: self.place.targets,
             is_drill: self.place.is_drill,
             scenario: self.scenario,
@@ -413,7 +416,7 @@ impl Run<'_> {
     }
 
     /// The whole run, up to its verdict.
-    async fn judged(&self) -> Result<Report, RunError> {
+    async fn judged(&self) -> Result<RunReport, ChaosError> {
         if let Some(outage) = &self.scenario.outage {
             return Box::pin(self.outage(outage)).await;
         }
@@ -422,9 +425,9 @@ impl Run<'_> {
         let idle = self.reader(&api, &id).await?;
         let side_loads = SideLoads::start(self, &mut api).await?;
         let neighbours = self.neighbours();
-        let mut workload = Workload::start(volume, idle, self.options.at_least, self.seed);
-        let observer = Api::new(self.place.zone, api.endpoints().to_vec())?;
-        let looks = Looks::start(observer, workload.shared(), Vec::new());
+        let mut workload = VerifiedLoad::start(volume, idle, self.options.at_least, self.seed);
+        let observer = ZoneApi::new(self.place.zone, api.endpoints().to_vec())?;
+        let looks = ZonePoller::start(observer, workload.shared(), Vec::new());
         let began = Instant::now();
         let mut storm = self.storm(api, workload.shared(), id, began);
         let work = async {
@@ -444,7 +447,7 @@ impl Run<'_> {
             workload.damage().await?;
         }
         let neighbours = neighbours.map(|neighbours| neighbours.calls());
-        let Seen { events, errors, last, stall, volume } = workload.finish().await;
+        let LoadResults { events, errors, last, stall, volume } = workload.finish().await;
         let replicas = match &volume {
             _ if whole_after.is_none() => not_compared("replicas are still missing"),
             None => not_compared("a request of the load still waits"),
@@ -460,7 +463,7 @@ impl Run<'_> {
             tracing::warn!("the volume is deleted while it is attached: {error}");
         }
         let evidence =
-            Evidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
+            RunEvidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };
         let mut report = self.report(evidence, began, lasted);
         let seen = looks.seen();
         let chunks = seen.first().map_or(0, |first| first.chunks);
@@ -473,9 +476,14 @@ impl Run<'_> {
         self.options.stall_max.unwrap_or(self.scenario.stall_max)
     }
 
-    pub(crate) fn report(&self, evidence: Evidence, began: Instant, lasted: Duration) -> Report {
+    pub(crate) fn report(
+        &self,
+        evidence: RunEvidence,
+        began: Instant,
+        lasted: Duration,
+    ) -> RunReport {
         let checks = judge(&evidence, self.stall_max(), self.scenario.whole_within);
-        Report {
+        RunReport {
             scenario: self.scenario.name.clone(),
             about: self.scenario.about.clone(),
             backend: self.place.region.kind,
@@ -488,7 +496,7 @@ impl Run<'_> {
             timeline: timeline(&evidence.events, began, lasted),
             faults: evidence.strikes,
             outage: None,
-            plan: Plan::of(self.scenario, self.options, self.seed),
+            plan: RunPlan::of(self.scenario, self.options, self.seed),
         }
     }
 }
@@ -496,32 +504,32 @@ impl Run<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::local::Local;
-    use crate::backends::{Process, Role};
+    use crate::backends::local::LocalBackend;
+    use crate::backends::{ProcessRole, RegionProcess};
     use std::path::PathBuf;
     use tokio::time::timeout;
 
-    fn region(kind: Kind) -> Region {
-        let process = |zone: &str| Process {
+    fn region(kind: BackendKind) -> RunningRegion {
+        let process = |zone: &str| RegionProcess {
             name: format!("{zone}-node-1"),
             zone: zone.to_owned(),
-            role: Role::Node(1),
+            role: ProcessRole::Node(1),
             links: Vec::new(),
         };
-        Region {
+        RunningRegion {
             kind,
             processes: vec![process("b"), process("a")],
-            backend: Arc::new(Local::new(Default::default())),
+            backend: Arc::new(LocalBackend::new(Default::default())),
             undo: PathBuf::from("/nonexistent/chaos"),
         }
     }
 
     #[test]
     fn what_cannot_be_undone_fails_a_check_and_leaves_the_verdict() {
-        let report = || Report {
+        let report = || RunReport {
             scenario: "mine".to_owned(),
             about: String::new(),
-            backend: Kind::Processes,
+            backend: BackendKind::Processes,
             zone: "a".to_owned(),
             passed: true,
             seconds: 1.0,
@@ -531,15 +539,15 @@ mod tests {
             faults: Vec::new(),
             timeline: Vec::new(),
             outage: None,
-            plan: Plan::default(),
+            plan: RunPlan::default(),
         };
         let whole = concluded(Ok(report()), Ok(())).unwrap();
         assert!(whole.passed && whole.checks.iter().all(|check| check.passed));
         let left = concluded(Ok(report()), Err(anyhow::anyhow!("zone b is silent"))).unwrap();
         assert!(!left.passed && left.checks[0].name == "undone", "{:?}", left.checks);
         assert!(left.checks[0].found.contains("zone b is silent"), "{:?}", left.checks);
-        let none = concluded(Err(RunError::Stopped), Err(anyhow::anyhow!("zone b is silent")));
-        assert!(matches!(none, Err(RunError::Left(_))));
+        let none = concluded(Err(ChaosError::Stopped), Err(anyhow::anyhow!("zone b is silent")));
+        assert!(matches!(none, Err(ChaosError::Left(_))));
     }
 
     #[tokio::test]
@@ -556,17 +564,19 @@ mod tests {
     fn a_run_hits_the_first_zone_or_the_one_that_is_named() {
         let kill = Scenario::named("kill-primary").unwrap();
         let zone = |zone: Option<&str>, kind| {
-            let options = Options { zone: zone.map(str::to_owned), ..Options::default() };
+            let options = RunOptions { zone: zone.map(str::to_owned), ..RunOptions::default() };
             zone_of(&region(kind), &kill, &options).map_err(|error| error.to_string())
         };
-        assert_eq!(zone(None, Kind::Processes).unwrap(), "a");
-        assert_eq!(zone(Some("b"), Kind::Processes).unwrap(), "b");
-        assert!(zone(Some("c"), Kind::Processes).unwrap_err().contains("no zone c"));
+        assert_eq!(zone(None, BackendKind::Processes).unwrap(), "a");
+        assert_eq!(zone(Some("b"), BackendKind::Processes).unwrap(), "b");
+        assert!(zone(Some("c"), BackendKind::Processes).unwrap_err().contains("no zone c"));
         let cut = Scenario::named("cut-primary-network").unwrap();
-        let error = zone_of(&region(Kind::Processes), &cut, &Options::default()).unwrap_err();
+        let error =
+            zone_of(&region(BackendKind::Processes), &cut, &RunOptions::default()).unwrap_err();
         assert!(error.to_string().contains("compose, netns"), "{error}");
         let disk = Scenario::named("primary-disk-fails").unwrap();
-        let error = zone_of(&region(Kind::Processes), &disk, &Options::default()).unwrap_err();
-        assert!(matches!(error, RunError::Unequipped { .. }), "{error}");
+        let error =
+            zone_of(&region(BackendKind::Processes), &disk, &RunOptions::default()).unwrap_err();
+        assert!(matches!(error, ChaosError::Unequipped { .. }), "{error}");
     }
 }

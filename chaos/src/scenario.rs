@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use thiserror::Error;
 
-use crate::backends::{Equipment, Kind};
+use crate::backends::{BackendKind, Capabilities};
 use crate::overlap;
 
 mod files;
@@ -21,8 +21,8 @@ pub use crate::side::SideLoad;
 use files::FILES;
 pub use outage::Outage;
 use step::span;
-pub use step::{Networks, Step, Verb};
-pub use target::{Part, Target};
+pub use step::{FaultStep, FaultVerb, StepNetworks};
+pub use target::{FaultTarget, NodeFraction};
 
 /// A scenario.
 #[derive(Clone, Debug, Deserialize)]
@@ -52,7 +52,7 @@ pub struct Scenario {
     pub side_loads: Vec<SideLoad>,
     /// The faults.
     #[serde(rename = "step")]
-    pub steps: Vec<Step>,
+    pub steps: Vec<FaultStep>,
 }
 
 /// There is no such scenario, or its file is invalid.
@@ -139,25 +139,28 @@ impl Scenario {
 
     /// The backends that have all its faults.
     #[must_use]
-    pub fn backends(&self) -> Vec<Kind> {
-        let all = [Kind::Compose, Kind::Netns, Kind::Processes];
-        let has = |kind: &Kind| self.steps.iter().all(|step| step.runs_on(*kind));
+    pub fn backends(&self) -> Vec<BackendKind> {
+        let all = [BackendKind::Compose, BackendKind::Netns, BackendKind::Processes];
+        let has = |kind: &BackendKind| self.steps.iter().all(|step| step.runs_on(*kind));
         // It starts a region of its own, which is never one of containers.
-        let is_own = self.outage.is_some() && self.needs().contains(&Equipment::Access);
-        all.into_iter().filter(has).filter(|kind| !is_own || *kind != Kind::Compose).collect()
+        let is_own = self.outage.is_some() && self.needs().contains(&Capabilities::Access);
+        all.into_iter()
+            .filter(has)
+            .filter(|kind| !is_own || *kind != BackendKind::Compose)
+            .collect()
     }
 
     /// What the processes of a region must have of their own.
     #[must_use]
-    pub fn needs(&self) -> Vec<Equipment> {
-        let mut needs: Vec<Equipment> = self.steps.iter().filter_map(Step::needs).collect();
+    pub fn needs(&self) -> Vec<Capabilities> {
+        let mut needs: Vec<Capabilities> = self.steps.iter().filter_map(FaultStep::needs).collect();
         needs.dedup();
         needs
     }
 
     /// Time for the scrub to repair what its faults have damaged.
     pub(crate) fn repaired_within(&self) -> Duration {
-        let damages = self.steps.iter().any(|step| step.fault == Verb::FlipBits);
+        let damages = self.steps.iter().any(|step| step.fault == FaultVerb::FlipBits);
         if damages { self.whole_within } else { Duration::ZERO }
     }
 
@@ -182,8 +185,8 @@ impl Scenario {
 
     /// When each step strikes, in order: the time, the step's position in the file, and the step.
     #[must_use]
-    pub fn schedule(&self) -> Vec<(Duration, usize, &Step)> {
-        let mut all: Vec<(Duration, usize, &Step)> = Vec::new();
+    pub fn schedule(&self) -> Vec<(Duration, usize, &FaultStep)> {
+        let mut all: Vec<(Duration, usize, &FaultStep)> = Vec::new();
         for (number, step) in self.steps.iter().enumerate() {
             let at = |n| step.at.saturating_add(step.every.saturating_mul(n));
             all.extend((0..step.times).map(|n| (at(n), number, step)));
@@ -215,7 +218,7 @@ mod tests {
         assert!(all.is_sorted_by_key(|scenario| scenario.name.clone()));
         assert_eq!(Scenario::named("kill-primary").unwrap().backends().len(), 3);
         let cut = Scenario::named("cut-primary-network").unwrap();
-        assert_eq!(cut.backends(), [Kind::Compose, Kind::Netns]);
+        assert_eq!(cut.backends(), [BackendKind::Compose, BackendKind::Netns]);
         assert_eq!(Scenario::named("one-way-cut").unwrap().backends(), cut.backends());
         assert!(matches!(Scenario::named("meteor"), Err(ScenarioError::Unknown(_))));
     }
@@ -240,7 +243,8 @@ mod tests {
         let scenario = scenario.unwrap();
         let strikes = scenario.schedule();
         let strikes: Vec<_> = strikes.iter().map(|(at, _, step)| (at.as_secs(), step.of)).collect();
-        let wanted = [(3, Target::Primary), (5, Target::Node(2)), (7, Target::Primary)];
+        let wanted =
+            [(3, FaultTarget::Primary), (5, FaultTarget::Node(2)), (7, FaultTarget::Primary)];
         assert_eq!(strikes, wanted);
         let later = scenario.later(Duration::from_secs(10));
         let later: Vec<u64> = later.schedule().iter().map(|(at, ..)| at.as_secs()).collect();
@@ -280,10 +284,13 @@ mod tests {
         };
         for fault in ["disk-stall", "disk-full", "disk-error", "power-cut"] {
             let scenario = step(fault, "leader", "60s").unwrap();
-            assert_eq!((scenario.needs(), scenario.backends().len()), (vec![Equipment::Disks], 3));
+            assert_eq!(
+                (scenario.needs(), scenario.backends().len()),
+                (vec![Capabilities::Disks], 3)
+            );
         }
         for fault in ["flip-bits", "disk-replace", "disk-swap"] {
-            assert_eq!(step(fault, "primary", "1s").unwrap().needs(), [Equipment::Disks]);
+            assert_eq!(step(fault, "primary", "1s").unwrap().needs(), [Capabilities::Disks]);
             assert!(step(fault, "leader", "1s").unwrap_err().contains("needs an operator"));
         }
         assert!(step("disk-stall", "primary", "61s").unwrap_err().contains("60s at most"));
@@ -295,7 +302,7 @@ mod tests {
         let step =
             |rest: &str| read(&format!("[[step]]\nof = \"leader\"\nfor = \"1s\"\nfault = {rest}"));
         let scenario = step("\"clock-jump\"\nby = \"-10y\"").unwrap();
-        assert_eq!(scenario.needs(), [Equipment::Clocks]);
+        assert_eq!(scenario.needs(), [Capabilities::Clocks]);
         for (wrong, word) in [
             ("\"clock-jump\"", "needs it"),
             ("\"clock-jump\"\nby = \"10y\"", "is no jump of a clock"),
@@ -321,7 +328,11 @@ mod tests {
         let overtaken = "fault = \"delay\"\nmillis = 40\npercent = 20";
         let apart = "fault = \"loss\"\npercent = 100\nwith = \"secondary\"";
         for good in ["fault = \"loss\"\npercent = 30", slow, late, overtaken, apart] {
-            assert_eq!(step(good).unwrap().backends(), [Kind::Compose, Kind::Netns], "{good}");
+            assert_eq!(
+                step(good).unwrap().backends(),
+                [BackendKind::Compose, BackendKind::Netns],
+                "{good}"
+            );
         }
         for (wrong, word) in [
             ("fault = \"loss\"", "`percent`"),

@@ -7,15 +7,15 @@ use std::fmt;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use ashlar_env::dice::SeededDice;
+use ashlar_env::rng::SeededRng;
 use ashlar_env::task::{Task, spawn_named};
 use serde::Deserialize;
 use tokio::time::{Instant, timeout_at};
 
-use crate::api::Api;
+use crate::api::ZoneApi;
 use crate::replicas::replicas_equal;
-use crate::run::Run;
-use crate::verdict::{Check, check, seconds};
+use crate::run::ScenarioRun;
+use crate::verdict::{CheckResult, check, seconds};
 use crate::workload::CHUNK_BYTES;
 
 mod batches;
@@ -23,7 +23,7 @@ mod creates;
 mod progress;
 mod takeovers;
 
-use progress::Progress;
+use progress::SideLoadProgress;
 
 /// Time for the last rounds, and to compare the replicas.
 const END_WITHIN: Duration = Duration::from_secs(120);
@@ -58,14 +58,14 @@ impl fmt::Display for SideLoad {
 
 /// The side loads of a run. Each returns its number of rounds, or what went wrong.
 #[derive(Debug, Default)]
-pub(crate) struct SideLoads(Vec<(SideLoad, Progress, Task<anyhow::Result<u64>>)>);
+pub(crate) struct SideLoads(Vec<(SideLoad, SideLoadProgress, Task<anyhow::Result<u64>>)>);
 
 impl SideLoads {
     /// Creates their volumes, and starts them.
-    pub(crate) async fn start(run: &Run<'_>, api: &mut Api) -> anyhow::Result<Self> {
+    pub(crate) async fn start(run: &ScenarioRun<'_>, api: &mut ZoneApi) -> anyhow::Result<Self> {
         let mut all = Vec::new();
         for load in &run.scenario.side_loads {
-            let progress = Progress::new();
+            let progress = SideLoadProgress::new();
             let task = start(*load, run, api, progress.clone()).await?;
             all.push((*load, progress, task.abort_on_drop()));
         }
@@ -73,7 +73,7 @@ impl SideLoads {
     }
 
     /// Ends them. Returns their check, if there were any.
-    pub(crate) async fn end(self, stall_max: Duration) -> Option<Check> {
+    pub(crate) async fn end(self, stall_max: Duration) -> Option<CheckResult> {
         self.0.iter().for_each(|(_, progress, _)| progress.end());
         let deadline = Instant::now() + END_WITHIN;
         let (mut found, mut problems) = (Vec::new(), Vec::new());
@@ -98,9 +98,9 @@ impl SideLoads {
 
 async fn start(
     load: SideLoad,
-    run: &Run<'_>,
-    api: &mut Api,
-    progress: Progress,
+    run: &ScenarioRun<'_>,
+    api: &mut ZoneApi,
+    progress: SideLoadProgress,
 ) -> anyhow::Result<Task<anyhow::Result<u64>>> {
     const TASK: &str = "chaos-side-load";
     let (place, name) = (run.place, format!("{}-{load}", run.place.volume));
@@ -110,7 +110,7 @@ async fn start(
         SideLoad::Trims => batches::TRIMS,
         SideLoad::Takeovers => {
             let id = run.create(api, &name, takeovers::FIRST_BYTES).await?;
-            let api = Api::new(place.zone, api.endpoints().to_vec())?;
+            let api = ZoneApi::new(place.zone, api.endpoints().to_vec())?;
             return Ok(spawn_named(TASK, takeovers::run(api, id, progress)));
         }
         SideLoad::Creates => {
@@ -120,8 +120,8 @@ async fn start(
         }
     };
     let id = run.create(api, &name, 2 * CHUNK_BYTES).await?;
-    let dice = SeededDice::stream(run.seed, &format!("chaos {load}"));
-    let batches = batches::Batches::attach(api.endpoints(), id, shape, dice).await;
+    let rng = SeededRng::stream(run.seed, &format!("chaos {load}"));
+    let batches = batches::Batches::attach(api.endpoints(), id, shape, rng).await;
     let batches = batches.with_context(|| format!("attach the volume {name}"))?;
     Ok(spawn_named(TASK, batches.run(progress)))
 }
@@ -141,7 +141,7 @@ mod tests {
     async fn a_side_load_that_fails_stalls_hangs_or_does_nothing_fails_the_check() {
         let stall_max = Duration::from_secs(5);
         let end = |waits: u64, outcome: anyhow::Result<u64>| async move {
-            let progress = Progress::new();
+            let progress = SideLoadProgress::new();
             let own = progress.clone();
             let task = spawn_named("test", async move {
                 tokio::time::sleep(Duration::from_secs(waits)).await;

@@ -5,15 +5,15 @@
 
 use std::time::{Duration, Instant};
 
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use serde::Serialize;
 
-use crate::backends::{Equipment, Kind, Process, Region, Role};
+use crate::backends::{BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion};
 use crate::plan::SEEDS;
 use crate::report::{escape, mark, page};
 use crate::rounds::{Round, run_each};
-use crate::run::{Notice, Options, RunError, zone_meant};
-use crate::scenario::{Scenario, Target};
+use crate::run::{ChaosError, RunNotice, RunOptions, zone_meant};
+use crate::scenario::{FaultTarget, Scenario};
 
 /// Faults strike up to this much later than in their scenario: other work of the region, such as
 /// beats and elections, is at another point then.
@@ -25,7 +25,7 @@ pub struct SoakReport {
     /// What everything was drawn from.
     pub seed: u64,
     /// Kind of the region.
-    pub backend: Kind,
+    pub backend: BackendKind,
     /// The zone that was hit.
     pub zone: String,
     /// Whether it went on to its end, and every round passed.
@@ -40,15 +40,15 @@ pub struct SoakReport {
 /// that has begun is finished. `options` are those of every run. Returns the result up to then, and why
 /// the last run has no verdict. Call it within a tokio runtime.
 pub async fn soak(
-    region: &Region,
+    region: &RunningRegion,
     lasts: Duration,
     seed: u64,
-    options: &Options,
-    notice: &dyn Fn(Notice),
+    options: &RunOptions,
+    notice: &dyn Fn(RunNotice),
     stop: impl Future<Output = ()>,
-) -> (SoakReport, Result<(), RunError>) {
+) -> (SoakReport, Result<(), ChaosError>) {
     let began = Instant::now();
-    let (rounds, ended) = match Draws::new(region, seed, options) {
+    let (rounds, ended) = match RandomRuns::new(region, seed, options) {
         Ok(draws) => {
             // One in any case: on a loaded host, a short time may be over by now.
             let in_time = draws
@@ -73,23 +73,24 @@ pub async fn soak(
 
 /// Runs drawn from a seed, without an end.
 #[derive(Debug)]
-struct Draws<'a> {
-    dice: SeededDice,
-    options: &'a Options,
+struct RandomRuns<'a> {
+    rng: SeededRng,
+    options: &'a RunOptions,
     /// What can be drawn.
     scenarios: Vec<Scenario>,
     /// What is still to be drawn before any scenario comes again.
     left: Vec<Scenario>,
 }
 
-impl<'a> Draws<'a> {
-    fn new(region: &Region, seed: u64, options: &'a Options) -> Result<Self, RunError> {
+impl<'a> RandomRuns<'a> {
+    fn new(region: &RunningRegion, seed: u64, options: &'a RunOptions) -> Result<Self, ChaosError> {
         let zone = zone_meant(region, options)?;
         let mut scenarios = Scenario::all().map_err(anyhow::Error::from)?;
         let processes = region.processes.iter().filter(|process| process.zone == zone);
-        let processes: Vec<&Process> = processes.collect();
-        let is_there = |equipment: &Equipment| region.check(&zone, *equipment).is_ok();
-        let there: Vec<Equipment> = Equipment::OF_SOAKS.into_iter().filter(is_there).collect();
+        let processes: Vec<&RegionProcess> = processes.collect();
+        let is_there = |equipment: &Capabilities| region.check(&zone, *equipment).is_ok();
+        let there: Vec<Capabilities> =
+            Capabilities::OF_SOAKS.into_iter().filter(is_there).collect();
         let nodes = region.nodes(&zone).count();
         scenarios.retain(|scenario| {
             // A full zone is nothing for the other scenarios.
@@ -100,39 +101,40 @@ impl<'a> Draws<'a> {
             let has_all = has_all && scenario.needs().iter().all(|needed| there.contains(needed));
             has_all && scenario.backends().contains(&region.kind)
         });
-        let dice = SeededDice::stream(seed, "chaos soak");
-        Ok(Self { dice, options, scenarios, left: Vec::new() })
+        let rng = SeededRng::stream(seed, "chaos soak");
+        Ok(Self { rng, options, scenarios, left: Vec::new() })
     }
 }
 
-impl Iterator for Draws<'_> {
-    type Item = (Scenario, Options);
+impl Iterator for RandomRuns<'_> {
+    type Item = (Scenario, RunOptions);
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.left.is_empty() {
             self.left.clone_from(&self.scenarios);
         }
-        let drawn = usize::try_from(self.dice.below(self.left.len() as u64)).ok()?;
+        let drawn = usize::try_from(self.rng.below(self.left.len() as u64)).ok()?;
         let scenario = self.left.get(drawn)?.clone();
         self.left.remove(drawn);
-        let delay = Duration::from_millis(self.dice.below(DELAY_MILLIS_MAX));
-        let seed = Some(self.dice.below(SEEDS));
-        Some((scenario, Options { delay, seed, ..self.options.clone() }))
+        let delay = Duration::from_millis(self.rng.below(DELAY_MILLIS_MAX));
+        let seed = Some(self.rng.below(SEEDS));
+        Some((scenario, RunOptions { delay, seed, ..self.options.clone() }))
     }
 }
 
 /// Whether a zone with these processes has a target: small ones lack some.
-fn has_target(target: Target, processes: &[&Process]) -> bool {
-    let nodes = processes.iter().filter(|process| matches!(process.role, Role::Node(_))).count();
+fn has_target(target: FaultTarget, processes: &[&RegionProcess]) -> bool {
+    let nodes =
+        processes.iter().filter(|process| matches!(process.role, ProcessRole::Node(_))).count();
     match target {
-        Target::Primary | Target::Nodes | Target::SomeNodes(_) => nodes > 0,
-        Target::Secondary => nodes > 1,
-        Target::OtherSecondary => nodes > 2,
-        Target::Leader | Target::Members => nodes < processes.len(),
-        Target::Node(number) => processes.iter().any(|p| p.role == Role::Node(number)),
-        Target::Member(number) => {
-            processes.iter().any(|p| matches!(p.role, Role::Member { id, .. } if id == number))
-        }
+        FaultTarget::Primary | FaultTarget::Nodes | FaultTarget::SomeNodes(_) => nodes > 0,
+        FaultTarget::Secondary => nodes > 1,
+        FaultTarget::OtherSecondary => nodes > 2,
+        FaultTarget::Leader | FaultTarget::Members => nodes < processes.len(),
+        FaultTarget::Node(number) => processes.iter().any(|p| p.role == ProcessRole::Node(number)),
+        FaultTarget::Member(number) => processes
+            .iter()
+            .any(|p| matches!(p.role, ProcessRole::Member { id, .. } if id == number)),
     }
 }
 
@@ -169,42 +171,47 @@ impl SoakReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::fake::Fake;
-    use crate::report::Report;
+    use crate::backends::fake::FakeBackend;
+    use crate::report::RunReport;
     use crate::report::tests::report;
     use std::path::PathBuf;
     use std::sync::Arc;
 
     /// A region of one zone with nodes and members up to these numbers.
-    fn region(kind: Kind, nodes: u32, members: u64) -> Region {
-        let process = |role| Process {
+    fn region(kind: BackendKind, nodes: u32, members: u64) -> RunningRegion {
+        let process = |role| RegionProcess {
             name: format!("{role:?}"),
             zone: "a".to_owned(),
             role,
             links: Vec::new(),
         };
-        let nodes = (1..=nodes).map(Role::Node);
-        let members = (1..=members).map(|id| Role::Member { id, endpoint: String::new() });
-        Region {
+        let nodes = (1..=nodes).map(ProcessRole::Node);
+        let members = (1..=members).map(|id| ProcessRole::Member { id, endpoint: String::new() });
+        RunningRegion {
             kind,
             processes: nodes.chain(members).map(process).collect(),
-            backend: Arc::new(Fake::new(false)),
+            backend: Arc::new(FakeBackend::new(false)),
             undo: PathBuf::from("/nonexistent/chaos"),
         }
     }
 
     /// Names, delays and seeds of the first rounds.
-    fn drawn(region: &Region, seed: u64, count: usize) -> Vec<(String, Duration, Option<u64>)> {
-        let options = Options::default();
-        let draws = Draws::new(region, seed, &options).unwrap();
-        let round =
-            |(scenario, options): (Scenario, Options)| (scenario.name, options.delay, options.seed);
+    fn drawn(
+        region: &RunningRegion,
+        seed: u64,
+        count: usize,
+    ) -> Vec<(String, Duration, Option<u64>)> {
+        let options = RunOptions::default();
+        let draws = RandomRuns::new(region, seed, &options).unwrap();
+        let round = |(scenario, options): (Scenario, RunOptions)| {
+            (scenario.name, options.delay, options.seed)
+        };
         draws.map(round).take(count).collect()
     }
 
     #[test]
     fn the_same_seed_draws_the_same_rounds() {
-        let region = region(Kind::Netns, 4, 3);
+        let region = region(BackendKind::Netns, 4, 3);
         assert_eq!(drawn(&region, 7, 50), drawn(&region, 7, 50));
         assert_ne!(drawn(&region, 7, 50), drawn(&region, 8, 50));
     }
@@ -213,10 +220,10 @@ mod tests {
     fn every_scenario_is_drawn_before_one_comes_again() {
         let all = Scenario::all().unwrap();
         let is_drawn = |scenario: &&Scenario| {
-            scenario.outage.is_none() && !scenario.needs().contains(&Equipment::Releases)
+            scenario.outage.is_none() && !scenario.needs().contains(&Capabilities::Releases)
         };
         let all = all.iter().filter(is_drawn).count();
-        let rounds = drawn(&region(Kind::Netns, 4, 3), 7, 2 * all);
+        let rounds = drawn(&region(BackendKind::Netns, 4, 3), 7, 2 * all);
         for half in rounds.chunks(all) {
             let mut names: Vec<&String> = half.iter().map(|(name, ..)| name).collect();
             names.sort_unstable();
@@ -227,38 +234,41 @@ mod tests {
 
     #[test]
     fn nothing_is_drawn_that_the_region_cannot_do() {
-        let names = |region: &Region| -> Vec<String> {
+        let names = |region: &RunningRegion| -> Vec<String> {
             drawn(region, 7, 100).into_iter().map(|(name, ..)| name).collect()
         };
-        let plain = names(&region(Kind::Processes, 4, 3));
+        let plain = names(&region(BackendKind::Processes, 4, 3));
         assert!(plain.contains(&"kill-primary".to_owned()), "{plain:?}");
         assert!(!plain.contains(&"one-way-cut".to_owned()), "{plain:?}");
-        let single = names(&region(Kind::Processes, 1, 1));
+        let single = names(&region(BackendKind::Processes, 1, 1));
         assert!(!single.contains(&"kill-secondary".to_owned()), "{single:?}");
-        let nowhere = Options { zone: Some("b".to_owned()), ..Options::default() };
-        let error = Draws::new(&region(Kind::Netns, 4, 3), 7, &nowhere).unwrap_err();
-        assert!(matches!(error, RunError::NoZone(_)), "{error}");
+        let nowhere = RunOptions { zone: Some("b".to_owned()), ..RunOptions::default() };
+        let error = RandomRuns::new(&region(BackendKind::Netns, 4, 3), 7, &nowhere).unwrap_err();
+        assert!(matches!(error, ChaosError::NoZone(_)), "{error}");
     }
 
     #[tokio::test]
     async fn there_is_a_first_round_however_short_the_time_is() {
         let folder = tempfile::tempdir().unwrap();
-        let region = Region { undo: folder.path().join("undo"), ..region(Kind::Processes, 1, 0) };
-        let (options, never) = (Options::default(), std::future::pending());
+        let region = RunningRegion {
+            undo: folder.path().join("undo"),
+            ..region(BackendKind::Processes, 1, 0)
+        };
+        let (options, never) = (RunOptions::default(), std::future::pending());
         let (report, ended) = soak(&region, Duration::ZERO, 7, &options, &|_| (), never).await;
         // It has no members.
-        assert!(matches!(ended, Err(RunError::NotUp)), "{ended:?}");
+        assert!(matches!(ended, Err(ChaosError::NotUp)), "{ended:?}");
         assert!(report.rounds.is_empty() && !report.passed);
     }
 
     #[test]
     fn the_page_has_a_row_for_each_round_and_the_plot_of_the_one_that_failed() {
         let failed = report();
-        let passed = Report { passed: true, ..failed.clone() };
+        let passed = RunReport { passed: true, ..failed.clone() };
         let round = |report| Round { began_seconds: 3.0, report };
         let soak = SoakReport {
             seed: 7,
-            backend: Kind::Processes,
+            backend: BackendKind::Processes,
             zone: "a".to_owned(),
             passed: false,
             seconds: 60.0,

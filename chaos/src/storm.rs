@@ -1,6 +1,6 @@
 //! Carries out the steps of a scenario: finds the targets, injects the faults, and ends them in time.
 //!
-//! Every fault leaves a [`Strike`], with a problem if it had no effect or if its target was not in
+//! Every fault leaves a [`Injection`], with a problem if it had no effect or if its target was not in
 //! use: a run whose faults miss shows nothing, and fails.
 
 use std::cmp::Reverse;
@@ -8,20 +8,20 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use tokio::time::{sleep, sleep_until};
 
-use crate::api::{Api, Holders};
-use crate::backends::{Process, Region, Role};
-use crate::faults::{Fault, Faults, Injected, Injury, blocking};
-use crate::record::Shared;
-use crate::report::Strike;
-use crate::run::Notice;
-use crate::scenario::{Part, Scenario, Step, Target, Verb};
+use crate::api::{NodesByRole, ZoneApi};
+use crate::backends::{ProcessRole, RegionProcess, RunningRegion};
+use crate::faults::{Fault, FaultGuard, Faults, ProcessFault, blocking};
+use crate::record::SharedRecord;
+use crate::report::Injection;
+use crate::run::RunNotice;
+use crate::scenario::{FaultStep, FaultTarget, FaultVerb, NodeFraction, Scenario};
 
-mod injuries;
+mod inject;
 
-use injuries::injuries;
+use inject::injuries;
 
 /// Time for a zone to have a process with the wanted role, such as a leader.
 const AIM_WITHIN: Duration = Duration::from_secs(20);
@@ -37,17 +37,17 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const STEADY: Duration = Duration::from_secs(3);
 
 /// The faults of a run.
-pub(crate) struct Storm<'a> {
+pub(crate) struct FaultSchedule<'a> {
     /// Its processes are the only ones that may be struck.
-    pub(crate) region: &'a Region,
+    pub(crate) region: &'a RunningRegion,
     /// The zone may have others: a role counts in whichever chunk one of these has it. People use the zone,
     /// so it has to be well again before each fault.
     pub(crate) is_drill: bool,
     pub(crate) scenario: &'a Scenario,
     pub(crate) faults: Arc<Faults>,
-    pub(crate) load: Shared,
+    pub(crate) load: SharedRecord,
     /// The zone that is hit.
-    pub(crate) api: Api,
+    pub(crate) api: ZoneApi,
     pub(crate) zone: &'a str,
     /// Draws some of the nodes, if a step strikes those.
     pub(crate) seed: u64,
@@ -55,13 +55,13 @@ pub(crate) struct Storm<'a> {
     pub(crate) volume: String,
     /// When the load began.
     pub(crate) began: Instant,
-    pub(crate) notice: &'a dyn Fn(Notice),
+    pub(crate) notice: &'a dyn Fn(RunNotice),
     /// What was injected.
-    pub(crate) strikes: Vec<Strike>,
+    pub(crate) strikes: Vec<Injection>,
 }
 
 /// A fault that lasts.
-struct Open {
+struct ActiveFault {
     until: Instant,
     /// Position of its step in the file.
     step: usize,
@@ -69,8 +69,8 @@ struct Open {
     strike: usize,
     is_of_node: bool,
     /// The process, if it has started anew with this fault and has to work with it.
-    restarted: Option<Process>,
-    injected: Injected,
+    restarted: Option<RegionProcess>,
+    injected: FaultGuard,
 }
 
 /// The processes that had a role when a step struck.
@@ -78,19 +78,19 @@ struct StruckTarget {
     at: Duration,
     /// Position of the step in the file.
     step: usize,
-    of: Target,
-    targets: Vec<Process>,
+    of: FaultTarget,
+    targets: Vec<RegionProcess>,
 }
 
 impl StruckTarget {
     /// Whether a step strikes the same processes: another one of the same time, whatever the first has
     /// changed, or a repetition that is to.
-    fn is_for(&self, at: Duration, number: usize, step: &Step) -> bool {
+    fn is_for(&self, at: Duration, number: usize, step: &FaultStep) -> bool {
         (at == self.at && step.of == self.of) || (number == self.step && step.same_target)
     }
 }
 
-impl Storm<'_> {
+impl FaultSchedule<'_> {
     /// Carries out the whole scenario, again and again until the load has run for `at_least`.
     pub(crate) async fn run(&mut self, at_least: Duration) {
         let mut outcome = self.round().await;
@@ -102,7 +102,7 @@ impl Storm<'_> {
         }
         if let Err(error) = outcome {
             let at = self.began.elapsed().as_secs_f64();
-            self.strikes.push(Strike {
+            self.strikes.push(Injection {
                 fault: "the rest of the scenario".to_owned(),
                 role: String::new(),
                 from_seconds: at,
@@ -133,7 +133,7 @@ impl Storm<'_> {
         &mut self,
         at: Duration,
         found: &[StruckTarget],
-        open: &mut Vec<Open>,
+        open: &mut Vec<ActiveFault>,
     ) -> anyhow::Result<()> {
         let steps = &self.scenario.steps;
         let is_over = |found: &StruckTarget| {
@@ -149,7 +149,7 @@ impl Storm<'_> {
 
     async fn round(&mut self) -> anyhow::Result<()> {
         let (scenario, mut began) = (self.scenario, Instant::now());
-        let mut open: Vec<Open> = Vec::new();
+        let mut open: Vec<ActiveFault> = Vec::new();
         let mut found: Vec<StruckTarget> = Vec::new();
         for (at, number, step) in scenario.schedule() {
             self.heal(&mut open, Some(began + at)).await;
@@ -189,7 +189,11 @@ impl Storm<'_> {
     }
 
     /// The processes that have a role now. Ends the faults that are due meanwhile.
-    async fn find(&mut self, target: Target, open: &mut Vec<Open>) -> anyhow::Result<Vec<Process>> {
+    async fn find(
+        &mut self,
+        target: FaultTarget,
+        open: &mut Vec<ActiveFault>,
+    ) -> anyhow::Result<Vec<RegionProcess>> {
         loop {
             tokio::select! {
                 found = self.aim(target) => return found,
@@ -200,7 +204,7 @@ impl Storm<'_> {
     }
 
     /// Waits until every chunk has all its replicas. Ends the faults that are due meanwhile.
-    async fn next_when_whole(&mut self, open: &mut Vec<Open>) -> anyhow::Result<()> {
+    async fn next_when_whole(&mut self, open: &mut Vec<ActiveFault>) -> anyhow::Result<()> {
         loop {
             tokio::select! {
                 whole = self.wait_whole() => return whole,
@@ -211,10 +215,10 @@ impl Storm<'_> {
     }
 
     /// Ends the faults that last until `limit` at most, each at its time; all if there is no limit.
-    async fn heal(&mut self, open: &mut Vec<Open>, limit: Option<Instant>) {
+    async fn heal(&mut self, open: &mut Vec<ActiveFault>, limit: Option<Instant>) {
         open.sort_by_key(|fault| Reverse(fault.until));
-        let is_due = |fault: &mut Open| limit.is_none_or(|limit| fault.until <= limit);
-        while let Some(Open { until, strike, is_of_node, restarted, injected, .. }) =
+        let is_due = |fault: &mut ActiveFault| limit.is_none_or(|limit| fault.until <= limit);
+        while let Some(ActiveFault { until, strike, is_of_node, restarted, injected, .. }) =
             open.pop_if(is_due)
         {
             sleep_until(until.into()).await;
@@ -232,13 +236,15 @@ impl Storm<'_> {
             if let Err(error) = outcome {
                 strike.problem = Some(format!("{error:#}"));
             }
-            (self.notice)(Notice::Event(format!("{at:5.1} s  healed: {}", strike.fault)));
+            (self.notice)(RunNotice::Event(format!("{at:5.1} s  healed: {}", strike.fault)));
         }
     }
 
     /// Whether neither a process nor the control plane has another fault, which may hide that it works.
-    fn can_show_its_part(&self, process: &Process) -> bool {
-        let needed = |one: &&Process| *one == process || matches!(one.role, Role::Member { .. });
+    fn can_show_its_part(&self, process: &RegionProcess) -> bool {
+        let needed = |one: &&RegionProcess| {
+            *one == process || matches!(one.role, ProcessRole::Member { .. })
+        };
         let hides = |fault| !matches!(fault, Fault::Drift(_) | Fault::OtherRelease);
         let mut needed = self.region.processes.iter().filter(needed);
         !needed.any(|one| self.faults.has(&one.name, hides))
@@ -248,10 +254,10 @@ impl Storm<'_> {
     async fn hit(
         &mut self,
         number: usize,
-        step: &Step,
-        target: &Process,
-        peer: Option<&Process>,
-    ) -> Vec<Open> {
+        step: &FaultStep,
+        target: &RegionProcess,
+        peer: Option<&RegionProcess>,
+    ) -> Vec<ActiveFault> {
         let injuries = injuries(step, target, peer);
         if injuries.is_empty() {
             let fault = format!("{} {}", step.fault, target.name);
@@ -265,13 +271,13 @@ impl Storm<'_> {
             let outcome = blocking(move || strike_verified(&faults, injury)).await;
             let problem = match outcome {
                 Ok(injected) => {
-                    let is_of_node = matches!(target.role, Role::Node(_));
-                    if step.fault == Verb::DiskFull && is_of_node {
+                    let is_of_node = matches!(target.role, ProcessRole::Node(_));
+                    if step.fault == FaultVerb::DiskFull && is_of_node {
                         self.load.lock().needs_room = true;
                     }
                     let until = Instant::now() + step.lasts;
                     let restarted = step.fault.restarts_with_it().then(|| target.clone());
-                    open.push(Open {
+                    open.push(ActiveFault {
                         until,
                         step: number,
                         strike,
@@ -293,16 +299,16 @@ impl Storm<'_> {
     }
 
     /// Records a fault that begins now; returns its position.
-    fn record(&mut self, fault: String, step: &Step, problem: Option<String>) -> usize {
+    fn record(&mut self, fault: String, step: &FaultStep, problem: Option<String>) -> usize {
         let (at, role) = (self.began.elapsed().as_secs_f64(), step.of.to_string());
-        (self.notice)(Notice::Event(format!("{at:5.1} s  {fault} ({role})")));
-        let strike = Strike { fault, role, from_seconds: at, to_seconds: at, problem };
+        (self.notice)(RunNotice::Event(format!("{at:5.1} s  {fault} ({role})")));
+        let strike = Injection { fault, role, from_seconds: at, to_seconds: at, problem };
         self.strikes.push(strike);
         self.strikes.len() - 1
     }
 
     /// The processes that have a role now.
-    async fn aim(&mut self, target: Target) -> anyhow::Result<Vec<Process>> {
+    async fn aim(&mut self, target: FaultTarget) -> anyhow::Result<Vec<RegionProcess>> {
         let deadline = Instant::now() + AIM_WITHIN;
         loop {
             let found = self.look(target).await?;
@@ -317,34 +323,42 @@ impl Storm<'_> {
         }
     }
 
-    async fn look(&mut self, target: Target) -> anyhow::Result<Vec<Process>> {
-        let (mut chunks, mut leader) = (vec![Holders::default()], 0);
+    async fn look(&mut self, target: FaultTarget) -> anyhow::Result<Vec<RegionProcess>> {
+        let (mut chunks, mut leader) = (vec![NodesByRole::default()], 0);
         match target {
-            Target::Primary | Target::Secondary | Target::OtherSecondary => {
+            FaultTarget::Primary | FaultTarget::Secondary | FaultTarget::OtherSecondary => {
                 chunks = self.api.holders(&self.volume).await?;
                 if !self.is_drill {
                     chunks.truncate(1);
                 }
             }
-            Target::Leader => leader = self.api.status(ANSWER_WITHIN).await?.leader,
-            Target::SomeNodes(part) => {
+            FaultTarget::Leader => leader = self.api.status(ANSWER_WITHIN).await?.leader,
+            FaultTarget::SomeNodes(part) => {
                 return Ok(some_nodes(self.region, self.zone, part, self.seed));
             }
-            Target::Members | Target::Nodes | Target::Node(_) | Target::Member(_) => {}
+            FaultTarget::Members
+            | FaultTarget::Nodes
+            | FaultTarget::Node(_)
+            | FaultTarget::Member(_) => {}
         }
         let processes = self.region.processes.iter().filter(|process| process.zone == self.zone);
-        let processes: Vec<&Process> = processes.collect();
+        let processes: Vec<&RegionProcess> = processes.collect();
         Ok(find_in(chunks, &processes, target, &self.scenario.steps, leader))
     }
 }
 
 /// Some of the nodes of a zone. The same seed always draws the same ones.
-pub(crate) fn some_nodes(region: &Region, zone: &str, part: Part, seed: u64) -> Vec<Process> {
-    let mut left: Vec<Process> = region.nodes(zone).cloned().collect();
-    let mut dice = SeededDice::stream(seed, "chaos nodes");
+pub(crate) fn some_nodes(
+    region: &RunningRegion,
+    zone: &str,
+    part: NodeFraction,
+    seed: u64,
+) -> Vec<RegionProcess> {
+    let mut left: Vec<RegionProcess> = region.nodes(zone).cloned().collect();
+    let mut rng = SeededRng::stream(seed, "chaos nodes");
     let mut drawn = Vec::new();
     for _ in 0..part.of(left.len()) {
-        let place = usize::try_from(dice.below(left.len() as u64)).unwrap_or_default();
+        let place = usize::try_from(rng.below(left.len() as u64)).unwrap_or_default();
         drawn.push(left.remove(place));
     }
     drawn
@@ -353,46 +367,50 @@ pub(crate) fn some_nodes(region: &Region, zone: &str, part: Part, seed: u64) -> 
 /// Those of the processes that have a role in one of the chunks. A scenario is about the roles of one
 /// chunk, so the one in which they have most of its roles comes first.
 fn find_in(
-    mut chunks: Vec<Holders>,
-    processes: &[&Process],
-    target: Target,
-    steps: &[Step],
+    mut chunks: Vec<NodesByRole>,
+    processes: &[&RegionProcess],
+    target: FaultTarget,
+    steps: &[FaultStep],
     leader: u64,
-) -> Vec<Process> {
-    let find = |target: Target, holders: &Holders| -> Vec<Process> {
+) -> Vec<RegionProcess> {
+    let find = |target: FaultTarget, holders: &NodesByRole| -> Vec<RegionProcess> {
         let found = processes.iter().copied();
         found.filter(|one| is_meant(target, &one.role, holders, leader)).cloned().collect()
     };
     let roles = || steps.iter().flat_map(|step| std::iter::once(step.of).chain(step.with));
-    let had = |holders: &Holders| roles().filter(|role| !find(*role, holders).is_empty()).count();
+    let had =
+        |holders: &NodesByRole| roles().filter(|role| !find(*role, holders).is_empty()).count();
     chunks.sort_by_key(|holders| Reverse(had(holders)));
     let mut found = chunks.iter().map(|holders| find(target, holders));
     found.find(|found| !found.is_empty()).unwrap_or_default()
 }
 
 /// Waits until one of the faults is to end; for ever if there is none.
-async fn first_due(open: &[Open]) {
+async fn first_due(open: &[ActiveFault]) {
     match open.iter().map(|fault| fault.until).min() {
         Some(until) => sleep_until(until.into()).await,
         None => std::future::pending().await,
     }
 }
 
-fn is_meant(target: Target, role: &Role, holders: &Holders, leader: u64) -> bool {
+fn is_meant(target: FaultTarget, role: &ProcessRole, holders: &NodesByRole, leader: u64) -> bool {
     match (target, role) {
-        (Target::Primary, Role::Node(id)) => *id == holders.primary,
-        (Target::Secondary, Role::Node(id)) => holders.secondaries.first() == Some(id),
-        (Target::OtherSecondary, Role::Node(id)) => holders.secondaries.get(1) == Some(id),
-        (Target::Node(number), Role::Node(id)) => number == *id,
-        (Target::Leader, Role::Member { id, .. }) => *id == leader,
-        (Target::Member(number), Role::Member { id, .. }) => number == *id,
-        (Target::Nodes, Role::Node(_)) | (Target::Members, Role::Member { .. }) => true,
+        (FaultTarget::Primary, ProcessRole::Node(id)) => *id == holders.primary,
+        (FaultTarget::Secondary, ProcessRole::Node(id)) => holders.secondaries.first() == Some(id),
+        (FaultTarget::OtherSecondary, ProcessRole::Node(id)) => {
+            holders.secondaries.get(1) == Some(id)
+        }
+        (FaultTarget::Node(number), ProcessRole::Node(id)) => number == *id,
+        (FaultTarget::Leader, ProcessRole::Member { id, .. }) => *id == leader,
+        (FaultTarget::Member(number), ProcessRole::Member { id, .. }) => number == *id,
+        (FaultTarget::Nodes, ProcessRole::Node(_))
+        | (FaultTarget::Members, ProcessRole::Member { .. }) => true,
         _ => false,
     }
 }
 
 /// Injects a fault, and waits until it has taken effect.
-fn strike_verified(faults: &Arc<Faults>, injury: Injury) -> anyhow::Result<Injected> {
+fn strike_verified(faults: &Arc<Faults>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
     let injected = faults.inject(injury)?;
     injected.verify()?;
     Ok(injected)
@@ -401,8 +419,8 @@ fn strike_verified(faults: &Arc<Faults>, injury: Injury) -> anyhow::Result<Injec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backends::Kind;
-    use crate::backends::fake::Fake;
+    use crate::backends::BackendKind;
+    use crate::backends::fake::FakeBackend;
     use crate::undo::UndoFile;
     use std::cell::Cell;
     use std::collections::BTreeMap;
@@ -411,23 +429,28 @@ mod tests {
 
     /// Carries out steps against a node 1 and a control plane that never answers, until so many faults
     /// were healed in time; returns the strikes.
-    async fn strikes(fake: Fake, steps: &str, healed_max: usize) -> Vec<Strike> {
+    async fn strikes(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
         strikes_of(false, fake, steps, healed_max).await
     }
 
-    async fn strikes_of(is_drill: bool, fake: Fake, steps: &str, healed_max: usize) -> Vec<Strike> {
+    async fn strikes_of(
+        is_drill: bool,
+        fake: FakeBackend,
+        steps: &str,
+        healed_max: usize,
+    ) -> Vec<Injection> {
         let folder = tempfile::tempdir().unwrap();
         let silent = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", silent.local_addr().unwrap());
         let (load, backend) = (fake.load.clone(), Arc::new(fake));
-        let node = Process {
+        let node = RegionProcess {
             name: "node-1".to_owned(),
             zone: "a".to_owned(),
-            role: Role::Node(1),
+            role: ProcessRole::Node(1),
             links: Vec::new(),
         };
-        let region = Region {
-            kind: Kind::Processes,
+        let region = RunningRegion {
+            kind: BackendKind::Processes,
             processes: vec![node],
             backend: backend.clone(),
             undo: folder.path().join("undo"),
@@ -436,20 +459,20 @@ mod tests {
         let text = format!("about = \"x\"\nstall-max = \"1s\"\n{steps}");
         let scenario = Scenario::parse("x", &text).unwrap();
         let (healed, enough) = (Cell::new(0_usize), Notify::new());
-        let count = |notice: Notice| {
-            let is_healed = matches!(notice, Notice::Event(what) if what.contains("healed:"));
+        let count = |notice: RunNotice| {
+            let is_healed = matches!(notice, RunNotice::Event(what) if what.contains("healed:"));
             healed.set(healed.get() + usize::from(is_healed));
             if healed.get() == healed_max {
                 enough.notify_one();
             }
         };
-        let mut storm = Storm {
+        let mut storm = FaultSchedule {
             region: &region,
             is_drill,
             scenario: &scenario,
             faults: Faults::new(backend, undo, BTreeMap::new()),
             load,
-            api: Api::new("a", vec![endpoint]).unwrap(),
+            api: ZoneApi::new("a", vec![endpoint]).unwrap(),
             zone: "a",
             seed: 0,
             volume: String::new(),
@@ -468,7 +491,7 @@ mod tests {
     async fn a_fault_ends_in_time_while_the_next_target_is_looked_up() {
         let steps = "[[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"300ms\"\n\
                      [[step]]\nat = \"100ms\"\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\n";
-        let strikes = strikes(Fake::new(false), steps, 1).await;
+        let strikes = strikes(FakeBackend::new(false), steps, 1).await;
         let lasted = strikes[0].to_seconds - strikes[0].from_seconds;
         assert!(lasted >= 0.3, "it was not healed: {strikes:?}");
         assert_eq!(strikes[0].problem, None, "the load had only paused");
@@ -478,19 +501,19 @@ mod tests {
     async fn a_strike_that_takes_effect_late_ends_before_the_next_one() {
         let steps = "[[step]]\nfault = \"pause\"\nof = \"node:1\"\nfor = \"200ms\"\n\
                      times = 2\nevery = \"250ms\"\n";
-        let slow = Fake::new(false).with_pause(Duration::from_millis(200));
+        let slow = FakeBackend::new(false).with_pause(Duration::from_millis(200));
         let load = slow.load.clone();
         let strikes = strikes(slow, steps, 2).await;
         assert_eq!(strikes.len(), 2);
         assert_eq!(load.lock().healed, 2, "the client that rests reads after each");
-        let not_hit = |strike: &Strike| strike.to_seconds - strike.from_seconds < 0.2;
+        let not_hit = |strike: &Injection| strike.to_seconds - strike.from_seconds < 0.2;
         assert!(!strikes.iter().any(not_hit), "{strikes:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
         let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
-        let strikes = strikes(Fake::new(false), steps, 1).await;
+        let strikes = strikes(FakeBackend::new(false), steps, 1).await;
         assert!(strikes[0].problem.as_ref().unwrap().contains("takes no part"), "{strikes:?}");
     }
 
@@ -500,7 +523,7 @@ mod tests {
                      [[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"100ms\"\n\
                      [[step]]\nat = \"300ms\"\nfault = \"pause\"\nof = \"nodes\"\nfor = \"100ms\"\n";
         for (is_drill, second) in [(false, "pause node-1"), (true, "the rest of the scenario")] {
-            let struck = strikes_of(is_drill, Fake::new(false), steps, usize::MAX).await;
+            let struck = strikes_of(is_drill, FakeBackend::new(false), steps, usize::MAX).await;
             let struck: Vec<&str> = struck.iter().map(|strike| strike.fault.as_str()).collect();
             assert_eq!(struck, ["kill node-1", second]);
         }
@@ -522,53 +545,53 @@ mod tests {
 
     #[test]
     fn a_process_that_may_not_be_struck_is_never_found() {
-        let node = |id: u32| Process {
+        let node = |id: u32| RegionProcess {
             name: format!("node-{id}"),
             zone: "a".to_owned(),
-            role: Role::Node(id),
+            role: ProcessRole::Node(id),
             links: Vec::new(),
         };
         let holders = |primary, secondaries: [u32; 2]| {
             let secondaries = secondaries.to_vec();
-            Holders { primary, secondaries, copies_min: 2 }
+            NodesByRole { primary, secondaries, copies_min: 2 }
         };
         let chunks = [holders(3, [1, 4]), holders(1, [3, 4]), holders(1, [2, 4])];
         let [one, two] = [node(1), node(2)];
         let steps = Scenario::named("kill-and-cut").unwrap().steps;
-        let find = |may_strike: &[&Process], target| -> Vec<String> {
+        let find = |may_strike: &[&RegionProcess], target| -> Vec<String> {
             let found = find_in(chunks.to_vec(), may_strike, target, &steps, 0);
             found.into_iter().map(|process| process.name).collect()
         };
-        assert_eq!(find(&[&one, &two], Target::Primary), ["node-1"]);
-        assert_eq!(find(&[&one, &two], Target::Secondary), ["node-2"], "of the same chunk");
-        assert_eq!(find(&[&one], Target::Secondary), ["node-1"], "of another one");
-        assert_eq!(find(&[&two], Target::Primary), Vec::<String>::new());
-        assert_eq!(find(&[&two], Target::Nodes), ["node-2"]);
+        assert_eq!(find(&[&one, &two], FaultTarget::Primary), ["node-1"]);
+        assert_eq!(find(&[&one, &two], FaultTarget::Secondary), ["node-2"], "of the same chunk");
+        assert_eq!(find(&[&one], FaultTarget::Secondary), ["node-1"], "of another one");
+        assert_eq!(find(&[&two], FaultTarget::Primary), Vec::<String>::new());
+        assert_eq!(find(&[&two], FaultTarget::Nodes), ["node-2"]);
     }
 
     #[test]
     fn some_nodes_are_the_same_ones_in_all_steps_of_a_run() {
-        let node = |id: u32| Process {
+        let node = |id: u32| RegionProcess {
             name: format!("node-{id}"),
             zone: if id > 9 { "b" } else { "a" }.to_owned(),
-            role: Role::Node(id),
+            role: ProcessRole::Node(id),
             links: Vec::new(),
         };
-        let region = Region {
-            kind: Kind::Processes,
+        let region = RunningRegion {
+            kind: BackendKind::Processes,
             processes: (1..=12).map(node).collect(),
-            backend: Arc::new(Fake::new(false)),
+            backend: Arc::new(FakeBackend::new(false)),
             undo: std::path::PathBuf::new(),
         };
         let draw = |part, seed| -> Vec<String> {
             let drawn = some_nodes(&region, "a", part, seed).into_iter();
             drawn.map(|process| process.name).collect()
         };
-        let third = draw(Part::OneIn(3), 7);
+        let third = draw(NodeFraction::OneIn(3), 7);
         assert_eq!(third.len(), 3);
-        assert_eq!(draw(Part::OneIn(3), 7), third);
-        assert!((0..50).any(|seed| draw(Part::OneIn(3), seed) != third));
-        let mut all = draw(Part::Count(20), 7);
+        assert_eq!(draw(NodeFraction::OneIn(3), 7), third);
+        assert!((0..50).any(|seed| draw(NodeFraction::OneIn(3), seed) != third));
+        let mut all = draw(NodeFraction::Count(20), 7);
         all.sort_unstable();
         all.dedup();
         assert_eq!(all.len(), 9, "each once, and none of another zone");
@@ -576,13 +599,20 @@ mod tests {
 
     #[test]
     fn roles_are_those_of_the_moment() {
-        let holders = Holders { primary: 3, secondaries: vec![1, 4], copies_min: 2 };
-        let member = Role::Member { id: 3, endpoint: String::new() };
-        let is = |target, role: &Role| is_meant(target, role, &holders, 3);
-        assert!(is(Target::Primary, &Role::Node(3)) && !is(Target::Primary, &member));
-        assert!(is(Target::Secondary, &Role::Node(1)) && !is(Target::Secondary, &Role::Node(4)));
-        assert!(is(Target::OtherSecondary, &Role::Node(4)));
-        assert!(is(Target::Leader, &member) && !is(Target::Leader, &Role::Node(3)));
-        assert!(is(Target::Members, &member) && !is(Target::Nodes, &member));
+        let holders = NodesByRole { primary: 3, secondaries: vec![1, 4], copies_min: 2 };
+        let member = ProcessRole::Member { id: 3, endpoint: String::new() };
+        let is = |target, role: &ProcessRole| is_meant(target, role, &holders, 3);
+        assert!(
+            is(FaultTarget::Primary, &ProcessRole::Node(3)) && !is(FaultTarget::Primary, &member)
+        );
+        assert!(
+            is(FaultTarget::Secondary, &ProcessRole::Node(1))
+                && !is(FaultTarget::Secondary, &ProcessRole::Node(4))
+        );
+        assert!(is(FaultTarget::OtherSecondary, &ProcessRole::Node(4)));
+        assert!(
+            is(FaultTarget::Leader, &member) && !is(FaultTarget::Leader, &ProcessRole::Node(3))
+        );
+        assert!(is(FaultTarget::Members, &member) && !is(FaultTarget::Nodes, &member));
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-use crate::faults::Injury;
+use crate::faults::ProcessFault;
 
 /// How often the file is opened again if another run deletes it at that moment.
 const TRIES: usize = 3;
@@ -21,9 +21,9 @@ const TRIES: usize = 3;
 /// One line.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-enum Entry {
+enum UndoEntry {
     /// A fault is about to be injected.
-    Fault { id: u64, injury: Injury },
+    Fault { id: u64, injury: ProcessFault },
     /// It is healed.
     Healed { id: u64 },
     /// A volume is about to be created.
@@ -36,16 +36,16 @@ enum Entry {
 
 /// What is still to be undone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leftovers {
+pub struct UndoLog {
     /// Faults, by the number that the file gives them.
-    pub faults: BTreeMap<u64, Injury>,
+    pub faults: BTreeMap<u64, ProcessFault>,
     /// Names of volumes.
     pub volumes: Vec<String>,
     /// Their ids, by name; without those whose creation was not confirmed.
     pub ids: BTreeMap<String, String>,
 }
 
-impl Leftovers {
+impl UndoLog {
     /// Whether there is nothing to undo.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -60,19 +60,19 @@ impl Leftovers {
         left
     }
 
-    fn add(&mut self, entry: Entry) {
+    fn add(&mut self, entry: UndoEntry) {
         match entry {
-            Entry::Fault { id, injury } => {
+            UndoEntry::Fault { id, injury } => {
                 self.faults.insert(id, injury);
             }
-            Entry::Healed { id } => {
+            UndoEntry::Healed { id } => {
                 self.faults.remove(&id);
             }
-            Entry::Volume { name } => self.volumes.push(name),
-            Entry::Created { name, id } => {
+            UndoEntry::Volume { name } => self.volumes.push(name),
+            UndoEntry::Created { name, id } => {
                 self.ids.insert(name, id);
             }
-            Entry::Deleted { name } => {
+            UndoEntry::Deleted { name } => {
                 self.volumes.retain(|volume| *volume != name);
                 self.ids.remove(&name);
             }
@@ -87,7 +87,7 @@ pub struct UndoFile {
     path: PathBuf,
     next: u64,
     /// What the file says.
-    left: Leftovers,
+    left: UndoLog,
 }
 
 impl UndoFile {
@@ -96,7 +96,7 @@ impl UndoFile {
     ///
     /// # Errors
     /// If the file cannot be opened or read.
-    pub fn open(path: &Path) -> anyhow::Result<Option<(Self, Leftovers)>> {
+    pub fn open(path: &Path) -> anyhow::Result<Option<(Self, UndoLog)>> {
         let what = || format!("open {}", path.display());
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).with_context(what)?;
@@ -117,7 +117,7 @@ impl UndoFile {
             }
             let mut text = String::new();
             file.read_to_string(&mut text).with_context(what)?;
-            let left = Leftovers::of(&text);
+            let left = UndoLog::of(&text);
             let next = left.faults.last_key_value().map_or(0, |(id, _)| id + 1);
             let undo = Self { file, path: path.to_owned(), next, left: left.clone() };
             return Ok(Some((undo, left)));
@@ -129,9 +129,9 @@ impl UndoFile {
     ///
     /// # Errors
     /// If the file cannot be written. The fault must not be injected then.
-    pub fn fault(&mut self, injury: &Injury) -> anyhow::Result<u64> {
+    pub fn fault(&mut self, injury: &ProcessFault) -> anyhow::Result<u64> {
         let id = self.next;
-        self.write(Entry::Fault { id, injury: injury.clone() })?;
+        self.write(UndoEntry::Fault { id, injury: injury.clone() })?;
         self.next += 1;
         Ok(id)
     }
@@ -141,7 +141,7 @@ impl UndoFile {
     /// # Errors
     /// If the file cannot be written.
     pub fn healed(&mut self, id: u64) -> anyhow::Result<()> {
-        self.write(Entry::Healed { id })
+        self.write(UndoEntry::Healed { id })
     }
 
     /// Records a volume that is about to be created.
@@ -149,7 +149,7 @@ impl UndoFile {
     /// # Errors
     /// If the file cannot be written. The volume must not be created then.
     pub fn volume(&mut self, name: &str) -> anyhow::Result<()> {
-        self.write(Entry::Volume { name: name.to_owned() })
+        self.write(UndoEntry::Volume { name: name.to_owned() })
     }
 
     /// Records the id of a volume that has been created.
@@ -157,7 +157,7 @@ impl UndoFile {
     /// # Errors
     /// If the file cannot be written.
     pub fn created(&mut self, name: &str, id: &str) -> anyhow::Result<()> {
-        self.write(Entry::Created { name: name.to_owned(), id: id.to_owned() })
+        self.write(UndoEntry::Created { name: name.to_owned(), id: id.to_owned() })
     }
 
     /// The id of a volume; its name if its creation was not confirmed.
@@ -177,7 +177,7 @@ impl UndoFile {
     /// # Errors
     /// If the file cannot be written.
     pub fn deleted(&mut self, name: &str) -> anyhow::Result<()> {
-        self.write(Entry::Deleted { name: name.to_owned() })
+        self.write(UndoEntry::Deleted { name: name.to_owned() })
     }
 
     /// Deletes the file, as nothing is left to undo.
@@ -192,7 +192,7 @@ impl UndoFile {
         Ok(())
     }
 
-    fn write(&mut self, entry: Entry) -> anyhow::Result<()> {
+    fn write(&mut self, entry: UndoEntry) -> anyhow::Result<()> {
         // The line feed comes first: the line before may have been cut short.
         let line = format!("\n{}", serde_json::to_string(&entry).context("render an entry")?);
         let written = self.file.write_all(line.as_bytes()).and_then(|()| self.file.sync_data());
@@ -210,7 +210,7 @@ pub(crate) mod tests {
 
     /// Opens a file whose run has ended. Programs that other tests are starting share its lock for a
     /// moment, until they run.
-    pub(crate) fn open_again(path: &Path) -> (UndoFile, Leftovers) {
+    pub(crate) fn open_again(path: &Path) -> (UndoFile, UndoLog) {
         for _ in 0..6_000 {
             if let Some(opened) = UndoFile::open(path).unwrap() {
                 return opened;
@@ -220,8 +220,8 @@ pub(crate) mod tests {
         panic!("it stays locked");
     }
 
-    fn injury(process: &str) -> Injury {
-        Injury { process: process.to_owned(), fault: Fault::Kill }
+    fn injury(process: &str) -> ProcessFault {
+        ProcessFault { process: process.to_owned(), fault: Fault::Kill }
     }
 
     #[test]

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::history::{self, Event};
-use crate::neighbours::Calls;
+use crate::history::{self, HistoryEvent};
+use crate::neighbours::NeighbourCalls;
 use crate::record::is_in_doubt;
-use crate::report::Strike;
+use crate::report::Injection;
 
 /// Problems named in a check; the rest is only counted.
 const NAMED_MAX: usize = 3;
 
 /// Result of one check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Check {
+pub struct CheckResult {
     /// Stable name, for programs.
     pub name: &'static str,
     /// The promise, as a sentence.
@@ -28,11 +28,11 @@ pub struct Check {
 
 /// Everything that a verdict rests on.
 #[derive(Debug)]
-pub(crate) struct Evidence {
+pub(crate) struct RunEvidence {
     /// All faults.
-    pub(crate) strikes: Vec<Strike>,
+    pub(crate) strikes: Vec<Injection>,
     /// All requests, with the last reads.
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<HistoryEvent>,
     /// Damaged blocks and failed requests.
     pub(crate) errors: Vec<String>,
     /// What each block held at the end.
@@ -42,17 +42,17 @@ pub(crate) struct Evidence {
     /// Time from the last healing until every chunk had all its replicas; `None`: longer than allowed.
     pub(crate) whole_after: Option<Duration>,
     /// Whether all replicas were equal at the end.
-    pub(crate) replicas: Check,
+    pub(crate) replicas: CheckResult,
     /// Calls to other zones; `None` if there is no other.
-    pub(crate) neighbours: Option<Calls>,
+    pub(crate) neighbours: Option<NeighbourCalls>,
 }
 
 /// Judges a run with the limits of its scenario.
 pub(crate) fn judge(
-    evidence: &Evidence,
+    evidence: &RunEvidence,
     stall_max: Duration,
     whole_within: Duration,
-) -> Vec<Check> {
+) -> Vec<CheckResult> {
     let mut checks = vec![
         faults_struck(&evidence.strikes),
         nothing_lost(&evidence.events, &evidence.last),
@@ -63,13 +63,13 @@ pub(crate) fn judge(
             &evidence.errors,
             format!("{} requests", evidence.events.len()),
         ),
-        Check {
+        CheckResult {
             name: "longest-stall",
             promise: format!("no request takes longer than {}", seconds(stall_max)),
             passed: evidence.stall <= stall_max,
             found: format!("the longest took {}", seconds(evidence.stall)),
         },
-        Check {
+        CheckResult {
             name: "whole-again",
             promise: format!(
                 "all replicas and members are back {} after healing",
@@ -95,8 +95,8 @@ pub(crate) fn judge(
 }
 
 /// Whether the region is as before. Known only after the rest of the verdict.
-pub(crate) fn undone(outcome: &anyhow::Result<()>) -> Check {
-    Check {
+pub(crate) fn undone(outcome: &anyhow::Result<()>) -> CheckResult {
+    CheckResult {
         name: "undone",
         promise: "every fault is healed, and the volume is deleted".to_owned(),
         passed: outcome.is_ok(),
@@ -113,10 +113,10 @@ pub(crate) fn check(
     promise: String,
     problems: &[String],
     found: String,
-) -> Check {
+) -> CheckResult {
     let passed = problems.is_empty();
     let found = if passed { found } else { named(problems) };
-    Check { name, promise, passed, found }
+    CheckResult { name, promise, passed, found }
 }
 
 /// The first problems, and how many more there are.
@@ -129,7 +129,7 @@ fn named(problems: &[String]) -> String {
 }
 
 /// A run whose faults had no effect shows nothing.
-fn faults_struck(strikes: &[Strike]) -> Check {
+fn faults_struck(strikes: &[Injection]) -> CheckResult {
     let mut problems: Vec<String> = strikes
         .iter()
         .filter_map(|strike| Some(format!("{}: {}", strike.fault, strike.problem.as_ref()?)))
@@ -142,7 +142,7 @@ fn faults_struck(strikes: &[Strike]) -> Check {
 }
 
 /// Every block holds its last acknowledged write at the end, or a later one.
-pub(crate) fn nothing_lost(events: &[Event], last: &BTreeMap<u64, u64>) -> Check {
+pub(crate) fn nothing_lost(events: &[HistoryEvent], last: &BTreeMap<u64, u64>) -> CheckResult {
     let mut acknowledged: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events.iter().filter(|event| event.write && !is_in_doubt(event)) {
         let version = acknowledged.entry(event.block).or_default();
@@ -162,10 +162,10 @@ pub(crate) fn nothing_lost(events: &[Event], last: &BTreeMap<u64, u64>) -> Check
     check("nothing-lost", promise, &problems, format!("{writes} writes are there"))
 }
 
-fn one_order(events: &[Event]) -> Check {
+fn one_order(events: &[HistoryEvent]) -> CheckResult {
     let violations = history::judge(events);
-    let describe = |violation: &history::Violation| {
-        let history::Violation { block, returned, floor, ceiling } = violation;
+    let describe = |violation: &history::LinearizabilityViolation| {
+        let history::LinearizabilityViolation { block, returned, floor, ceiling } = violation;
         format!("a read of block {block} returned version {returned}, not {floor} to {ceiling}")
     };
     let problems: Vec<String> = violations.iter().map(describe).collect();
@@ -189,29 +189,29 @@ mod tests {
     use std::time::Instant;
 
     /// A run without a fault in its behaviour: two writes, and a read after them.
-    fn good() -> Evidence {
+    fn good() -> RunEvidence {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);
-        let event = |write, version, began, ended| Event {
+        let event = |write, version, began, ended| HistoryEvent {
             block: 3,
             version,
             write,
             began: at(began),
             ended: at(ended),
         };
-        Evidence {
-            strikes: vec![Strike { fault: "kill node-1".to_owned(), ..Strike::default() }],
+        RunEvidence {
+            strikes: vec![Injection { fault: "kill node-1".to_owned(), ..Injection::default() }],
             events: vec![event(true, 1, 0, 5), event(true, 2, 6, 900), event(false, 2, 901, 905)],
             errors: Vec::new(),
             last: BTreeMap::from([(3, 2)]),
             stall: Duration::from_millis(894),
             whole_after: Some(Duration::from_secs(3)),
-            replicas: Check { passed: true, ..not_compared("") },
+            replicas: CheckResult { passed: true, ..not_compared("") },
             neighbours: None,
         }
     }
 
-    fn failed(evidence: &Evidence) -> Vec<&'static str> {
+    fn failed(evidence: &RunEvidence) -> Vec<&'static str> {
         let checks = judge(evidence, Duration::from_secs(5), Duration::from_secs(60));
         checks.iter().filter(|check| !check.passed).map(|check| check.name).collect()
     }
@@ -234,18 +234,18 @@ mod tests {
             read.version = 1;
         }
         assert_eq!(failed(&stale), ["linearizable"]);
-        let torn = Evidence { errors: vec!["block 3 is torn".to_owned()], ..good() };
+        let torn = RunEvidence { errors: vec!["block 3 is torn".to_owned()], ..good() };
         assert_eq!(failed(&torn), ["requests-succeed"]);
-        let slow = Evidence { stall: Duration::from_secs(6), ..good() };
+        let slow = RunEvidence { stall: Duration::from_secs(6), ..good() };
         assert_eq!(failed(&slow), ["longest-stall"]);
-        assert_eq!(failed(&Evidence { whole_after: None, ..good() }), ["whole-again"]);
-        let different = Evidence { replicas: not_compared("node-1 is silent"), ..good() };
+        assert_eq!(failed(&RunEvidence { whole_after: None, ..good() }), ["whole-again"]);
+        let different = RunEvidence { replicas: not_compared("node-1 is silent"), ..good() };
         assert_eq!(failed(&different), ["replicas-equal"]);
-        assert_eq!(failed(&Evidence { strikes: Vec::new(), ..good() }), ["faults-struck"]);
+        assert_eq!(failed(&RunEvidence { strikes: Vec::new(), ..good() }), ["faults-struck"]);
         let mut missed = good();
         missed.strikes[0].problem = Some("it did not run".to_owned());
         assert_eq!(failed(&missed), ["faults-struck"]);
-        let silent = Evidence { neighbours: Some(Calls::default()), ..good() };
+        let silent = RunEvidence { neighbours: Some(NeighbourCalls::default()), ..good() };
         assert_eq!(failed(&silent), ["other-zones"]);
     }
 

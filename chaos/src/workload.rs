@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use ashlar_client::Volume;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
-use crate::history::Event;
+use crate::history::HistoryEvent;
 use crate::idle::read_after_faults;
-use crate::record::{Record, Shared};
+use crate::record::{RunRecord, SharedRecord};
 use crate::stamp::{self, BLOCK_BYTES};
 
 /// Size of the volume: more than a node's disk has room for when it is full, since a store takes some
@@ -70,9 +70,9 @@ const READ_WITHIN_LEAST: Duration = Duration::from_secs(5);
 
 /// Everything that was seen of the volume.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct LoadResults {
     /// All requests that have ended, and writes that may yet take effect.
-    pub(crate) events: Vec<Event>,
+    pub(crate) events: Vec<HistoryEvent>,
     /// Blocks with content that no write has produced, and requests that failed.
     pub(crate) errors: Vec<String>,
     /// Version of each block at the end.
@@ -85,24 +85,24 @@ pub(crate) struct Seen {
 
 /// Running writers and readers.
 #[derive(Debug)]
-pub(crate) struct Workload {
+pub(crate) struct VerifiedLoad {
     volume: Arc<Volume>,
-    shared: Shared,
+    shared: SharedRecord,
     tasks: Vec<Task<()>>,
 }
 
-impl Workload {
+impl VerifiedLoad {
     /// Starts them on a volume that was never written, for a run of at least this time. `idle` is the same volume for
     /// a client that only reads; `seed` draws the blocks of each task.
     pub(crate) fn start(volume: Volume, idle: Volume, at_least: Duration, seed: u64) -> Self {
-        let (volume, shared) = (Arc::new(volume), Shared::default());
+        let (volume, shared) = (Arc::new(volume), SharedRecord::default());
         let mut tasks = Vec::new();
         for task in 0..WRITERS {
-            let writer = write(volume.clone(), shared.clone(), task, dice_of(seed, task));
+            let writer = write(volume.clone(), shared.clone(), task, rng_of(seed, task));
             tasks.push(spawn_named("chaos-writer", writer).abort_on_drop());
         }
         for task in WRITERS..WRITERS + READERS {
-            let reader = read(volume.clone(), shared.clone(), task, dice_of(seed, task));
+            let reader = read(volume.clone(), shared.clone(), task, rng_of(seed, task));
             tasks.push(spawn_named("chaos-reader", reader).abort_on_drop());
         }
         let once = write_once(volume.clone(), shared.clone(), pace_once(at_least));
@@ -113,7 +113,7 @@ impl Workload {
     }
 
     /// The record, which grows.
-    pub(crate) fn shared(&self) -> Shared {
+    pub(crate) fn shared(&self) -> SharedRecord {
         self.shared.clone()
     }
 
@@ -141,7 +141,7 @@ impl Workload {
     }
 
     /// Reads every block once more, and returns what was seen.
-    pub(crate) async fn finish(self) -> Seen {
+    pub(crate) async fn finish(self) -> LoadResults {
         let (mut last, began) = (BTreeMap::new(), Instant::now());
         for block in 0..BLOCKS {
             let read = read_block(&self.volume, &self.shared, LAST, block);
@@ -159,8 +159,8 @@ impl Workload {
         let mut record = std::mem::take(&mut *self.shared.lock());
         let stall = record.longest();
         record.close();
-        let Record { events, errors, .. } = record;
-        Seen { events, errors, last, stall, volume: Arc::into_inner(self.volume) }
+        let RunRecord { events, errors, .. } = record;
+        LoadResults { events, errors, last, stall, volume: Arc::into_inner(self.volume) }
     }
 }
 
@@ -208,16 +208,16 @@ pub(crate) fn content(block: u64, version: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-fn dice_of(seed: u64, task: u64) -> SeededDice {
-    SeededDice::stream(seed, &format!("chaos load {task}"))
+fn rng_of(seed: u64, task: u64) -> SeededRng {
+    SeededRng::stream(seed, &format!("chaos load {task}"))
 }
 
 /// Writes the blocks of one writer: each once, so that even a short run on a slow disk has something to
 /// lose in all of them, and then in a random order.
-async fn write(volume: Arc<Volume>, shared: Shared, task: u64, mut dice: SeededDice) {
+async fn write(volume: Arc<Volume>, shared: SharedRecord, task: u64, mut rng: SeededRng) {
     let rows = BLOCKS / WRITERS;
     for version in 1_u64.. {
-        let row = if version <= rows { version - 1 } else { dice.below(rows) };
+        let row = if version <= rows { version - 1 } else { rng.below(rows) };
         let block = row * WRITERS + task;
         if !write_block(&volume, &shared, task, block, version).await {
             return;
@@ -228,7 +228,7 @@ async fn write(volume: Arc<Volume>, shared: Shared, task: u64, mut dice: SeededD
 
 /// Writes each of the other blocks once, until there are no more; once a disk is full, first those that
 /// need room there.
-async fn write_once(volume: Arc<Volume>, shared: Shared, pace: Duration) {
+async fn write_once(volume: Arc<Volume>, shared: SharedRecord, pace: Duration) {
     let mut usual = (BLOCKS..BLOCKS_ALL).filter(|block| !opens_part(*block));
     let mut apart = (BLOCKS..BLOCKS_ALL).filter(|block| opens_part(*block));
     loop {
@@ -246,7 +246,7 @@ async fn write_once(volume: Arc<Volume>, shared: Shared, pace: Duration) {
 /// Writes a block and records it; `false` if that failed, or the tasks are to end.
 async fn write_block(
     volume: &Volume,
-    shared: &Shared,
+    shared: &SharedRecord,
     task: u64,
     block: u64,
     version: u64,
@@ -261,14 +261,14 @@ async fn write_block(
         shared.fail(task, format!("a write of block {block} failed: {error}"));
         return false;
     }
-    shared.end(task, Event { ended: Instant::now(), ..event });
+    shared.end(task, HistoryEvent { ended: Instant::now(), ..event });
     true
 }
 
 /// Reads all blocks in a random order.
-async fn read(volume: Arc<Volume>, shared: Shared, task: u64, mut dice: SeededDice) {
+async fn read(volume: Arc<Volume>, shared: SharedRecord, task: u64, mut rng: SeededRng) {
     while !shared.lock().stopped {
-        if read_block(&volume, &shared, task, dice.below(BLOCKS)).await.is_none() {
+        if read_block(&volume, &shared, task, rng.below(BLOCKS)).await.is_none() {
             return;
         }
         sleep(PACE).await;
@@ -278,7 +278,7 @@ async fn read(volume: Arc<Volume>, shared: Shared, task: u64, mut dice: SeededDi
 /// Reads a block and records its version; `None` if that failed.
 pub(crate) async fn read_block(
     volume: &Volume,
-    shared: &Shared,
+    shared: &SharedRecord,
     task: u64,
     block: u64,
 ) -> Option<u64> {
@@ -290,7 +290,7 @@ pub(crate) async fn read_block(
 /// be read, with their blocks.
 async fn read_blocks(
     volume: &Volume,
-    shared: &Shared,
+    shared: &SharedRecord,
     task: u64,
     first: u64,
     count: u64,

@@ -22,11 +22,11 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
-use crate::connect::{self, Zone};
-use crate::failure::{Failure, Kind};
+use crate::connect::{self, ZoneClient};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::render::{Output, Show, columns};
-use crate::{Global, completion, dev, duration, logging, process, size};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, completion, dev, duration, logging, process, size};
 
 mod log;
 
@@ -58,7 +58,7 @@ pub(crate) struct AttachFolder {
 
 /// Arguments of `ashlar attach`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Attach {
+pub(crate) struct AttachArgs {
     /// Id or name of the volume.
     #[arg(add = completion::volumes())]
     pub(crate) volume: String,
@@ -105,7 +105,7 @@ pub(crate) struct Attach {
     dry_run: bool,
 }
 
-impl Attach {
+impl AttachArgs {
     /// Default arguments.
     pub(crate) fn plain(volume: &str, place: &AttachFolder, read_only: bool) -> Self {
         Self {
@@ -128,18 +128,18 @@ impl Attach {
 
     /// Command line of an unattended daemon with these arguments; does not depend on the working folder. With
     /// `resume`, it takes the volume from no other client.
-    fn of_daemon(&self, global: &Global, resume: bool) -> Result<Vec<String>, Failure> {
+    fn of_daemon(&self, global: &GlobalArgs, resume: bool) -> Result<Vec<String>, Failure> {
         let absolute = |path: &Path| {
             let absolute = std::path::absolute(path).map(|path| path.display().to_string());
             absolute.map_err(|error| {
-                Failure::new(Kind::Error, format!("find {}", path.display())).because(error)
+                Failure::new(FailureKind::Error, format!("find {}", path.display())).because(error)
             })
         };
         let mut arguments = vec!["attach".to_owned()];
         let mut option = |name: &str, value: Option<String>| {
             arguments.extend(value.into_iter().flat_map(|value| [name.to_owned(), value]));
         };
-        option("--endpoint", Some(Zone::find(global)?.endpoints().join(",")));
+        option("--endpoint", Some(ZoneClient::find(global)?.endpoints().join(",")));
         option("--state", Some(absolute(&self.place.root(global))?));
         option("--nbd", self.nbd.as_deref().map(absolute).transpose()?);
         option("--nbd-listen", self.nbd_listen.map(|address| address.to_string()));
@@ -170,7 +170,7 @@ impl AttachFolder {
     }
 
     /// The folder that holds one folder per attachment.
-    pub(crate) fn root(&self, global: &Global) -> PathBuf {
+    pub(crate) fn root(&self, global: &GlobalArgs) -> PathBuf {
         self.state
             .clone()
             .or_else(|| dev::attach_folder(global))
@@ -178,13 +178,13 @@ impl AttachFolder {
     }
 
     /// The folder of the volume's attachment; it need not exist yet.
-    fn folder(&self, global: &Global, volume: &str) -> Result<PathBuf, Failure> {
+    fn folder(&self, global: &GlobalArgs, volume: &str) -> Result<PathBuf, Failure> {
         let root = self.root(global);
         if let Some(folder) = daemon::find(&root, volume) {
             return Ok(folder);
         }
         let name = folder_name(volume).ok_or_else(|| {
-            Failure::new(Kind::Usage, format!("attach volume {volume}"))
+            Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
                 .because("that is neither an id nor a valid name of a volume")
         })?;
         Ok(root.join(name))
@@ -211,7 +211,11 @@ pub(crate) fn volume_of(folder: &Path) -> String {
 ///
 /// # Errors
 /// What the control plane or the host refused.
-pub(crate) fn attach(arguments: &Attach, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn attach(
+    arguments: &AttachArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     if arguments.foreground {
         process::die_with_parent();
         logging::start("info");
@@ -220,18 +224,21 @@ pub(crate) fn attach(arguments: &Attach, global: &Global, output: &Output) -> Re
     process::end_on_broken_pipe();
     let folder = arguments.place.folder(global, &arguments.volume)?;
     if let Ok(status) = daemon::status(&folder) {
-        return Err(Failure::new(Kind::Conflict, format!("attach volume {}", arguments.volume))
-            .because(format!("it is already attached to this host, by process {}", status.pid))
-            .try_next(format!("ashlar detach {}", arguments.volume)));
+        return Err(Failure::new(
+            FailureKind::Conflict,
+            format!("attach volume {}", arguments.volume),
+        )
+        .because(format!("it is already attached to this host, by process {}", status.pid))
+        .try_next(format!("ashlar detach {}", arguments.volume)));
     }
     if arguments.dry_run {
         return output.show(&would_attach(arguments, global)?);
     }
-    output.show(&AttachmentView(ensure(arguments, global)?))
+    output.show(&AttachView(ensure(arguments, global)?))
 }
 
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
-fn would_attach(arguments: &Attach, global: &Global) -> Result<WouldAttach, Failure> {
+fn would_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAttach, Failure> {
     let request = v1::AttachVolumeRequest {
         volume: arguments.volume.clone(),
         client_name: client_name(),
@@ -243,7 +250,7 @@ fn would_attach(arguments: &Attach, global: &Global) -> Result<WouldAttach, Fail
         read_only: arguments.read_only,
     };
     let what = format!("attach volume {}", arguments.volume);
-    let answer = Zone::find(global)?.ask(&what, |channel| {
+    let answer = ZoneClient::find(global)?.ask(&what, |channel| {
         let client = VolumeServiceClient::new(channel);
         let mut client = client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let request = request.clone();
@@ -266,7 +273,7 @@ fn would_attach(arguments: &Attach, global: &Global) -> Result<WouldAttach, Fail
 ///
 /// # Errors
 /// What the control plane or the host refused.
-pub(crate) fn ensure(arguments: &Attach, global: &Global) -> Result<DaemonStatus, Failure> {
+pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonStatus, Failure> {
     let folder = arguments.place.folder(global, &arguments.volume)?;
     if let Ok(status) = daemon::status(&folder) {
         return Ok(status);
@@ -313,18 +320,19 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
         if let Ok(status) = daemon::status(folder) {
             return Ok(status);
         }
-        let holder = holder::status(folder).map_err(|error| failed(Kind::Error).because(error))?;
+        let holder =
+            holder::status(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
         if !holder.is_some_and(|holder| holder.starts_again) {
-            return Err(failed(Kind::Unavailable)
+            return Err(failed(FailureKind::Unavailable)
                 .because("its attach daemon has died, and nothing restarts it")
                 .try_next(format!("ashlar attach {name}")));
         }
         if Instant::now() >= until {
-            return Err(failed(Kind::Timeout)
+            return Err(failed(FailureKind::Timeout)
                 .because("its attach daemon has died, and the next one does not serve in time")
                 .try_next(format!("look at {}", folder.join(LOG).display())));
         }
-        holder::hurry(folder).map_err(|error| failed(Kind::Error).because(error))?;
+        holder::hurry(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
         thread::sleep(LOOK_EVERY);
     }
 }
@@ -360,7 +368,7 @@ pub(crate) struct SilentDaemon {
 }
 
 /// The attachments of this host, as their daemons say, and those whose daemons say nothing.
-pub(crate) fn here(global: &Global) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
+pub(crate) fn here(global: &GlobalArgs) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
     below(&AttachFolder::of_host().root(global))
 }
 
@@ -388,15 +396,15 @@ fn below(root: &Path) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
 }
 
 /// What this host keeps of attachments, whether their daemons live or not: folder, id and name.
-pub(crate) fn kept(global: &Global) -> Vec<(PathBuf, String, String)> {
+pub(crate) fn kept(global: &GlobalArgs) -> Vec<(PathBuf, String, String)> {
     daemon::list(&AttachFolder::of_host().root(global))
 }
 
-fn config_of(arguments: &Attach, global: &Global) -> Result<DaemonConfig, Failure> {
+fn config_of(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonConfig, Failure> {
     let folder = arguments.place.folder(global, &arguments.volume)?;
     let with_fuse = !arguments.no_fuse && can_fuse();
     Ok(DaemonConfig {
-        endpoints: Zone::find(global)?.endpoints().to_vec(),
+        endpoints: ZoneClient::find(global)?.endpoints().to_vec(),
         volume: arguments.volume.clone(),
         nbd_socket: arguments.nbd.clone(),
         nbd_listen: arguments.nbd_listen,
@@ -418,9 +426,9 @@ fn config_of(arguments: &Attach, global: &Global) -> Result<DaemonConfig, Failur
 
 /// How the holder is started, which keeps the daemon's file between two daemons, and how the holder starts the next
 /// daemon.
-fn holder_command(arguments: &Attach, global: &Global) -> Result<HolderCommand, Failure> {
+fn holder_command(arguments: &AttachArgs, global: &GlobalArgs) -> Result<HolderCommand, Failure> {
     let program = std::env::current_exe()
-        .map_err(|error| Failure::new(Kind::Error, "find this program").because(error))?;
+        .map_err(|error| Failure::new(FailureKind::Error, "find this program").because(error))?;
     let again = match arguments.unattended {
         true => arguments.of_daemon(global, true)?,
         false => Vec::new(),
@@ -444,14 +452,14 @@ fn client_name() -> String {
     }
 }
 
-fn be_daemon(arguments: &Attach, global: &Global) -> Result<(), Failure> {
+fn be_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = || format!("attach volume {}", arguments.volume);
     let config = config_of(arguments, global)?;
     // A daemon that the holder starts has nobody who reads what it says first.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
     let serve = || serve(config.clone(), log_from_now, &what());
     daemon::isolate(&config, serve)
-        .map_err(|error| Failure::new(Kind::Error, what()).because(error))?
+        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?
 }
 
 /// Runs the daemon until it ends. A signal stops it in good order, a second one without waiting for the last writes
@@ -490,12 +498,12 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
 
 /// Starts this binary as the daemon and returns once it serves.
 fn in_background(
-    arguments: &Attach,
-    global: &Global,
+    arguments: &AttachArgs,
+    global: &GlobalArgs,
     folder: &Path,
 ) -> Result<DaemonStatus, Failure> {
     let what = || format!("attach volume {}", arguments.volume);
-    let failed = |error: std::io::Error| Failure::new(Kind::Error, what()).because(error);
+    let failed = |error: std::io::Error| Failure::new(FailureKind::Error, what()).because(error);
     if daemon::find(&arguments.place.root(global), &arguments.volume).is_none() {
         check_volume(arguments, global)?;
     }
@@ -524,9 +532,9 @@ fn in_background(
 
 /// Checks that the volume exists before a daemon is started for it, so that a wrong name or endpoint is reported at
 /// once. Not called for a kept attachment, which needs no control plane.
-fn check_volume(arguments: &Attach, global: &Global) -> Result<(), Failure> {
+fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = format!("attach volume {}", arguments.volume);
-    let found = Zone::find(global)?.ask(&what, |channel| {
+    let found = ZoneClient::find(global)?.ask(&what, |channel| {
         let request =
             v1::GetVolumeRequest { volume: arguments.volume.clone(), ..Default::default() };
         async move { VolumeServiceClient::new(channel).get_volume(request).await }
@@ -555,7 +563,7 @@ fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
 fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     let next = format!("look at {}", log.display());
     let Ok(Some(status)) = child.try_wait() else {
-        return Failure::new(Kind::Timeout, what.to_owned())
+        return Failure::new(FailureKind::Timeout, what.to_owned())
             .because(format!("process {} is still trying to attach it", child.id()))
             .try_next(next);
     };
@@ -564,7 +572,7 @@ fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     let said = said.get(usize::try_from(from).unwrap_or(0)..).unwrap_or_default();
     let said = String::from_utf8_lossy(said);
     let words = said.split("error: ").nth(1).unwrap_or_default();
-    let mut failure = Failure::new(Kind::from_exit_code(code), what.to_owned());
+    let mut failure = Failure::new(FailureKind::from_exit_code(code), what.to_owned());
     let first = words.lines().next().unwrap_or_default();
     if let Some((_, reason)) = first.strip_suffix(']').and_then(|line| line.rsplit_once('[')) {
         failure = failure.with_reason(reason);
@@ -584,11 +592,11 @@ pub(crate) fn from_daemon(what: &str, error: &DaemonError) -> Failure {
         DaemonError::State(StateError::Locked(_))
         | DaemonError::OtherVolume { .. }
         | DaemonError::Over(_)
-        | DaemonError::Refused(_) => failed(Kind::Conflict),
-        DaemonError::Stuck(_) => failed(Kind::Conflict).with_reason("VOLUME_STUCK"),
-        DaemonError::NotFenced(_) => failed(Kind::Unavailable).with_reason("NOT_FENCED"),
-        DaemonError::Ask { .. } => failed(Kind::Unavailable),
-        DaemonError::State(_) | DaemonError::Export { .. } => failed(Kind::Error),
+        | DaemonError::Refused(_) => failed(FailureKind::Conflict),
+        DaemonError::Stuck(_) => failed(FailureKind::Conflict).with_reason("VOLUME_STUCK"),
+        DaemonError::NotFenced(_) => failed(FailureKind::Unavailable).with_reason("NOT_FENCED"),
+        DaemonError::Ask { .. } => failed(FailureKind::Unavailable),
+        DaemonError::State(_) | DaemonError::Export { .. } => failed(FailureKind::Error),
     }
 }
 
@@ -628,9 +636,9 @@ pub(crate) fn right(status: &DaemonStatus) -> String {
 /// Output of `ashlar attach`.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct AttachmentView(DaemonStatus);
+struct AttachView(DaemonStatus);
 
-impl Show for AttachmentView {
+impl Show for AttachView {
     fn table(&self) -> String {
         let status = &self.0;
         let row = |name: &str, value: String| [name.to_owned(), value];

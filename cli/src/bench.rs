@@ -7,17 +7,19 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use ashlar_bench::{BenchError, CpuTime, Device, Joined, Latency, Pattern, Report, Workload};
+use ashlar_bench::{
+    BenchError, BenchReport, ConcatDevice, CpuTime, Device, Latency, Pattern, Workload,
+};
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_env::task::spawn_named;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use serde::Serialize;
 
-use crate::connect::{self, Zone};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
-use crate::{Global, completion, dev, logging, process, size};
+use crate::connect::{self, ZoneClient};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, completion, dev, logging, process, size};
 
 /// Time limit at the end for requests in flight and for the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
@@ -27,7 +29,7 @@ const DETACHED_AT_ONCE: usize = 32;
 
 /// Options of `ashlar bench`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct BenchArgs {
     /// Volume to measure, by id or name; must not be attached elsewhere. Several share random operations.
     #[arg(required = true, value_name = "VOLUME", add = completion::volumes())]
     volumes: Vec<String>,
@@ -64,7 +66,7 @@ pub(crate) struct Arguments {
     fill: bool,
 }
 
-impl Arguments {
+impl BenchArgs {
     /// The volumes, for people.
     fn names(&self) -> String {
         match self.volumes.as_slice() {
@@ -87,28 +89,32 @@ enum Access {
 ///
 /// # Errors
 /// If the volume cannot be attached, or an operation fails.
-pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: &BenchArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     logging::start("warn");
     if arguments.reads < 100 && !arguments.overwrite {
-        return Err(Failure::new(Kind::Usage, format!("write to {}", arguments.names()))
+        return Err(Failure::new(FailureKind::Usage, format!("write to {}", arguments.names()))
             .because("it would overwrite the volume's content")
             .try_next("--overwrite to allow that, or --reads 100"));
     }
     if arguments.volumes.len() > 1 && arguments.access == Access::Sequential {
-        return Err(Failure::new(Kind::Usage, format!("measure {}", arguments.names()))
+        return Err(Failure::new(FailureKind::Usage, format!("measure {}", arguments.names()))
             .because("sequential operations would use one volume at a time")
             .try_next("name one volume, or use --access random"));
     }
-    let zone = Zone::find(global)?;
+    let zone = ZoneClient::find(global)?;
     let report = connect::runtime()?.block_on(measure(arguments, &zone))?;
-    output.show(&ReportView(report))
+    output.show(&BenchView(report))
 }
 
-async fn measure(arguments: &Arguments, zone: &Zone) -> Result<Report, Failure> {
+async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport, Failure> {
     let what = || format!("measure {}", arguments.names());
     let block_bytes = u32::try_from(arguments.block)
-        .map_err(|_| Failure::new(Kind::Usage, what()).because("the block is too large"))?;
+        .map_err(|_| Failure::new(FailureKind::Usage, what()).because("the block is too large"))?;
     let devices = attach_all(&arguments.volumes, zone).await?;
     let sizes = devices.iter().map(|device| device.0.geometry().size_bytes());
     let mut each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
@@ -131,18 +137,19 @@ async fn measure(arguments: &Arguments, zone: &Zone) -> Result<Report, Failure> 
     };
     // A task of its own: between its tasks and the future that it was started with, a runtime looks at all sockets,
     // which would be twice more for each operation.
-    let (fill, joined) = (arguments.fill, Joined { devices, each_bytes });
+    let (fill, joined) = (arguments.fill, ConcatDevice { devices, each_bytes });
     let load =
         spawn_named("bench", async move { (run_workload(&joined, &workload, fill).await, joined) });
     let (outcome, joined) =
-        load.await.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
+        load.await.map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let detached = detach_all(joined.devices).await;
-    let report = outcome.map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
+    let report =
+        outcome.map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     detached.map(|()| report)
 }
 
 /// Attaches all volumes, or none.
-async fn attach_all(names: &[String], zone: &Zone) -> Result<Vec<OfVolume>, Failure> {
+async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<OfVolume>, Failure> {
     let mut attached = Vec::new();
     for name in names {
         let options =
@@ -172,10 +179,10 @@ async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
 
 /// Fills the device first, if wanted, which is not measured.
 async fn run_workload(
-    device: &Joined<OfVolume>,
+    device: &ConcatDevice<OfVolume>,
     workload: &Workload,
     fill: bool,
-) -> Result<Report, BenchError> {
+) -> Result<BenchReport, BenchError> {
     if fill {
         ashlar_bench::fill(device, workload).await?;
     }
@@ -213,11 +220,11 @@ impl Device for OfVolume {
 /// The report in a form that can be printed.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct ReportView(Report);
+struct BenchView(BenchReport);
 
-impl Show for ReportView {
+impl Show for BenchView {
     fn table(&self) -> String {
-        let Report { iops, mib_per_second, operations, elapsed, latency, .. } = &self.0;
+        let BenchReport { iops, mib_per_second, operations, elapsed, latency, .. } = &self.0;
         let Latency { mean_micros, p50_micros, p99_micros, p999_micros, max_micros } = latency;
         let row = |name: &str, value: String| [name.to_owned(), value];
         let mut rows = vec![

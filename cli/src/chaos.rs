@@ -8,22 +8,24 @@ use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ashlar_chaos::backends::{Equipment, Kind as RegionKind, Region, compose, serve_disk};
-use ashlar_chaos::report::{Report, Strike};
+use ashlar_chaos::backends::{
+    BackendKind as RegionKind, Capabilities, RunningRegion, compose, serve_disk,
+};
+use ashlar_chaos::report::{Injection, RunReport};
 use ashlar_chaos::scenario::{Scenario, ScenarioError};
-use ashlar_chaos::undo::Leftovers;
-use ashlar_chaos::{Check, Load, Notice, Options, RunError};
+use ashlar_chaos::undo::UndoLog;
+use ashlar_chaos::{ChaosError, CheckResult, LoadStatus, RunNotice, RunOptions};
 use clap::Subcommand;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::render::{Format, Output, Show, columns};
+use crate::render::{Format, Renderer, Show, columns};
 use crate::{completion, connect, dev, logging, process};
 
+mod cleanup_process;
 mod drill;
-mod guardian;
 mod notices;
 mod outage;
 mod own_region;
@@ -38,7 +40,7 @@ const COMPOSE_FILE: &str = "chaos-compose.jsonl";
 
 /// Commands for failure injection.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum ChaosCommand {
     /// List the scenarios.
     List,
     /// Run a scenario on a running region: exit code 0 if it copes, 1 if not.
@@ -46,7 +48,7 @@ pub(crate) enum Command {
     /// Creates a volume, reads and writes it while the faults strike, heals everything, and deletes
     /// the volume. Other volumes of the zone feel the same faults. Scenarios about a full zone, such as
     /// april-2011, start a region of their own if none runs in `--dir`.
-    Run(Run),
+    Run(ChaosRunArgs),
     /// Run a scenario on a region that people use, within limits: exit code 0 if it copes, 1 if not, or
     /// if the drill was aborted.
     ///
@@ -54,24 +56,24 @@ pub(crate) enum Command {
     /// everything within 2 s as soon as a limit is passed: the time is used up, a request waits for too
     /// long, a volume takes no writes, another node or zone fails, the control plane is silent, or you
     /// press Ctrl-C.
-    Drill(drill::Drill),
+    Drill(drill::DrillArgs),
     /// Run drawn scenarios for hours: exit code 0 if the region copes with all, 1 at the first that
     /// fails.
     ///
     /// Each round is a run of its own, at a drawn moment, on the same region. Ctrl-C ends it at once,
     /// heals everything, and shows the rounds up to then.
-    Soak(soak::Soak),
+    Soak(soak::SoakArgs),
     /// Do again what a report says was done, and show both verdicts: exit code 0 if the region copes
     /// now, 1 if not.
     ///
     /// The same faults strike at the same offsets, and the load has the same seed. Targets are roles:
     /// another node may be the primary by now.
-    Replay(replay::Replay),
+    Replay(replay::ChaosReplayArgs),
     /// Undo what a killed run has left: its faults and its volume.
     Clean {
         /// Kind of region (default: each where a run was killed).
         #[arg(long, value_enum)]
-        backend: Option<Backend>,
+        backend: Option<BackendArg>,
         /// Folder of the region of `ashlar dev`.
         #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
         dir: PathBuf,
@@ -91,7 +93,7 @@ pub(crate) enum Command {
 
 /// Options of `ashlar chaos run`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Run {
+pub(crate) struct ChaosRunArgs {
     /// Scenario, as in `ashlar chaos list`.
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     name: Option<String>,
@@ -99,7 +101,7 @@ pub(crate) struct Run {
     #[arg(long, value_name = "SCENARIO.toml")]
     file: Option<PathBuf>,
     #[command(flatten)]
-    place: Place,
+    place: RegionArgs,
     /// Zone to hit (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -120,10 +122,10 @@ pub(crate) struct Run {
 
 /// Which region is meant.
 #[derive(Debug, Clone, clap::Args)]
-pub(crate) struct Place {
+pub(crate) struct RegionArgs {
     /// Kind of region.
-    #[arg(long, value_enum, default_value_t = Backend::Processes)]
-    backend: Backend,
+    #[arg(long, value_enum, default_value_t = BackendArg::Processes)]
+    backend: BackendArg,
     /// Folder of the region of `ashlar dev`.
     #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
     dir: PathBuf,
@@ -131,7 +133,7 @@ pub(crate) struct Place {
 
 /// Kinds of regions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Backend {
+pub(crate) enum BackendArg {
     /// The containers of docker-compose.yml in the current folder.
     Compose,
     /// The region of `ashlar dev --netns`, whose networks can be cut.
@@ -140,7 +142,7 @@ pub(crate) enum Backend {
     Processes,
 }
 
-impl From<RegionKind> for Backend {
+impl From<RegionKind> for BackendArg {
     fn from(kind: RegionKind) -> Self {
         match kind {
             RegionKind::Compose => Self::Compose,
@@ -150,7 +152,7 @@ impl From<RegionKind> for Backend {
     }
 }
 
-impl Backend {
+impl BackendArg {
     /// The command that starts such a region.
     fn start_command(self) -> &'static str {
         match self {
@@ -165,32 +167,32 @@ impl Backend {
 ///
 /// # Errors
 /// If there is no region or scenario, or the region does not cope.
-pub(crate) fn run(command: &Command, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
     match command {
-        Command::List => {
+        ChaosCommand::List => {
             process::end_on_broken_pipe();
             let all = Scenario::all().map_err(|error| invalid(&error))?;
             output.show(&ScenarioList { scenarios: all.iter().map(ScenarioView::from).collect() })
         }
-        Command::Run(arguments) => run_scenario(arguments, output),
-        Command::Drill(arguments) => drill::run(arguments, output),
-        Command::Soak(arguments) => soak::run(arguments, output),
-        Command::Replay(arguments) => replay::run(arguments, output),
-        Command::Clean { backend, dir, after_input: false } => clean(*backend, dir, output),
-        Command::Clean { backend, dir, after_input: true } => {
-            guardian::clean_after_input(|| clean(*backend, dir, output))
+        ChaosCommand::Run(arguments) => run_scenario(arguments, output),
+        ChaosCommand::Drill(arguments) => drill::run(arguments, output),
+        ChaosCommand::Soak(arguments) => soak::run(arguments, output),
+        ChaosCommand::Replay(arguments) => replay::run(arguments, output),
+        ChaosCommand::Clean { backend, dir, after_input: false } => clean(*backend, dir, output),
+        ChaosCommand::Clean { backend, dir, after_input: true } => {
+            cleanup_process::clean_after_input(|| clean(*backend, dir, output))
         }
-        Command::Disk { image, folder } => {
+        ChaosCommand::Disk { image, folder } => {
             serve_disk(image, folder).map_err(|error| Failure::caused_by("serve a disk", &error))
         }
     }
 }
 
 /// Undoes what is left on each backend; a failure on one does not keep the others from it.
-fn clean(backend: Option<Backend>, dir: &Path, output: &Output) -> Result<(), Failure> {
-    let (mut cleaned, mut outcome) = (Cleaned::default(), Ok(()));
+fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(), Failure> {
+    let (mut cleaned, mut outcome) = (CleanView::default(), Ok(()));
     for backend in to_clean(backend, dir) {
-        let place = Place { backend, dir: dir.to_owned() };
+        let place = RegionArgs { backend, dir: dir.to_owned() };
         match place.clean() {
             Ok(left) => {
                 cleaned.healed.extend(left.faults.values().map(ToString::to_string));
@@ -206,23 +208,23 @@ fn clean(backend: Option<Backend>, dir: &Path, output: &Output) -> Result<(), Fa
 }
 
 /// The backend that is named; otherwise each whose state file is there.
-fn to_clean(backend: Option<Backend>, dir: &Path) -> Vec<Backend> {
-    let files = [(Backend::Processes, dev::CHAOS_FILE), (Backend::Compose, COMPOSE_FILE)];
+fn to_clean(backend: Option<BackendArg>, dir: &Path) -> Vec<BackendArg> {
+    let files = [(BackendArg::Processes, dev::CHAOS_FILE), (BackendArg::Compose, COMPOSE_FILE)];
     let left = files.into_iter().filter(|(_, file)| dir.join(file).exists());
     backend.map_or_else(|| left.map(|(backend, _)| backend).collect(), |backend| vec![backend])
 }
 
-impl Place {
+impl RegionArgs {
     /// The region, running or not.
-    fn region(&self) -> Result<Region, Failure> {
+    fn region(&self) -> Result<RunningRegion, Failure> {
         let found = match self.backend {
-            Backend::Compose => compose::find(self.dir.join(COMPOSE_FILE))
+            BackendArg::Compose => compose::find(self.dir.join(COMPOSE_FILE))
                 .map_err(|error| Failure::caused_by("find the containers", &error))?,
-            Backend::Netns | Backend::Processes => dev::region(&self.dir)?,
+            BackendArg::Netns | BackendArg::Processes => dev::region(&self.dir)?,
         };
         let region = found.ok_or_else(|| self.nothing_runs("find a region"))?;
-        if self.backend == Backend::Netns && region.kind != RegionKind::Netns {
-            return Err(Failure::new(Kind::Conflict, "cut networks")
+        if self.backend == BackendArg::Netns && region.kind != RegionKind::Netns {
+            return Err(Failure::new(FailureKind::Conflict, "cut networks")
                 .because(format!("the region in {} was created on loopback", self.dir.display()))
                 .try_next("ashlar dev --netns --dir FOLDER, and the same --dir here"));
         }
@@ -230,7 +232,7 @@ impl Place {
     }
 
     /// Undoes what a killed run has left.
-    fn clean(&self) -> Result<Leftovers, Failure> {
+    fn clean(&self) -> Result<UndoLog, Failure> {
         let region = self.region()?;
         let left = connect::runtime()?.block_on(ashlar_chaos::clean(&region));
         left.map_err(|error| self.explain("clean up", error))
@@ -238,71 +240,71 @@ impl Place {
 
     fn nothing_runs(&self, what: &str) -> Failure {
         let place = match self.backend {
-            Backend::Compose => "no region runs in containers of the current folder".to_owned(),
-            Backend::Netns | Backend::Processes => {
+            BackendArg::Compose => "no region runs in containers of the current folder".to_owned(),
+            BackendArg::Netns | BackendArg::Processes => {
                 format!("no `ashlar dev` is running in {}", self.dir.display())
             }
         };
         let next = format!("`{}` starts one", self.backend.start_command());
-        Failure::new(Kind::Unavailable, what).because(place).try_next(next)
+        Failure::new(FailureKind::Unavailable, what).because(place).try_next(next)
     }
 
-    fn explain(&self, what: &str, error: RunError) -> Failure {
+    fn explain(&self, what: &str, error: ChaosError) -> Failure {
         let failed = |kind| Failure::new(kind, what).because(&error);
         match &error {
-            RunError::NotUp => self.nothing_runs(what),
-            RunError::Busy => failed(Kind::Conflict),
-            RunError::NotClean | RunError::Left(_) => {
+            ChaosError::NotUp => self.nothing_runs(what),
+            ChaosError::Busy => failed(FailureKind::Conflict),
+            ChaosError::NotClean | ChaosError::Left(_) => {
                 let dir = self.dir.display();
-                failed(Kind::Conflict).try_next(format!("ashlar chaos clean --dir {dir}"))
+                failed(FailureKind::Conflict).try_next(format!("ashlar chaos clean --dir {dir}"))
             }
-            RunError::Unsupported { .. } => failed(Kind::Usage),
-            RunError::Unequipped { equipment: Equipment::Disks | Equipment::Clocks, .. }
-                if self.backend == Backend::Compose =>
+            ChaosError::Unsupported { .. } => failed(FailureKind::Usage),
+            ChaosError::Unequipped { equipment: Capabilities::Disks | Capabilities::Clocks, .. }
+                if self.backend == BackendArg::Compose =>
             {
-                failed(Kind::Usage).try_next(
+                failed(FailureKind::Usage).try_next(
                     "as root, use containers of the file that `ashlar dev compose --disks --clocks` writes",
                 )
             }
-            RunError::Unequipped { equipment: Equipment::Disks, .. } => failed(Kind::Usage)
+            ChaosError::Unequipped { equipment: Capabilities::Disks, .. } => failed(FailureKind::Usage)
                 .try_next("as root, `ashlar dev --disks --dir FOLDER`, and the same --dir here"),
-            RunError::Unequipped { equipment: Equipment::Clocks, .. } => {
-                failed(Kind::Usage).try_next("`ashlar dev --clocks` in the same folder")
+            ChaosError::Unequipped { equipment: Capabilities::Clocks, .. } => {
+                failed(FailureKind::Usage).try_next("`ashlar dev --clocks` in the same folder")
             }
-            RunError::Unequipped { equipment: Equipment::Releases, .. } => failed(Kind::Usage)
+            ChaosError::Unequipped { equipment: Capabilities::Releases, .. } => failed(FailureKind::Usage)
                 .try_next("give `ashlar dev` or `ashlar dev compose` its program: --other-release PROGRAM"),
-            RunError::Unequipped { equipment: Equipment::Access, .. } => {
-                failed(Kind::Usage).try_next("run it as root on the host of the Docker engine")
+            ChaosError::Unequipped { equipment: Capabilities::Access, .. } => {
+                failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
             }
-            RunError::Unfit { region, .. } => failed(Kind::Conflict).try_next(format!(
+            ChaosError::Unfit { region, .. } => failed(FailureKind::Conflict).try_next(format!(
                 "`ashlar dev {region} --dir FOLDER` starts one that fits; use the same --dir here"
             )),
-            RunError::NoZone(_) => failed(Kind::NotFound).try_next("ashlar zone list"),
-            RunError::Unreachable { .. } if self.backend == Backend::Compose => {
-                failed(Kind::Unavailable).try_next(
+            ChaosError::NoZone(_) => failed(FailureKind::NotFound).try_next("ashlar zone list"),
+            ChaosError::Unreachable { .. } if self.backend == BackendArg::Compose => {
+                failed(FailureKind::Unavailable).try_next(
                     "run it on the host of the Docker engine, from where the containers' networks \
                      can be reached",
                 )
             }
-            RunError::Unreachable { .. } => failed(Kind::Unavailable),
-            RunError::NotWhole(_) => failed(Kind::Conflict).try_next("`ashlar status` shows them"),
-            RunError::Stopped | RunError::Other(_) => failed(Kind::Error),
+            ChaosError::Unreachable { .. } => failed(FailureKind::Unavailable),
+            ChaosError::NotWhole(_) => failed(FailureKind::Conflict).try_next("`ashlar status` shows them"),
+            ChaosError::Stopped | ChaosError::Other(_) => failed(FailureKind::Error),
         }
     }
 }
 
-fn run_scenario(arguments: &Run, output: &Output) -> Result<(), Failure> {
+fn run_scenario(arguments: &ChaosRunArgs, output: &Renderer) -> Result<(), Failure> {
     logging::start("warn");
     let scenario = scenario(arguments.file.as_deref(), arguments.name.as_deref())?;
     if let Some(file) = &arguments.report {
         check_file(file)?;
     }
-    let options = Options {
+    let options = RunOptions {
         zone: arguments.zone.clone(),
         at_least: Duration::from_secs(arguments.seconds),
         stall_max: arguments.stall_max.map(Duration::from_secs),
         wrong_block: arguments.wrong_block,
-        ..Options::default()
+        ..RunOptions::default()
     };
     let what = format!("run {}", scenario.name);
     let bar = progress(output.format());
@@ -314,7 +316,7 @@ fn run_scenario(arguments: &Run, output: &Output) -> Result<(), Failure> {
         let _own = match own_region::wanted(&scenario, &place)? {
             Some(wanted) => {
                 let folder = own_region::folder(&place.dir, &scenario.name);
-                notice(Notice::Event(format!("starting a region in {}", folder.display())));
+                notice(RunNotice::Event(format!("starting a region in {}", folder.display())));
                 let own = OwnRegion::start(folder, wanted, signals.wait()).await?;
                 place = own.place();
                 Some(own)
@@ -326,7 +328,7 @@ fn run_scenario(arguments: &Run, output: &Output) -> Result<(), Failure> {
         run.await.map_err(|error| place.explain(&what, error))
     });
     bar.finish_and_clear();
-    let view = ReportView(outcome?);
+    let view = ChaosView(outcome?);
     // The result comes first: it took minutes, and the file may have no place.
     let shown = output.show(&view);
     let file = arguments.report.as_deref();
@@ -365,17 +367,19 @@ fn conclude(verdict: Result<(), Failure>, written: Result<(), String>) -> Result
         (verdict, Ok(())) => verdict,
         (Err(failed), Err(why)) => Err(failed.because(why)),
         (Ok(()), Err(why)) => {
-            Err(Failure::new(Kind::Error, "write the page of a region that passed").because(why))
+            Err(Failure::new(FailureKind::Error, "write the page of a region that passed")
+                .because(why))
         }
     }
 }
 
 /// A failed verdict is the failure of the command.
-fn verdict(report: &Report) -> Result<(), Failure> {
+fn verdict(report: &RunReport) -> Result<(), Failure> {
     if report.passed {
         return Ok(());
     }
-    let failure = Failure::new(Kind::Error, format!("the region did not pass {}", report.scenario));
+    let failure =
+        Failure::new(FailureKind::Error, format!("the region did not pass {}", report.scenario));
     let failed = report.checks.iter().filter(|check| !check.passed);
     Err(failed.fold(failure, |failure, check| {
         failure.because(format!("{}: {}", check.name, check.found))
@@ -385,13 +389,13 @@ fn verdict(report: &Report) -> Result<(), Failure> {
 /// A run takes minutes: refuse a report that could not be written then.
 fn check_file(file: &Path) -> Result<(), Failure> {
     if file.is_dir() {
-        return Err(Failure::new(Kind::Usage, format!("write {}", file.display()))
+        return Err(Failure::new(FailureKind::Usage, format!("write {}", file.display()))
             .because("it is a folder")
             .try_next(format!("--report {}", file.join("report.html").display())));
     }
     match file.parent().filter(|folder| !folder.as_os_str().is_empty()) {
         Some(folder) if !folder.is_dir() => {
-            Err(Failure::new(Kind::Usage, format!("write {}", file.display()))
+            Err(Failure::new(FailureKind::Usage, format!("write {}", file.display()))
                 .because(format!("there is no folder {}", folder.display())))
         }
         _ => Ok(()),
@@ -400,11 +404,11 @@ fn check_file(file: &Path) -> Result<(), Failure> {
 
 fn invalid(error: &ScenarioError) -> Failure {
     match error {
-        ScenarioError::Unknown(_) => Failure::new(Kind::NotFound, "find the scenario")
+        ScenarioError::Unknown(_) => Failure::new(FailureKind::NotFound, "find the scenario")
             .because(error)
             .try_next("ashlar chaos list"),
         ScenarioError::Invalid { .. } => {
-            Failure::new(Kind::Usage, "read the scenario").because(error)
+            Failure::new(FailureKind::Usage, "read the scenario").because(error)
         }
     }
 }
@@ -415,16 +419,16 @@ fn progress(format: Format) -> ProgressBar {
     if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() }
 }
 
-fn show(bar: &ProgressBar, notice: Notice) {
+fn show(bar: &ProgressBar, notice: RunNotice) {
     match notice {
-        Notice::Event(line) => bar.println(line),
-        Notice::Load(load) => bar.set_message(load_text(load)),
+        RunNotice::Event(line) => bar.println(line),
+        RunNotice::Load(load) => bar.set_message(load_text(load)),
         // Only several runs have them.
-        Notice::Round { .. } => {}
+        RunNotice::Round { .. } => {}
     }
 }
 
-fn load_text(load: Load) -> String {
+fn load_text(load: LoadStatus) -> String {
     format!("{} requests, the oldest waits {:.1} s", load.requests, load.waits.as_secs_f64())
 }
 
@@ -449,7 +453,7 @@ impl From<&Scenario> for ScenarioView {
             about: scenario.about.clone(),
             backends: scenario.backends(),
             own_region: scenario.outage.as_ref().map(|outage| outage.region.clone()),
-            other_release: scenario.needs().contains(&Equipment::Releases),
+            other_release: scenario.needs().contains(&Capabilities::Releases),
         }
     }
 }
@@ -472,18 +476,18 @@ impl Show for ScenarioList {
 
 /// What was undone after a killed run.
 #[derive(Debug, Default, Serialize)]
-struct Cleaned {
+struct CleanView {
     healed: Vec<String>,
     deleted_volumes: Vec<String>,
 }
 
-impl Cleaned {
+impl CleanView {
     fn is_empty(&self) -> bool {
         self.healed.is_empty() && self.deleted_volumes.is_empty()
     }
 }
 
-impl Show for Cleaned {
+impl Show for CleanView {
     fn table(&self) -> String {
         let healed = self.healed.iter().map(|fault| format!("healed: {fault}"));
         let deleted = self.deleted_volumes.iter().map(|volume| format!("deleted: {volume}"));
@@ -495,24 +499,24 @@ impl Show for Cleaned {
 /// A report in a form that can be printed.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct ReportView(Report);
+struct ChaosView(RunReport);
 
-impl Show for ReportView {
+impl Show for ChaosView {
     fn table(&self) -> String {
         report_table(&self.0)
     }
 }
 
-fn report_table(report: &Report) -> String {
-    let Report { scenario, backend, zone, requests, seconds, .. } = report;
+fn report_table(report: &RunReport) -> String {
+    let RunReport { scenario, backend, zone, requests, seconds, .. } = report;
     let result = if report.passed { "passed" } else { "failed" };
-    let fault = |fault: &Strike| {
-        let Strike { from_seconds, to_seconds, fault, role, .. } = fault;
+    let fault = |fault: &Injection| {
+        let Injection { from_seconds, to_seconds, fault, role, .. } = fault;
         let times = [from_seconds, to_seconds].map(|at| format!("{at:.1} s"));
         let [from, to] = times;
         [from, to, fault.clone(), role.clone()]
     };
-    let check = |check: &Check| {
+    let check = |check: &CheckResult| {
         let result = if check.passed { "passed" } else { "FAILED" };
         [result.to_owned(), check.promise.clone(), check.found.clone()]
     };
@@ -537,24 +541,24 @@ mod tests {
         let dir = folder.path();
         assert!(to_clean(None, dir).is_empty());
         fs::write(dir.join(COMPOSE_FILE), "").unwrap();
-        assert_eq!(to_clean(None, dir), [Backend::Compose]);
+        assert_eq!(to_clean(None, dir), [BackendArg::Compose]);
         fs::write(dir.join("chaos.jsonl"), "").unwrap();
-        assert_eq!(to_clean(None, dir), [Backend::Processes, Backend::Compose]);
-        assert_eq!(to_clean(Some(Backend::Netns), dir), [Backend::Netns]);
+        assert_eq!(to_clean(None, dir), [BackendArg::Processes, BackendArg::Compose]);
+        assert_eq!(to_clean(Some(BackendArg::Netns), dir), [BackendArg::Netns]);
     }
 
     #[test]
     fn a_report_is_a_file_in_a_folder_that_exists() {
         let folder = tempfile::tempdir().unwrap();
         let refused = |path: PathBuf| check_file(&path).map_err(|failure| failure.kind());
-        assert_eq!(refused(folder.path().to_owned()), Err(Kind::Usage));
-        assert_eq!(refused(folder.path().join("none/report.html")), Err(Kind::Usage));
+        assert_eq!(refused(folder.path().to_owned()), Err(FailureKind::Usage));
+        assert_eq!(refused(folder.path().join("none/report.html")), Err(FailureKind::Usage));
         assert_eq!(refused(folder.path().join("report.html")), Ok(()));
     }
 
     #[test]
     fn a_page_that_cannot_be_written_hides_no_verdict() {
-        let failed = || Err(Failure::new(Kind::Error, "a lost block"));
+        let failed = || Err(Failure::new(FailureKind::Error, "a lost block"));
         let unwritten = || Err("no space".to_owned());
         let both = conclude(failed(), unwritten()).unwrap_err().to_string();
         assert!(both.contains("a lost block") && both.contains("no space"), "{both}");

@@ -17,10 +17,10 @@ use clap::CommandFactory;
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter, CompletionCandidate};
 use clap_complete::env::{CompleteEnv, Shells};
 
-use crate::connect::Zone;
-use crate::failure::{Failure, Kind};
+use crate::connect::ZoneClient;
+use crate::failure::{Failure, FailureKind};
 use crate::render::Format;
-use crate::{Arguments, Global, dev, process, size};
+use crate::{Cli, GlobalArgs, dev, process, size};
 
 /// Set by a shell that requests candidates, to the name of the shell.
 const SHELL_VARIABLE: &str = "ASHLAR_COMPLETE";
@@ -69,7 +69,8 @@ impl Shell {
 pub(crate) fn print(shell: Shell) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let failed = |error: io::Error| {
-        Failure::new(Kind::Error, format!("print completions for {}", shell.name())).because(error)
+        Failure::new(FailureKind::Error, format!("print completions for {}", shell.name()))
+            .because(error)
     };
     let called = std::env::args_os().next().unwrap_or_else(|| OsString::from("ashlar"));
     let binary = if Path::new(&called).components().count() > 1 {
@@ -79,9 +80,9 @@ pub(crate) fn print(shell: Shell) -> Result<(), Failure> {
     };
     let mut text = Vec::new();
     let shells = Shells::builtins();
-    let completer = shells
-        .completer(shell.name())
-        .ok_or_else(|| Failure::new(Kind::Error, format!("support the shell {}", shell.name())))?;
+    let completer = shells.completer(shell.name()).ok_or_else(|| {
+        Failure::new(FailureKind::Error, format!("support the shell {}", shell.name()))
+    })?;
     let binary = binary.to_string_lossy();
     completer
         .write_registration(SHELL_VARIABLE, "ashlar", "ashlar", &binary, &mut text)
@@ -99,7 +100,7 @@ pub(crate) fn answer() -> Result<bool, clap::Error> {
         process::end_on_broken_pipe();
     }
     let folder = std::env::current_dir().ok();
-    CompleteEnv::with_factory(Arguments::command)
+    CompleteEnv::with_factory(Cli::command)
         .var(SHELL_VARIABLE)
         .try_complete(std::env::args_os(), folder.as_deref())
 }
@@ -212,11 +213,11 @@ pub(crate) fn processes() -> ArgValueCandidates {
 }
 
 /// Calls the control plane that the incomplete command line refers to.
-fn ask<T>(question: impl FnOnce(&Zone) -> Result<T, Failure>) -> Option<T> {
+fn ask<T>(question: impl FnOnce(&ZoneClient) -> Result<T, Failure>) -> Option<T> {
     let endpoint = option_of(&command_line_words(), "--endpoint")
         .or_else(|| std::env::var("ASHLAR_ENDPOINT").ok().filter(|text| !text.is_empty()));
-    let global = Global { output: Format::Table, endpoint, timeout: ANSWER_WITHIN_SECONDS };
-    Zone::find(&global).and_then(|zone| question(&zone)).ok()
+    let global = GlobalArgs { output: Format::Table, endpoint, timeout: ANSWER_WITHIN_SECONDS };
+    ZoneClient::find(&global).and_then(|zone| question(&zone)).ok()
 }
 
 /// The incomplete command line, which the shell passes after `--`.

@@ -10,20 +10,20 @@ use std::time::Duration;
 use ashlar_client::control::ControlError;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member, is_broken,
+    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
 };
-use ashlar_proto::reach::Tcp;
+use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason, exit_code};
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::region_service_client::RegionServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
-use crate::Global;
+use crate::GlobalArgs;
 use crate::dev;
-use crate::failure::{self, Failure, Kind};
+use crate::failure::{self, Failure, FailureKind};
 use crate::settings::Settings;
 
 /// How long one address may take to accept a connection.
@@ -40,19 +40,19 @@ const EXAMPLE: &str = "addresses with their ports, as in 10.1.0.11:7100,10.1.0.1
 
 /// The control plane, as a command sees it: members of one zone or of several.
 #[derive(Debug, Clone)]
-pub(crate) struct Zone {
+pub(crate) struct ZoneClient {
     endpoints: Vec<String>,
     /// How long one command tries in all. A member election takes about a second.
     within: Duration,
 }
 
-impl Zone {
+impl ZoneClient {
     /// From `--endpoint`, the environment, the `dev` cluster of the current folder, or the settings of the
     /// host.
     ///
     /// # Errors
     /// When none of them names a control plane.
-    pub(crate) fn find(global: &Global) -> Result<Self, Failure> {
+    pub(crate) fn find(global: &GlobalArgs) -> Result<Self, Failure> {
         let within = Duration::from_secs(global.timeout);
         if let Some(text) = &global.endpoint {
             return Self::from_addresses(text, within);
@@ -63,7 +63,7 @@ impl Zone {
         }
         match Settings::find()? {
             Some(settings) => Self::from_addresses(&settings.endpoint, within),
-            None => Err(Failure::new(Kind::Usage, "find a control plane")
+            None => Err(Failure::new(FailureKind::Usage, "find a control plane")
                 .because(format!(
                     "no --endpoint was given, and {} has no cluster",
                     folder.display()
@@ -101,7 +101,7 @@ impl Zone {
             .collect();
         for endpoint in &endpoints {
             let read = Endpoint::from_shared(endpoint.clone()).map_err(|error| {
-                Failure::new(Kind::Usage, format!("use endpoint {endpoint}"))
+                Failure::new(FailureKind::Usage, format!("use endpoint {endpoint}"))
                     .because(error)
                     .try_next(EXAMPLE)
             })?;
@@ -110,7 +110,7 @@ impl Zone {
             }
         }
         if endpoints.is_empty() {
-            return Err(Failure::new(Kind::Usage, "use the endpoint")
+            return Err(Failure::new(FailureKind::Usage, "use the endpoint")
                 .because("it names no address")
                 .try_next(EXAMPLE));
         }
@@ -121,7 +121,7 @@ impl Zone {
     /// that does not answer.
     ///
     /// # Errors
-    /// As [`Zone::call`].
+    /// As [`ZoneClient::call`].
     pub(crate) fn ask<T, F, R>(&self, what: &str, call: F) -> Result<T, Failure>
     where
         F: Fn(BoundedChannel) -> R,
@@ -158,10 +158,10 @@ impl Zone {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let member = |endpoint: &String| Member::at(endpoint, &Tcp, CONNECT_WITHIN);
+        let member = |endpoint: &String| MemberChannel::at(endpoint, &TcpConnector, CONNECT_WITHIN);
         let members = self.endpoints.iter().map(member).collect::<Result<Vec<_>, _>>();
-        let members =
-            members.map_err(|error| Failure::new(Kind::Usage, what.to_owned()).because(error))?;
+        let members = members
+            .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
         let limits = CallLimits { within, each: EachWithin::HalfOfRest };
         // If the time is up before it has passed, this says more than that no member answered.
         let mut passing = None;
@@ -178,14 +178,15 @@ impl Zone {
             CallError::Unanswered { last, timed_out } => match &passing {
                 Some(status) => from_status(what, status),
                 None => {
-                    let kind = if timed_out { Kind::Timeout } else { Kind::Unavailable };
+                    let kind =
+                        if timed_out { FailureKind::Timeout } else { FailureKind::Unavailable };
                     self.nobody(what, kind, within, last)
                 }
             },
         })
     }
 
-    fn nobody(&self, what: &str, kind: Kind, within: Duration, last: String) -> Failure {
+    fn nobody(&self, what: &str, kind: FailureKind, within: Duration, last: String) -> Failure {
         let failure = Failure::new(kind, what.to_owned()).because(format!(
             "no member of the control plane answered within {} s at {}",
             within.as_secs(),
@@ -205,11 +206,11 @@ impl Zone {
     }
 }
 
-impl Zone {
+impl ZoneClient {
     /// The zones of the region, as the member that answers first knows them.
     ///
     /// # Errors
-    /// As [`Zone::call`].
+    /// As [`ZoneClient::call`].
     pub(crate) fn zones(&self) -> Result<v1::ListZonesResponse, Failure> {
         self.ask("list the zones of the region", |channel| async move {
             RegionServiceClient::new(channel).list_zones(v1::ListZonesRequest {}).await
@@ -220,7 +221,7 @@ impl Zone {
     /// Named in the call, so that all its tries go to the same zone.
     ///
     /// # Errors
-    /// As [`Zone::call`].
+    /// As [`ZoneClient::call`].
     pub(crate) fn meant(&self, named: Option<String>) -> Result<String, Failure> {
         named.map_or_else(|| Ok(self.zones()?.zone), Ok)
     }
@@ -279,7 +280,7 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Kind::Error, "start a runtime").because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, "start a runtime").because(error))
 }
 
 /// A token that makes the tries of one command one call.
@@ -300,7 +301,7 @@ pub(crate) fn jitter() -> u64 {
 
 /// What a refusal of the control plane means to the user of a command.
 fn from_status(what: &str, status: &Status) -> Failure {
-    let kind = Kind::from_exit_code(exit_code(status.code()));
+    let kind = FailureKind::from_exit_code(exit_code(status.code()));
     let failure = Failure::new(kind, what.to_owned()).because(status.message());
     match ApiError::from_status(status) {
         Some(error) => explain(failure, &error),
@@ -313,18 +314,18 @@ pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
     let failed = |kind| Failure::new(kind, what.to_owned());
     match error {
         ControlError::Refused(error) => {
-            let kind = Kind::from_exit_code(error.reason.exit_code());
+            let kind = FailureKind::from_exit_code(error.reason.exit_code());
             explain(failed(kind).because(&error.message), error)
         }
-        ControlError::Endpoint(_) => failed(Kind::Usage).because(error),
-        ControlError::Unreachable { .. } => failed(Kind::Unavailable)
+        ControlError::Endpoint(_) => failed(FailureKind::Usage).because(error),
+        ControlError::Unreachable { .. } => failed(FailureKind::Unavailable)
             .because(error)
             .try_next("check that the control plane runs (a quorum of its members is needed)"),
         ControlError::Status { code, .. } => {
-            failed(Kind::from_exit_code(exit_code(*code))).because(error)
+            failed(FailureKind::from_exit_code(exit_code(*code))).because(error)
         }
-        ControlError::NoReaders => failed(Kind::Conflict).because(error),
-        ControlError::Answer(_) | ControlError::Id(_) => failed(Kind::Error).because(error),
+        ControlError::NoReaders => failed(FailureKind::Conflict).because(error),
+        ControlError::Answer(_) | ControlError::Id(_) => failed(FailureKind::Error).because(error),
     }
 }
 
@@ -367,16 +368,16 @@ fn names(text: &str, words: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> Result<Zone, Failure> {
-        Zone::from_addresses(text, Duration::ZERO)
+    fn read(text: &str) -> Result<ZoneClient, Failure> {
+        ZoneClient::from_addresses(text, Duration::ZERO)
     }
 
     #[test]
     fn addresses_are_taken_with_and_without_a_scheme() {
         let zone = read("127.0.0.1:1, http://127.0.0.2:2").unwrap();
         assert_eq!(zone.endpoints(), ["http://127.0.0.1:1", "http://127.0.0.2:2"]);
-        assert_eq!(read(" , ").unwrap_err().kind(), Kind::Usage);
-        assert_eq!(read("http://[").unwrap_err().kind(), Kind::Usage);
+        assert_eq!(read(" , ").unwrap_err().kind(), FailureKind::Usage);
+        assert_eq!(read("http://[").unwrap_err().kind(), FailureKind::Usage);
     }
 
     #[test]
@@ -386,7 +387,7 @@ mod tests {
         }
         let said = |text| {
             let zone = read(text).unwrap();
-            zone.nobody("ask", Kind::Unavailable, Duration::ZERO, String::new()).to_string()
+            zone.nobody("ask", FailureKind::Unavailable, Duration::ZERO, String::new()).to_string()
         };
         assert!(said("a:1,b").contains("http://b names no port"));
         assert!(!said("a:1,[::1]:2").contains("no port"));
@@ -396,7 +397,7 @@ mod tests {
     fn a_refusal_keeps_its_reason_and_gets_its_exit_code() {
         let status = ApiError::new(Reason::VolumeNotFound, "no volume demo").to_status();
         let failure = from_status("show volume demo", &status);
-        assert_eq!(failure.kind(), Kind::NotFound);
+        assert_eq!(failure.kind(), FailureKind::NotFound);
         assert!(failure.to_string().contains("[VOLUME_NOT_FOUND]"));
         assert!(failure.to_string().contains("no volume demo"));
     }
@@ -453,7 +454,7 @@ mod tests {
         let tries = std::cell::Cell::new(0);
         let outcome = runtime().unwrap().block_on(async {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let zone = Zone::of(vec![format!("http://{}", listener.local_addr().unwrap())]);
+            let zone = ZoneClient::of(vec![format!("http://{}", listener.local_addr().unwrap())]);
             // Closes each connection at once.
             let close = async move { while listener.accept().await.is_ok() {} };
             drop(ashlar_env::task::spawn_named("test-close", close));
@@ -477,7 +478,7 @@ mod tests {
         let growing = ApiError::new(Reason::IncorrectState, "it is growing")
             .retry_after(Duration::from_secs(1));
         let tries = std::cell::Cell::new(0);
-        let zone = Zone::of(vec!["http://127.0.0.1:1".to_owned()]);
+        let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
         runtime().unwrap().block_on(zone.call("grow volume x", within, |_channel| {
             let is_refused = tries.replace(tries.get() + 1) < refusals;
             let answer = if is_refused { Err(growing.to_status()) } else { Ok(Response::new(())) };
@@ -490,7 +491,7 @@ mod tests {
         grow(2, Duration::from_secs(60)).unwrap();
         let refused = grow(u32::MAX, Duration::from_millis(500)).unwrap_err();
         assert!(refused.has_reason(Reason::IncorrectState), "{refused}");
-        assert_eq!(refused.kind(), Kind::Conflict);
+        assert_eq!(refused.kind(), FailureKind::Conflict);
     }
 
     #[test]
@@ -511,7 +512,7 @@ mod tests {
 
     #[test]
     fn nobody_at_any_address_is_unavailable() {
-        let zone = Zone::of(vec!["http://127.0.0.1:1".to_owned()]);
+        let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
         let outcome: Result<(), Failure> = runtime().unwrap().block_on(zone.call(
             "ask nobody",
             Duration::from_secs(1),
@@ -520,6 +521,6 @@ mod tests {
                 region.list_zones(v1::ListZonesRequest {}).await.map(|_| Response::new(()))
             },
         ));
-        assert_eq!(outcome.unwrap_err().kind(), Kind::Unavailable);
+        assert_eq!(outcome.unwrap_err().kind(), FailureKind::Unavailable);
     }
 }

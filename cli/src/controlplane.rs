@@ -12,16 +12,16 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::{Zone, client_token};
+use crate::connect::{ZoneClient, client_token};
 use crate::consistency::{self, ReadOptions};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process;
-use crate::render::{Output, Show, columns};
-use crate::{Global, completion};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, completion};
 
 /// Commands for the control plane.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum ControlPlaneCommand {
     /// Run a member of the control plane.
     Run {
         /// Configuration file (TOML).
@@ -67,17 +67,21 @@ pub(crate) enum Command {
     },
     /// Recover the control plane from a single member after the others are lost for good
     /// (docs/rescue.md).
-    Rescue(rescue::Arguments),
+    Rescue(rescue::RescueArgs),
 }
 
 /// Runs the command.
 ///
 /// # Errors
 /// If the member cannot run, or the zone refuses the call.
-pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: ControlPlaneCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let path = match command {
-        Command::Run { config } => config,
-        Command::Rescue(arguments) => return rescue::run(arguments, output),
+        ControlPlaneCommand::Run { config } => config,
+        ControlPlaneCommand::Rescue(arguments) => return rescue::run(arguments, output),
         other => return ask(other, global, output),
     };
     process::die_with_parent();
@@ -88,19 +92,23 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
 
 fn run_member(path: &Path) -> Result<(), Failure> {
     let what = || format!("run the member configured in {}", path.display());
-    let config = ashlar_controlplane::Config::load(path)
-        .map_err(|error| Failure::new(Kind::Usage, what()).because(error))?;
+    let config = ashlar_controlplane::MemberSettings::load(path)
+        .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
     ashlar_controlplane::run_blocking(config)
-        .map_err(|error| Failure::new(Kind::Error, what()).because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))
 }
 
-fn ask(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+fn ask(
+    command: ControlPlaneCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let zone = Zone::find(global)?;
+    let zone = ZoneClient::find(global)?;
     let token = client_token();
     match command {
-        Command::Run { .. } | Command::Rescue(_) => Ok(()),
-        Command::Members { zone: named, options } => {
+        ControlPlaneCommand::Run { .. } | ControlPlaneCommand::Rescue(_) => Ok(()),
+        ControlPlaneCommand::Members { zone: named, options } => {
             let request = v1::ListMembersRequest {
                 zone: named.unwrap_or_default(),
                 consistency: options.consistency(),
@@ -114,7 +122,7 @@ fn ask(command: Command, global: &Global, output: &Output) -> Result<(), Failure
             let (zone, last_index) = (answer.zone, answer.last_index);
             output.show(&MemberList { zone, last_index, members })
         }
-        Command::Add { address, zone: named, dry_run } => {
+        ControlPlaneCommand::Add { address, zone: named, dry_run } => {
             let in_zone = zone.meant(named)?;
             let request =
                 v1::AddMemberRequest { address, client_token: token, dry_run, zone: in_zone };
@@ -125,7 +133,7 @@ fn ask(command: Command, global: &Global, output: &Output) -> Result<(), Failure
             let v1::AddMemberResponse { member, address, join, dry_run, .. } = answer;
             output.show(&AddedView { member, address, join, dry_run })
         }
-        Command::Remove { member, zone: named, force, dry_run } => {
+        ControlPlaneCommand::Remove { member, zone: named, force, dry_run } => {
             let in_zone = zone.meant(named)?;
             let request = v1::RemoveMemberRequest {
                 member,
@@ -282,7 +290,7 @@ mod tests {
         let table = added.table();
         let (_, fields) = table.split_once("\n\n").unwrap();
         let text = format!("zone = \"a\"\ndata_dir = \"x\"\n{fields}\n");
-        let config: ashlar_controlplane::Config = toml::from_str(&text).unwrap();
+        let config: ashlar_controlplane::MemberSettings = toml::from_str(&text).unwrap();
         config.check().unwrap();
         assert_eq!((config.member, config.join.len()), (107, 2));
     }

@@ -16,14 +16,14 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use crate::attach::{AttachFolder, from_daemon};
-use crate::connect::{self, Zone, client_token};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show};
-use crate::{Global, attach, completion, process};
+use crate::connect::{self, ZoneClient, client_token};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show};
+use crate::{GlobalArgs, attach, completion, process};
 
 /// Arguments of `ashlar detach`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Detach {
+pub(crate) struct DetachArgs {
     /// Id or name of the volume.
     #[arg(add = completion::volumes())]
     volume: String,
@@ -42,10 +42,14 @@ pub(crate) struct Detach {
 ///
 /// # Errors
 /// Its file is in use, requests wait, or the control plane refuses.
-pub(crate) fn detach(arguments: &Detach, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn detach(
+    arguments: &DetachArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let what = format!("detach volume {}", arguments.volume);
-    let mut view = Detached {
+    let mut view = DetachView {
         volume: arguments.volume.clone(),
         dry_run: arguments.dry_run,
         ended: Ended::default(),
@@ -59,11 +63,11 @@ pub(crate) fn detach(arguments: &Detach, global: &Global, output: &Output) -> Re
         return output.show(&view);
     }
     if !arguments.force {
-        return Err(Failure::new(Kind::NotFound, what)
+        return Err(Failure::new(FailureKind::NotFound, what)
             .because("it is not attached on this host")
             .try_next("ashlar volume show, and --force to end the attachment wherever it is"));
     }
-    let zone = Zone::find(global)?;
+    let zone = ZoneClient::find(global)?;
     let request = v1::DetachVolumeRequest {
         volume: arguments.volume.clone(),
         generation: 0,
@@ -80,7 +84,7 @@ pub(crate) fn detach(arguments: &Detach, global: &Global, output: &Output) -> Re
 
 /// Adds the next step to the error of a failed detach.
 fn advise(failure: Failure, volume: &str) -> Failure {
-    if failure.kind() == Kind::Unavailable {
+    if failure.kind() == FailureKind::Unavailable {
         return failure
             .try_next(format!("ashlar detach {volume}, when the control plane answers again"));
     }
@@ -96,12 +100,12 @@ fn would_end(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
         Ok(status) if !force && !status.mounts.is_empty() => {
             let places: Vec<_> =
                 status.mounts.iter().map(|dir| dir.display().to_string()).collect();
-            Err(Failure::new(Kind::Conflict, what)
+            Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("it is mounted on {}", places.join(", ")))
                 .try_next(format!("ashlar umount {}", places.join(" "))))
         }
         Ok(status) if !force && status.writing_clients() > 0 && status.fenced.is_none() => {
-            Err(Failure::new(Kind::Conflict, what)
+            Err(Failure::new(FailureKind::Conflict, what)
                 .because(daemon::used_by_nbd(status.writing_clients(), &status.nbd_clients)))
         }
         Ok(_) | Err(DaemonError::Ask { .. }) => Ok(()),
@@ -110,7 +114,7 @@ fn would_end(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
 }
 
 /// Ends the attachment of a folder of this host.
-fn end_here(what: &str, folder: &Path, force: bool, global: &Global) -> Result<Ended, Failure> {
+fn end_here(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Result<Ended, Failure> {
     let asked = if force {
         daemon::stop_by_force(folder)
     } else {
@@ -120,7 +124,7 @@ fn end_here(what: &str, folder: &Path, force: bool, global: &Global) -> Result<E
         Ok(ended) => Ok(ended),
         // It may still do what it was asked to, and refuse that because the volume is in use.
         Err(error) if !force && is_silent(&error) => {
-            Err(Failure::new(Kind::Timeout, what).because(error))
+            Err(Failure::new(FailureKind::Timeout, what).because(error))
         }
         // Programs wait for the next daemon, and an unmount would too: start that one, and stop it.
         Err(DaemonError::Ask { .. }) if !force && is_kept(folder) => {
@@ -154,20 +158,21 @@ fn is_kept(folder: &Path) -> bool {
 }
 
 /// Ends the attachment of a dead daemon, after removing its mounts and loop devices.
-fn end_kept(what: &str, folder: &Path, force: bool, global: &Global) -> Result<Ended, Failure> {
+fn end_kept(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Result<Ended, Failure> {
     let file = folder.join("fuse").join(ashlar_client::export::fuse::FILE_NAME);
     let mut ended = Ended::default();
     if force {
-        let failed = |error: io::Error| Failure::new(Kind::Error, what.to_owned()).because(error);
+        let failed =
+            |error: io::Error| Failure::new(FailureKind::Error, what.to_owned()).because(error);
         // The holder first, because it would start the daemon again.
         holder::let_go(folder).map_err(failed)?;
         ended.held = mount::abandon(&file);
         daemon::kill_silent(folder).map_err(failed)?;
     } else {
         mount::release(&file)
-            .map_err(|error| Failure::new(Kind::Conflict, what.to_owned()).because(error))?;
+            .map_err(|error| Failure::new(FailureKind::Conflict, what.to_owned()).because(error))?;
     }
-    let zone = Zone::find(global)?;
+    let zone = ZoneClient::find(global)?;
     let within = Duration::from_secs(global.timeout);
     let runtime = connect::runtime()?;
     let detached = if force {
@@ -183,9 +188,10 @@ fn end_kept(what: &str, folder: &Path, force: bool, global: &Global) -> Result<E
 ///
 /// # Errors
 /// As [`detach`].
-pub(crate) fn by_force(what: &str, file: &Path, global: &Global) -> Result<(), Failure> {
-    let folder = folder_of(file)
-        .ok_or_else(|| Failure::new(Kind::NotFound, what).because("no attachment keeps it"))?;
+pub(crate) fn by_force(what: &str, file: &Path, global: &GlobalArgs) -> Result<(), Failure> {
+    let folder = folder_of(file).ok_or_else(|| {
+        Failure::new(FailureKind::NotFound, what).because("no attachment keeps it")
+    })?;
     let ended = end_here(what, &folder, true, global)
         .map_err(|failure| advise(failure, &attach::volume_of(&folder)))?;
     for device in ended.held {
@@ -196,7 +202,7 @@ pub(crate) fn by_force(what: &str, file: &Path, global: &Global) -> Result<(), F
 
 /// The error of an unmount that has made no progress for so long, because requests of the volume wait.
 pub(crate) fn stuck(what: &str, file: &Path, seconds: u64) -> Failure {
-    let failure = Failure::new(Kind::Conflict, what)
+    let failure = Failure::new(FailureKind::Conflict, what)
         .with_reason("VOLUME_STUCK")
         .because(format!("its last writes have made no progress for {seconds} s"));
     let Some(folder) = folder_of(file) else { return failure };
@@ -225,7 +231,7 @@ fn held(device: &Path) -> String {
 }
 
 #[derive(Debug, Serialize)]
-struct Detached {
+struct DetachView {
     volume: String,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     dry_run: bool,
@@ -233,7 +239,7 @@ struct Detached {
     ended: Ended,
 }
 
-impl Show for Detached {
+impl Show for DetachView {
     fn table(&self) -> String {
         if self.dry_run {
             return format!("{} would be detached", self.volume);

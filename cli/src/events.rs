@@ -5,25 +5,25 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use serde::Serialize;
 use tonic::{Response, Status, Streaming};
 
-use crate::connect::Zone;
-use crate::failure::{Failure, Kind};
-use crate::render::{Format, Output, Show, columns, date, document};
+use crate::connect::ZoneClient;
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Format, Renderer, Show, columns, date, document};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, StreamEvent, WatchUpdate};
-use crate::{Global, completion, process};
+use crate::{GlobalArgs, completion, process};
 
 /// Printed events of a zone that are kept: as many as a leader remembers.
 const PRINTED_MAX: usize = 1_024;
 
 /// Options of `ashlar events`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct EventsArgs {
     /// Show only this zone.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -36,9 +36,13 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If the control plane refuses the call, or the only zone does not answer.
-pub(crate) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: EventsArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = Zone::find(global)?;
+    let control = ZoneClient::find(global)?;
     let zones = watch::zones(&control, arguments.zone)?;
     if arguments.follow {
         return follow(&control, &zones, output);
@@ -56,7 +60,7 @@ pub(crate) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
 }
 
 /// What the leader of a zone remembers.
-fn remembered(control: &Zone, zone: &str) -> Result<Vec<v1::Event>, Failure> {
+fn remembered(control: &ZoneClient, zone: &str) -> Result<Vec<v1::Event>, Failure> {
     let what = format!("list the events of zone {zone}");
     let open = |channel| open(channel, zone.to_owned(), 0);
     // The first message has them all.
@@ -65,11 +69,12 @@ fn remembered(control: &Zone, zone: &str) -> Result<Vec<v1::Event>, Failure> {
         is_whole.then_some(message.events)
     };
     let events = watch::until(control, &what, open, whole)?;
-    let late = || Failure::new(Kind::Timeout, what).because("its leader did not answer in time");
+    let late =
+        || Failure::new(FailureKind::Timeout, what).because("its leader did not answer in time");
     events.ok_or_else(late)
 }
 
-fn follow(control: &Zone, zones: &[String], output: &Output) -> Result<(), Failure> {
+fn follow(control: &ZoneClient, zones: &[String], output: &Renderer) -> Result<(), Failure> {
     let format = output.format();
     let mut printed: BTreeMap<String, VecDeque<v1::Event>> = BTreeMap::new();
     if format == Format::Table {

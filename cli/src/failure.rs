@@ -16,7 +16,7 @@ use crate::render::Format;
 /// Kinds of failure, each with its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Kind {
+pub(crate) enum FailureKind {
     /// Any cause without a kind of its own.
     Error,
     /// Invalid command line or input.
@@ -33,54 +33,54 @@ pub(crate) enum Kind {
     Timeout,
 }
 
-impl Kind {
+impl FailureKind {
     /// All kinds, ordered by exit code.
-    pub(crate) const ALL: [Kind; 7] = [
-        Kind::Error,
-        Kind::Usage,
-        Kind::NotFound,
-        Kind::Conflict,
-        Kind::Throttled,
-        Kind::Unavailable,
-        Kind::Timeout,
+    pub(crate) const ALL: [FailureKind; 7] = [
+        FailureKind::Error,
+        FailureKind::Usage,
+        FailureKind::NotFound,
+        FailureKind::Conflict,
+        FailureKind::Throttled,
+        FailureKind::Unavailable,
+        FailureKind::Timeout,
     ];
 
     /// Description for users of the exit code.
     pub(crate) fn meaning(self) -> &'static str {
         match self {
-            Kind::Error => "other failure",
-            Kind::Usage => "invalid command line or input file",
-            Kind::NotFound => "the named object does not exist",
-            Kind::Conflict => "the state of the object does not allow it",
-            Kind::Throttled => "refused because of overload or lack of space; try later",
-            Kind::Unavailable => "no server could answer; try later",
-            Kind::Timeout => "timed out; a change may have happened",
+            FailureKind::Error => "other failure",
+            FailureKind::Usage => "invalid command line or input file",
+            FailureKind::NotFound => "the named object does not exist",
+            FailureKind::Conflict => "the state of the object does not allow it",
+            FailureKind::Throttled => "refused because of overload or lack of space; try later",
+            FailureKind::Unavailable => "no server could answer; try later",
+            FailureKind::Timeout => "timed out; a change may have happened",
         }
     }
 
     /// The process's exit code.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
-            Kind::Error => 1,
-            Kind::Usage => 2,
-            Kind::NotFound => 3,
-            Kind::Conflict => 4,
-            Kind::Throttled => 5,
-            Kind::Unavailable => 6,
-            Kind::Timeout => 7,
+            FailureKind::Error => 1,
+            FailureKind::Usage => 2,
+            FailureKind::NotFound => 3,
+            FailureKind::Conflict => 4,
+            FailureKind::Throttled => 5,
+            FailureKind::Unavailable => 6,
+            FailureKind::Timeout => 7,
         }
     }
 
     /// The kind with this exit code, as defined for API errors in `proto/src/reason.rs`.
     pub(crate) fn from_exit_code(code: u8) -> Self {
         match code {
-            2 => Kind::Usage,
-            3 => Kind::NotFound,
-            4 => Kind::Conflict,
-            5 => Kind::Throttled,
-            6 => Kind::Unavailable,
-            7 => Kind::Timeout,
-            _ => Kind::Error,
+            2 => FailureKind::Usage,
+            3 => FailureKind::NotFound,
+            4 => FailureKind::Conflict,
+            5 => FailureKind::Throttled,
+            6 => FailureKind::Unavailable,
+            7 => FailureKind::Timeout,
+            _ => FailureKind::Error,
         }
     }
 }
@@ -88,14 +88,14 @@ impl Kind {
 /// The list of exit codes shown below the commands in `--help`.
 pub(crate) fn exit_codes() -> String {
     let codes =
-        Kind::ALL.iter().map(|kind| format!("\n  {}  {}", kind.exit_code(), kind.meaning()));
+        FailureKind::ALL.iter().map(|kind| format!("\n  {}  {}", kind.exit_code(), kind.meaning()));
     format!("Exit codes:\n  0  done{}", codes.collect::<String>())
 }
 
 /// A failed command.
 #[derive(Debug, Serialize)]
 pub(crate) struct Failure {
-    kind: Kind,
+    kind: FailureKind,
     /// Stable reason code of the service, if the cause has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
@@ -109,13 +109,13 @@ pub(crate) struct Failure {
 
 impl Failure {
     /// A failure without a cause.
-    pub(crate) fn new(kind: Kind, what: impl Into<String>) -> Self {
+    pub(crate) fn new(kind: FailureKind, what: impl Into<String>) -> Self {
         Self { kind, reason: None, what: what.into(), why: Vec::new(), next: None }
     }
 
     /// A failure with all causes of `error`.
     pub(crate) fn caused_by(what: impl Into<String>, error: &anyhow::Error) -> Self {
-        let mut failure = Self::new(Kind::Error, what);
+        let mut failure = Self::new(FailureKind::Error, what);
         failure.why = error.chain().map(ToString::to_string).collect();
         failure
     }
@@ -165,7 +165,7 @@ impl Failure {
     }
 
     /// The kind, for callers that handle some failures.
-    pub(crate) fn kind(&self) -> Kind {
+    pub(crate) fn kind(&self) -> FailureKind {
         self.kind
     }
 
@@ -217,7 +217,11 @@ pub(crate) fn usage(error: &clap::Error) -> ExitCode {
         }
     }
     drop(error.print());
-    if error.use_stderr() { ExitCode::from(Kind::Usage.exit_code()) } else { ExitCode::SUCCESS }
+    if error.use_stderr() {
+        ExitCode::from(FailureKind::Usage.exit_code())
+    } else {
+        ExitCode::SUCCESS
+    }
 }
 
 /// The output format in a command line that clap could not read.
@@ -239,7 +243,7 @@ fn format_in(words: &[String]) -> Format {
 
 /// A mistake in the arguments. Clap describes it in paragraphs: the mistake, tips, and the usage.
 fn misused(error: &clap::Error) -> Failure {
-    let failure = Failure::new(Kind::Usage, "read the command line");
+    let failure = Failure::new(FailureKind::Usage, "read the command line");
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return failure.because("a command or an argument is missing").try_next("--help");
     }
@@ -265,19 +269,19 @@ mod tests {
     #[test]
     fn exit_codes_never_change() {
         let codes = [
-            (Kind::Error, 1),
-            (Kind::Usage, 2),
-            (Kind::NotFound, 3),
-            (Kind::Conflict, 4),
-            (Kind::Throttled, 5),
-            (Kind::Unavailable, 6),
-            (Kind::Timeout, 7),
+            (FailureKind::Error, 1),
+            (FailureKind::Usage, 2),
+            (FailureKind::NotFound, 3),
+            (FailureKind::Conflict, 4),
+            (FailureKind::Throttled, 5),
+            (FailureKind::Unavailable, 6),
+            (FailureKind::Timeout, 7),
         ];
         for (kind, code) in codes {
             assert_eq!(kind.exit_code(), code);
-            assert_eq!(Kind::from_exit_code(code), kind);
+            assert_eq!(FailureKind::from_exit_code(code), kind);
         }
-        assert_eq!(Kind::ALL, codes.map(|(kind, _)| kind));
+        assert_eq!(FailureKind::ALL, codes.map(|(kind, _)| kind));
         assert!(exit_codes().ends_with("\n  7  timed out; a change may have happened"));
     }
 
@@ -297,7 +301,7 @@ mod tests {
             assert_eq!(format_in(&words), format, "{line}");
         }
         let said = |line: &str| {
-            let read = crate::Arguments::try_parse_from(line.split(' '));
+            let read = crate::Cli::try_parse_from(line.split(' '));
             misused(&read.unwrap_err()).to_string()
         };
         let missing = said("ashlar volume create x");
@@ -309,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_failure_says_what_why_and_what_to_do() {
-        let failure = Failure::new(Kind::NotFound, "show volume x: unknown")
+        let failure = Failure::new(FailureKind::NotFound, "show volume x: unknown")
             .because("no volume has that id or name")
             .try_next("ashlar volume list");
         assert_eq!(

@@ -8,7 +8,7 @@ use std::os::unix::net::UnixListener;
 
 use ashlar_client::{holder, mount};
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::{connect, logging, process};
 
 /// Keeps the connection that the daemon sends to the socket on standard input.
@@ -17,7 +17,8 @@ use crate::{connect, logging, process};
 /// If the daemon does not send one.
 pub(crate) fn hold() -> Result<(), Failure> {
     logging::start("info");
-    let failed = |error: std::io::Error| Failure::new(Kind::Error, "keep a mount").because(error);
+    let failed =
+        |error: std::io::Error| Failure::new(FailureKind::Error, "keep a mount").because(error);
     let listener = std::io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
     let keep = || {
         connect::runtime()?.block_on(async {

@@ -46,21 +46,21 @@ mod watch;
 mod zone;
 
 use failure::Failure;
-use render::{Format, Output, Show};
+use render::{Format, Renderer, Show};
 
 /// Ashlar: a distributed, replicated block store.
 #[derive(Debug, Parser)]
 #[command(name = "ashlar", version, propagate_version = true, after_help = failure::exit_codes())]
-struct Arguments {
+struct Cli {
     #[command(flatten)]
-    global: Global,
+    global: GlobalArgs,
     #[command(subcommand)]
     command: TopCommand,
 }
 
 /// Options of every command.
 #[derive(Debug, clap::Args)]
-struct Global {
+struct GlobalArgs {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     output: Format,
@@ -79,55 +79,55 @@ enum TopCommand {
     /// Run a complete region on this machine, for testing and development.
     ///
     /// A new region has three zones, each with three control-plane members and four storage nodes.
-    Dev(dev::Arguments),
+    Dev(dev::DevArgs),
     /// Show an overview of all zones.
-    Status(status::Arguments),
+    Status(status::StatusArgs),
     /// Check this host, configuration files and all zones, and say how to fix problems.
-    Doctor(doctor::Arguments),
+    Doctor(doctor::DoctorArgs),
     /// Show overall health and any problems.
-    Health(doctor::health::Arguments),
+    Health(doctor::health::HealthArgs),
     /// Show what has happened: nodes that died or came back, writes that waited, missing replicas.
     ///
     /// The leader of a zone's control plane remembers the last 1,024 events from when it led. A new
     /// leader begins with what is not well.
-    Events(events::Arguments),
+    Events(events::EventsArgs),
     /// Manage volumes.
     #[command(subcommand, aliases = ["vol", "volumes"])]
-    Volume(volume::Command),
+    Volume(volume::VolumeCommand),
     /// Attach a volume to this host as an NBD socket and a FUSE file.
-    Attach(attach::Attach),
+    Attach(attach::AttachArgs),
     /// Detach a volume from this host.
-    Detach(detach::Detach),
+    Detach(detach::DetachArgs),
     /// Serve all attached volumes of this host at one NBD address, by name.
-    Nbd(nbd::Arguments),
+    Nbd(nbd::NbdArgs),
     /// Mount a volume's file system; attaches the volume if necessary.
-    Mount(mount::Mount),
+    Mount(mount::MountArgs),
     /// Unmount a volume's file system; the volume stays attached.
     #[command(alias = "unmount")]
-    Umount(mount::Unmount),
+    Umount(mount::UnmountArgs),
     /// Run and manage storage nodes.
     #[command(subcommand, alias = "nodes")]
-    Node(node::Command),
+    Node(node::NodeCommand),
     /// Say where replicas go, and why.
     #[command(subcommand)]
-    Place(place::Command),
+    Place(place::PlaceCommand),
     /// Show replicas that are missing or being filled.
     #[command(subcommand)]
-    Remirror(remirror::Command),
+    Remirror(remirror::RemirrorCommand),
     /// Run and manage members of a zone's control plane.
     #[command(subcommand)]
-    Controlplane(controlplane::Command),
+    Controlplane(controlplane::ControlPlaneCommand),
     /// Show the zones of the region.
     #[command(subcommand, alias = "zones")]
-    Zone(zone::Command),
+    Zone(zone::ZonesCommand),
     /// Run the deterministic simulation.
     #[command(subcommand)]
-    Sim(sim::Command),
+    Sim(sim::SimCommand),
     /// Measure the performance of a volume.
-    Bench(bench::Arguments),
+    Bench(bench::BenchArgs),
     /// Inject faults into a running region, and judge how it copes.
     #[command(subcommand)]
-    Chaos(chaos::Command),
+    Chaos(chaos::ChaosCommand),
     /// Print a completion script for a shell.
     Completions {
         /// Shell to print the script for.
@@ -149,7 +149,7 @@ enum TopCommand {
     Reference {
         /// The page.
         #[arg(default_value = "cli")]
-        page: reference::Page,
+        page: reference::ReferencePage,
     },
 }
 
@@ -161,11 +161,11 @@ fn main() -> ExitCode {
         Ok(true) => return ExitCode::SUCCESS,
         Err(error) => return failure::usage(&error),
     }
-    let arguments = match Arguments::try_parse() {
+    let arguments = match Cli::try_parse() {
         Ok(arguments) => arguments,
         Err(error) => return failure::usage(&with_noun(error)),
     };
-    let output = Output::new(arguments.global.output);
+    let output = Renderer::new(arguments.global.output);
     match run(arguments.command, &arguments.global, &output) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(output.format()),
@@ -178,7 +178,7 @@ fn with_noun(mut error: clap::Error) -> clap::Error {
         Some(ContextValue::String(typed)) => typed.clone(),
         _ => return error,
     };
-    let all = Arguments::command();
+    let all = Cli::command();
     let volume = all.find_subcommand("volume");
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     // The usage is that of the command in which the word is unknown.
@@ -193,17 +193,17 @@ fn with_noun(mut error: clap::Error) -> clap::Error {
 
 /// Output of `ashlar version`.
 #[derive(Debug, serde::Serialize)]
-struct Version {
+struct VersionView {
     version: &'static str,
 }
 
-impl Show for Version {
+impl Show for VersionView {
     fn table(&self) -> String {
         format!("ashlar {}", self.version)
     }
 }
 
-fn run(command: TopCommand, global: &Global, output: &Output) -> Result<(), Failure> {
+fn run(command: TopCommand, global: &GlobalArgs, output: &Renderer) -> Result<(), Failure> {
     match command {
         TopCommand::Dev(arguments) => dev::run(&arguments),
         TopCommand::Status(arguments) => status::run(arguments, global, output),
@@ -226,7 +226,7 @@ fn run(command: TopCommand, global: &Global, output: &Output) -> Result<(), Fail
         TopCommand::Chaos(command) => chaos::run(&command, output),
         TopCommand::Completions { shell } => completion::print(shell),
         TopCommand::Man { folder } => reference::write_man_pages(&folder, output),
-        TopCommand::Version => output.show(&Version { version: env!("CARGO_PKG_VERSION") }),
+        TopCommand::Version => output.show(&VersionView { version: env!("CARGO_PKG_VERSION") }),
         TopCommand::Hold => hold::hold(),
         TopCommand::Reference { page } => reference::print(page),
     }
@@ -253,16 +253,15 @@ mod tests {
             "ashlar unmount /mnt",
             "ashlar version",
         ] {
-            let read = Arguments::try_parse_from(line.split(' '));
+            let read = Cli::try_parse_from(line.split(' '));
             assert!(read.is_ok(), "{line}: {read:?}");
         }
     }
 
     #[test]
     fn a_verb_without_its_noun_and_a_size_that_shrinks_are_told_what_works() {
-        let said = |line: &str| {
-            with_noun(Arguments::try_parse_from(line.split(' ')).unwrap_err()).to_string()
-        };
+        let said =
+            |line: &str| with_noun(Cli::try_parse_from(line.split(' ')).unwrap_err()).to_string();
         for verb in ["ls", "rm", "resize", "create"] {
             let said = said(&format!("ashlar {verb} demo"));
             assert!(said.contains(&format!("'volume {verb}'")), "{said}");

@@ -14,21 +14,21 @@ use ashlar_client::mount::{self, FileSystem, Make, MountError, Unmounted};
 use ashlar_client::{daemon, holder};
 use serde::{Deserialize, Serialize};
 
-use crate::attach::{self, Attach, AttachFolder};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, quoted};
-use crate::{Global, completion, detach, logging, process};
+use crate::attach::{self, AttachArgs, AttachFolder};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, quoted};
+use crate::{GlobalArgs, completion, detach, logging, process};
 
-mod standstill;
+mod stall;
 
-use standstill::Standstill;
+use stall::StallTimer;
 
 /// Interval of checks whether the process that unmounts has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// What to mount where.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Mount {
+pub(crate) struct MountArgs {
     /// Id or name of the volume.
     #[arg(add = completion::volumes())]
     volume: String,
@@ -67,7 +67,7 @@ enum MakeFileSystem {
 
 /// What to unmount.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Unmount {
+pub(crate) struct UnmountArgs {
     /// Mount point.
     folder: PathBuf,
     /// Unmount even if programs use the folder or the volume is stuck. Pending writes fail, and the attachment
@@ -83,7 +83,11 @@ pub(crate) struct Unmount {
 ///
 /// # Errors
 /// What the control plane or the host refused.
-pub(crate) fn mount(arguments: &Mount, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn mount(
+    arguments: &MountArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     logging::start("warn");
     let what = || format!("mount volume {} on {}", arguments.volume, arguments.folder.display());
@@ -91,12 +95,12 @@ pub(crate) fn mount(arguments: &Mount, global: &Global, output: &Output) -> Resu
     mount::possible().map_err(|error| from_mount(&what(), &error))?;
     let mut made = CreatedByMount::before(arguments, global);
     made.make_folder(&arguments.folder)
-        .map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
-    let attach = Attach::plain(&arguments.volume, &arguments.place, arguments.read_only);
+        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
+    let attach = AttachArgs::plain(&arguments.volume, &arguments.place, arguments.read_only);
     let status =
         attach::ensure(&attach, global).inspect_err(|_| made.remove_folder(&arguments.folder))?;
     let Some(file) = status.fuse_file else {
-        let failure = Failure::new(Kind::Conflict, what())
+        let failure = Failure::new(FailureKind::Conflict, what())
             .because("it is attached without a FUSE file (--no-fuse), which a mount needs")
             .try_next(format!("ashlar detach {}, then mount it", arguments.volume));
         return Err(made.take_back(arguments, global, failure, None));
@@ -137,7 +141,7 @@ struct CreatedByMount {
 }
 
 impl CreatedByMount {
-    fn before(arguments: &Mount, global: &Global) -> Self {
+    fn before(arguments: &MountArgs, global: &GlobalArgs) -> Self {
         let kept = daemon::find(&arguments.place.root(global), &arguments.volume);
         Self { attachment: kept.is_none(), folder: false }
     }
@@ -162,8 +166,8 @@ impl CreatedByMount {
     /// has begun: only so can it be resumed. `error` is that of the mount, if it came so far.
     fn take_back(
         &self,
-        arguments: &Mount,
-        global: &Global,
+        arguments: &MountArgs,
+        global: &GlobalArgs,
         failure: Failure,
         error: Option<&MountError>,
     ) -> Failure {
@@ -206,7 +210,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Adds the next step to the error of a refused mount.
-fn advise(failure: Failure, error: &MountError, arguments: &Mount) -> Failure {
+fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
     let next = match error {
         MountError::NotEmpty { .. } => {
             "the same command with --overwrite, if the content of the volume may be erased"
@@ -243,9 +247,9 @@ fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonStatus]) -> F
 /// # Errors
 /// Nothing of ours is mounted there, or it is in use.
 pub(crate) fn unmount(
-    arguments: &Unmount,
-    global: &Global,
-    output: &Output,
+    arguments: &UnmountArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
 ) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     logging::start("warn");
@@ -254,7 +258,7 @@ pub(crate) fn unmount(
     let folder = arguments
         .folder
         .canonicalize()
-        .map_err(|error| advised(Failure::new(Kind::NotFound, what()).because(error)))?;
+        .map_err(|error| advised(Failure::new(FailureKind::NotFound, what()).because(error)))?;
     let mounted = mount::find(&folder).ok_or(MountError::NotMounted(folder.clone()));
     let mounted = mounted.map_err(|error| advised(from_mount(&what(), &error)))?;
     if arguments.here {
@@ -297,7 +301,7 @@ fn unmount_by_force(
     what: &str,
     folder: PathBuf,
     file: &Path,
-    global: &Global,
+    global: &GlobalArgs,
 ) -> Result<UnmountedView, Failure> {
     if detach::folder_of(file).is_some() {
         detach::by_force(what, file, global)?;
@@ -308,7 +312,7 @@ fn unmount_by_force(
     // The daemon is gone, or has unmounted only what it sees: this command may run in another mount namespace.
     let unmounted = mount::unmount_by_force(&folder).map_err(|error| from_mount(what, &error))?;
     if mount::find(&folder).is_some() {
-        return Err(Failure::new(Kind::Conflict, what)
+        return Err(Failure::new(FailureKind::Conflict, what)
             .because("the kernel keeps the mount: another one lies under it, or it came from outside this container")
             .try_next("repeat this, or end the container"));
     }
@@ -321,9 +325,9 @@ fn unmount_within(
     what: &str,
     folder: &Path,
     file: &Path,
-    global: &Global,
+    global: &GlobalArgs,
 ) -> Result<UnmountedView, Failure> {
-    let failed = |error: io::Error| Failure::new(Kind::Error, what).because(error);
+    let failed = |error: io::Error| Failure::new(FailureKind::Error, what).because(error);
     let mut child = Command::new(std::env::current_exe().map_err(failed)?)
         .args(["umount", "--here", "--output", "json"])
         .arg(folder)
@@ -336,7 +340,7 @@ fn unmount_within(
     let within = Duration::from_secs(global.timeout);
     let attachment = detach::folder_of(file);
     let ask = || daemon::status(attachment.as_deref()?).ok();
-    let mut still = Standstill::new(Instant::now());
+    let mut still = StallTimer::new(Instant::now());
     loop {
         if child.try_wait().map_err(failed)?.is_some() {
             return ended(what, &child.wait_with_output().map_err(failed)?);
@@ -354,10 +358,10 @@ fn unmount_within(
 fn ended(what: &str, output: &std::process::Output) -> Result<UnmountedView, Failure> {
     if output.status.success() {
         return serde_json::from_slice(&output.stdout)
-            .map_err(|error| Failure::new(Kind::Error, what).because(error));
+            .map_err(|error| Failure::new(FailureKind::Error, what).because(error));
     }
     let code = output.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
-    let failure = Failure::new(Kind::from_exit_code(code), what);
+    let failure = Failure::new(FailureKind::from_exit_code(code), what);
     let text = String::from_utf8_lossy(&output.stderr);
     let line = text.lines().last().unwrap_or_default();
     let told: serde_json::Value = serde_json::from_str(line).unwrap_or_default();
@@ -370,8 +374,8 @@ fn ended(what: &str, output: &std::process::Output) -> Result<UnmountedView, Fai
 /// Kind and exit code for an error of a mount or unmount.
 fn from_mount(what: &str, error: &MountError) -> Failure {
     let kind = match error {
-        MountError::NotMounted(_) => Kind::NotFound,
-        MountError::NoTurn(_) => Kind::Timeout,
+        MountError::NotMounted(_) => FailureKind::NotFound,
+        MountError::NoTurn(_) => FailureKind::Timeout,
         MountError::NotEmpty { .. }
         | MountError::NotShared { .. }
         | MountError::MountedElsewhere(_)
@@ -384,7 +388,7 @@ fn from_mount(what: &str, error: &MountError) -> Failure {
         | MountError::Partitions(_)
         | MountError::NoPartition { .. }
         | MountError::Mounted(..)
-        | MountError::InUse(_) => Kind::Conflict,
+        | MountError::InUse(_) => FailureKind::Conflict,
         MountError::NotRoot
         | MountError::File { .. }
         | MountError::NotSeen(_)
@@ -401,7 +405,7 @@ fn from_mount(what: &str, error: &MountError) -> Failure {
         | MountError::Program { .. }
         | MountError::Mount { .. }
         | MountError::Unmount { .. }
-        | MountError::Folder { .. } => Kind::Error,
+        | MountError::Folder { .. } => FailureKind::Error,
     };
     Failure::new(kind, what.to_owned()).because(error)
 }
@@ -480,7 +484,7 @@ mod tests {
         let mounts = vec![PathBuf::from("/srv/my photos")];
         let attached = [DaemonStatus { name: "photos".to_owned(), mounts, ..Default::default() }];
         let said = |given: &str| {
-            let failure = Failure::new(Kind::NotFound, "unmount");
+            let failure = Failure::new(FailureKind::NotFound, "unmount");
             advise_folder(failure, Path::new(given), &attached).to_string()
         };
         assert!(said("photos").ends_with("try: ashlar umount '/srv/my photos'"));

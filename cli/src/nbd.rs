@@ -11,14 +11,14 @@ use ashlar_client::export::nbd::{self, Listener};
 use tokio_util::sync::CancellationToken;
 
 use crate::attach::AttachFolder;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::{Global, connect, logging, process};
+use crate::{GlobalArgs, connect, logging, process};
 
 /// Options of `ashlar nbd`.
 #[derive(Debug, clap::Args)]
 #[command(group(clap::ArgGroup::new("address").required(true).args(["listen", "socket"])))]
-pub(crate) struct Arguments {
+pub(crate) struct NbdArgs {
     /// Listen on this address, which must be loopback or private.
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
@@ -36,7 +36,7 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If the address or the socket file cannot be used.
-pub(crate) fn run(arguments: &Arguments, global: &Global) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &NbdArgs, global: &GlobalArgs) -> Result<(), Failure> {
     process::die_with_parent();
     logging::start("info");
     let at = match (&arguments.listen, &arguments.socket) {
@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: &Arguments, global: &Global) -> Result<(), Failure>
         (None, socket) => socket.clone().unwrap_or_default().display().to_string(),
     };
     let failed = |error: std::io::Error| {
-        Failure::new(Kind::Error, format!("serve NBD clients at {at}")).because(error)
+        Failure::new(FailureKind::Error, format!("serve NBD clients at {at}")).because(error)
     };
     let root = arguments.place.root(global);
     connect::runtime()?.block_on(async {

@@ -10,12 +10,12 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::Zone;
+use crate::connect::ZoneClient;
 use crate::consistency::{self, ReadOptions, RevisionView};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
 use crate::unreachable_zones::{self, MissingZone};
-use crate::{Global, completion, process, size};
+use crate::{GlobalArgs, completion, process, size};
 use balance::BalanceView;
 use drain::DrainView;
 use network_use::NetworkUses;
@@ -45,14 +45,19 @@ pub(crate) struct NodeSelector {
 
 impl NodeSelector {
     /// Asks for the node; `verb` is for the error message.
-    fn find(self, verb: &str, options: ReadOptions, global: &Global) -> Result<NodeView, Failure> {
+    fn find(
+        self,
+        verb: &str,
+        options: ReadOptions,
+        global: &GlobalArgs,
+    ) -> Result<NodeView, Failure> {
         find(verb, &self.node, list(self.zone, options, global)?)
     }
 }
 
 /// Commands for nodes.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum NodeCommand {
     /// Run a storage node.
     Run {
         /// Configuration file (TOML).
@@ -91,68 +96,76 @@ pub(crate) enum Command {
     /// Volumes stay available: each replica is in sync on another node before the old one is removed.
     /// The node takes no new replicas until the drain is cancelled. `node show`, `node list` and
     /// `status` show the progress.
-    Drain(drain::Arguments),
+    Drain(drain::DrainArgs),
     /// Check that the disks of a node that has failed can be emptied.
     ///
     /// Until every chunk that it held has all its replicas, the node is quarantined: other nodes come first for new
     /// replicas, and its disks may be needed. The command fails then, and names these chunks. It also fails for a node
     /// that is in use again. It changes nothing.
-    Reuse(reuse::Arguments),
+    Reuse(reuse::ReuseArgs),
     /// Remove a node that is shut down for good.
     ///
     /// It must be dead and hold no replicas, so drain it before you shut it down. The zone never admits
     /// its disks again; with empty ones, a node can be added under the same number. All members of the
     /// control plane must run and be upgraded: one that does not know this command would end.
     #[command(alias = "rm")]
-    Remove(remove::Arguments),
+    Remove(remove::RemoveArgs),
 }
 
 /// Runs the command.
 ///
 /// # Errors
 /// If the node cannot run, or the control plane refuses the call.
-pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: NodeCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     match command {
-        Command::Run { config, stores, rack } => {
+        NodeCommand::Run { config, stores, rack } => {
             process::die_with_parent();
             crate::logging::start("info");
             process::drift_if_asked()?;
             run_node(&config, stores, rack)
         }
-        Command::List { zone: named, watch: true, .. } => {
+        NodeCommand::List { zone: named, watch: true, .. } => {
             process::end_on_broken_pipe();
             watch::list(named, global, output)
         }
-        Command::List { zone: named, options, watch: _ } => {
+        NodeCommand::List { zone: named, options, watch: _ } => {
             process::end_on_broken_pipe();
             output.show(&list(named, options, global)?)
         }
-        Command::Show { which, options } => {
+        NodeCommand::Show { which, options } => {
             process::end_on_broken_pipe();
             output.show(&which.find("show", options, global)?)
         }
-        Command::Drain(arguments) => {
+        NodeCommand::Drain(arguments) => {
             process::end_on_broken_pipe();
             drain::run(arguments, global, output)
         }
-        Command::Reuse(arguments) => {
+        NodeCommand::Reuse(arguments) => {
             process::end_on_broken_pipe();
             reuse::run(arguments, global, output)
         }
-        Command::Remove(arguments) => {
+        NodeCommand::Remove(arguments) => {
             process::end_on_broken_pipe();
             remove::run(arguments, global, output)
         }
     }
 }
 
-fn list(zone: Option<String>, options: ReadOptions, global: &Global) -> Result<NodeList, Failure> {
+fn list(
+    zone: Option<String>,
+    options: ReadOptions,
+    global: &GlobalArgs,
+) -> Result<NodeList, Failure> {
     let request = v1::ListNodesRequest {
         zone: zone.unwrap_or_default(),
         consistency: options.consistency(),
         ..Default::default()
     };
-    let answer = Zone::find(global)?.ask("list nodes", |channel| {
+    let answer = ZoneClient::find(global)?.ask("list nodes", |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).list_nodes(request).await }
     })?;
@@ -176,22 +189,22 @@ fn find(verb: &str, name: &str, list: NodeList) -> Result<NodeView, Failure> {
     let mut found = list.nodes.into_iter().filter(named);
     match (found.next(), found.next()) {
         (Some(node), None) => Ok(node),
-        (Some(one), Some(other)) => Err(Failure::new(Kind::Usage, what()).because(format!(
+        (Some(one), Some(other)) => Err(Failure::new(FailureKind::Usage, what()).because(format!(
             "zones {} and {} both have such a node; choose one with --zone",
             one.zone, other.zone
         ))),
         (None, _) => {
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
             let why = format!("no such node; known nodes: {known}");
-            Err(Failure::new(Kind::NotFound, what()).because(why))
+            Err(Failure::new(FailureKind::NotFound, what()).because(why))
         }
     }
 }
 
 fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(), Failure> {
     let what = || format!("run the node configured in {}", path.display());
-    let usage = |error| Failure::new(Kind::Usage, what()).because(error);
-    let mut config = ashlar_node::Config::load(path).map_err(usage)?;
+    let usage = |error| Failure::new(FailureKind::Usage, what()).because(error);
+    let mut config = ashlar_node::NodeSettings::load(path).map_err(usage)?;
     if !stores.is_empty() {
         config = config.with_stores(stores).map_err(usage)?;
     }
@@ -200,7 +213,7 @@ fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(
     }
     ashlar_node::run_blocking(&config).map_err(|error| {
         // The unit of docs/install.md does not start it again after that exit code.
-        let kind = if error.is_copy() { Kind::Conflict } else { Kind::Error };
+        let kind = if error.is_copy() { FailureKind::Conflict } else { FailureKind::Error };
         Failure::new(kind, what()).because(error)
     })
 }

@@ -5,16 +5,16 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::Zone;
+use crate::connect::ZoneClient;
 use crate::consistency::{self, RevisionView};
 use crate::failure::Failure;
 use crate::node::room::COPIES_USUAL;
-use crate::render::{Output, Show, columns};
-use crate::{Global, completion, process, size};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, completion, process, size};
 
 /// Commands about places of replicas.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum PlaceCommand {
     /// Say of each node why it holds a replica of a chunk, would get the next one, or would not.
     ///
     /// With --size instead of a volume: which nodes a new volume of that size would get, and why no
@@ -46,10 +46,14 @@ pub(crate) enum Command {
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: PlaceCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let Command::Explain { volume, chunk, size, copies, zone } = command;
-    let control = Zone::find(global)?;
+    let PlaceCommand::Explain { volume, chunk, size, copies, zone } = command;
+    let control = ZoneClient::find(global)?;
     let (what, request) = match volume {
         Some(volume) => (
             format!("explain the places of chunk {chunk} of volume {volume}"),
@@ -69,27 +73,27 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).explain_placement(request).await }
     })?;
-    output.show(&Explanation {
+    output.show(&ExplanationView {
         problem: answer.problem,
         copy_bytes: answer.copy_bytes,
-        nodes: answer.nodes.iter().map(NodeView::from).collect(),
+        nodes: answer.nodes.iter().map(CandidateView::from).collect(),
         revision: consistency::views(&answer.revision).pop(),
     })
 }
 
 /// The answer in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Explanation {
+struct ExplanationView {
     /// Why there is no place; empty: there is one.
     problem: String,
     /// What one replica of the chunk can hold.
     copy_bytes: u64,
-    nodes: Vec<NodeView>,
+    nodes: Vec<CandidateView>,
     revision: Option<RevisionView>,
 }
 
 #[derive(Debug, Serialize)]
-struct NodeView {
+struct CandidateView {
     node: String,
     rack: String,
     free_bytes: u64,
@@ -100,7 +104,7 @@ struct NodeView {
     copies: u32,
 }
 
-impl From<&v1::ExplainedNode> for NodeView {
+impl From<&v1::ExplainedNode> for CandidateView {
     fn from(node: &v1::ExplainedNode) -> Self {
         Self {
             node: format!("node-{}", node.node),
@@ -119,7 +123,7 @@ impl From<&v1::ExplainedNode> for NodeView {
     }
 }
 
-impl Show for Explanation {
+impl Show for ExplanationView {
     fn table(&self) -> String {
         let rows = self.nodes.iter().map(|node| {
             [
@@ -151,10 +155,10 @@ mod tests {
             why: "it is drained".to_owned(),
             ..Default::default()
         };
-        let mut shown = Explanation {
+        let mut shown = ExplanationView {
             problem: String::new(),
             copy_bytes: 64 << 20,
-            nodes: vec![NodeView::from(&node)],
+            nodes: vec![CandidateView::from(&node)],
             revision: None,
         };
         let table = shown.table();

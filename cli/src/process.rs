@@ -12,7 +12,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::signal::unix;
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 
 /// Environment variable that a supervisor sets for its children to its process id. A child ends
 /// with that process.
@@ -76,7 +76,7 @@ pub(crate) fn drift_if_asked() -> Result<(), Failure> {
     let percent = text.to_str().and_then(|text| text.parse::<i8>().ok());
     let percent =
         percent.filter(|percent| percent.unsigned_abs() <= DRIFT_MAX).ok_or_else(|| {
-            Failure::new(Kind::Usage, format!("read {DRIFT_VARIABLE}"))
+            Failure::new(FailureKind::Usage, format!("read {DRIFT_VARIABLE}"))
                 .because(format!("it is no percentage from -{DRIFT_MAX} to {DRIFT_MAX}"))
         })?;
     clock::drift(percent);
@@ -100,16 +100,16 @@ pub(crate) fn die_with_parent() {
 
 /// The supervisor that started this process or one of its ancestors, if there is one.
 #[derive(Debug)]
-pub(crate) struct Supervisor(Option<AsyncFd<OwnedFd>>);
+pub(crate) struct ParentSupervisor(Option<AsyncFd<OwnedFd>>);
 
 /// Finds the supervisor, for a process that outlives the one it serves and must end with the
 /// supervisor. Call it within a runtime.
 ///
 /// # Errors
 /// If the kernel does not allow to watch it. If it has already ended, this process exits.
-pub(crate) fn supervisor() -> std::io::Result<Supervisor> {
+pub(crate) fn supervisor() -> std::io::Result<ParentSupervisor> {
     let pid = std::env::var(PARENT_VARIABLE).ok().and_then(|text| text.parse::<i32>().ok());
-    let Some(pid) = pid else { return Ok(Supervisor(None)) };
+    let Some(pid) = pid else { return Ok(ParentSupervisor(None)) };
     // SAFETY: the call takes only numbers, and returns a new descriptor or an error.
     #[allow(unsafe_code, reason = "neither the standard library nor nix has it")]
     let descriptor = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
@@ -127,10 +127,10 @@ pub(crate) fn supervisor() -> std::io::Result<Supervisor> {
     #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
     // SAFETY: the new value owns the descriptor.
     let watched = unsafe { AsyncFd::register_with_interest(descriptor, Interest::READABLE) };
-    Ok(Supervisor(Some(watched?)))
+    Ok(ParentSupervisor(Some(watched?)))
 }
 
-impl Supervisor {
+impl ParentSupervisor {
     /// Returns when the supervisor has ended; never returns without one.
     pub(crate) async fn ended(self) {
         match self.0 {
@@ -163,8 +163,9 @@ impl StopSignals {
     /// If the host refuses.
     pub(crate) fn new() -> Result<Self, Failure> {
         let of = |kind| {
-            unix::signal(kind)
-                .map_err(|error| Failure::new(Kind::Error, "listen for signals").because(error))
+            unix::signal(kind).map_err(|error| {
+                Failure::new(FailureKind::Error, "listen for signals").because(error)
+            })
         };
         let hangup =
             if is_ignored(Signal::SIGHUP) { None } else { Some(unix::SignalKind::hangup()) };
@@ -193,7 +194,7 @@ pub(crate) fn ignore_suspension() -> Result<(), Failure> {
     let kind = unix::SignalKind::from_raw(Signal::SIGTSTP as libc::c_int);
     // Once it is handled, the signal never has its usual effect again.
     let handled = unix::signal(kind).map(drop);
-    handled.map_err(|error| Failure::new(Kind::Error, "listen for signals").because(error))
+    handled.map_err(|error| Failure::new(FailureKind::Error, "listen for signals").because(error))
 }
 
 /// Waits for the next signal; never returns for `None`.

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 use serde::Serialize;
 
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show};
-use crate::{Arguments, process};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show};
+use crate::{Cli, process};
 
 mod configuration;
 
 /// A page of `docs/` that this program prints.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
-pub(crate) enum Page {
+pub(crate) enum ReferencePage {
     /// Commands and options: `docs/cli.md`.
     Cli,
     /// Keys of configuration files: `docs/configuration.md`.
@@ -36,28 +36,29 @@ volumes, zones and nodes too.
 ///
 /// # Errors
 /// When standard output cannot be written.
-pub(crate) fn print(wanted: Page) -> Result<(), Failure> {
+pub(crate) fn print(wanted: ReferencePage) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let text = match wanted {
-        Page::Cli => page(),
-        Page::Configuration => configuration::page(),
+        ReferencePage::Cli => page(),
+        ReferencePage::Configuration => configuration::page(),
     };
     std::io::stdout()
         .write_all(text.as_bytes())
-        .map_err(|error| Failure::new(Kind::Error, "print the reference").because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, "print the reference").because(error))
 }
 
 /// Writes a man page for every command into `folder`.
 ///
 /// # Errors
 /// When the folder cannot be made or written.
-pub(crate) fn write_man_pages(folder: &Path, output: &Output) -> Result<(), Failure> {
+pub(crate) fn write_man_pages(folder: &Path, output: &Renderer) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let failed = |error: std::io::Error| {
-        Failure::new(Kind::Error, format!("write man pages to {}", folder.display())).because(error)
+        Failure::new(FailureKind::Error, format!("write man pages to {}", folder.display()))
+            .because(error)
     };
     std::fs::create_dir_all(folder).map_err(failed)?;
-    clap_mangen::generate_to(Arguments::command(), folder).map_err(failed)?;
+    clap_mangen::generate_to(Cli::command(), folder).map_err(failed)?;
     let mut pages = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name();
@@ -84,11 +85,11 @@ impl Show for ManPages {
 
 /// The page of the command line.
 fn page() -> String {
-    let mut root = Arguments::command().disable_help_subcommand(true);
+    let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
     let mut text = OPENING.to_owned();
     text.push_str("\n## Exit codes\n\n| code | meaning |\n|---|---|\n| 0 | done |\n");
-    for kind in Kind::ALL {
+    for kind in FailureKind::ALL {
         add(&mut text, format_args!("| {} | {} |\n", kind.exit_code(), kind.meaning()));
     }
     text.push_str(
@@ -134,7 +135,7 @@ fn is_shown(argument: &Arg) -> bool {
 }
 
 fn is_of_every_command(argument: &Arg) -> bool {
-    let root = Arguments::command();
+    let root = Cli::command();
     argument.is_global_set()
         && root.get_arguments().any(|other| other.get_id() == argument.get_id())
 }
@@ -200,7 +201,7 @@ mod tests {
 
     #[test]
     fn the_command_line_is_well_formed() {
-        Arguments::command().debug_assert();
+        Cli::command().debug_assert();
     }
 
     #[test]
@@ -217,7 +218,7 @@ mod tests {
             }
         }
         let page = page();
-        walk(&Arguments::command(), "ashlar", &page);
+        walk(&Cli::command(), "ashlar", &page);
         assert!(!page.contains("## ashlar reference"), "it is hidden");
         assert!(page.contains("| 6 | "), "{page}");
     }
@@ -231,6 +232,6 @@ mod tests {
             }
             command.get_subcommands().for_each(walk);
         }
-        walk(&Arguments::command());
+        walk(&Cli::command());
     }
 }

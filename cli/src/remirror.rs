@@ -10,16 +10,16 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::{self, Zone};
+use crate::connect::{self, ZoneClient};
 use crate::failure::{self, Failure};
-use crate::render::{Output, Show, bar, columns};
+use crate::render::{Renderer, Show, bar, columns};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, Watched};
-use crate::{Global, completion, duration, process, size};
+use crate::{GlobalArgs, completion, duration, process, size};
 
 mod budget;
 pub(crate) mod limit;
-pub(crate) mod rest;
+pub(crate) mod summary;
 
 /// Longest wait for one zone if there are several.
 const EACH_ZONE_WITHIN: Duration = Duration::from_secs(3);
@@ -28,7 +28,7 @@ const PAGES_MAX: usize = 20;
 
 /// Commands about replicas that are missing.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum RemirrorCommand {
     /// List chunks that lack replicas or are being filled, grouped by volume and cause.
     #[command(alias = "ls")]
     List {
@@ -52,7 +52,7 @@ pub(crate) enum Command {
     ///
     /// Each call replaces all limits of the zone. Writes, elections and the return of former replicas go on. A zone
     /// limits itself, so this is for emergencies. All members of the control plane must be upgraded.
-    Limit(limit::Arguments),
+    Limit(limit::LimitArgs),
     /// Show each chunk of a volume that lacks replicas or is being filled.
     #[command(aliases = ["info", "inspect"])]
     Show {
@@ -69,20 +69,24 @@ pub(crate) enum Command {
 ///
 /// # Errors
 /// If the control plane refuses the call, or the only zone does not answer.
-pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: RemirrorCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = Zone::find(global)?;
+    let control = ZoneClient::find(global)?;
     let (requests, is_watch) = match command {
-        Command::List { zone, watch } => {
+        RemirrorCommand::List { zone, watch } => {
             let zones = watch::zones(&control, zone)?;
             let of = |zone| v1::ListRemirrorsRequest { zone, ..Default::default() };
             (zones.into_iter().map(of).collect::<Vec<_>>(), watch)
         }
-        Command::Show { volume, watch } => {
+        RemirrorCommand::Show { volume, watch } => {
             (vec![v1::ListRemirrorsRequest { volume, ..Default::default() }], watch)
         }
-        Command::Limit(arguments) => return limit::run(&control, arguments, output),
-        Command::Budget { zone } => return budget::run(&control, zone, output),
+        RemirrorCommand::Limit(arguments) => return limit::run(&control, arguments, output),
+        RemirrorCommand::Budget { zone } => return budget::run(&control, zone, output),
     };
     if !is_watch {
         return output.show(&read(&control, &requests)?);
@@ -108,7 +112,10 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
 }
 
 /// Asks for each of these; a zone that does not answer is named.
-fn read(control: &Zone, requests: &[v1::ListRemirrorsRequest]) -> Result<RemirrorList, Failure> {
+fn read(
+    control: &ZoneClient,
+    requests: &[v1::ListRemirrorsRequest],
+) -> Result<RemirrorList, Failure> {
     let mut list = RemirrorList::default();
     let within = control.within();
     let within = if requests.len() > 1 { within.min(EACH_ZONE_WITHIN) } else { within };
@@ -124,7 +131,7 @@ fn read(control: &Zone, requests: &[v1::ListRemirrorsRequest]) -> Result<Remirro
 
 /// Adds all pages of an answer to a list.
 fn read_all(
-    control: &Zone,
+    control: &ZoneClient,
     request: &v1::ListRemirrorsRequest,
     within: Duration,
     list: &mut RemirrorList,

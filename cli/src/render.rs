@@ -10,7 +10,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 
 use crate::colours;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -31,11 +31,11 @@ pub(crate) trait Show: Serialize {
 
 /// Prints results in the chosen format.
 #[derive(Debug)]
-pub(crate) struct Output {
+pub(crate) struct Renderer {
     format: Format,
 }
 
-impl Output {
+impl Renderer {
     /// Prints to standard output in `format`.
     pub(crate) fn new(format: Format) -> Self {
         Self { format }
@@ -56,7 +56,7 @@ impl Output {
             text = colours::add(&text);
         }
         writeln!(io::stdout(), "{text}")
-            .map_err(|error| Failure::new(Kind::Error, "print the result").because(error))
+            .map_err(|error| Failure::new(FailureKind::Error, "print the result").because(error))
     }
 }
 
@@ -67,14 +67,15 @@ impl Output {
 pub(crate) fn document(format: Format, value: &impl Show) -> Result<String, Failure> {
     match format {
         Format::Json => serde_json::to_string(value)
-            .map_err(|error| Failure::new(Kind::Error, "render the result").because(error)),
+            .map_err(|error| Failure::new(FailureKind::Error, "render the result").because(error)),
         Format::Yaml => Ok(format!("---\n{}", text_of(format, value)?)),
         Format::Table => text_of(format, value),
     }
 }
 
 fn text_of(format: Format, value: &impl Show) -> Result<String, Failure> {
-    let failed = |error: String| Failure::new(Kind::Error, "render the result").because(error);
+    let failed =
+        |error: String| Failure::new(FailureKind::Error, "render the result").because(error);
     match format {
         Format::Table => Ok(value.table()),
         Format::Json => {

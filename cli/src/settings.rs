@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use ashlar_types::setting::{Setting, wrong_keys};
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 
 /// Environment variable with the path of the file. If it is empty, no file is read.
 const VARIABLE: &str = "ASHLAR_CONFIG";
@@ -45,7 +45,7 @@ impl Settings {
     }
 
     fn read(file: &Path) -> Result<Self, Failure> {
-        let failed = || Failure::new(Kind::Usage, format!("read {}", file.display()));
+        let failed = || Failure::new(FailureKind::Usage, format!("read {}", file.display()));
         let text = ashlar_env::text::read(file).map_err(|error| failed().because(error))?;
         let wrong =
             |why: &str| failed().because(why.trim_end()).try_next("endpoint = \"ADDRESS[,...]\"");
@@ -87,7 +87,7 @@ mod tests {
     fn a_wrong_key_is_named_with_what_is_right() {
         for text in ["endpoints = \"a:1\"", "endpoint = 1", "", "endpoint = \"a:1\"\ntimeout = 1"] {
             let failure = read(text).unwrap_err();
-            assert_eq!(failure.kind(), Kind::Usage, "{text}");
+            assert_eq!(failure.kind(), FailureKind::Usage, "{text}");
             let said = failure.to_string();
             assert!(said.contains("config.toml") && said.contains("endpoint"), "{text}: {said}");
         }

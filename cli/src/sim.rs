@@ -7,18 +7,18 @@
 use std::io::Write;
 use std::time::Duration;
 
-use ashlar_sim::{FaultKind, Kinds, Options, Scenario, Scene, UnknownKind};
+use ashlar_sim::{FaultKind, Kinds, SimOptions, SimScenario, Topology, UnknownKind};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process;
-use crate::render::{Output, Show, columns};
+use crate::render::{Renderer, Show, columns};
 
 mod april;
 mod compare;
 mod curves;
-mod kept;
+mod run_cache;
 mod step;
 mod sweep;
 
@@ -30,7 +30,7 @@ const APRIL: &str = "april-2011";
 
 /// Commands for the simulation.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum SimCommand {
     /// Run one seed or several consecutive ones; stop at the first failure.
     Run {
         /// First seed.
@@ -56,7 +56,7 @@ pub(crate) enum Command {
     },
     /// Replay the outage of April 2011 in a zone, with and without the protections that AWS named.
     #[command(name = APRIL)]
-    April(april::Arguments),
+    April(april::AprilArgs),
     /// List the scenarios.
     Scenarios,
     /// Run one seed and show what happened.
@@ -89,8 +89,8 @@ pub(crate) struct SimulationOptions {
     /// Cluster and load: `busy` (4 nodes, a full queue), `zone` (5 nodes, 50 writes per second) or
     /// `region` (three zones of 4 nodes with such a load and calls between them; faults affect one
     /// zone).
-    #[arg(long, default_value_t = Scene::Busy)]
-    scene: Scene,
+    #[arg(long, default_value_t = Topology::Busy)]
+    scene: Topology,
     /// Kinds of faults to inject, separated by commas; `all` or `none`.
     #[arg(long, default_value_t = Kinds::ALL, value_name = "KINDS")]
     faults: Kinds,
@@ -116,7 +116,7 @@ pub(crate) struct SimulationOptions {
     /// april-2011, with 100 nodes and 10,000 volumes.
     #[arg(long, value_name = "NAME|FILE", value_parser = scenario)]
     #[arg(conflicts_with_all = ["faults", "storm", "scene", "depth"])]
-    scenario: Option<Named>,
+    scenario: Option<ScenarioArg>,
     /// Inject only two kinds of faults, within a second and in this order.
     #[arg(long, value_parser = pair, value_name = "KIND,KIND")]
     #[arg(conflicts_with_all = ["faults", "storm", "scenario", "scene"])]
@@ -125,34 +125,40 @@ pub(crate) struct SimulationOptions {
 
 /// What `--scenario` names.
 #[derive(Clone, Copy, Debug)]
-enum Named {
+enum ScenarioArg {
     /// Steps in a file.
-    Steps(&'static Scenario),
+    Steps(&'static SimScenario),
     /// The outage of April 2011, which has a report of its own.
     April,
 }
 
-fn scenario(text: &str) -> Result<Named, String> {
-    if text == APRIL { Ok(Named::April) } else { ashlar_sim::scenario(text).map(Named::Steps) }
+fn scenario(text: &str) -> Result<ScenarioArg, String> {
+    if text == APRIL {
+        Ok(ScenarioArg::April)
+    } else {
+        ashlar_sim::scenario(text).map(ScenarioArg::Steps)
+    }
 }
 
 impl SimulationOptions {
     const fn is_april(self) -> bool {
-        matches!(self.scenario, Some(Named::April))
+        matches!(self.scenario, Some(ScenarioArg::April))
     }
 
     /// The options of a run with this seed.
-    fn options(self, seed: u64) -> Options {
+    fn options(self, seed: u64) -> SimOptions {
         match (self.scenario, self.pair) {
-            (Some(Named::Steps(scenario)), _) => Options::of_scenario(scenario, seed),
-            (Some(Named::April), _) => unreachable!("`run` has taken it, or refused"),
-            (None, Some(pair)) => Options { stores: self.stores, ..Options::of_pair(pair, seed) },
+            (Some(ScenarioArg::Steps(scenario)), _) => SimOptions::of_scenario(scenario, seed),
+            (Some(ScenarioArg::April), _) => unreachable!("`run` has taken it, or refused"),
+            (None, Some(pair)) => {
+                SimOptions { stores: self.stores, ..SimOptions::of_pair(pair, seed) }
+            }
             (None, None) => {
-                let usual = Options::of_scene(self.scene, seed);
+                let usual = SimOptions::of_scene(self.scene, seed);
                 let storm = self.storm.unwrap_or(usual.storm);
                 let Self { faults: kinds, stores, beyond, ceilings, .. } = self;
                 let depth = self.depth.map_or(usual.depth, usize::from);
-                Options { kinds, storm, stores, beyond, ceilings, depth, ..usual }
+                SimOptions { kinds, storm, stores, beyond, ceilings, depth, ..usual }
             }
         }
     }
@@ -183,30 +189,34 @@ fn seed_range(text: &str) -> Result<std::ops::Range<u64>, String> {
 ///
 /// # Errors
 /// If a seed violates an invariant; the text has the seed and how to run it again.
-pub(crate) fn run(command: &Command, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(command: &SimCommand, output: &Renderer) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     match command {
-        Command::Run { seed, seeds: 1, what } if what.is_april() => april::run_large(*seed, output),
-        Command::Run { what, .. } | Command::Sweep { what, .. } | Command::Replay { what, .. }
+        SimCommand::Run { seed, seeds: 1, what } if what.is_april() => {
+            april::run_large(*seed, output)
+        }
+        SimCommand::Run { what, .. }
+        | SimCommand::Sweep { what, .. }
+        | SimCommand::Replay { what, .. }
             if what.is_april() =>
         {
-            Err(Failure::new(Kind::Usage, "run april-2011 other than with one seed")
+            Err(Failure::new(FailureKind::Usage, "run april-2011 other than with one seed")
                 .because("it has a command of its own, for any seeds and sizes")
                 .try_next("ashlar sim april-2011 --help"))
         }
-        Command::Run { seed, seeds, what } => {
+        SimCommand::Run { seed, seeds, what } => {
             let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
             let seeds = *seed..seed.saturating_add(*seeds);
-            sweep::run(&sweep::Request { seeds, jobs, what: *what, keep_going: false }, output)
+            sweep::run(&sweep::SweepRequest { seeds, jobs, what: *what, keep_going: false }, output)
         }
-        Command::Sweep { seeds, jobs, what } => {
+        SimCommand::Sweep { seeds, jobs, what } => {
             let (seeds, jobs) = (seeds.clone(), usize::from(*jobs));
-            sweep::run(&sweep::Request { seeds, jobs, what: *what, keep_going: true }, output)
+            sweep::run(&sweep::SweepRequest { seeds, jobs, what: *what, keep_going: true }, output)
         }
-        Command::April(arguments) => april::run(arguments, output),
-        Command::Scenarios => list(output),
-        Command::Replay { seed, log, until, diff, step, shrink, what } => {
-            let options = Options { digest: true, ..what.options(*seed) };
+        SimCommand::April(arguments) => april::run(arguments, output),
+        SimCommand::Scenarios => list(output),
+        SimCommand::Replay { seed, log, until, diff, step, shrink, what } => {
+            let options = SimOptions { digest: true, ..what.options(*seed) };
             let detail = match (*step, *diff, *log || until.is_some()) {
                 (true, ..) => ReplayOutput::Steps,
                 (_, true, _) => ReplayOutput::Changes,
@@ -218,9 +228,9 @@ pub(crate) fn run(command: &Command, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn list(output: &Output) -> Result<(), Failure> {
+fn list(output: &Renderer) -> Result<(), Failure> {
     let all = ashlar_sim::scenarios()
-        .map_err(|error| Failure::new(Kind::Error, "read the scenarios").because(error))?;
+        .map_err(|error| Failure::new(FailureKind::Error, "read the scenarios").because(error))?;
     let rows = all.iter().map(|scenario| ScenarioRow {
         name: scenario.name,
         faults: &scenario.faults,
@@ -261,11 +271,11 @@ enum ReplayOutput {
 }
 
 fn replay(
-    options: Options,
+    options: SimOptions,
     detail: ReplayOutput,
     until: Option<Duration>,
     shrink: bool,
-    output: &Output,
+    output: &Renderer,
 ) -> Result<(), Failure> {
     let command = options.replay_command();
     sweep::name_on_panic(&command);
@@ -293,16 +303,16 @@ fn replay(
             ("digest".into(), format!("{:016x}", outcome.digest)),
         ];
         rows.extend(outcome.tally.iter().map(|(what, count)| (what.into(), count.to_string())));
-        return output.show(&ReplayView { seed: options.seed, rows });
+        return output.show(&SimReplayView { seed: options.seed, rows });
     }
     let smaller = if shrink { ashlar_sim::shrink(options, SHRINKING_RUNS_MAX) } else { options };
     Err(seed_failure(smaller, &outcome))
 }
 
 /// The failure of a run that violated invariants.
-fn seed_failure(options: Options, outcome: &ashlar_sim::Outcome) -> Failure {
+fn seed_failure(options: SimOptions, outcome: &ashlar_sim::SimOutcome) -> Failure {
     let mut failure =
-        Failure::new(Kind::Error, format!("seed {} violates an invariant", options.seed));
+        Failure::new(FailureKind::Error, format!("seed {} violates an invariant", options.seed));
     for violation in &outcome.violations {
         failure = failure.because(violation);
     }
@@ -311,12 +321,12 @@ fn seed_failure(options: Options, outcome: &ashlar_sim::Outcome) -> Failure {
 
 /// A successful replay in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct ReplayView {
+struct SimReplayView {
     seed: u64,
     rows: Vec<(String, String)>,
 }
 
-impl Show for ReplayView {
+impl Show for SimReplayView {
     fn table(&self) -> String {
         columns(
             ["MEASURE", "VALUE"],

@@ -11,27 +11,27 @@ use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use serde::Serialize;
 
-use crate::connect::{self, Zone};
+use crate::connect::{self, ZoneClient};
 use crate::consistency::{self, ReadOptions};
 use crate::controlplane::MemberView;
 use crate::doctor::health;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::node::NodeView;
 use crate::node::away::AwayNode;
 use crate::node::network_use;
-use crate::node::networks::PoorNetwork;
+use crate::node::networks::PoorNetworkView;
 use crate::node::room::{self, COPIES_USUAL, FullStores};
 use crate::remirror::limit::LimitView;
-use crate::remirror::rest::RemainingWork;
-use crate::render::{Output, Show, columns, counted};
+use crate::remirror::summary::RemainingWork;
+use crate::render::{Renderer, Show, columns, counted};
 use crate::stuck::StuckChunks;
 use crate::unreachable_zones::MissingZone;
 use crate::volume::{ChunksView, VolumeView};
-use crate::{Global, attach, completion, process, size};
+use crate::{GlobalArgs, attach, completion, process, size};
 
 /// Options of `ashlar status`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct StatusArgs {
     /// Show only this zone.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -49,9 +49,13 @@ const VOLUMES_SHOWN_MAX: usize = 50;
 ///
 /// # Errors
 /// If the control plane cannot be reached, or the only zone does not answer.
-pub(crate) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: StatusArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = Zone::find(global)?;
+    let control = ZoneClient::find(global)?;
     let names: Vec<String> = match arguments.zone {
         Some(zone) => vec![zone],
         None => control.zones()?.zones.into_iter().map(|zone| zone.name).collect(),
@@ -80,7 +84,7 @@ pub(crate) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
 
 /// A member answered and named the zones, but the zone itself gives no status.
 fn explain(zone: &str, failure: Failure) -> Failure {
-    if !matches!(failure.kind(), Kind::Timeout | Kind::Unavailable) {
+    if !matches!(failure.kind(), FailureKind::Timeout | FailureKind::Unavailable) {
         return failure;
     }
     let is_of_another_zone =
@@ -100,7 +104,7 @@ fn explain(zone: &str, failure: Failure) -> Failure {
 }
 
 async fn status_of(
-    control: &Zone,
+    control: &ZoneClient,
     zone: &str,
     options: ReadOptions,
     within: Duration,
@@ -161,7 +165,7 @@ struct StatusView {
     away: Vec<AwayNode>,
     /// Networks that are slow or lossy, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    poor_networks: Vec<PoorNetwork>,
+    poor_networks: Vec<PoorNetworkView>,
     /// Of each network, the node that uses most of its ceiling.
     #[serde(skip)]
     busiest: Vec<String>,
@@ -245,7 +249,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
             members: answer.members.iter().map(MemberView::from).collect(),
             nodes: answer.nodes.iter().map(NodeView::from).collect(),
             away: AwayNode::all(told),
-            poor_networks: PoorNetwork::all(answer),
+            poor_networks: PoorNetworkView::all(answer),
             busiest: network_use::busiest(told),
             new_volume_bytes_max: health::knows_nodes(answer).then(room),
             headroom_bytes: room::headroom_bytes(told),
@@ -342,7 +346,7 @@ impl StatusView {
         lines.extend(self.full.as_ref().map(FullStores::sentence));
         lines.extend(self.members.iter().filter_map(MemberView::problem_sentence));
         lines.extend(AwayNode::sentences(&self.away));
-        lines.extend(PoorNetwork::sentences(&self.poor_networks));
+        lines.extend(PoorNetworkView::sentences(&self.poor_networks));
         lines.extend(self.interruption.as_ref().map(InterruptionView::sentence));
         lines.extend(self.remirror_limit.as_ref().map(LimitView::sentence));
         lines
@@ -483,7 +487,7 @@ mod tests {
 
     #[test]
     fn a_zone_without_a_leader_is_called_that_and_not_a_deadline_that_came() {
-        let failure = Failure::new(Kind::Timeout, "show the status of zone a")
+        let failure = Failure::new(FailureKind::Timeout, "show the status of zone a")
             .with_reason("DEADLINE_EXCEEDED")
             .because("the caller's deadline came before the call was begun");
         let said = explain("a", failure).to_string();

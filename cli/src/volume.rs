@@ -13,15 +13,15 @@ use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX};
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::{Zone, client_token, unix_millis};
+use crate::connect::{ZoneClient, client_token, unix_millis};
 use crate::consistency::{self, ReadOptions, RevisionView};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::node::room::COPIES_USUAL;
-use crate::render::{Output, Show, columns, counted, date};
+use crate::render::{Renderer, Show, columns, counted, date};
 use crate::stuck::StuckChunks;
 use crate::transfer::{export, import};
 use crate::unreachable_zones::{self, MissingZone};
-use crate::{Global, completion, duration, process, size};
+use crate::{GlobalArgs, completion, duration, process, size};
 use salvage::RiskView;
 pub(crate) use salvage::node_number;
 
@@ -38,7 +38,7 @@ const PAGE_VOLUMES: u32 = 1_000;
 
 /// Commands for volumes.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum VolumeCommand {
     /// Create a volume.
     ///
     /// It takes space on disks only as it is written, but its whole size is reserved on its nodes.
@@ -119,19 +119,19 @@ pub(crate) enum Command {
     /// The file is verified at the end. Run the same command again to resume an interrupted export of
     /// a detached volume, unless another client has attached it meanwhile: then the content may have
     /// changed.
-    Export(export::Arguments),
+    Export(export::ExportArgs),
     /// Create a volume with the content of a file or of standard input.
     ///
     /// The volume is verified at the end. Run the same command again to resume an interrupted
     /// import.
-    Import(import::Arguments),
+    Import(import::ImportArgs),
     /// Grow a volume; it may be in use.
     ///
     /// Attached clients notice the new size within seconds, and the device of a mount grows with
     /// it; then enlarge the file system with resize2fs or xfs_growfs. NBD clients see the new size
     /// when they reconnect.
     #[command(aliases = ["resize", "extend"])]
-    Grow(grow::Arguments),
+    Grow(grow::GrowArgs),
     /// Delete a volume and all of its replicas.
     #[command(aliases = ["rm", "remove"])]
     Delete {
@@ -150,21 +150,25 @@ pub(crate) enum Command {
         wait: bool,
     },
     /// Recover chunks that lost all in-sync replicas from stale ones; see docs/salvage.md.
-    Salvage(salvage::Arguments),
+    Salvage(salvage::SalvageArgs),
 }
 
 /// Runs the command.
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: VolumeCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     // Transfers must detach the volume before they end.
-    if !matches!(command, Command::Export(_) | Command::Import(_)) {
+    if !matches!(command, VolumeCommand::Export(_) | VolumeCommand::Import(_)) {
         process::end_on_broken_pipe();
     }
-    let zone = Zone::find(global)?;
+    let zone = ZoneClient::find(global)?;
     match command {
-        Command::Create {
+        VolumeCommand::Create {
             name,
             zone: named,
             size,
@@ -187,8 +191,8 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
             };
             create(&zone, request, wait, output)
         }
-        Command::List { zone: named, watch: true, .. } => watch::list(&zone, named, output),
-        Command::List { zone: named, filter, options, watch: _ } => {
+        VolumeCommand::List { zone: named, watch: true, .. } => watch::list(&zone, named, output),
+        VolumeCommand::List { zone: named, filter, options, watch: _ } => {
             let request = v1::ListVolumesRequest {
                 zone: named.unwrap_or_default(),
                 filter: filter.unwrap_or_default(),
@@ -198,30 +202,32 @@ pub(crate) fn run(command: Command, global: &Global, output: &Output) -> Result<
             };
             output.show(&list(&zone, request)?)
         }
-        Command::Show { volume, watch: true, .. } => watch::one(&zone, &volume, output),
-        Command::Show { volume, options, watch: _ } => {
+        VolumeCommand::Show { volume, watch: true, .. } => watch::one(&zone, &volume, output),
+        VolumeCommand::Show { volume, options, watch: _ } => {
             let answer = read(&zone, &volume, options)?;
             unreachable_zones::warn(&answer.unreachable_zones);
             let volume = VolumeView::from(&answer.volume.unwrap_or_default());
             let revision = consistency::views(&answer.revision).pop();
             output.show(&ShownVolume { volume, revision })
         }
-        Command::Status { volume, options } => output.show(&status::read(&zone, &volume, options)?),
-        Command::Export(arguments) => export::run(&arguments, &zone, global, output),
-        Command::Import(arguments) => import::run(&arguments, &zone, output),
-        Command::Grow(arguments) => grow::run(&zone, arguments, global, output),
-        Command::Delete { volume, force, dry_run, wait } => {
+        VolumeCommand::Status { volume, options } => {
+            output.show(&status::read(&zone, &volume, options)?)
+        }
+        VolumeCommand::Export(arguments) => export::run(&arguments, &zone, global, output),
+        VolumeCommand::Import(arguments) => import::run(&arguments, &zone, output),
+        VolumeCommand::Grow(arguments) => grow::run(&zone, arguments, global, output),
+        VolumeCommand::Delete { volume, force, dry_run, wait } => {
             delete(&zone, volume, (force, dry_run), wait, output)
         }
-        Command::Salvage(arguments) => salvage::run(&zone, arguments, output),
+        VolumeCommand::Salvage(arguments) => salvage::run(&zone, arguments, output),
     }
 }
 
 fn create(
-    zone: &Zone,
+    zone: &ZoneClient,
     request: v1::CreateVolumeRequest,
     wait: bool,
-    output: &Output,
+    output: &Renderer,
 ) -> Result<(), Failure> {
     let what = format!("create volume {}", request.name).trim_end().to_owned();
     let answer = zone.ask(&what, |channel| {
@@ -233,16 +239,16 @@ fn create(
     let made = answer.volume.unwrap_or_default();
     let made = if wait { wait_made(zone, &what, (made, answer.revision))? } else { made };
     if request.dry_run {
-        return output.show(&Planned(VolumeView::from(&made)));
+        return output.show(&CreatePlanView(VolumeView::from(&made)));
     }
     output.show(&VolumeView::from(&made))
 }
 
 /// A volume that a dry run would create.
 #[derive(Debug, Serialize)]
-struct Planned(VolumeView);
+struct CreatePlanView(VolumeView);
 
-impl Show for Planned {
+impl Show for CreatePlanView {
     fn table(&self) -> String {
         format!("dry run: this volume would be created\n{}", self.0.table())
     }
@@ -266,21 +272,21 @@ fn advise(failure: Failure, size_bytes: u64, chunk_bytes: u64) -> Failure {
 
 /// Waits until the volume is available.
 fn wait_made(
-    zone: &Zone,
+    zone: &ZoneClient,
     what: &str,
     made: (v1::Volume, Option<v1::Revision>),
 ) -> Result<v1::Volume, Failure> {
     let id = made.0.id.clone();
     let is_made = |volume: &v1::Volume| volume.state() != v1::VolumeState::Creating;
     watch::until(zone, what, made, is_made)?.ok_or_else(|| {
-        Failure::new(Kind::Timeout, what.to_owned())
+        Failure::new(FailureKind::Timeout, what.to_owned())
             .because(format!("{id} is created, but not every primary serves yet"))
             .try_next(format!("ashlar volume status {id}"))
     })
 }
 
 /// All pages of a list.
-fn list(zone: &Zone, mut request: v1::ListVolumesRequest) -> Result<VolumeList, Failure> {
+fn list(zone: &ZoneClient, mut request: v1::ListVolumesRequest) -> Result<VolumeList, Failure> {
     let mut volumes = Vec::new();
     let mut unreachable_zones: Vec<MissingZone> = Vec::new();
     // Keep the oldest revision of each zone, which holds for the list as a whole.
@@ -303,11 +309,15 @@ fn list(zone: &Zone, mut request: v1::ListVolumesRequest) -> Result<VolumeList, 
     }
 }
 
-fn show(zone: &Zone, volume: &str) -> Result<v1::GetVolumeResponse, Failure> {
+fn show(zone: &ZoneClient, volume: &str) -> Result<v1::GetVolumeResponse, Failure> {
     read(zone, volume, ReadOptions::default())
 }
 
-fn read(zone: &Zone, volume: &str, options: ReadOptions) -> Result<v1::GetVolumeResponse, Failure> {
+fn read(
+    zone: &ZoneClient,
+    volume: &str,
+    options: ReadOptions,
+) -> Result<v1::GetVolumeResponse, Failure> {
     zone.ask(&format!("show volume {volume}"), |channel| {
         let request = v1::GetVolumeRequest {
             volume: volume.to_owned(),
@@ -319,11 +329,11 @@ fn read(zone: &Zone, volume: &str, options: ReadOptions) -> Result<v1::GetVolume
 }
 
 fn delete(
-    zone: &Zone,
+    zone: &ZoneClient,
     volume: String,
     (force, dry_run): (bool, bool),
     wait: bool,
-    output: &Output,
+    output: &Renderer,
 ) -> Result<(), Failure> {
     let what = format!("delete volume {volume}");
     // The call is repeated while waiting, when the name no longer exists, so use the id.
@@ -339,7 +349,7 @@ fn delete(
     let mut answer = ask()?;
     while wait && answer.erasing_replicas > 0 {
         if Instant::now() >= deadline {
-            return Err(Failure::new(Kind::Timeout, what)
+            return Err(Failure::new(FailureKind::Timeout, what)
                 .because(format!(
                     "{} is deleted, but {} of its replicas are not erased yet",
                     answer.volume_id, answer.erasing_replicas
@@ -350,7 +360,7 @@ fn delete(
         answer = ask()?;
     }
     let v1::DeleteVolumeResponse { volume_id, dry_run, erasing_replicas, .. } = answer;
-    output.show(&Deleted { volume_id, dry_run, erasing_replicas })
+    output.show(&DeleteView { volume_id, dry_run, erasing_replicas })
 }
 
 /// A volume in a form that can be printed.
@@ -667,14 +677,14 @@ impl Show for VolumeList {
 }
 
 #[derive(Debug, Serialize)]
-struct Deleted {
+struct DeleteView {
     volume_id: String,
     dry_run: bool,
     /// Number of replicas that are not erased yet.
     erasing_replicas: u32,
 }
 
-impl Show for Deleted {
+impl Show for DeleteView {
     fn table(&self) -> String {
         if self.dry_run {
             return format!("dry run: {} would be deleted", self.volume_id);
@@ -700,7 +710,7 @@ mod tests {
     #[test]
     fn a_volume_with_too_many_chunks_is_refused_with_what_works() {
         let refused = |why: &str, size_bytes, chunk_bytes| {
-            let failure = Failure::new(Kind::Usage, "create volume x").because(why);
+            let failure = Failure::new(FailureKind::Usage, "create volume x").because(why);
             advise(failure, size_bytes, chunk_bytes).to_string()
         };
         let why = "chunk_bytes: a volume starts with at most 1024 chunks";

@@ -9,17 +9,17 @@ use std::future::Future;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use tokio::sync::mpsc;
 use tonic::{Response, Status, Streaming};
 
-use crate::connect::{self, Zone};
-use crate::failure::{self, Failure, Kind};
+use crate::connect::{self, ZoneClient};
+use crate::failure::{self, Failure, FailureKind};
 use crate::process;
-use crate::render::{Format, Output, Show, date, document};
+use crate::render::{Format, Renderer, Show, date, document};
 
 /// A stream without any message for this long is dead, since the server sends one at least every 2
 /// s.
@@ -87,8 +87,8 @@ pub(crate) enum StreamEvent<T> {
 /// The zones to be watched: the given one, or all.
 ///
 /// # Errors
-/// See [`Zone::call`].
-pub(crate) fn zones(control: &Zone, named: Option<String>) -> Result<Vec<String>, Failure> {
+/// See [`ZoneClient::call`].
+pub(crate) fn zones(control: &ZoneClient, named: Option<String>) -> Result<Vec<String>, Failure> {
     match named {
         Some(zone) => Ok(vec![zone]),
         None => Ok(control.zones()?.zones.into_iter().map(|zone| zone.name).collect()),
@@ -101,9 +101,9 @@ pub(crate) fn zones(control: &Zone, named: Option<String>) -> Result<Vec<String>
 /// # Errors
 /// If the zone refuses the call, or the only zone does not answer.
 pub(crate) fn run<T, M, F, R>(
-    control: &Zone,
+    control: &ZoneClient,
     zones: &[String],
-    (output, style): (&Output, Style),
+    (output, style): (&Renderer, Style),
     open: F,
     read: fn(M) -> WatchUpdate<T>,
 ) -> Result<(), Failure>
@@ -124,7 +124,7 @@ where
 /// # Errors
 /// See [`run`]; also if `take` fails.
 pub(crate) fn each<T, M, F, R>(
-    control: &Zone,
+    control: &ZoneClient,
     zones: &[String],
     open: F,
     read: fn(M) -> WatchUpdate<T>,
@@ -157,7 +157,7 @@ where
 }
 
 /// Everything that there is, by zone and name.
-pub(crate) type Answers<T> = Vec<(String, Vec<(String, T)>)>;
+pub(crate) type WatchedObjects<T> = Vec<(String, Vec<(String, T)>)>;
 
 /// The same for what has no stream: `ask` is asked again and again for everything that there is, by zone. A
 /// zone that is missing in an answer stays as it was.
@@ -165,8 +165,8 @@ pub(crate) type Answers<T> = Vec<(String, Vec<(String, T)>)>;
 /// # Errors
 /// If `ask` fails at first, or for good; if the result cannot be printed.
 pub(crate) fn poll<T: Watched>(
-    output: &Output,
-    mut ask: impl FnMut() -> Result<Answers<T>, Failure>,
+    output: &Renderer,
+    mut ask: impl FnMut() -> Result<WatchedObjects<T>, Failure>,
 ) -> Result<(), Failure> {
     let mut printer = Printer::new(output.format(), Style::Rows);
     let (mut has_begun, mut is_missing) = (false, false);
@@ -197,16 +197,19 @@ pub(crate) fn poll<T: Watched>(
 
 /// Whether the same question may be answered later.
 fn may_pass(failure: &Failure) -> bool {
-    matches!(failure.kind(), Kind::Unavailable | Kind::Timeout | Kind::Throttled)
+    matches!(
+        failure.kind(),
+        FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled
+    )
 }
 
 /// Waits until `wanted` returns a value for a message of the stream; returns `None` if the
 /// command's time limit passes first.
 ///
 /// # Errors
-/// See [`Zone::call`].
+/// See [`ZoneClient::call`].
 pub(crate) fn until<T, M, F, R>(
-    control: &Zone,
+    control: &ZoneClient,
     what: &str,
     open: F,
     mut wanted: impl FnMut(M) -> Option<T>,
@@ -237,7 +240,7 @@ where
 
 /// The stream of one zone.
 struct Stream<'a, T> {
-    control: &'a Zone,
+    control: &'a ZoneClient,
     zone: &'a str,
     is_only: bool,
     told: mpsc::Sender<(String, StreamEvent<T>)>,
@@ -269,13 +272,16 @@ impl<T> Stream<'_, T> {
                 }
                 Err(failure) if !has_begun && self.is_only => return Err(failure),
                 Err(failure) => match failure.kind() {
-                    Kind::Unavailable | Kind::Timeout | Kind::Throttled => {
+                    FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled => {
                         if !std::mem::replace(&mut is_missing, true) {
                             let why = failure.why_in_one_line();
                             failure::warn(&format!("zone {} does not answer: {why}", self.zone));
                         }
                     }
-                    Kind::Error | Kind::Usage | Kind::NotFound | Kind::Conflict => {
+                    FailureKind::Error
+                    | FailureKind::Usage
+                    | FailureKind::NotFound
+                    | FailureKind::Conflict => {
                         return Err(failure);
                     }
                 },
@@ -423,7 +429,7 @@ pub(crate) fn print_lines(lines: &[String]) -> Result<(), Failure> {
     let written = lines.iter().try_for_each(|line| writeln!(out, "{line}"));
     written
         .and_then(|()| out.flush())
-        .map_err(|error| Failure::new(Kind::Error, "print the result").because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, "print the result").because(error))
 }
 
 #[cfg(test)]

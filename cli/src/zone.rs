@@ -4,14 +4,14 @@ use ashlar_proto::v1;
 use clap::Subcommand;
 use serde::Serialize;
 
-use crate::connect::Zone;
+use crate::connect::ZoneClient;
 use crate::failure::Failure;
-use crate::render::{Output, Show, columns};
-use crate::{Global, process};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, process};
 
 /// Commands for zones.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Command {
+pub(crate) enum ZonesCommand {
     /// List the zones of the region.
     #[command(alias = "ls")]
     List,
@@ -21,11 +21,15 @@ pub(crate) enum Command {
 ///
 /// # Errors
 /// If no member answers.
-pub(crate) fn run(command: &Command, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    command: &ZonesCommand,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     match command {
-        Command::List => {
-            let answer = Zone::find(global)?.zones()?;
+        ZonesCommand::List => {
+            let answer = ZoneClient::find(global)?.zones()?;
             output.show(&ZoneList { zones: answer.zones.into_iter().map(ZoneView::from).collect() })
         }
     }

@@ -4,7 +4,7 @@
 //! writes directly, with one vectored write per batch. When the socket's buffer is full, the connection's task
 //! reports when it is writable again. Nothing here knows about requests.
 
-use ashlar_client_core::Input;
+use ashlar_client_core::ClientInput;
 use ashlar_env::disk::RecycledBuf;
 use ashlar_env::tcp::{read_ready, read_ready_into};
 use ashlar_proto::frame::{Frame, FrameError, FrameInput, FrameQueue, next_frame, push_frame};
@@ -45,7 +45,7 @@ pub(crate) enum LinkEvent {
     /// Dialling failed, or the connection ended.
     Down { node: NodeId, session: SessionId },
     /// Messages that arrived, as inputs for the core.
-    Messages { inputs: Vec<Input> },
+    Messages { inputs: Vec<ClientInput> },
     /// The socket's buffer has room again.
     Writable { node: NodeId, session: SessionId },
 }
@@ -161,7 +161,7 @@ async fn read_all(
         let parsed = loop {
             match input.next_frame() {
                 Ok(Some(Frame::Message(message))) => {
-                    inputs.push(Input::Message { node, session, message });
+                    inputs.push(ClientInput::Message { node, session, message });
                 }
                 Ok(Some(Frame::Hello(_) | Frame::HelloReply(_))) => {
                     break Err(ConnectError::NoHello);

@@ -2,18 +2,18 @@
 //! are tried in turn, beginning with the one that answered last.
 
 use ashlar_client_core::WaitPolicy;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member, is_broken,
+    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, is_broken,
 };
+use ashlar_proto::connector::{Connector, TcpConnector};
 use ashlar_proto::convert::ConvertError;
-use ashlar_proto::reach::{Reach, Tcp};
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::{ChunkConfig, Generation, Geometry, IdError, NodeId, VolumeId, ZoneId};
 use std::collections::BTreeMap;
@@ -121,11 +121,11 @@ impl ControlError {
 /// The members of a zone's control plane: those that were named, and those that it named since.
 #[derive(Clone, Debug)]
 pub struct ControlPlane {
-    reach: Arc<dyn Reach>,
+    reach: Arc<dyn Connector>,
     /// Those that it named first: they are there.
     client: ControlPlaneClient,
     /// Those that were named at the beginning.
-    named: Vec<Member>,
+    named: Vec<MemberChannel>,
 }
 
 impl ControlPlane {
@@ -135,19 +135,19 @@ impl ControlPlane {
     /// # Errors
     /// [`ControlError::Endpoint`] if there is none or one is malformed.
     pub fn new(endpoints: &[String]) -> Result<Self, ControlError> {
-        Self::over(Arc::new(Tcp), endpoints)
+        Self::over(Arc::new(TcpConnector), endpoints)
     }
 
     /// The same over another network.
     ///
     /// # Errors
     /// See [`Self::new`].
-    pub fn over(reach: Arc<dyn Reach>, endpoints: &[String]) -> Result<Self, ControlError> {
+    pub fn over(reach: Arc<dyn Connector>, endpoints: &[String]) -> Result<Self, ControlError> {
         let member = |endpoint: &String| {
-            Member::at(endpoint, reach.as_ref(), CONNECT_WITHIN)
+            MemberChannel::at(endpoint, reach.as_ref(), CONNECT_WITHIN)
                 .map_err(|_| ControlError::Endpoint(endpoint.clone()))
         };
-        let named: Vec<Member> = endpoints.iter().map(member).collect::<Result<_, _>>()?;
+        let named: Vec<MemberChannel> = endpoints.iter().map(member).collect::<Result<_, _>>()?;
         if named.is_empty() {
             return Err(ControlError::Endpoint("nothing".to_owned()));
         }
@@ -160,7 +160,8 @@ impl ControlPlane {
         if members.is_empty() || self.members() == members {
             return false;
         }
-        let member = |address: &String| Member::at(address, self.reach.as_ref(), CONNECT_WITHIN);
+        let member =
+            |address: &String| MemberChannel::at(address, self.reach.as_ref(), CONNECT_WITHIN);
         let told = members.iter().filter_map(|address| member(address).ok());
         self.client = client(told.chain(self.named.iter().cloned()).collect());
         true
@@ -401,7 +402,7 @@ impl ControlPlane {
             Err(CallError::Refused(status)) => Err(refused(&status)),
             Err(CallError::Unanswered { last, .. }) => {
                 let addresses: Vec<&str> =
-                    self.client.members().iter().map(Member::address).collect();
+                    self.client.members().iter().map(MemberChannel::address).collect();
                 Err(ControlError::Unreachable { within, endpoints: addresses.join(", "), last })
             }
         }
@@ -413,8 +414,8 @@ fn one_of_several(within: Duration) -> Duration {
     ANSWER_WITHIN.min(within / 2)
 }
 
-fn client(members: Vec<Member>) -> ControlPlaneClient {
-    ControlPlaneClient::new(members, || SeededDice::system().next_u64())
+fn client(members: Vec<MemberChannel>) -> ControlPlaneClient {
+    ControlPlaneClient::new(members, || SeededRng::system().next_u64())
 }
 
 /// Whether another member, or the same one later, may answer what this one did not.

@@ -31,10 +31,10 @@ use crate::task::CachedMap;
 use crate::volume::{Attachment, Volume, VolumeOptions};
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::task::{Task, spawn_named};
-use control_socket::{ControlReply, ControlRequest, PendingRequest};
+use control_socket::{ControlReply, ControlRequest, PendingCommand};
 use exports::NbdListeners;
 use serde::{Deserialize, Serialize};
-use state::State;
+use state::StateDir;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
@@ -314,7 +314,7 @@ pub async fn run(
 /// A running daemon.
 struct Daemon {
     config: DaemonConfig,
-    state: Arc<State>,
+    state: Arc<StateDir>,
     volume: Option<Volume>,
     map: VolumeMap,
     /// Size of the volume; the host is told of changes.
@@ -328,7 +328,7 @@ struct Daemon {
     nbd_clients: Clients,
     stop_exports: CancellationToken,
     stop_keeping: CancellationToken,
-    asked: mpsc::Receiver<PendingRequest>,
+    asked: mpsc::Receiver<PendingCommand>,
     nbd: Task<io::Result<()>>,
     _control: Task<()>,
 }
@@ -336,7 +336,7 @@ struct Daemon {
 impl Daemon {
     fn export(
         mut config: DaemonConfig,
-        state: State,
+        state: StateDir,
         volume: Volume,
         map: VolumeMap,
         address: Option<Listener>,
@@ -448,7 +448,7 @@ impl Daemon {
     }
 
     /// Answers a command. Breaks when the daemon has ended.
-    async fn on_request(&mut self, request: PendingRequest) -> ControlFlow<()> {
+    async fn on_request(&mut self, request: PendingCommand) -> ControlFlow<()> {
         match request.question {
             ControlRequest::Status { unused_within_millis } => {
                 let within = Duration::from_millis(unused_within_millis);
@@ -500,7 +500,7 @@ impl Daemon {
     }
 
     /// Searches the volume for content on another task, because this one must answer other requests meanwhile.
-    fn look_for_content(&self, from: u64, request: PendingRequest) {
+    fn look_for_content(&self, from: u64, request: PendingCommand) {
         let Some(device) = self.volume.as_ref().map(Volume::device) else { return };
         spawn_named("client-content", async move {
             let looked = content::look(&device, from).await;

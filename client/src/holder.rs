@@ -17,7 +17,7 @@ mod protocol;
 use crate::export::fuse;
 use crate::fd_passing;
 use crate::mount::outside;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use futures::StreamExt;
@@ -81,9 +81,9 @@ pub async fn run(
 /// kept yet.
 async fn first_daemon(
     listener: &UnixListener,
-) -> io::Result<Option<(Caller, HeldConnection, OwnedFd)>> {
+) -> io::Result<Option<(HolderClient, HeldConnection, OwnedFd)>> {
     let hear = |stream| async move {
-        let mut caller = Caller::new(stream);
+        let mut caller = HolderClient::new(stream);
         (caller.hear().await, caller)
     };
     // All at the same time: a busy host may hold up any of them after it has connected.
@@ -111,21 +111,21 @@ struct Holder {
     again_before: Vec<String>,
     kernel: OwnedFd,
     /// Open as long as the daemon runs.
-    daemon: Option<Caller>,
+    daemon: Option<HolderClient>,
     /// When the daemon connected or ended.
     since: Instant,
     /// The daemon that this process has started, if it has.
     started: Option<StartedDaemon>,
     backoff: Backoff,
-    dice: SeededDice,
+    rng: SeededRng,
     /// When to start the next daemon.
     start_at: Option<Instant>,
     /// The client that waits for this process to end; disconnected last.
-    ended_by: Option<Caller>,
+    ended_by: Option<HolderClient>,
 }
 
 impl Holder {
-    fn new(held: HeldConnection, kernel: OwnedFd, daemon: Option<Caller>) -> Self {
+    fn new(held: HeldConnection, kernel: OwnedFd, daemon: Option<HolderClient>) -> Self {
         Self {
             held,
             again_before: Vec::new(),
@@ -134,7 +134,7 @@ impl Holder {
             since: Instant::now(),
             started: None,
             backoff: Backoff::new(AGAIN),
-            dice: SeededDice::system(),
+            rng: SeededRng::system(),
             start_at: None,
             ended_by: None,
         }
@@ -147,7 +147,7 @@ impl Holder {
             let is_served = self.daemon.is_some();
             let goes_on = tokio::select! {
                 accepted = listener.accept() => match accepted {
-                    Ok((stream, _)) => self.on_caller(Caller::new(stream)).await,
+                    Ok((stream, _)) => self.on_caller(HolderClient::new(stream)).await,
                     // Out of file descriptors: connections are closed soon.
                     Err(_) => {
                         tokio::time::sleep(LOOK_EVERY).await;
@@ -174,7 +174,7 @@ impl Holder {
     }
 
     /// Serves a new client; returns whether there is still a connection to keep.
-    async fn on_caller(&mut self, mut caller: Caller) -> bool {
+    async fn on_caller(&mut self, mut caller: HolderClient) -> bool {
         let heard = tokio::time::timeout(ASK_WITHIN, caller.hear()).await;
         let Ok(Ok((ask, _))) = heard else { return true };
         let (told, kernel) = match ask {
@@ -263,8 +263,8 @@ impl Holder {
             return;
         }
         // The first start is immediate.
-        let dice = if self.backoff.attempts() == 0 { 0 } else { self.dice.next_u64() };
-        let wait = self.backoff.next_wait(dice);
+        let rng = if self.backoff.attempts() == 0 { 0 } else { self.rng.next_u64() };
+        let wait = self.backoff.next_wait(rng);
         self.start_at = Some(Instant::now() + wait);
     }
 
@@ -309,7 +309,7 @@ impl Holder {
 }
 
 /// The next message of the daemon; never returns without one.
-async fn of_daemon(daemon: &mut Option<Caller>) -> io::Result<HolderRequest> {
+async fn of_daemon(daemon: &mut Option<HolderClient>) -> io::Result<HolderRequest> {
     match daemon {
         Some(daemon) => daemon.hear().await.map(|(ask, _)| ask),
         None => std::future::pending().await,
@@ -362,12 +362,12 @@ impl StartedDaemon {
 
 /// A client of the socket.
 #[derive(Debug)]
-struct Caller {
+struct HolderClient {
     stream: UnixStream,
     incoming: Incoming,
 }
 
-impl Caller {
+impl HolderClient {
     fn new(stream: UnixStream) -> Self {
         Self { stream, incoming: Incoming::default() }
     }

@@ -185,7 +185,7 @@ fn mount_part(
 }
 
 /// The place of a partition, or of the whole volume, and the sectors that its file system needs.
-fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::Part, MountError> {
+fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::LoopRange, MountError> {
     let opened = |cause| MountError::File { path: file.to_owned(), cause };
     let (offset, size_limit) = match partition {
         None => (0, 0),
@@ -197,7 +197,7 @@ fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::Part, Mount
         }
     };
     let sector_bytes = superblock::sector_bytes(file, offset).map_err(opened)?;
-    Ok(loopdev::Part { offset, size_limit, sector_bytes })
+    Ok(loopdev::LoopRange { offset, size_limit, sector_bytes })
 }
 
 /// The refusal of content that cannot be mounted: that of a whole disk lists its partitions.

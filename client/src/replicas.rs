@@ -15,7 +15,7 @@ use ashlar_types::message::data::{
 };
 use ashlar_types::{BlockRange, ChunkConfig, NodeId, ReplicaId, RequestId, SessionId};
 use bytes::BytesMut;
-use difference::{Shown, are_comparable, compare};
+use difference::{ReplicaRange, are_comparable, compare};
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -143,7 +143,7 @@ async fn compare_chunk(
             return Err(unsettled("there was no time left to compare it".to_owned()));
         }
         let read = readers.iter_mut().map(|reader| reader.read(range, deadline));
-        let shown: Vec<Shown> = try_join_all(read).await.map_err(unsettled)?;
+        let shown: Vec<ReplicaRange> = try_join_all(read).await.map_err(unsettled)?;
         if !are_comparable(&shown) {
             return Err(unsettled("its replicas are at different positions".to_owned()));
         }
@@ -197,17 +197,17 @@ impl ReplicaReader {
     }
 
     /// What the replica has of a range, or what is in the way. Waits while its node shows no more for the moment.
-    async fn read(&mut self, range: BlockRange, deadline: Instant) -> Result<Shown, String> {
+    async fn read(&mut self, range: BlockRange, deadline: Instant) -> Result<ReplicaRange, String> {
         let node = self.node;
         loop {
             let answer = timeout(ANSWER_WITHIN, self.ask(range)).await;
             let answer = answer.map_err(|_| format!("{node} does not answer"))?;
             let refusal = match answer.map_err(|error| format!("{node}: {error}"))? {
                 DataMessage::Inspected { at, data, .. } if data.range == range => {
-                    return Ok(Shown { node, content: Some((at, data)) });
+                    return Ok(ReplicaRange { node, content: Some((at, data)) });
                 }
                 DataMessage::Refused { refusal: Refusal::Unreadable(_), .. } => {
-                    return Ok(Shown { node, content: None });
+                    return Ok(ReplicaRange { node, content: None });
                 }
                 DataMessage::Refused { refusal, .. } => refusal,
                 _other => return Err(format!("{node} answers something else")),

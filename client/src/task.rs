@@ -4,24 +4,25 @@
 //! map), has the core handle it, then writes once to every connection that has something to send and answers every
 //! submitter once.
 
-mod moment;
-mod news;
+mod point_in_time;
+mod poll;
 mod requests;
 
 use crate::connection::{self, ClientIdentity, LinkEvent, write_some};
 use crate::control::{Attached, ControlError, ControlPlane};
 use crate::device::{Completion, Io, IoError, Sink, Submission};
 use ashlar_client_core::{
-    Effect, Input, OpId, Outbox, Progress, Released, VolumeCore, VolumeStatus,
+    ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
+    VolumeStatus,
 };
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_proto::frame::{FrameQueue, push_message};
 use ashlar_proto::reason::Reason;
 use ashlar_types::{ChunkConfig, NodeId, SessionId, Time};
-use moment::CopyInProgress;
-pub(crate) use moment::{CopyError, MomentReader, Moments};
-use news::{VolumeNews, ask_around};
+use point_in_time::CopyInProgress;
+pub(crate) use point_in_time::{CopyError, CopyStarter, MomentReader};
+use poll::{VolumeNews, ask_around};
 use requests::OpenRequests;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -110,7 +111,7 @@ struct Running {
     /// The copy that writes wait for, if one is made.
     copy: Option<CopyInProgress>,
     /// Requests that waited for a copy and wait for room now. Later ones are not taken before them.
-    released: Released,
+    released: ReleasedRequests,
     completions: Vec<(Arc<dyn Sink>, Vec<Completion>)>,
     events: mpsc::Sender<LinkEvent>,
     maps: mpsc::Sender<Result<Attached, ControlError>>,
@@ -118,7 +119,7 @@ struct Running {
     renew_at: Time,
     /// When the core gets its next tick.
     tick_at: Time,
-    effects: Outbox,
+    effects: ClientOutbox,
     map_version: u64,
     closing: Option<oneshot::Sender<()>>,
     /// The error for all requests that are unanswered at the end.
@@ -142,13 +143,13 @@ impl VolumeTask {
             touched: Vec::new(),
             requests: OpenRequests::default(),
             copy: None,
-            released: Released::new(),
+            released: ReleasedRequests::new(),
             completions: Vec::new(),
             events,
             maps,
             renew_at,
             tick_at: NEVER,
-            effects: Outbox::new(),
+            effects: ClientOutbox::new(),
             map_version: 0,
             closing: None,
             last_error: IoError::Closed,
@@ -165,7 +166,7 @@ impl VolumeTask {
                 biased;
                 Some(event) = events_in.recv() => running.on_events(event, &mut events_in),
                 // Before submissions, because writes wait for it.
-                step = moment::next_step(running.copy.as_mut()), if room_for_copies => {
+                step = point_in_time::next_step(running.copy.as_mut()), if room_for_copies => {
                     running.on_copy_step(step);
                 }
                 submission = running.task.queue.recv(), if room => {
@@ -255,7 +256,7 @@ impl Running {
         if now >= self.tick_at {
             self.tick_at = NEVER;
             self.renew_if_due(now);
-            self.handle(now, Input::Tick);
+            self.handle(now, ClientInput::Tick);
         }
     }
 
@@ -319,13 +320,13 @@ impl Running {
             LinkEvent::Up { node, session, stream } => {
                 if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
                     link.stream = Some(stream);
-                    self.handle(now, Input::LinkUp { node, session });
+                    self.handle(now, ClientInput::LinkUp { node, session });
                 }
             }
             LinkEvent::Down { node, session } => {
                 if self.links.get(&node).is_some_and(|link| link.session == session) {
                     self.links.remove(&node);
-                    self.handle(now, Input::LinkDown { node, session });
+                    self.handle(now, ClientInput::LinkDown { node, session });
                 }
             }
             LinkEvent::Writable { node, session } => {
@@ -348,15 +349,18 @@ impl Running {
                 self.task.control.learn(&map.members);
                 // In this order: first the core has room for new chunks, then it knows their nodes, and only then
                 // users learn of the new size.
-                self.handle(now, Input::Grow { geometry: map.geometry });
-                self.handle(now, Input::Map { configs: map.configs });
+                self.handle(now, ClientInput::Grow { geometry: map.geometry });
+                self.handle(now, ClientInput::Map { configs: map.configs });
                 self.publish();
                 self.publish_size();
             }
             Err(error) => {
                 tracing::info!(%error, "cannot get the map from the control plane");
                 let is_gone = error.reason() == Some(Reason::VolumeNotFound);
-                self.handle(now, if is_gone { Input::NoVolume } else { Input::MapFailed });
+                self.handle(
+                    now,
+                    if is_gone { ClientInput::NoVolume } else { ClientInput::MapFailed },
+                );
             }
         }
     }
@@ -368,7 +372,7 @@ impl Running {
     }
 
     /// Has the core handle an input, and carries out the effects.
-    fn handle(&mut self, now: Time, input: Input) {
+    fn handle(&mut self, now: Time, input: ClientInput) {
         let mut effects = std::mem::take(&mut self.effects);
         self.task.core.handle(now, input, &mut effects);
         for effect in effects.drain(..) {
@@ -384,9 +388,9 @@ impl Running {
         }
     }
 
-    fn on_effect(&mut self, effect: Effect) {
+    fn on_effect(&mut self, effect: ClientEffect) {
         match effect {
-            Effect::Send { node, session, message } => {
+            ClientEffect::Send { node, session, message } => {
                 if let Some(link) = self.links.get_mut(&node).filter(|l| l.session == session) {
                     push_message(&message, &mut link.queue);
                     if self.touched.last() != Some(&node) {
@@ -394,17 +398,17 @@ impl Running {
                     }
                 }
             }
-            Effect::Connect { node, session } => self.connect(node, session),
-            Effect::Disconnect { node, session } => {
+            ClientEffect::Connect { node, session } => self.connect(node, session),
+            ClientEffect::Disconnect { node, session } => {
                 if self.links.get(&node).is_some_and(|link| link.session == session) {
                     self.links.remove(&node);
                 }
             }
-            Effect::Complete { op, result } => {
+            ClientEffect::Complete { op, result } => {
                 let (sink, tag) = self.requests.end(op);
                 self.complete(sink, Completion { tag, result: result.map_err(IoError::from) });
             }
-            Effect::RefreshMap => self.refresh_map(),
+            ClientEffect::RefreshMap => self.refresh_map(),
         }
     }
 
@@ -495,7 +499,7 @@ impl Running {
                 tracing::info!(%node, %error, "connection lost while writing");
                 self.links.remove(&node);
                 let now = self.now();
-                self.handle(now, Input::LinkDown { node, session });
+                self.handle(now, ClientInput::LinkDown { node, session });
             }
         }
     }

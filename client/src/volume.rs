@@ -6,9 +6,9 @@ use crate::device::{
     BlockDevice, Command, Completion, Content, DeviceInfo, Io, IoError, SUBMISSIONS_MAX, Sink,
     Submission,
 };
-use crate::task::{CachedMap, Moments, TaskRequest, VolumeTask};
+use crate::task::{CachedMap, CopyStarter, TaskRequest, VolumeTask};
 use ashlar_client_core::{Progress, VolumeCore, VolumeSettings, VolumeStatus, WaitPolicy};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_types::message::data::DATA_PROTOCOL_VERSION;
 use ashlar_types::{Generation, Geometry, SessionId, VolumeId};
@@ -64,7 +64,7 @@ pub struct Attachment {
 #[derive(Debug)]
 pub struct Volume {
     device: BlockDevice,
-    calls: Arc<Calls>,
+    calls: Arc<PendingCalls>,
     asks: mpsc::Sender<TaskRequest>,
     cached_map: watch::Receiver<Arc<CachedMap>>,
     progress: watch::Receiver<Progress>,
@@ -116,8 +116,8 @@ impl Volume {
             read_only,
             policy: options.policy.unwrap_or(map.policy),
         };
-        let mut dice = SeededDice::system();
-        let chance = Box::new(move || dice.next_u64());
+        let mut rng = SeededRng::system();
+        let chance = Box::new(move || rng.next_u64());
         let sums = |blocks: &[u8]| ashlar_proto::checksum::of_blocks(blocks).collect();
         let core = VolumeCore::new(settings, map.configs, chance, sums);
         let (queue, queue_in) = mpsc::channel(SUBMISSIONS_MAX);
@@ -145,7 +145,7 @@ impl Volume {
         let info = DeviceInfo { name, id: map.volume.to_string(), read_only };
         Self {
             device: BlockDevice { info: Arc::new(info), size, queue },
-            calls: Arc::new(Calls::default()),
+            calls: Arc::new(PendingCalls::default()),
             asks,
             cached_map,
             progress,
@@ -260,8 +260,8 @@ impl Volume {
     }
 
     /// Where copies of the volume are begun that show it as it is at one moment.
-    pub(crate) fn moments(&self) -> Moments {
-        Moments { asks: self.asks.clone(), is_reader: self.generation.is_readers() }
+    pub(crate) fn moments(&self) -> CopyStarter {
+        CopyStarter { asks: self.asks.clone(), is_reader: self.generation.is_readers() }
     }
 
     /// Ends a copy that is being made. Writes that waited for it go on, so that a flush shows whether the nodes answer.
@@ -321,12 +321,12 @@ pub fn client_token() -> String {
 
 /// Pending calls of this API, by tag.
 #[derive(Debug, Default)]
-struct Calls {
+struct PendingCalls {
     next: AtomicU64,
     waiting: Mutex<BTreeMap<u64, oneshot::Sender<Result<Content, IoError>>>>,
 }
 
-impl Calls {
+impl PendingCalls {
     fn begin(&self) -> (u64, oneshot::Receiver<Result<Content, IoError>>) {
         let tag = self.next.fetch_add(1, Ordering::Relaxed);
         let (answer, wait) = oneshot::channel();
@@ -335,7 +335,7 @@ impl Calls {
     }
 }
 
-impl Sink for Calls {
+impl Sink for PendingCalls {
     fn complete(&self, completions: &mut Vec<Completion>) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         for completion in completions.drain(..) {

@@ -4,9 +4,9 @@
 //! one after the other, in zones of several sizes; then a node dies, and each of its chunks finds a home.
 
 use anyhow::Context;
-use ashlar_controlplane_core::command::{Action, Command, ErrorAfter, NodeRecord};
+use ashlar_controlplane_core::command::{ErrorAfter, NodeRecord, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::observe::Observations;
-use ashlar_controlplane_core::place::{Space, WantedReplica, place_volume};
+use ashlar_controlplane_core::place::{WantedReplica, ZoneSpace, place_volume};
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::verdict::{Verdict, judge_all};
 use ashlar_types::message::cluster::{Heartbeat, ScrubState, StoreState};
@@ -47,7 +47,7 @@ fn zone_of(nodes: u32, racks: u32) -> anyhow::Result<(ZoneState, Observations)> 
             replication_address: String::new(),
             rack,
         };
-        let command = Command { at_millis: 1, action: Action::RegisterNode { node } };
+        let command = ZoneCommand { at_millis: 1, action: ZoneAction::RegisterNode { node } };
         state.apply(&command).answer?;
         seen.on_connected(Time::from_millis(1), NodeId(number));
         let scrub = ScrubState::default();
@@ -67,14 +67,14 @@ fn measure(nodes: u32, racks: u32) -> anyhow::Result<String> {
         let geometry = Geometry::new(1_024 * CHUNK_BYTES, CHUNK_BYTES)?;
         let verdicts = judge_all(now, &state, &seen);
         let begun = Instant::now();
-        let placement = place_volume(geometry, 3, Space::of(&state, &seen, &verdicts))?;
+        let placement = place_volume(geometry, 3, ZoneSpace::of(&state, &seen, &verdicts))?;
         let took = begun.elapsed();
         longest = longest.max(took);
         total += took;
         let volume = VolumeId { zone: zone()?, uuid: number };
         let name = format!("v{number}");
         let (token, copies_wanted, copies_min) = (None, 3, 2);
-        let action = Action::CreateVolume {
+        let action = ZoneAction::CreateVolume {
             token,
             volume,
             name,
@@ -84,7 +84,7 @@ fn measure(nodes: u32, racks: u32) -> anyhow::Result<String> {
             placement,
             error_after: ErrorAfter::default(),
         };
-        state.apply(&Command { at_millis: 1, action }).answer?;
+        state.apply(&ZoneCommand { at_millis: 1, action }).answer?;
     }
     let (least_peers, most_peers) = bounds(state.nodes().map(|n| state.peers_of(n.node) as u64));
     let (emptiest, fullest) =
@@ -114,7 +114,7 @@ fn death(
     let mut verdicts = judge_all(Time::from_millis(1_000), state, seen);
     verdicts.insert(dead, Verdict::Dead { cause: "measured".into() });
     let begun = Instant::now();
-    let mut space = Space::of(state, seen, &verdicts);
+    let mut space = ZoneSpace::of(state, seen, &verdicts);
     let mut homes: Vec<NodeId> = Vec::new();
     for config in state.configs_of_node(dead) {
         let holders: Vec<NodeId> = config.replicas().map(|replica| replica.node).collect();

@@ -6,13 +6,13 @@
 
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::machine::Handle;
+use crate::machine::MemberHandle;
 use crate::methods::{Reply, Request, send};
 use crate::region::is_silence;
 use crate::server::endpoint;
-use crate::watch::{self, WATCHERS_MAX, Watch, WatchMessage};
+use crate::watch::{self, WATCHERS_MAX, WatchMessage, WatchRequest};
 use ashlar_proto::client::is_broken;
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-mod known;
+mod compatibility;
 
 /// How long to wait for news of a leader before the call is tried again.
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
@@ -33,24 +33,24 @@ const WAYS_MAX: usize = 16;
 
 /// Answers calls for the own zone.
 #[derive(Clone, Debug)]
-pub(crate) struct Calls {
-    member: Handle,
-    reach: Arc<dyn Reach>,
+pub(crate) struct LocalCalls {
+    member: MemberHandle,
+    reach: Arc<dyn Connector>,
     /// Connections to members by address, made when they are first used.
     others: Arc<Mutex<BTreeMap<String, Channel>>>,
     slots: Arc<Semaphore>,
     watchers: Arc<Semaphore>,
 }
 
-impl Calls {
-    pub(crate) fn new(member: Handle, reach: Arc<dyn Reach>) -> Self {
+impl LocalCalls {
+    pub(crate) fn new(member: MemberHandle, reach: Arc<dyn Connector>) -> Self {
         let slots = Arc::new(Semaphore::new(CALLS_MAX));
         let watchers = Arc::new(Semaphore::new(WATCHERS_MAX));
         Self { member, reach, others: Arc::default(), slots, watchers }
     }
 
     /// The own member.
-    pub(crate) fn member(&self) -> &Handle {
+    pub(crate) fn member(&self) -> &MemberHandle {
         &self.member
     }
 
@@ -101,7 +101,7 @@ impl Calls {
 
     /// Serves a watch if this member is the leader, else passes on the leader's. The watch must be
     /// open by `until`.
-    pub(crate) async fn watch<W: Watch>(
+    pub(crate) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
         until: Instant,
@@ -211,7 +211,7 @@ pub fn may_ask_again(status: &Status, request: &Request) -> Result<(), Status> {
 mod tests {
     use super::*;
     use crate::machine::tests::lone_member;
-    use ashlar_proto::reach::Tcp;
+    use ashlar_proto::connector::TcpConnector;
     use ashlar_proto::v1;
     use ashlar_types::NodeId;
     use futures::FutureExt;
@@ -222,7 +222,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_has_1024_calls_at_a_time_and_throttles_others_at_once() {
-        let calls = Calls::new(lone_member(), Arc::new(Tcp));
+        let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let until = Instant::now() + Duration::from_secs(60);
         let ask = || {
             let request = Request::ListNodes(v1::ListNodesRequest::default());
@@ -240,7 +240,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_member_has_256_watchers_and_throttles_others_at_once() {
-        let calls = Calls::new(lone_member(), Arc::new(Tcp));
+        let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let watch =
             || watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.watchers);
         // No task runs meanwhile, so none of them is told yet that this member does not lead.

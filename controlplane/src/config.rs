@@ -6,7 +6,7 @@ use ashlar_controlplane_core::sharing::{PEERS_PER_NODE_MAX, PEERS_PER_NODE_MIN};
 use ashlar_env::address::is_private;
 use ashlar_types::setting::wrong_keys;
 use ashlar_types::{IdError, ZoneId};
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::net::{AddrParseError, IpAddr, SocketAddr};
@@ -27,7 +27,7 @@ const ZONE_MEMBERS_MAX: usize = 10;
 /// A member's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Config {
+pub struct MemberSettings {
     /// Name of the zone: 1 to 8 characters of a-z and 0-9.
     pub zone: String,
     /// Number of this member, from 1.
@@ -63,7 +63,7 @@ pub struct Config {
     pub zones: BTreeMap<String, Vec<String>>,
     /// Times and sizes.
     #[serde(default)]
-    pub timing: Timing,
+    pub timing: MemberTiming,
     /// Where replicas go.
     #[serde(default)]
     pub placement: PlacementRules,
@@ -89,7 +89,7 @@ impl Default for PlacementRules {
 /// Times and sizes, each with a default that fits.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Timing {
+pub struct MemberTiming {
     /// How often a leader sends a heartbeat, in milliseconds.
     pub raft_heartbeat_millis: u64,
     /// Least time without a leader before an election, in milliseconds; the most is twice as long.
@@ -98,7 +98,7 @@ pub struct Timing {
     pub compact_after_entries: u32,
 }
 
-impl Default for Timing {
+impl Default for MemberTiming {
     fn default() -> Self {
         Self {
             raft_heartbeat_millis: 100,
@@ -112,7 +112,7 @@ impl Default for Timing {
 
 /// What is wrong with a configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ConfigError {
+pub enum MemberConfigError {
     /// The file cannot be read.
     #[error("{path}: {cause}")]
     Unreadable {
@@ -201,13 +201,13 @@ pub(crate) struct CheckedConfig {
     pub(crate) member: MemberOptions,
 }
 
-impl Config {
+impl MemberSettings {
     /// Reads and checks a configuration file.
     ///
     /// # Errors
     /// The first thing that is wrong.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        let text = ashlar_env::text::read(path).map_err(|error| ConfigError::Unreadable {
+    pub fn load(path: &Path) -> Result<Self, MemberConfigError> {
+        let text = ashlar_env::text::read(path).map_err(|error| MemberConfigError::Unreadable {
             path: path.display().to_string(),
             cause: error.to_string(),
         })?;
@@ -217,10 +217,10 @@ impl Config {
     }
 
     /// The content of a file; names all keys that are wrong, where the TOML reader names one.
-    fn read(text: &str) -> Result<Self, ConfigError> {
+    fn read(text: &str) -> Result<Self, MemberConfigError> {
         let table: toml::Table = toml::from_str(text)?;
         match wrong_keys(&keys(&table), SETTINGS) {
-            Some(wrong) => Err(ConfigError::Keys(wrong)),
+            Some(wrong) => Err(MemberConfigError::Keys(wrong)),
             None => Ok(toml::from_str(text)?),
         }
     }
@@ -229,21 +229,21 @@ impl Config {
     ///
     /// # Errors
     /// The first thing that is wrong.
-    pub fn check(&self) -> Result<(), ConfigError> {
+    pub fn check(&self) -> Result<(), MemberConfigError> {
         self.checked().map(|_| ())
     }
 
-    pub(crate) fn checked(&self) -> Result<CheckedConfig, ConfigError> {
+    pub(crate) fn checked(&self) -> Result<CheckedConfig, MemberConfigError> {
         let zone: ZoneId = self.zone.parse()?;
         let listen = address("listen", &self.listen)?;
         if !self.insecure && !is_private(listen.ip()) {
-            return Err(ConfigError::Public(listen.ip()));
+            return Err(MemberConfigError::Public(listen.ip()));
         }
         let mut addresses = BTreeMap::new();
         for (number, text) in &self.peers {
-            let id: u64 = number.parse().map_err(|_| ConfigError::Number(number.clone()))?;
+            let id: u64 = number.parse().map_err(|_| MemberConfigError::Number(number.clone()))?;
             if id == 0 {
-                return Err(ConfigError::Number(number.clone()));
+                return Err(MemberConfigError::Number(number.clone()));
             }
             address(&format!("peers.{number}"), text)?;
             addresses.insert(id, text.clone());
@@ -253,30 +253,30 @@ impl Config {
         }
         let joins = !self.join.is_empty();
         if joins && (self.bootstrap || !addresses.is_empty()) {
-            return Err(ConfigError::Join);
+            return Err(MemberConfigError::Join);
         }
         if !joins && !matches!(addresses.len(), 1 | 3 | 5) {
-            return Err(ConfigError::Count(addresses.len()));
+            return Err(MemberConfigError::Count(addresses.len()));
         }
         if self.member == 0 {
-            return Err(ConfigError::Number("0".into()));
+            return Err(MemberConfigError::Number("0".into()));
         }
         if !joins && !addresses.contains_key(&self.member) {
-            return Err(ConfigError::Missing(self.member));
+            return Err(MemberConfigError::Missing(self.member));
         }
         let timing = &self.timing;
         let ticks = |millis: u64| usize::try_from(millis / TICK_MILLIS).unwrap_or(usize::MAX);
         let heartbeat_ticks = ticks(timing.raft_heartbeat_millis);
         let election_ticks = ticks(timing.raft_election_millis);
         if heartbeat_ticks == 0 || election_ticks < heartbeat_ticks.saturating_mul(3) {
-            return Err(ConfigError::Timing);
+            return Err(MemberConfigError::Timing);
         }
         let PlacementRules { peers_per_node_max, headroom_percent } = self.placement;
         if !(PEERS_PER_NODE_MIN..=PEERS_CONFIGURED_MAX).contains(&peers_per_node_max) {
-            return Err(ConfigError::Peers(peers_per_node_max));
+            return Err(MemberConfigError::Peers(peers_per_node_max));
         }
         if headroom_percent > HEADROOM_PERCENT_MAX {
-            return Err(ConfigError::Headroom(headroom_percent));
+            return Err(MemberConfigError::Headroom(headroom_percent));
         }
         Ok(CheckedConfig {
             listen,
@@ -288,7 +288,7 @@ impl Config {
                 raft: RaftOptions {
                     id: self.member,
                     voters: addresses.keys().copied().collect(),
-                    start: Start::bootstrap_if(self.bootstrap),
+                    start: StartMode::bootstrap_if(self.bootstrap),
                     heartbeat_ticks,
                     election_ticks,
                     log: ashlar_log::LogOptions::default(),
@@ -305,21 +305,21 @@ impl Config {
     }
 }
 
-impl Config {
-    fn checked_zones(&self) -> Result<BTreeMap<ZoneId, Vec<String>>, ConfigError> {
+impl MemberSettings {
+    fn checked_zones(&self) -> Result<BTreeMap<ZoneId, Vec<String>>, MemberConfigError> {
         if self.zones.len() > ZONES_MAX {
-            return Err(ConfigError::ZoneCount);
+            return Err(MemberConfigError::ZoneCount);
         }
         let mut zones = BTreeMap::new();
         for (name, members) in &self.zones {
             let zone = name
                 .parse()
-                .map_err(|cause| ConfigError::ZoneName { name: name.clone(), cause })?;
+                .map_err(|cause| MemberConfigError::ZoneName { name: name.clone(), cause })?;
             if members.is_empty() {
-                return Err(ConfigError::ZoneEmpty(name.clone()));
+                return Err(MemberConfigError::ZoneEmpty(name.clone()));
             }
             if members.len() > ZONE_MEMBERS_MAX {
-                return Err(ConfigError::ZoneCount);
+                return Err(MemberConfigError::ZoneCount);
             }
             for member in members {
                 address(&format!("zones.{name}"), member)?;
@@ -342,8 +342,8 @@ fn keys(table: &toml::Table) -> Vec<String> {
     keys
 }
 
-fn address(field: &str, text: &str) -> Result<SocketAddr, ConfigError> {
-    text.parse().map_err(|cause| ConfigError::Address {
+fn address(field: &str, text: &str) -> Result<SocketAddr, MemberConfigError> {
+    text.parse().map_err(|cause| MemberConfigError::Address {
         field: field.to_owned(),
         text: text.to_owned(),
         cause,
@@ -354,8 +354,8 @@ fn address(field: &str, text: &str) -> Result<SocketAddr, ConfigError> {
 mod tests {
     use super::*;
 
-    fn config(peers: &[(&str, &str)], listen: &str) -> Config {
-        Config {
+    fn config(peers: &[(&str, &str)], listen: &str) -> MemberSettings {
+        MemberSettings {
             zone: "a".into(),
             member: 1,
             data_dir: PathBuf::from("x"),
@@ -366,7 +366,7 @@ mod tests {
             insecure: false,
             small_chunks: false,
             zones: BTreeMap::new(),
-            timing: Timing::default(),
+            timing: MemberTiming::default(),
             placement: PlacementRules::default(),
         }
     }
@@ -377,50 +377,57 @@ mod tests {
     #[test]
     fn what_cannot_work_is_refused_by_name() {
         assert_eq!(config(&THREE, "127.0.0.1:1").check(), Ok(()));
-        let refused = |config: Config| config.check().unwrap_err();
-        assert_eq!(refused(config(&THREE[..2], "127.0.0.1:1")), ConfigError::Count(2));
-        assert_eq!(refused(config(&THREE[1..2], "127.0.0.1:1")), ConfigError::Missing(1));
-        assert!(matches!(refused(config(&THREE, "here")), ConfigError::Address { .. }));
+        let refused = |config: MemberSettings| config.check().unwrap_err();
+        assert_eq!(refused(config(&THREE[..2], "127.0.0.1:1")), MemberConfigError::Count(2));
+        assert_eq!(refused(config(&THREE[1..2], "127.0.0.1:1")), MemberConfigError::Missing(1));
+        assert!(matches!(refused(config(&THREE, "here")), MemberConfigError::Address { .. }));
         let zero = [("0", "127.0.0.1:1")];
-        assert!(matches!(refused(config(&zero, "127.0.0.1:1")), ConfigError::Number(_)));
-        let timing = Timing { raft_election_millis: 100, ..Timing::default() };
-        let hasty = Config { timing, ..config(&THREE, "127.0.0.1:1") };
-        assert_eq!(refused(hasty), ConfigError::Timing);
+        assert!(matches!(refused(config(&zero, "127.0.0.1:1")), MemberConfigError::Number(_)));
+        let timing = MemberTiming { raft_election_millis: 100, ..MemberTiming::default() };
+        let hasty = MemberSettings { timing, ..config(&THREE, "127.0.0.1:1") };
+        assert_eq!(refused(hasty), MemberConfigError::Timing);
         for peers_per_node_max in [0, PEERS_PER_NODE_MIN - 1, PEERS_CONFIGURED_MAX + 1] {
             let placement = PlacementRules { peers_per_node_max, ..PlacementRules::default() };
-            let unbounded = Config { placement, ..config(&THREE, "127.0.0.1:1") };
-            assert_eq!(refused(unbounded), ConfigError::Peers(peers_per_node_max));
+            let unbounded = MemberSettings { placement, ..config(&THREE, "127.0.0.1:1") };
+            assert_eq!(refused(unbounded), MemberConfigError::Peers(peers_per_node_max));
         }
         let headroom = |headroom_percent| {
             let placement = PlacementRules { headroom_percent, ..PlacementRules::default() };
-            Config { placement, ..config(&THREE, "127.0.0.1:1") }.check()
+            MemberSettings { placement, ..config(&THREE, "127.0.0.1:1") }.check()
         };
         assert_eq!((headroom(0), headroom(50)), (Ok(()), Ok(())));
-        assert_eq!(headroom(51), Err(ConfigError::Headroom(51)));
-        let zone = Config { zone: "Zone A".into(), ..config(&THREE, "127.0.0.1:1") };
-        assert!(matches!(refused(zone), ConfigError::Zone(_)));
+        assert_eq!(headroom(51), Err(MemberConfigError::Headroom(51)));
+        let zone = MemberSettings { zone: "Zone A".into(), ..config(&THREE, "127.0.0.1:1") };
+        assert!(matches!(refused(zone), MemberConfigError::Zone(_)));
     }
 
     #[test]
     fn a_member_that_joins_names_members_and_nothing_else() {
-        let joins =
-            Config { member: 107, join: vec!["127.0.0.1:2".into()], ..config(&[], "127.0.0.1:1") };
+        let joins = MemberSettings {
+            member: 107,
+            join: vec!["127.0.0.1:2".into()],
+            ..config(&[], "127.0.0.1:1")
+        };
         assert_eq!(joins.check(), Ok(()));
-        let both = Config { member: 1, join: joins.join.clone(), ..config(&THREE, "127.0.0.1:1") };
-        assert_eq!(both.check(), Err(ConfigError::Join));
-        assert_eq!(Config { bootstrap: true, ..joins.clone() }.check(), Err(ConfigError::Join));
-        let nowhere = Config { join: vec!["there".into()], ..joins };
-        assert!(matches!(nowhere.check(), Err(ConfigError::Address { .. })));
+        let both =
+            MemberSettings { member: 1, join: joins.join.clone(), ..config(&THREE, "127.0.0.1:1") };
+        assert_eq!(both.check(), Err(MemberConfigError::Join));
+        assert_eq!(
+            MemberSettings { bootstrap: true, ..joins.clone() }.check(),
+            Err(MemberConfigError::Join)
+        );
+        let nowhere = MemberSettings { join: vec!["there".into()], ..joins };
+        assert!(matches!(nowhere.check(), Err(MemberConfigError::Address { .. })));
     }
 
     #[test]
     fn a_region_map_that_leads_nowhere_is_refused_by_field() {
-        let with = |name: &str, members: &[&str]| Config {
+        let with = |name: &str, members: &[&str]| MemberSettings {
             zones: [(name.to_owned(), members.iter().map(ToString::to_string).collect())].into(),
             ..config(&THREE, "127.0.0.1:1")
         };
         assert_eq!(with("b", &["127.0.0.1:4"]).check(), Ok(()));
-        let said = |config: Config| config.check().unwrap_err().to_string();
+        let said = |config: MemberSettings| config.check().unwrap_err().to_string();
         assert!(said(with("b", &[])).starts_with("zones.b: it names no address"));
         assert!(said(with("b", &["there"])).starts_with("zones.b: \"there\""));
         assert!(said(with("Zone B", &["127.0.0.1:4"])).starts_with("zones: \"Zone B\""));
@@ -431,7 +438,7 @@ mod tests {
         let with = |zones: usize, addresses: usize| {
             let members = vec!["127.0.0.1:4".to_owned(); addresses];
             let zones = (0..zones).map(|zone| (format!("z{zone}"), members.clone())).collect();
-            Config { zones, ..config(&THREE, "127.0.0.1:1") }.check()
+            MemberSettings { zones, ..config(&THREE, "127.0.0.1:1") }.check()
         };
         assert_eq!(with(16, 10), Ok(()));
         for beyond in [with(17, 1), with(1, 11)] {
@@ -444,7 +451,7 @@ mod tests {
     fn a_control_plane_begins_with_one_three_or_five_members() {
         let with = |members: u64| {
             let peers = (1..=members).map(|id| (id.to_string(), format!("127.0.0.{id}:1")));
-            Config { peers: peers.collect(), ..config(&[], "127.0.0.1:1") }.check()
+            MemberSettings { peers: peers.collect(), ..config(&[], "127.0.0.1:1") }.check()
         };
         for members in 0..=7 {
             assert_eq!(with(members).is_ok(), [1, 3, 5].contains(&members), "{members}");
@@ -455,22 +462,23 @@ mod tests {
     fn the_file_holds_these_fields_and_no_others() {
         let text = "zone = \"a\"\nmember = 1\ndata_dir = \"x\"\nlisten = \"127.0.0.1:1\"\n\
                     bootstrap = true\n[peers]\n1 = \"127.0.0.1:1\"\n";
-        let read: Config = toml::from_str(text).unwrap();
-        let expected = Config { bootstrap: true, ..config(&THREE[..1], "127.0.0.1:1") };
+        let read: MemberSettings = toml::from_str(text).unwrap();
+        let expected = MemberSettings { bootstrap: true, ..config(&THREE[..1], "127.0.0.1:1") };
         assert_eq!(read, expected);
-        let tests: Config = toml::from_str(&format!("small_chunks = true\n{text}")).unwrap();
+        let tests: MemberSettings =
+            toml::from_str(&format!("small_chunks = true\n{text}")).unwrap();
         assert!(tests.checked().unwrap().member.small_chunks);
         assert!(!read.checked().unwrap().member.small_chunks);
-        assert!(toml::from_str::<Config>(&format!("color = 1\n{text}")).is_err());
-        let missing = Config::load(Path::new("no such file"));
-        assert!(matches!(missing, Err(ConfigError::Unreadable { .. })));
+        assert!(toml::from_str::<MemberSettings>(&format!("color = 1\n{text}")).is_err());
+        let missing = MemberSettings::load(Path::new("no such file"));
+        assert!(matches!(missing, Err(MemberConfigError::Unreadable { .. })));
     }
 
     #[test]
     fn everything_that_is_wrong_with_the_keys_is_named_at_once() {
         let text =
             "zone = \"a\"\nMember = 1\n[peers]\n1 = \"127.0.0.1:1\"\n[timing]\nheartbeat = 1\n";
-        let refused = Config::read(text).unwrap_err().to_string();
+        let refused = MemberSettings::read(text).unwrap_err().to_string();
         for words in [
             "`Member` is written `member`",
             "`timing.heartbeat` is",
@@ -480,14 +488,14 @@ mod tests {
         }
         let right = "zone = \"a\"\nmember = 1\ndata_dir = \"x\"\nlisten = \"127.0.0.1:1\"\n[timing]\n\
                      raft_heartbeat_millis = 100\n[peers]\n1 = \"127.0.0.1:1\"\n";
-        assert_eq!(Config::read(right), Ok(config(&THREE[..1], "127.0.0.1:1")));
+        assert_eq!(MemberSettings::read(right), Ok(config(&THREE[..1], "127.0.0.1:1")));
     }
 
     #[test]
     fn public_addresses_need_the_word_insecure() {
         let public = config(&THREE, "0.0.0.0:1");
-        assert!(matches!(public.check(), Err(ConfigError::Public(_))));
-        assert_eq!(Config { insecure: true, ..public }.check(), Ok(()));
+        assert!(matches!(public.check(), Err(MemberConfigError::Public(_))));
+        assert_eq!(MemberSettings { insecure: true, ..public }.check(), Ok(()));
         for inside in ["10.1.2.3:1", "192.168.0.9:1", "[::1]:1", "[fd00::1]:1"] {
             assert_eq!(config(&THREE, inside).check(), Ok(()), "{inside}");
         }

@@ -7,11 +7,11 @@
 
 use crate::errors::api_error;
 use crate::methods::{Reply, Request, api_of};
-use ashlar_controlplane_core::way::Api;
+use ashlar_controlplane_core::remote_calls::CallClass;
+use ashlar_proto::deadline::DEADLINE_HEADER;
 use ashlar_proto::mask::{self, Masked};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
-use ashlar_proto::within::DEADLINE_HEADER;
 use ashlar_types::limit::CLIENT_TOKEN_BYTES_MAX;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
@@ -56,9 +56,9 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
 
 /// Which fields the caller wants; empty: all.
 #[derive(Debug, Default)]
-pub(crate) struct Mask(Vec<String>);
+pub(crate) struct ReadMask(Vec<String>);
 
-impl Mask {
+impl ReadMask {
     /// Takes the mask out of a call.
     ///
     /// # Errors
@@ -105,14 +105,14 @@ pub(crate) fn forwarded(metadata: &MetadataMap, request: &Request) -> Duration {
 
 /// How long a stream may take to open.
 pub(crate) fn opening(metadata: &MetadataMap) -> Duration {
-    cut(given(metadata), Api::Describe)
+    cut(given(metadata), CallClass::Describe)
 }
 
 fn within(given: Option<Duration>, request: &Request) -> Duration {
     cut(given, api_of(request))
 }
 
-fn cut(given: Option<Duration>, api: Api) -> Duration {
+fn cut(given: Option<Duration>, api: CallClass) -> Duration {
     let given = given.unwrap_or(DEADLINE_DEFAULT).min(api.within_max());
     given.saturating_sub(ANSWER_AHEAD.min(given / 4))
 }
@@ -180,13 +180,13 @@ mod tests {
             let read_mask = Some(prost_types::FieldMask { paths: vec![path.into()] });
             Request::GetVolume(v1::GetVolumeRequest { read_mask, ..Default::default() })
         };
-        let error = Mask::take(&mut get("colour")).unwrap_err();
+        let error = ReadMask::take(&mut get("colour")).unwrap_err();
         assert_eq!(error.fields[0].0, "read_mask");
         assert!(
             error.message.contains("no field `colour`") && error.message.contains("copies_min")
         );
         let mut request = get("name");
-        let mask = Mask::take(&mut request).unwrap();
+        let mask = ReadMask::take(&mut request).unwrap();
         assert_eq!(
             request,
             Request::GetVolume(v1::GetVolumeRequest::default()),

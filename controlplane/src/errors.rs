@@ -1,14 +1,14 @@
 //! Turns refusals of the core into errors of the API. One place, so that every refusal is typed.
 
-use ashlar_controlplane_core::apply::Refusal;
+use ashlar_controlplane_core::apply::CommandRefusal;
 use ashlar_controlplane_core::bulkhead;
 use ashlar_controlplane_core::drain::DrainRefusal;
 use ashlar_controlplane_core::grow::GrowthRefusal;
 use ashlar_controlplane_core::place::NoPlacement;
-use ashlar_controlplane_core::removal::Obstacle;
+use ashlar_controlplane_core::removal::RemovalObstacle;
 use ashlar_controlplane_core::salvage::SalvageRefusal;
 use ashlar_controlplane_core::salvage_plan::{ChunkPlan, SalvageRequestError, SalvageStep};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{ByteSize, NodeId, VolumeId, ZoneId};
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Builders of errors.
 pub(crate) mod api_error {
-    use super::{ApiError, Dice, Duration, NodeId, Reason, SeededDice, ZoneId, bulkhead, v1};
+    use super::{ApiError, Duration, NodeId, Reason, Rng, SeededRng, ZoneId, bulkhead, v1};
     use ashlar_controlplane_core::quota::TOKENS_FOR_VOLUMES_MAX;
     use ashlar_controlplane_core::state::TOKENS_MAX;
 
@@ -183,7 +183,11 @@ pub(crate) mod api_error {
     }
 
     /// A zone's bulkhead refuses a call.
-    pub(crate) fn zone_refused(zone: ZoneId, api: &str, refusal: &bulkhead::Refusal) -> ApiError {
+    pub(crate) fn zone_refused(
+        zone: ZoneId,
+        api: &str,
+        refusal: &bulkhead::BulkheadRefusal,
+    ) -> ApiError {
         let error = match refusal.why {
             bulkhead::RefusalCause::Full | bulkhead::RefusalCause::Late => {
                 return zone_full(zone, api, refusal.retry_after);
@@ -251,7 +255,7 @@ pub(crate) mod api_error {
 
     /// With jitter, so that many callers do not come back together.
     fn spread(least: Duration) -> Duration {
-        bulkhead::spread(least, SeededDice::system().next_u64())
+        bulkhead::spread(least, SeededRng::system().next_u64())
     }
 
     /// A field that is wrong.
@@ -261,59 +265,58 @@ pub(crate) mod api_error {
 }
 
 /// A refusal by apply.
-pub(crate) fn refusal(refusal: &Refusal, volume: Option<VolumeId>) -> ApiError {
+pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> ApiError {
     let text = refusal.to_string();
     let error = match refusal {
-        Refusal::VolumeNotFound(id) => return api_error::not_found(&id.to_string()),
-        Refusal::NameTaken { by } => {
+        CommandRefusal::VolumeNotFound(id) => return api_error::not_found(&id.to_string()),
+        CommandRefusal::NameTaken { by } => {
             ApiError::new(Reason::VolumeExists, text).with("volume_id", by.to_string())
         }
-        Refusal::Attached { client_name, generation } => {
+        CommandRefusal::Attached { client_name, generation } => {
             ApiError::new(Reason::VolumeInUse, format!("{text}; use force to take it"))
                 .with("client_name", client_name.clone())
                 .with("generation", generation.to_string())
         }
-        Refusal::NotAttached => ApiError::new(Reason::IncorrectState, text),
-        Refusal::OtherGeneration { current } => {
+        CommandRefusal::NotAttached => ApiError::new(Reason::IncorrectState, text),
+        CommandRefusal::OtherGeneration { current } => {
             ApiError::new(Reason::Fenced, text).with("current", current.to_string())
         }
-        Refusal::TokenMismatch => ApiError::new(Reason::IdempotentParameterMismatch, text),
-        Refusal::TooManyTokens => api_error::throttled(&text),
-        Refusal::TooManyVolumes => {
+        CommandRefusal::TokenMismatch => ApiError::new(Reason::IdempotentParameterMismatch, text),
+        CommandRefusal::TooManyTokens => api_error::throttled(&text),
+        CommandRefusal::TooManyVolumes => {
             let remedy = format!("{text}; delete some, or use another zone");
             ApiError::new(Reason::VolumeLimitExceeded, remedy).quota("zone", text)
         }
-        Refusal::Placement => return api_error::nodes_changed(),
-        Refusal::NodeTaken { .. } | Refusal::StoreTaken { .. } => {
+        CommandRefusal::Placement => return api_error::nodes_changed(),
+        CommandRefusal::NodeTaken { .. } | CommandRefusal::StoreTaken { .. } => {
             ApiError::new(Reason::NodeIdTaken, text)
         }
-        Refusal::StoreRevoked { node, store } | Refusal::NodeRemoved { node, store } => {
-            ApiError::new(Reason::StoreRevoked, text)
-                .with("node", node.to_string())
-                .with("store", store.to_string())
-        }
-        Refusal::NodeNeeded { node, obstacles } => not_removed(*node, &text, obstacles),
-        Refusal::Salvage { chunk, cause } => {
+        CommandRefusal::StoreRevoked { node, store }
+        | CommandRefusal::NodeRemoved { node, store } => ApiError::new(Reason::StoreRevoked, text)
+            .with("node", node.to_string())
+            .with("store", store.to_string()),
+        CommandRefusal::NodeNeeded { node, obstacles } => not_removed(*node, &text, obstacles),
+        CommandRefusal::Salvage { chunk, cause } => {
             salvage_refusal(*cause, text).with("chunk", chunk.to_string())
         }
-        Refusal::Unsettled { volume, .. } => {
+        CommandRefusal::Unsettled { volume, .. } => {
             let text = format!("{text}; `ashlar status` names them");
             ApiError::new(Reason::RescuePending, text)
                 .with("volume_id", volume.to_string())
                 .retry_after(Duration::from_secs(1))
         }
-        Refusal::Growth(refusal) => not_grown(refusal),
-        Refusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
-        Refusal::StartBack { .. } => ApiError::new(Reason::InvalidRegistration, text),
-        Refusal::UnknownNode(node) => return api_error::node_not_found(*node),
-        Refusal::UnknownMember(_) => {
+        CommandRefusal::Growth(refusal) => not_grown(refusal),
+        CommandRefusal::NothingToSalvage => ApiError::new(Reason::NothingToSalvage, text),
+        CommandRefusal::StartBack { .. } => ApiError::new(Reason::InvalidRegistration, text),
+        CommandRefusal::UnknownNode(node) => return api_error::node_not_found(*node),
+        CommandRefusal::UnknownMember(_) => {
             let text = format!("{text}; `ashlar controlplane members` shows them all");
             ApiError::new(Reason::MemberNotFound, text)
         }
-        Refusal::RemovedMember(member) => {
+        CommandRefusal::RemovedMember(member) => {
             ApiError::new(Reason::MemberRemoved, text).with("member", member.to_string())
         }
-        Refusal::MemberRan(_) => {
+        CommandRefusal::MemberRan(_) => {
             let text = format!("{text}; remove it and add another, under a new number");
             ApiError::new(Reason::MemberRanBefore, text)
         }
@@ -435,20 +438,20 @@ pub(crate) fn not_drained(refusal: &DrainRefusal) -> ApiError {
 }
 
 /// A node that cannot be removed: everything that keeps it, each with what helps.
-fn not_removed(node: NodeId, text: &str, obstacles: &[Obstacle]) -> ApiError {
-    let with_remedy = |obstacle: &Obstacle| match obstacle {
-        Obstacle::Holds { .. } => {
+fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiError {
+    let with_remedy = |obstacle: &RemovalObstacle| match obstacle {
+        RemovalObstacle::Holds { .. } => {
             format!("{obstacle} (`ashlar node drain {node}` has others take them)")
         }
-        Obstacle::Unsettled { .. } => format!("{obstacle} (`ashlar status` names them)"),
-        Obstacle::Lives { .. } | Obstacle::Returned => format!(
+        RemovalObstacle::Unsettled { .. } => format!("{obstacle} (`ashlar status` names them)"),
+        RemovalObstacle::Lives { .. } | RemovalObstacle::Returned => format!(
             "{obstacle} (stop it for good, and repeat this once `ashlar node list` shows it as dead)"
         ),
     };
     let reason = match obstacles.first() {
-        Some(Obstacle::Holds { .. }) => Reason::NodeHoldsCopies,
-        Some(Obstacle::Unsettled { .. }) => Reason::RescuePending,
-        Some(Obstacle::Lives { .. } | Obstacle::Returned) | None => Reason::NodeLives,
+        Some(RemovalObstacle::Holds { .. }) => Reason::NodeHoldsCopies,
+        Some(RemovalObstacle::Unsettled { .. }) => Reason::RescuePending,
+        Some(RemovalObstacle::Lives { .. } | RemovalObstacle::Returned) | None => Reason::NodeLives,
     };
     let words: Vec<String> = obstacles.iter().map(with_remedy).collect();
     let causes: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
@@ -524,12 +527,12 @@ pub(crate) fn no_placement(error: &NoPlacement, zone: &str) -> ApiError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ashlar_controlplane_core::place::Rejected;
+    use ashlar_controlplane_core::place::RejectedNode;
     use ashlar_types::ChunkIndex;
 
     /// One chunk lacks a place for five replicas.
     fn no_place(found: usize, dead: u32, headroom_bytes: u64) -> NoPlacement {
-        let rejected = |node| Rejected { node: NodeId(node), why: "it is dead".to_owned() };
+        let rejected = |node| RejectedNode { node: NodeId(node), why: "it is dead".to_owned() };
         let candidates = (1..=dead).map(rejected).collect();
         NoPlacement {
             chunk: ChunkIndex(0),
@@ -556,7 +559,7 @@ mod tests {
     #[test]
     fn nodes_that_change_meanwhile_are_chosen_anew() {
         // Members repeat calls that are refused for this reason.
-        assert_eq!(refusal(&Refusal::Placement, None).reason, Reason::NoQuorum);
+        assert_eq!(refusal(&CommandRefusal::Placement, None).reason, Reason::NoQuorum);
     }
 
     #[test]
@@ -572,8 +575,8 @@ mod tests {
     #[test]
     fn a_zone_that_has_all_that_it_may_have_says_what_helps() {
         for (limit, reason, remedy) in [
-            (Refusal::TooManyVolumes, Reason::VolumeLimitExceeded, "use another zone"),
-            (Refusal::TooManyTokens, Reason::Throttled, "try again later"),
+            (CommandRefusal::TooManyVolumes, Reason::VolumeLimitExceeded, "use another zone"),
+            (CommandRefusal::TooManyTokens, Reason::Throttled, "try again later"),
         ] {
             let error = refusal(&limit, None);
             assert_eq!(error.reason, reason);

@@ -12,17 +12,17 @@
 use crate::calls::may_answer_elsewhere;
 use crate::config::CheckedConfig;
 use crate::member::MemberError;
-use crate::server::RunError;
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::server::ServerError;
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogError;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member, root_cause,
+    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel, root_cause,
 };
-use ashlar_proto::reach::Tcp;
+use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_zone_raft::{Start, StorageError};
+use ashlar_zone_raft::{StartMode, StorageError};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::net::SocketAddr;
@@ -74,13 +74,14 @@ fn save(folder: &Path, text: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// The zone refuses the member, or the folder cannot be used.
-pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<Start, RunError> {
-    let failed = |cause| RunError::Folder { folder: checked.data_dir.display().to_string(), cause };
+pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, ServerError> {
+    let failed =
+        |cause| ServerError::Folder { folder: checked.data_dir.display().to_string(), cause };
     let store = match load(&checked.data_dir).map_err(failed)? {
-        Some(JoinState::Done) => return Ok(Start::Again),
+        Some(JoinState::Done) => return Ok(StartMode::Again),
         Some(JoinState::Pending(store)) => store,
         None => {
-            let store = SeededDice::system().next_u128().max(1);
+            let store = SeededRng::system().next_u128().max(1);
             save(&checked.data_dir, &format!("pending {store:032x}\n")).map_err(failed)?;
             store
         }
@@ -115,32 +116,33 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<Start, RunErr
             "the zone connects to this member at another port than it listens on"
         );
     }
-    Ok(Start::Join)
+    Ok(StartMode::Join)
 }
 
 /// The member has started: its log is durable.
 ///
 /// # Errors
 /// The folder cannot be used.
-pub(crate) fn started(checked: &CheckedConfig) -> Result<(), RunError> {
-    let failed = |cause| RunError::Folder { folder: checked.data_dir.display().to_string(), cause };
+pub(crate) fn started(checked: &CheckedConfig) -> Result<(), ServerError> {
+    let failed =
+        |cause| ServerError::Folder { folder: checked.data_dir.display().to_string(), cause };
     match load(&checked.data_dir).map_err(failed)? {
         Some(JoinState::Pending(_)) => save(&checked.data_dir, "done\n").map_err(failed),
         Some(JoinState::Done) | None => Ok(()),
     }
 }
 
-fn client(addresses: &[String]) -> Result<ControlPlaneClient, RunError> {
-    let member = |address: &String| Member::at(address, &Tcp, CONNECT_WITHIN);
+fn client(addresses: &[String]) -> Result<ControlPlaneClient, ServerError> {
+    let member = |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN);
     let members = addresses.iter().map(member).collect::<Result<Vec<_>, _>>()?;
-    Ok(ControlPlaneClient::new(members, || SeededDice::system().next_u64()))
+    Ok(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
 }
 
 /// The zone refused the member for good.
-fn refused(error: CallError) -> RunError {
+fn refused(error: CallError) -> ServerError {
     match error {
         CallError::Refused(status) => match ApiError::from_status(&status) {
-            Some(error) => RunError::Refused(error),
+            Some(error) => ServerError::Refused(error),
             None => unreachable!("only a typed error ends the question: {status}"),
         },
         CallError::Unanswered { last, .. } => {
@@ -151,8 +153,8 @@ fn refused(error: CallError) -> RunError {
 
 /// Reports to the zone that this member lost its store, if that is why it did not start. Each other
 /// member is tried once: the next start reports it again.
-pub(crate) async fn report_lost(checked: &CheckedConfig, error: &RunError) {
-    let RunError::Member(error) = error else { return };
+pub(crate) async fn report_lost(checked: &CheckedConfig, error: &ServerError) {
+    let ServerError::Member(error) = error else { return };
     let Some(cause) = cause_of_loss(error) else { return };
     let me = checked.member.raft.id;
     let peers = checked.member.addresses.iter().filter(|(id, _)| **id != me).map(|(_, at)| at);

@@ -4,7 +4,7 @@
 //! has all nodes report all their replicas again. So a thread that never touches the disk sends keep-alives when Raft has
 //! not been served for a moment. It has a budget for that: a leader whose disk hangs, or is always slow, is replaced.
 
-use ashlar_zone_raft::Outgoing;
+use ashlar_zone_raft::EncodedMessage;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,11 +20,11 @@ const BUDGET: u32 = 30 * ROUND_COST;
 
 /// What Raft leaves for that thread. Its lock is never held while anything waits.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct KeepAlives(Arc<Mutex<Prepared>>);
+pub(crate) struct KeepAlives(Arc<Mutex<PreparedHeartbeat>>);
 
 #[derive(Debug, Default)]
-struct Prepared {
-    messages: Vec<(u64, Outgoing)>,
+struct PreparedHeartbeat {
+    messages: Vec<(u64, EncodedMessage)>,
     /// Looks since Raft was served last.
     looks: u32,
     /// Of the [`BUDGET`].
@@ -32,20 +32,20 @@ struct Prepared {
 }
 
 impl KeepAlives {
-    fn prepared(&self) -> MutexGuard<'_, Prepared> {
+    fn prepared(&self) -> MutexGuard<'_, PreparedHeartbeat> {
         // Plain data that is whole after each statement.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Raft is served, and may wait for the disk now. What was prepared before is not sent any more: the member may be
     /// about to vote for another leader.
-    pub(crate) fn prepare(&self, messages: Vec<(u64, Outgoing)>) {
+    pub(crate) fn prepare(&self, messages: Vec<(u64, EncodedMessage)>) {
         let mut prepared = self.prepared();
         (prepared.messages, prepared.looks) = (messages, 0);
     }
 
     /// Sends them, if Raft has not been served for a moment.
-    pub(crate) fn look(&self, send: impl Fn(u64, Outgoing)) {
+    pub(crate) fn look(&self, send: impl Fn(u64, EncodedMessage)) {
         let mut prepared = self.prepared();
         if prepared.looks == 0 {
             prepared.spent = prepared.spent.saturating_sub(1);
@@ -57,7 +57,7 @@ impl KeepAlives {
     }
 
     /// Looks again and again, until the sender of `stop` is dropped.
-    pub(crate) fn run(&self, stop: &Receiver<()>, send: impl Fn(u64, Outgoing)) {
+    pub(crate) fn run(&self, stop: &Receiver<()>, send: impl Fn(u64, EncodedMessage)) {
         while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
             self.look(&send);
         }
@@ -72,7 +72,7 @@ mod tests {
     /// How many are sent during one wait of so many looks.
     fn sent_in(keep_alives: &KeepAlives, looks: u32) -> u32 {
         let sent = Cell::new(0);
-        keep_alives.prepare(vec![(2, Outgoing::default())]);
+        keep_alives.prepare(vec![(2, EncodedMessage::default())]);
         (0..looks).for_each(|_| keep_alives.look(|_, _| sent.set(sent.get() + 1)));
         sent.get()
     }

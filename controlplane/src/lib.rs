@@ -45,10 +45,10 @@ pub mod server;
 mod watch;
 
 pub use ashlar_proto as proto;
-pub use config::{Config, ConfigError, PlacementRules, Timing};
+pub use config::{MemberConfigError, MemberSettings, MemberTiming, PlacementRules};
 pub use machine::Drive;
 pub use rescue::rescue;
-pub use server::{MemberEnvironment, RunError, run, run_blocking, serve};
+pub use server::{MemberEnvironment, ServerError, run, run_blocking, serve};
 
 /// What decides about calls, without sockets or clock: the simulation drives it as the gateway does.
 pub mod gateway {
@@ -56,5 +56,7 @@ pub mod gateway {
     pub use tonic::Status;
 
     pub use crate::methods::api_of;
-    pub use crate::region::{Asking, CallRoute, GatewayStep, Part, RouteError, is_silence, route};
+    pub use crate::region::{
+        CallRoute, FanOut, GatewayStep, RouteError, ZoneCall, is_silence, route,
+    };
 }

@@ -10,8 +10,8 @@
 
 use crate::errors::api_error;
 use crate::member::{
-    CallId, Input, Member, MemberError, MemberReply, Members, NODE_QUEUE, Now, Output,
-    PublishedZone, RaftInput, Reply, Request, SessionKey, TICK_MILLIS,
+    CallId, Member, MemberAddresses, MemberError, MemberInput, MemberOutput, MemberReply,
+    NODE_QUEUE, Now, PublishedZone, RaftInput, Reply, Request, SessionKey, TICK_MILLIS,
 };
 use crate::notice::Notice;
 use crate::probe::Probe;
@@ -21,7 +21,7 @@ use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::Time;
 use ashlar_types::message::cluster::{ControlUp, Order, Registration};
-use ashlar_zone_raft::Outgoing;
+use ashlar_zone_raft::EncodedMessage;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,22 +64,22 @@ pub enum Drive {
 pub(crate) type NodeSender = mpsc::Sender<Result<Order, Status>>;
 
 /// Takes the answer to a call. The task that waits for it converts it for the wire, as far as that takes long.
-type Caller = oneshot::Sender<Result<MemberReply, ApiError>>;
+type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
 
 /// What the thread receives.
-enum Event {
-    Input(Input),
-    Call(Request, Time, Caller),
+enum MemberEvent {
+    Input(MemberInput),
+    Call(Request, Time, ReplySender),
     NodeOpened(SessionKey, Registration, NodeSender),
     /// The thread that serves Raft has something for the member.
     Raft,
     Stop,
 }
 
-impl Event {
+impl MemberEvent {
     /// How many chunks a node says something of, for itself or for a peer without a stream.
     fn chunks(&self) -> usize {
-        let Self::Input(Input::NodeSaid { message, .. }) = self else { return 1 };
+        let Self::Input(MemberInput::NodeSaid { message, .. }) = self else { return 1 };
         let said = match message {
             ControlUp::Relayed(relayed) => relayed.message.as_ref(),
             of_itself => of_itself,
@@ -105,7 +105,7 @@ pub(crate) struct Leadership {
 pub(crate) struct Dial {
     pub(crate) peer: u64,
     pub(crate) address: String,
-    pub(crate) messages: mpsc::Receiver<Outgoing>,
+    pub(crate) messages: mpsc::Receiver<EncodedMessage>,
 }
 
 /// Where the member's outputs go.
@@ -118,29 +118,29 @@ pub(crate) struct OutputChannels {
 
 /// The handle by which all other tasks reach the member.
 #[derive(Clone, Debug)]
-pub(crate) struct Handle {
-    events: mpsc::Sender<Event>,
+pub(crate) struct MemberHandle {
+    events: mpsc::Sender<MemberEvent>,
     /// What comes from nodes has its own queue: there may be very much of it, and nothing else waits behind it.
-    of_nodes: mpsc::Sender<Event>,
+    of_nodes: mpsc::Sender<MemberEvent>,
     /// To the thread that serves Raft, if there is one.
     raft: Option<SyncSender<RaftInput>>,
     leadership: watch::Receiver<Leadership>,
-    members: watch::Receiver<Arc<Members>>,
+    members: watch::Receiver<Arc<MemberAddresses>>,
     published_zones: watch::Receiver<Option<Arc<PublishedZone>>>,
     numbers: Arc<AtomicU64>,
     /// How many turns the member has taken.
     turns: Arc<AtomicU64>,
 }
 
-impl Handle {
+impl MemberHandle {
     /// Sends an input to the member. False if the queue is full or the member has stopped.
-    pub(crate) fn input(&self, input: Input) -> bool {
-        self.events.try_send(Event::Input(input)).is_ok()
+    pub(crate) fn input(&self, input: MemberInput) -> bool {
+        self.events.try_send(MemberEvent::Input(input)).is_ok()
     }
 
     /// Hands over what comes from a node, once there is room for it. False if the member has stopped.
-    pub(crate) async fn of_node(&self, input: Input) -> bool {
-        self.of_nodes.send(Event::Input(input)).await.is_ok()
+    pub(crate) async fn of_node(&self, input: MemberInput) -> bool {
+        self.of_nodes.send(MemberEvent::Input(input)).await.is_ok()
     }
 
     /// Hands over a message of another member. False if the queue is full or the member has stopped.
@@ -149,7 +149,7 @@ impl Handle {
             Some(raft) => {
                 raft.try_send(RaftInput::Message { peer, bytes, came: now().time }).is_ok()
             }
-            None => self.input(Input::Raft { peer, bytes }),
+            None => self.input(MemberInput::Raft { peer, bytes }),
         }
     }
 
@@ -158,7 +158,7 @@ impl Handle {
         // If this does not fit, there is enough to do without it.
         match &self.raft {
             Some(raft) => drop(raft.try_send(RaftInput::Unreachable { peer })),
-            None => drop(self.input(Input::PeerUnreachable { peer })),
+            None => drop(self.input(MemberInput::PeerUnreachable { peer })),
         }
     }
 
@@ -169,7 +169,7 @@ impl Handle {
         sender: NodeSender,
     ) -> Result<SessionKey, ApiError> {
         let session = SessionKey(self.numbers.fetch_add(1, Ordering::Relaxed));
-        let opened = Event::NodeOpened(session, registration, sender);
+        let opened = MemberEvent::NodeOpened(session, registration, sender);
         self.of_nodes.send(opened).await.map_err(|_| shutting_down())?;
         Ok(session)
     }
@@ -178,12 +178,12 @@ impl Handle {
     pub(crate) async fn call(&self, request: Request, within: Duration) -> Result<Reply, ApiError> {
         let (sender, answer) = oneshot::channel();
         let deadline = now().time + within;
-        self.send(Event::Call(request, deadline, sender))?;
+        self.send(MemberEvent::Call(request, deadline, sender))?;
         let answer = answer.await.unwrap_or_else(|_| Err(shutting_down()));
         answer.map(MemberReply::finish)
     }
 
-    fn send(&self, event: Event) -> Result<(), ApiError> {
+    fn send(&self, event: MemberEvent) -> Result<(), ApiError> {
         self.events.try_send(event).map_err(|error| match error {
             TrySendError::Full(_) => api_error::throttled("too many calls wait for this member"),
             TrySendError::Closed(_) => shutting_down(),
@@ -196,11 +196,11 @@ impl Handle {
     }
 
     /// The addresses of members, as far as this one knows them.
-    pub(crate) fn members(&self) -> Arc<Members> {
+    pub(crate) fn members(&self) -> Arc<MemberAddresses> {
         self.members.borrow().clone()
     }
 
-    /// The published state for watchers, as long as [`Input::Watched`] comes, and notice of
+    /// The published state for watchers, as long as [`MemberInput::Watched`] comes, and notice of
     /// changes.
     pub(crate) fn published_zones(&self) -> watch::Receiver<Option<Arc<PublishedZone>>> {
         self.published_zones.clone()
@@ -221,7 +221,7 @@ impl Handle {
     /// Tells the thread to stop. It handles what waits first.
     pub(crate) async fn stop(&self) {
         // A full queue drains within milliseconds.
-        if self.events.send(Event::Stop).await.is_err() {
+        if self.events.send(MemberEvent::Stop).await.is_err() {
             tracing::debug!("the member has stopped already");
         }
     }
@@ -241,7 +241,7 @@ pub(crate) fn start(
     member: Member,
     ways: OutputChannels,
     drive: Drive,
-) -> std::io::Result<(Handle, oneshot::Receiver<Result<(), MemberError>>)> {
+) -> std::io::Result<(MemberHandle, oneshot::Receiver<Result<(), MemberError>>)> {
     let (to_member, events) = mpsc::channel(INPUTS_MAX);
     let (from_nodes, of_nodes) = mpsc::channel(OF_NODES_MAX);
     let inbox = Inbox { events, of_nodes };
@@ -261,7 +261,7 @@ pub(crate) fn start(
         }
     };
     let turns = member.shared_raft().turns();
-    let machine = Machine {
+    let machine = MemberLoop {
         member,
         ways,
         peers,
@@ -296,7 +296,7 @@ pub(crate) fn start(
         Drive::Task => drop(spawn_named("zone-member", life)),
     }
     let numbers = Arc::new(AtomicU64::new(1));
-    let handle = Handle {
+    let handle = MemberHandle {
         events: to_member,
         of_nodes: from_nodes,
         raft,
@@ -310,23 +310,25 @@ pub(crate) fn start(
 }
 
 /// Has the member come for what Raft has for it, unless it is about to.
-fn wake(events: mpsc::WeakSender<Event>, notice: Arc<Notice>) -> impl Fn() {
+fn wake(events: mpsc::WeakSender<MemberEvent>, notice: Arc<Notice>) -> impl Fn() {
     move || {
         // If its queue is full, it comes at its next tick at the latest.
-        notice.give(|| events.upgrade().is_some_and(|queue| queue.try_send(Event::Raft).is_ok()));
+        notice.give(|| {
+            events.upgrade().is_some_and(|queue| queue.try_send(MemberEvent::Raft).is_ok())
+        });
     }
 }
 
 /// What waits for the member.
 struct Inbox {
-    events: mpsc::Receiver<Event>,
-    of_nodes: mpsc::Receiver<Event>,
+    events: mpsc::Receiver<MemberEvent>,
+    of_nodes: mpsc::Receiver<MemberEvent>,
 }
 
 impl Inbox {
     /// Waits for events and takes those that the member handles together, what comes from nodes last. False if no
     /// sender is left.
-    async fn next(&mut self, within: Duration, batch: &mut Vec<Event>) -> bool {
+    async fn next(&mut self, within: Duration, batch: &mut Vec<MemberEvent>) -> bool {
         let first = async {
             tokio::select! {
                 biased;
@@ -338,7 +340,7 @@ impl Inbox {
             }
         };
         let is_open = timeout(within, first).await.unwrap_or(true);
-        let mut chunks: usize = batch.iter().map(Event::chunks).sum();
+        let mut chunks: usize = batch.iter().map(MemberEvent::chunks).sum();
         while chunks < OF_NODES_AT_ONCE
             && let Ok(event) = self.of_nodes.try_recv()
         {
@@ -349,21 +351,21 @@ impl Inbox {
     }
 }
 
-struct Machine {
+struct MemberLoop {
     member: Member,
     ways: OutputChannels,
     peers: PeerQueues,
-    /// Whether [`Event::Raft`] is in the queue.
+    /// Whether [`MemberEvent::Raft`] is in the queue.
     notice: Arc<Notice>,
     told: watch::Sender<Leadership>,
-    told_members: watch::Sender<Arc<Members>>,
+    told_members: watch::Sender<Arc<MemberAddresses>>,
     published_out: watch::Sender<Option<Arc<PublishedZone>>>,
-    calls: BTreeMap<CallId, Caller>,
+    calls: BTreeMap<CallId, ReplySender>,
     nodes: BTreeMap<SessionKey, NodeSender>,
     next_call: u64,
 }
 
-impl Machine {
+impl MemberLoop {
     async fn run(mut self, mut inbox: Inbox) -> Result<(), MemberError> {
         let tick = Duration::from_millis(TICK_MILLIS);
         let mut next_tick = now().time + tick;
@@ -376,12 +378,12 @@ impl Machine {
             }
             let now = now();
             if now.time >= next_tick {
-                let room = |(session, node): (&SessionKey, &NodeSender)| Input::NodeRoom {
+                let room = |(session, node): (&SessionKey, &NodeSender)| MemberInput::NodeRoom {
                     session: *session,
                     messages: node.capacity(),
                 };
                 inputs.extend(self.nodes.iter().map(room));
-                inputs.push(Input::Tick);
+                inputs.push(MemberInput::Tick);
                 // One tick after a stall, not many: while this process stood still, silence of
                 // others means nothing.
                 next_tick = now.time + tick;
@@ -398,33 +400,33 @@ impl Machine {
     }
 
     /// Turns an event into an input. False when the thread has to stop.
-    fn take(&mut self, event: Event, inputs: &mut Vec<Input>) -> bool {
+    fn take(&mut self, event: MemberEvent, inputs: &mut Vec<MemberInput>) -> bool {
         match event {
-            Event::Input(input) => {
-                if let Input::NodeClosed { session } = &input {
+            MemberEvent::Input(input) => {
+                if let MemberInput::NodeClosed { session } = &input {
                     self.nodes.remove(session);
                 }
                 inputs.push(input);
             }
-            Event::Call(request, deadline, answer) => {
+            MemberEvent::Call(request, deadline, answer) => {
                 let call = CallId(self.next_call);
                 self.next_call += 1;
                 self.calls.insert(call, answer);
-                inputs.push(Input::Call { call, request, deadline });
+                inputs.push(MemberInput::Call { call, request, deadline });
             }
-            Event::NodeOpened(session, registration, sender) => {
+            MemberEvent::NodeOpened(session, registration, sender) => {
                 self.nodes.insert(session, sender);
-                inputs.push(Input::NodeOpened { session, registration });
-                inputs.push(Input::NodeRoom { session, messages: NODE_QUEUE });
+                inputs.push(MemberInput::NodeOpened { session, registration });
+                inputs.push(MemberInput::NodeRoom { session, messages: NODE_QUEUE });
             }
-            Event::Raft => self.notice.taken(),
-            Event::Stop => return false,
+            MemberEvent::Raft => self.notice.taken(),
+            MemberEvent::Stop => return false,
         }
         true
     }
 
     /// Opens queues to all present members and closes those to former ones.
-    fn find_members(&self, members: &Members) {
+    fn find_members(&self, members: &MemberAddresses) {
         // First, as the tasks that connect need this member's own address.
         self.told_members.send_replace(Arc::new(members.clone()));
         self.peers.follow(self.ways.me, members, |peer, address, messages| {
@@ -433,39 +435,39 @@ impl Machine {
         });
     }
 
-    fn carry_out(&mut self, output: Output) -> Option<Input> {
+    fn carry_out(&mut self, output: MemberOutput) -> Option<MemberInput> {
         match output {
-            Output::Raft { to, bytes } => self.peers.send(to, bytes.into()),
-            Output::Answer { call, result } => {
+            MemberOutput::Raft { to, bytes } => self.peers.send(to, bytes.into()),
+            MemberOutput::Answer { call, result } => {
                 if let Some(answer) = self.calls.remove(&call) {
                     // The caller may have gone.
                     answer.send(*result).ok();
                 }
             }
-            Output::Node { session, term, message } => {
+            MemberOutput::Node { session, term, message } => {
                 let order = Order { term, message };
                 let node = self.nodes.get(&session);
                 let sent = node.is_some_and(|node| node.try_send(Ok(order)).is_ok());
                 if !sent && self.nodes.remove(&session).is_some() {
                     tracing::warn!("node stream closed: the node does not read its messages");
-                    return Some(Input::NodeClosed { session });
+                    return Some(MemberInput::NodeClosed { session });
                 }
             }
-            Output::CloseNode { session, error } => {
+            MemberOutput::CloseNode { session, error } => {
                 if let Some(node) = self.nodes.remove(&session) {
                     // If the queue is full, the end of the stream has to suffice.
                     node.try_send(Err(error.to_status())).ok();
                 }
             }
-            Output::Probe { node, network, address } => {
+            MemberOutput::Probe { node, network, address } => {
                 // If the queue is full, the probe is due again soon.
                 self.ways.probes.try_send(Probe { node, network, address }).ok();
             }
-            Output::Members(members) => self.find_members(&members),
-            Output::Published(published) => {
+            MemberOutput::Members(members) => self.find_members(&members),
+            MemberOutput::Published(published) => {
                 self.published_out.send_replace(published);
             }
-            Output::Leader { leader, serving } => {
+            MemberOutput::Leader { leader, serving } => {
                 self.told.send_replace(Leadership { leader, serving });
             }
         }

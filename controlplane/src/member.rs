@@ -21,7 +21,7 @@ mod due;
 mod erasing;
 mod grow;
 mod key;
-mod lead;
+mod leader;
 mod limit;
 mod maps;
 mod members;
@@ -43,23 +43,23 @@ mod view;
 mod volumes;
 
 use crate::errors::api_error;
-use ashlar_controlplane_core::apply::{Applied, ChangeOutcome};
+use ashlar_controlplane_core::apply::{ChangeOutcome, CommandEffects};
 use ashlar_controlplane_core::clock::CommandClock;
-use ashlar_controlplane_core::command::{Command, CommandError};
+use ashlar_controlplane_core::command::{CommandError, ZoneCommand};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::observe::ProbeResult;
 use ashlar_controlplane_core::snapshot::SnapshotDraft;
-use ashlar_controlplane_core::state::{Key, StateError, ZoneState};
-use ashlar_env::dice::Dice;
+use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::meta::{MetaError, MetaStore};
+use ashlar_env::rng::Rng;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Registration};
 use ashlar_types::message::data::Network;
 use ashlar_types::{ControlTerm, NodeId, Time, ZoneId};
-use ashlar_zone_raft::{Committed, DriverError, RaftOptions, StorageError};
+use ashlar_zone_raft::{CommittedEntry, DriverError, RaftOptions, StorageError};
 use bytes::Bytes;
-use lead::Lead;
-use raft::{LogSize, Role};
+use leader::LeaderState;
+use raft::{LogSize, RaftRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use thiserror::Error;
@@ -67,14 +67,14 @@ use thiserror::Error;
 pub use crate::methods::{Reply, Request};
 pub(crate) use calls::CallStep;
 pub use maps::MemberReply;
-pub use members::Members;
+pub use members::MemberAddresses;
 pub use published::{PublishedZone, Revisioned};
-pub(crate) use raft::{RaftInput, Served, SharedRaft};
-pub use rescue::{RescueError, RescueRequest, Rescued, rescue};
+pub(crate) use raft::{RaftInput, RaftOutput, SharedRaft};
+pub use rescue::{RescueError, RescueRequest, RescueResult, rescue};
 pub(crate) use sessions::NODE_QUEUE;
 pub use storage::MemberDisks;
 
-/// How often [`Input::Tick`] is due: Raft's and the planner's step.
+/// How often [`MemberInput::Tick`] is due: Raft's and the planner's step.
 pub const TICK_MILLIS: u64 = 50;
 /// Rounds of apply and propose in one step; more work waits for the next input. Bounds the time
 /// that one step takes.
@@ -102,7 +102,7 @@ pub struct Now {
 
 /// Everything that can happen to a member.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Input {
+pub enum MemberInput {
     /// [`TICK_MILLIS`] have passed. Due regularly: after a gap a leader listens before it declares
     /// nodes dead.
     Tick,
@@ -110,7 +110,7 @@ pub enum Input {
     Raft {
         /// The member.
         peer: u64,
-        /// As its [`Output::Raft`] gave them.
+        /// As its [`MemberOutput::Raft`] gave them.
         bytes: Bytes,
     },
     /// Another member reports its address.
@@ -129,7 +129,7 @@ pub enum Input {
     },
     /// A client calls.
     Call {
-        /// Comes back in [`Output::Answer`], exactly once.
+        /// Comes back in [`MemberOutput::Answer`], exactly once.
         call: CallId,
         /// What it asks for.
         request: Request,
@@ -177,7 +177,7 @@ pub enum Input {
 
 /// Everything that a member does to the world.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Output {
+pub enum MemberOutput {
     /// Bytes for another member; may be lost, must not be reordered.
     Raft {
         /// The member.
@@ -201,14 +201,14 @@ pub enum Output {
         /// What.
         message: ControlDown,
     },
-    /// End a node's stream with this error. [`Input::NodeClosed`] need not follow.
+    /// End a node's stream with this error. [`MemberInput::NodeClosed`] need not follow.
     CloseNode {
         /// The stream.
         session: SessionKey,
         /// Why.
         error: ApiError,
     },
-    /// Try to connect and report the result by [`Input::Probed`].
+    /// Try to connect and report the result by [`MemberInput::Probed`].
     Probe {
         /// The node.
         node: NodeId,
@@ -218,7 +218,7 @@ pub enum Output {
         address: String,
     },
     /// The addresses of members have changed, or are known for the first time.
-    Members(Members),
+    Members(MemberAddresses),
     /// The state that watchers get now; `None`: nobody watches, or this member is not the leader.
     Published(Option<Arc<PublishedZone>>),
     /// Who leads has changed.
@@ -244,7 +244,7 @@ pub enum MemberError {
     Meta(#[from] MetaError),
     /// Stored state that cannot be used.
     #[error(transparent)]
-    State(#[from] StateError),
+    State(#[from] ZoneStateError),
     /// A thread cannot be started.
     #[error("start a thread: {0}")]
     Thread(std::io::Error),
@@ -306,7 +306,7 @@ pub struct Member {
     /// Raft; another thread may serve it.
     raft: SharedRaft,
     /// How this member stands in it.
-    role: Role,
+    role: RaftRole,
     /// Length of its log.
     log: LogSize,
     meta: Arc<dyn MetaStore>,
@@ -324,9 +324,9 @@ pub struct Member {
     /// The next snapshot, while it is made.
     draft: Option<SnapshotDraft>,
     /// Draws volume ids.
-    dice: Box<dyn Dice>,
+    rng: Box<dyn Rng>,
     key: key::ZoneKey,
-    lead: Option<Lead>,
+    lead: Option<LeaderState>,
     /// Addresses of members that are known only from their own messages.
     heard: BTreeMap<u64, String>,
     /// The time that its commands carry.
@@ -352,8 +352,8 @@ impl Member {
     pub fn handle(
         &mut self,
         now: Now,
-        input: Input,
-        out: &mut Vec<Output>,
+        input: MemberInput,
+        out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
         self.handle_all(now, [input], out)
     }
@@ -366,13 +366,13 @@ impl Member {
     pub fn handle_all(
         &mut self,
         now: Now,
-        inputs: impl IntoIterator<Item = Input>,
-        out: &mut Vec<Output>,
+        inputs: impl IntoIterator<Item = MemberInput>,
+        out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
         // A tick judges silence, so all other inputs are handled first.
         let mut ticks = 0_u32;
         for input in inputs {
-            if input == Input::Tick {
+            if input == MemberInput::Tick {
                 ticks += 1;
             } else {
                 self.accept(now, input, out);
@@ -384,34 +384,34 @@ impl Member {
         self.settle(now, ticks > 0, out)
     }
 
-    fn accept(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+    fn accept(&mut self, now: Now, input: MemberInput, out: &mut Vec<MemberOutput>) {
         match input {
-            Input::Tick => {}
+            MemberInput::Tick => {}
             // Its votes and messages no longer count, however late they arrive.
-            Input::Raft { peer, .. } if self.state.is_removed(peer) => {
+            MemberInput::Raft { peer, .. } if self.state.is_removed(peer) => {
                 tracing::debug!(peer, "ignored a Raft message from a removed member");
             }
-            Input::PeerAt { peer, address } => self.on_peer_at(peer, address),
-            Input::ToldRemoved => self.removed = true,
-            Input::Raft { peer, bytes } => {
+            MemberInput::PeerAt { peer, address } => self.on_peer_at(peer, address),
+            MemberInput::ToldRemoved => self.removed = true,
+            MemberInput::Raft { peer, bytes } => {
                 if let Err(error) = self.raft.step(now.time, peer, bytes) {
                     tracing::warn!(peer, %error, "malformed Raft message");
                 }
             }
-            Input::Watched => self.on_watched(now),
-            Input::PeerUnreachable { peer } => self.raft.report_unreachable(peer),
-            Input::Call { call, request, deadline } => {
+            MemberInput::Watched => self.on_watched(now),
+            MemberInput::PeerUnreachable { peer } => self.raft.report_unreachable(peer),
+            MemberInput::Call { call, request, deadline } => {
                 self.on_call(now, (call, deadline), request, out);
             }
-            Input::NodeOpened { session, registration } => {
+            MemberInput::NodeOpened { session, registration } => {
                 self.on_node_opened(now, session, registration, out);
             }
-            Input::NodeSaid { session, message } => {
+            MemberInput::NodeSaid { session, message } => {
                 self.on_node_said(now, session, message, out);
             }
-            Input::NodeRoom { session, messages } => self.on_node_room(session, messages),
-            Input::NodeClosed { session } => self.on_node_closed(now, session),
-            Input::Probed { node, network, result } => {
+            MemberInput::NodeRoom { session, messages } => self.on_node_room(session, messages),
+            MemberInput::NodeClosed { session } => self.on_node_closed(now, session),
+            MemberInput::Probed { node, network, result } => {
                 if let Some(lead) = &mut self.lead {
                     lead.seen.on_probe(now.time, node, network, result);
                     lead.plan_due = true;
@@ -420,7 +420,12 @@ impl Member {
         }
     }
 
-    fn settle(&mut self, now: Now, tick: bool, out: &mut Vec<Output>) -> Result<(), MemberError> {
+    fn settle(
+        &mut self,
+        now: Now,
+        tick: bool,
+        out: &mut Vec<MemberOutput>,
+    ) -> Result<(), MemberError> {
         self.check_removed()?;
         if let Some(lead) = self.lead.as_mut().filter(|_| tick) {
             lead.seen.on_tick(now.time);
@@ -432,7 +437,7 @@ impl Member {
             (self.role, self.log) = (raft.role, raft.log);
             self.known.told = raft.told;
             for (to, message) in raft.messages {
-                out.push(Output::Raft { to, bytes: message.into_bytes() });
+                out.push(MemberOutput::Raft { to, bytes: message.into_bytes() });
             }
             if let Some((index, data)) = raft.snapshot {
                 self.install(index, &data)?;
@@ -469,8 +474,8 @@ impl Member {
     fn apply_all(
         &mut self,
         now: Now,
-        committed: Vec<Committed>,
-        out: &mut Vec<Output>,
+        committed: Vec<CommittedEntry>,
+        out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
         if committed.is_empty() {
             return Ok(());
@@ -493,14 +498,14 @@ impl Member {
         self.store(&changed)
     }
 
-    fn apply(&mut self, entry: &Committed) -> Result<Option<Applied>, MemberError> {
+    fn apply(&mut self, entry: &CommittedEntry) -> Result<Option<CommandEffects>, MemberError> {
         // A new leader commits an empty entry.
         if entry.data.is_empty() {
             return Ok(None);
         }
         let index = entry.index;
-        let command =
-            Command::decode(&entry.data).map_err(|cause| MemberError::Command { index, cause })?;
+        let command = ZoneCommand::decode(&entry.data)
+            .map_err(|cause| MemberError::Command { index, cause })?;
         Ok(Some(self.state.apply(&command)))
     }
 
@@ -509,8 +514,8 @@ impl Member {
         &mut self,
         now: Now,
         position: (u64, u64),
-        Applied { answer, outcomes, changed }: Applied,
-        out: &mut Vec<Output>,
+        CommandEffects { answer, outcomes, changed }: CommandEffects,
+        out: &mut Vec<MemberOutput>,
     ) -> BTreeSet<Key> {
         let Some(lead) = &mut self.lead else { return changed };
         let chunks = changed
@@ -543,29 +548,29 @@ impl Member {
     }
 
     /// Follows Raft when this member becomes the leader or stops being it.
-    fn follow_role(&mut self, now: Now, out: &mut Vec<Output>) {
-        let Role { leader, term, leads } = self.role;
+    fn follow_role(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
+        let RaftRole { leader, term, leads } = self.role;
         if let Some(lead) = self.lead.take_if(|lead| !leads || lead.term != term) {
             self.step_down(lead, out);
         }
         if leads && self.lead.is_none() {
             tracing::info!(term, "this member is the leader now");
             self.clock = CommandClock::default();
-            self.lead = Some(Lead::new(now.time, term));
+            self.lead = Some(LeaderState::new(now.time, term));
         }
         let told = (leader, self.is_serving());
         if self.told != Some(told) {
             self.told = Some(told);
-            out.push(Output::Leader { leader: told.0, serving: told.1 });
+            out.push(MemberOutput::Leader { leader: told.0, serving: told.1 });
         }
     }
 
     /// Ends the streams and answers the calls that waited for this member as the leader.
-    fn step_down(&self, lead: Lead, out: &mut Vec<Output>) {
+    fn step_down(&self, lead: LeaderState, out: &mut Vec<MemberOutput>) {
         tracing::info!(term = lead.term, "this member is no longer the leader");
         let error = self.not_leader();
         for session in lead.sessions.keys() {
-            out.push(Output::CloseNode { session: *session, error: error.clone() });
+            out.push(MemberOutput::CloseNode { session: *session, error: error.clone() });
         }
         for pending in lead.pending.into_values().flatten() {
             if let Some(call) = pending.call() {
@@ -575,12 +580,12 @@ impl Member {
                      happen: repeat the call with the same client token",
                 )
                 .with("outcome", "unknown");
-                out.push(Output::Answer { call, result: Box::new(Err(error)) });
+                out.push(MemberOutput::Answer { call, result: Box::new(Err(error)) });
             }
         }
         let attaching = lead.attachments.iter().map(|waiting| waiting.call);
         for call in attaching.chain(lead.unsure.into_calls()) {
-            out.push(Output::Answer { call, result: Box::new(Err(error.clone())) });
+            out.push(MemberOutput::Answer { call, result: Box::new(Err(error.clone())) });
         }
     }
 

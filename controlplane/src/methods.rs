@@ -13,7 +13,7 @@ use crate::hop::Hop;
 use crate::member::{CallStep, Member, Now};
 use crate::region::Gateway;
 use crate::watch::WatchMessage;
-use ashlar_controlplane_core::way::Api;
+use ashlar_controlplane_core::remote_calls::CallClass;
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -27,9 +27,9 @@ use tonic::{Response, Status};
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CallProperties<'a> {
     pub(crate) kind: CallKind<'a>,
-    pub(crate) target: Target<'a>,
+    pub(crate) target: TargetZone<'a>,
     /// The bulkhead that it takes a place in when it goes to another zone.
-    pub(crate) bulkhead: Api,
+    pub(crate) bulkhead: CallClass,
 }
 
 /// What a call does, and what it has to bring for that.
@@ -46,7 +46,7 @@ pub(crate) enum CallKind<'a> {
 
 /// The zone that a call is for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Target<'a> {
+pub(crate) enum TargetZone<'a> {
     /// The zone that has this volume.
     Volume {
         /// Id or name.
@@ -66,7 +66,7 @@ pub(crate) enum Target<'a> {
     Own,
 }
 
-impl<'a> Target<'a> {
+impl<'a> TargetZone<'a> {
     /// The zone that has this volume; without one, this zone.
     const fn volume_or_zone(name: &'a str, zone: &'a str) -> Self {
         if name.is_empty() {
@@ -112,7 +112,7 @@ impl Request {
 
 /// The bulkhead of a call.
 #[must_use]
-pub fn api_of(request: &Request) -> Api {
+pub fn api_of(request: &Request) -> CallClass {
     request.properties().bulkhead
 }
 
@@ -265,74 +265,74 @@ calls! {
         create_volume: CreateVolume(request: CreateVolumeRequest) -> CreateVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 1,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         delete_volume: DeleteVolume(request: DeleteVolumeRequest) -> DeleteVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 2,
-            target: Target::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: Api::Change,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         grow_volume: GrowVolume(request: GrowVolumeRequest) -> GrowVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 10,
-            target: Target::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: Api::Change,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         list_volumes: ListVolumes(request: ListVolumesRequest) -> ListVolumesResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::ZoneOrAll(&request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::ZoneOrAll(&request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revisions,
         }
         get_volume: GetVolume(request: GetVolumeRequest) -> GetVolumeResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::Volume { name: &request.volume, irreversible: false },
-            bulkhead: Api::Describe,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            bulkhead: CallClass::Describe,
             revision_field: revision,
         }
         attach_volume: AttachVolume(request: AttachVolumeRequest) -> AttachVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 3,
-            target: Target::Volume {
+            target: TargetZone::Volume {
                 name: &request.volume,
                 irreversible: request.force && !request.dry_run,
             },
-            bulkhead: Api::Attach,
+            bulkhead: CallClass::Attach,
             revision_field: revision,
         }
         detach_volume: DetachVolume(request: DetachVolumeRequest) -> DetachVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 4,
-            target: Target::Volume {
+            target: TargetZone::Volume {
                 name: &request.volume,
                 irreversible: request.force && !request.dry_run,
             },
-            bulkhead: Api::Attach,
+            bulkhead: CallClass::Attach,
             revision_field: revision,
         }
         get_volume_map: GetVolumeMap(request: GetVolumeMapRequest) -> GetVolumeMapResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::Volume { name: &request.volume, irreversible: false },
-            bulkhead: Api::Attach,
+            target: TargetZone::Volume { name: &request.volume, irreversible: false },
+            bulkhead: CallClass::Attach,
             revision_field: revision,
         }
         salvage_volume: SalvageVolume(request: SalvageVolumeRequest) -> SalvageVolumeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 7,
-            target: Target::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: Api::Change,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         acknowledge_risk: AcknowledgeRisk(request: AcknowledgeRiskRequest) -> AcknowledgeRiskResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 8,
-            target: Target::Volume { name: &request.volume, irreversible: !request.dry_run },
-            bulkhead: Api::Change,
+            target: TargetZone::Volume { name: &request.volume, irreversible: !request.dry_run },
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
     }
@@ -343,81 +343,81 @@ calls! {
         }
         get_status: GetStatus(request: GetStatusRequest) -> GetStatusResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::ZoneOrOwn(&request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revision,
         }
         list_nodes: ListNodes(request: ListNodesRequest) -> ListNodesResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::ZoneOrAll(&request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::ZoneOrAll(&request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revisions,
         }
         explain_placement: ExplainPlacement(request: ExplainPlacementRequest)
             -> ExplainPlacementResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
-            target: Target::volume_or_zone(&request.volume, &request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::volume_or_zone(&request.volume, &request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revision,
         }
         list_remirrors: ListRemirrors(request: ListRemirrorsRequest) -> ListRemirrorsResponse {
             kind: CallKind::Read(v1::Consistency::Linearizable),
-            target: Target::volume_or_zone(&request.volume, &request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::volume_or_zone(&request.volume, &request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revision,
         }
         limit_remirrors: LimitRemirrors(request: LimitRemirrorsRequest) -> LimitRemirrorsResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 12,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         drain_node: DrainNode(request: DrainNodeRequest) -> DrainNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 9,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         remove_node: RemoveNode(request: RemoveNodeRequest) -> RemoveNodeResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 11,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         list_members: ListMembers(request: ListMembersRequest) -> ListMembersResponse {
             kind: CallKind::Read(request.consistency()),
-            target: Target::ZoneOrOwn(&request.zone),
-            bulkhead: Api::Describe,
+            target: TargetZone::ZoneOrOwn(&request.zone),
+            bulkhead: CallClass::Describe,
             revision_field: revision,
         }
         add_member: AddMember(request: AddMemberRequest) -> AddMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 5,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         remove_member: RemoveMember(request: RemoveMemberRequest) -> RemoveMemberResponse {
             kind: CallKind::Change(&request.client_token),
             token_number: 6,
-            target: Target::NamedZone(&request.zone),
-            bulkhead: Api::Change,
+            target: TargetZone::NamedZone(&request.zone),
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         join_member: JoinMember(_request: JoinMemberRequest) -> JoinMemberResponse {
             kind: CallKind::Report,
-            target: Target::Own,
-            bulkhead: Api::Change,
+            target: TargetZone::Own,
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
         report_lost_member: ReportLostMember(_request: ReportLostMemberRequest)
             -> ReportLostMemberResponse {
             kind: CallKind::Report,
-            target: Target::Own,
-            bulkhead: Api::Change,
+            target: TargetZone::Own,
+            bulkhead: CallClass::Change,
             revision_field: revision,
         }
     }

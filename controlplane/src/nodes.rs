@@ -1,7 +1,7 @@
 //! Streams of storage nodes, as `ashlar/v1/node.proto` describes them.
 
-use crate::machine::Handle;
-use crate::member::{Input, NODE_QUEUE, SessionKey};
+use crate::machine::MemberHandle;
+use crate::member::{MemberInput, NODE_QUEUE, SessionKey};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::convert::NodeMessage;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -22,7 +22,7 @@ const REGISTER_WITHIN: Duration = Duration::from_secs(5);
 /// Accepts streams.
 #[derive(Debug)]
 pub(crate) struct NodeReceiver {
-    pub(crate) member: Handle,
+    pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
 }
 
@@ -57,7 +57,7 @@ impl v1::node_service_server::NodeService for NodeReceiver {
                     left.cancel();
                 }
             }
-            member.of_node(Input::NodeClosed { session }).await;
+            member.of_node(MemberInput::NodeClosed { session }).await;
         });
         drop(task);
         let messages = ReceiverStream::new(messages);
@@ -80,7 +80,7 @@ async fn introduction(stream: &mut Streaming<v1::NodeUp>) -> Result<Registration
 }
 
 /// Passes on the messages of a node until the stream ends or a message is malformed.
-async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member: &Handle) {
+async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member: &MemberHandle) {
     loop {
         let wire = match stream.message().await {
             Ok(Some(wire)) => wire,
@@ -103,7 +103,7 @@ async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member:
         };
         // No single report may be lost. While the member is busy the node waits: if its stream ended, it would
         // report everything again.
-        if !member.of_node(Input::NodeSaid { session, message }).await {
+        if !member.of_node(MemberInput::NodeSaid { session, message }).await {
             return;
         }
     }

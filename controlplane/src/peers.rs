@@ -3,17 +3,17 @@
 //! Messages are opaque here. They may be lost, when a queue is full or a connection breaks; order
 //! within a stream is kept. A large message (a snapshot) is sent in pieces.
 
-use crate::machine::Handle;
-use crate::member::Input;
-use ashlar_env::dice::Dice;
-use ashlar_proto::reach::Reach;
+use crate::machine::MemberHandle;
+use crate::member::MemberInput;
+use ashlar_env::rng::Rng;
+use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1::raft_service_client::RaftServiceClient;
 use ashlar_proto::v1::{ExchangeSummary, MessagePart, RaftEnvelope};
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use ashlar_types::ZoneId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
-use ashlar_zone_raft::{Outgoing, PAYLOAD_VERSION};
+use ashlar_zone_raft::{EncodedMessage, PAYLOAD_VERSION};
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +45,7 @@ const RECONNECT: BackoffPolicy =
 
 /// The two members of a connection.
 #[derive(Clone, Debug)]
-pub(crate) struct Pair {
+pub(crate) struct MemberPair {
     pub(crate) zone: ZoneId,
     pub(crate) me: u64,
     pub(crate) peer: u64,
@@ -53,7 +53,7 @@ pub(crate) struct Pair {
     pub(crate) address: String,
 }
 
-impl Pair {
+impl MemberPair {
     fn envelope(&self) -> RaftEnvelope {
         RaftEnvelope {
             version: PAYLOAD_VERSION,
@@ -69,11 +69,11 @@ impl Pair {
 
 /// Sends to one peer until the queue ends.
 pub(crate) async fn send(
-    pair: Pair,
-    (reach, endpoint): (Arc<dyn Reach>, Endpoint),
-    mut messages: mpsc::Receiver<Outgoing>,
-    member: Handle,
-    mut dice: impl Dice,
+    pair: MemberPair,
+    (reach, endpoint): (Arc<dyn Connector>, Endpoint),
+    mut messages: mpsc::Receiver<EncodedMessage>,
+    member: MemberHandle,
+    mut rng: impl Rng,
 ) {
     let mut backoff = Backoff::new(RECONNECT);
     while !messages.is_closed() {
@@ -83,7 +83,7 @@ pub(crate) async fn send(
             match stream(&pair, channel, &mut messages).await {
                 ConnectionEnd::NothingToSend => return,
                 ConnectionEnd::Removed => {
-                    member.input(Input::ToldRemoved);
+                    member.input(MemberInput::ToldRemoved);
                 }
                 ConnectionEnd::Broken => {}
             }
@@ -93,7 +93,7 @@ pub(crate) async fn send(
             }
         }
         member.peer_unreachable(pair.peer);
-        tokio::time::sleep(backoff.next_wait(dice.next_u64())).await;
+        tokio::time::sleep(backoff.next_wait(rng.next_u64())).await;
         // Messages that waited meanwhile are outdated; Raft sends again what is needed.
         while messages.try_recv().is_ok() {}
     }
@@ -111,9 +111,9 @@ enum ConnectionEnd {
 
 /// Sends over one connection.
 async fn stream(
-    pair: &Pair,
+    pair: &MemberPair,
     channel: Channel,
-    messages: &mut mpsc::Receiver<Outgoing>,
+    messages: &mut mpsc::Receiver<EncodedMessage>,
 ) -> ConnectionEnd {
     let (sender, envelopes) = mpsc::channel(ENVELOPES_IN_FLIGHT);
     let mut client =
@@ -171,7 +171,7 @@ fn is_removed(me: u64, status: &Status) -> bool {
 }
 
 /// Packs small messages into one envelope and splits large ones.
-fn pack(pair: &Pair, messages: impl Iterator<Item = Outgoing>) -> Vec<RaftEnvelope> {
+fn pack(pair: &MemberPair, messages: impl Iterator<Item = EncodedMessage>) -> Vec<RaftEnvelope> {
     let mut envelopes = Vec::new();
     let mut whole = pair.envelope();
     let mut whole_bytes = 0;
@@ -214,11 +214,11 @@ fn pack(pair: &Pair, messages: impl Iterator<Item = Outgoing>) -> Vec<RaftEnvelo
 
 /// Assembles the pieces of a large message.
 #[derive(Debug, Default)]
-struct Assembly {
+struct Reassembler {
     bytes: BytesMut,
 }
 
-impl Assembly {
+impl Reassembler {
     /// Adds a piece. Returns the message after the last one.
     fn take(&mut self, part: &MessagePart) -> Result<Option<Bytes>, Status> {
         if part.offset == 0 {
@@ -240,7 +240,7 @@ impl Assembly {
 pub(crate) struct RaftReceiver {
     pub(crate) zone: ZoneId,
     pub(crate) me: u64,
-    pub(crate) member: Handle,
+    pub(crate) member: MemberHandle,
     pub(crate) stop: CancellationToken,
 }
 
@@ -278,7 +278,7 @@ impl RaftReceiver {
 
     async fn receive(&self, mut stream: Streaming<RaftEnvelope>) -> Result<u64, Status> {
         let mut accepted = 0;
-        let mut assembly = Assembly::default();
+        let mut assembly = Reassembler::default();
         while let Some(envelope) = stream.message().await? {
             self.check(&envelope)?;
             let peer = envelope.from;
@@ -286,7 +286,7 @@ impl RaftReceiver {
                 && envelope.address.parse::<std::net::SocketAddr>().is_ok()
                 && !self.member.members().addresses.contains_key(&peer)
             {
-                self.member.input(Input::PeerAt { peer, address: envelope.address });
+                self.member.input(MemberInput::PeerAt { peer, address: envelope.address });
             }
             let put_together =
                 envelope.part.as_ref().map(|part| assembly.take(part)).transpose()?;
@@ -319,18 +319,21 @@ impl v1::raft_service_server::RaftService for RaftReceiver {
 mod tests {
     use super::*;
 
-    fn pair() -> Pair {
-        Pair { zone: "a".parse().unwrap(), me: 1, peer: 2, address: String::new() }
+    fn pair() -> MemberPair {
+        MemberPair { zone: "a".parse().unwrap(), me: 1, peer: 2, address: String::new() }
     }
 
     #[test]
     fn large_messages_survive_being_taken_apart_between_small_ones() {
         let large = Bytes::from((0..=255).cycle().take(PART_BYTES * 2 + 7).collect::<Vec<u8>>());
-        let small = |text| Outgoing::from(Bytes::from_static(text));
-        let sent =
-            vec![small(b"one"), Outgoing([Bytes::from_static(b"head"), large]), small(b"two")];
+        let small = |text| EncodedMessage::from(Bytes::from_static(text));
+        let sent = vec![
+            small(b"one"),
+            EncodedMessage([Bytes::from_static(b"head"), large]),
+            small(b"two"),
+        ];
         let mut received = Vec::new();
-        let mut assembly = Assembly::default();
+        let mut assembly = Reassembler::default();
         for envelope in pack(&pair(), sent.clone().into_iter()) {
             received.extend(envelope.messages);
             if let Some(part) = &envelope.part {
@@ -338,7 +341,7 @@ mod tests {
             }
         }
         received.sort_by_key(Bytes::len);
-        let mut sent: Vec<Bytes> = sent.into_iter().map(Outgoing::into_bytes).collect();
+        let mut sent: Vec<Bytes> = sent.into_iter().map(EncodedMessage::into_bytes).collect();
         sent.sort_by_key(Bytes::len);
         assert_eq!(received, sent);
     }
@@ -350,7 +353,7 @@ mod tests {
             total,
             data: Bytes::from(vec![0; len]),
         };
-        let mut assembly = Assembly::default();
+        let mut assembly = Reassembler::default();
         assert!(assembly.take(&part(5, 10, 5)).is_err());
         assert!(assembly.take(&part(0, 10, 4)).unwrap().is_none());
         assert!(assembly.take(&part(5, 10, 5)).is_err());

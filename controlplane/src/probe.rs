@@ -1,10 +1,10 @@
 //! Probes nodes that fell silent: a refused connection is better evidence than silence.
 
-use crate::machine::Handle;
-use crate::member::Input;
+use crate::machine::MemberHandle;
+use crate::member::MemberInput;
 use ashlar_controlplane_core::observe::ProbeResult;
 use ashlar_env::task::spawn_named;
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
 use ashlar_types::NodeId;
 use ashlar_types::message::data::Network;
 use std::io::ErrorKind;
@@ -26,7 +26,11 @@ pub(crate) struct Probe {
 }
 
 /// Carries out probes until the queue ends.
-pub(crate) async fn run(mut probes: mpsc::Receiver<Probe>, reach: Arc<dyn Reach>, member: Handle) {
+pub(crate) async fn run(
+    mut probes: mpsc::Receiver<Probe>,
+    reach: Arc<dyn Connector>,
+    member: MemberHandle,
+) {
     let slots = Arc::new(Semaphore::new(PROBES_MAX));
     while let Some(probe) = probes.recv().await {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -34,14 +38,14 @@ pub(crate) async fn run(mut probes: mpsc::Receiver<Probe>, reach: Arc<dyn Reach>
         let task = spawn_named("probe", async move {
             let result = connect(wires.as_ref(), &probe.address).await;
             let Probe { node, network, .. } = probe;
-            member.input(Input::Probed { node, network, result });
+            member.input(MemberInput::Probed { node, network, result });
             drop(slot);
         });
         drop(task);
     }
 }
 
-async fn connect(reach: &dyn Reach, address: &str) -> ProbeResult {
+async fn connect(reach: &dyn Connector, address: &str) -> ProbeResult {
     match tokio::time::timeout(PROBE_WITHIN, reach.knock(address)).await {
         Ok(Ok(())) => ProbeResult::Connected,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ProbeResult::Refused,

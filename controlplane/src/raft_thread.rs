@@ -3,12 +3,12 @@
 //! It shares the driver with the member (`member/raft.rs`) and does nothing else, so that no work of the member
 //! delays a heartbeat or a vote. While it waits for the disk, another one stands in (`keep_alive.rs`).
 
-use crate::member::{Members, RaftInput, Served, SharedRaft, TICK_MILLIS};
+use crate::member::{MemberAddresses, RaftInput, RaftOutput, SharedRaft, TICK_MILLIS};
 use crate::peers::PEER_QUEUE;
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
-use ashlar_zone_raft::Outgoing;
+use ashlar_zone_raft::EncodedMessage;
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,7 +22,7 @@ const INPUTS_MAX: usize = 1_024;
 const BATCH_MAX: usize = 64;
 
 /// By member: its address, and the queue to it.
-type Queues = BTreeMap<u64, (String, mpsc::Sender<Outgoing>)>;
+type Queues = BTreeMap<u64, (String, mpsc::Sender<EncodedMessage>)>;
 
 /// The queues to the other members.
 #[derive(Clone, Debug, Default)]
@@ -35,7 +35,7 @@ impl PeerQueues {
     }
 
     /// Sends to a member. Dropped if its queue is full: Raft sends again.
-    pub(crate) fn send(&self, to: u64, message: Outgoing) {
+    pub(crate) fn send(&self, to: u64, message: EncodedMessage) {
         if let Some((_, queue)) = self.queues().get(&to) {
             queue.try_send(message).ok();
         }
@@ -45,8 +45,8 @@ impl PeerQueues {
     pub(crate) fn follow(
         &self,
         me: u64,
-        members: &Members,
-        dial: impl Fn(u64, &str, mpsc::Receiver<Outgoing>) -> bool,
+        members: &MemberAddresses,
+        dial: impl Fn(u64, &str, mpsc::Receiver<EncodedMessage>) -> bool,
     ) {
         let mut queues = self.queues();
         queues.retain(|peer, (address, _)| members.addresses.get(peer) == Some(address));
@@ -119,9 +119,9 @@ fn run(raft: &SharedRaft, inbox: &Receiver<RaftInput>, wake: impl Fn()) {
             next_tick = now + tick;
         }
         match raft.serve(inputs.drain(..), is_due) {
-            Served::Quiet => {}
-            Served::News => wake(),
-            Served::Stop => return,
+            RaftOutput::Quiet => {}
+            RaftOutput::News => wake(),
+            RaftOutput::Stop => return,
         }
     }
 }

@@ -8,51 +8,51 @@
 //! | file | does |
 //! |---|---|
 //! | `route.rs` | which zone a call belongs to |
-//! | `way.rs` | calls to one other zone: bulkheads, members, retries, probes |
+//! | `remote_zone.rs` | calls to one other zone: bulkheads, members, retries, probes |
 //! | `gate.rs` | a bulkhead with its waiting calls |
-//! | `asking.rs` | a call to several zones, step by step |
+//! | `fan_out.rs` | a call to several zones, step by step |
 //! | `names.rs` | finds a volume by its name |
 //! | `lists.rs` | lists of all zones, merged |
 
-use crate::calls::Calls;
-use crate::conventions::{self, Mask};
+use crate::calls::LocalCalls;
+use crate::conventions::{self, ReadMask};
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::machine::Handle;
+use crate::machine::MemberHandle;
 use crate::methods::{Reply, Request};
-use crate::server::RunError;
-use crate::watch::{self, Watch, WatchMessage};
-use ashlar_controlplane_core::way::EACH_ZONE_WITHIN;
+use crate::server::ServerError;
+use crate::watch::{self, WatchMessage, WatchRequest};
+use ashlar_controlplane_core::remote_calls::EACH_ZONE_WITHIN;
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::ZoneId;
 use futures::future::join_all;
+use remote_zone::ZoneRoute;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
-use way::ZoneRoute;
 
-mod asking;
+mod fan_out;
 mod gate;
 mod lists;
 mod names;
+mod remote_zone;
 mod route;
-mod way;
 
-pub use asking::{Asking, GatewayStep, Part};
+pub use fan_out::{FanOut, GatewayStep, ZoneCall};
+pub use remote_zone::is_silence;
 pub use route::{CallRoute, RouteError, route};
-pub use way::is_silence;
 
 /// Serves clients, whichever zone their calls are for.
 #[derive(Clone, Debug)]
 pub(crate) struct Gateway {
     zone: ZoneId,
-    own: Calls,
+    own: LocalCalls,
     others: Arc<BTreeMap<ZoneId, ZoneRoute>>,
     stop: CancellationToken,
 }
@@ -65,21 +65,21 @@ impl Gateway {
     /// An address of another zone is malformed.
     pub(crate) fn new(
         zone: ZoneId,
-        member: Handle,
+        member: MemberHandle,
         zones: &BTreeMap<ZoneId, Vec<String>>,
-        reach: &Arc<dyn Reach>,
+        reach: &Arc<dyn Connector>,
         stop: &CancellationToken,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self, ServerError> {
         let others = zones
             .iter()
             .filter(|(other, _)| **other != zone)
             .map(|(other, members)| {
                 Ok((*other, ZoneRoute::new(*other, members, reach.as_ref(), stop)?))
             })
-            .collect::<Result<_, RunError>>()?;
+            .collect::<Result<_, ServerError>>()?;
         Ok(Self {
             zone,
-            own: Calls::new(member, Arc::clone(reach)),
+            own: LocalCalls::new(member, Arc::clone(reach)),
             others: Arc::new(others),
             stop: stop.clone(),
         })
@@ -91,7 +91,7 @@ impl Gateway {
         metadata: &MetadataMap,
         mut request: Request,
     ) -> Result<Reply, Status> {
-        let mask = Mask::take(&mut request)?;
+        let mask = ReadMask::take(&mut request)?;
         let mut reply = self.answer_whole(metadata, request).await?;
         mask.apply(&mut reply);
         Ok(reply)
@@ -117,14 +117,14 @@ impl Gateway {
             CallRoute::Here => self.own.answer(request, until, hop == Some(Hop::Leader)).await,
             CallRoute::Zone(zone) => self.ask_zone(zone, request, until).await,
             CallRoute::Named(name) => {
-                self.go(Asking::by_name(name, request, self.all()), until).await
+                self.go(FanOut::by_name(name, request, self.all()), until).await
             }
-            CallRoute::Everywhere => self.go(Asking::of_all(request, self.all()), until).await,
+            CallRoute::Everywhere => self.go(FanOut::of_all(request, self.all()), until).await,
         }
     }
 
     /// Opens a watch in the zone that the request names.
-    pub(crate) async fn watch<W: Watch>(
+    pub(crate) async fn watch<W: WatchRequest>(
         &self,
         metadata: &MetadataMap,
         watch: W,
@@ -146,7 +146,7 @@ impl Gateway {
     }
 
     /// Carries out a call to several zones, step by step.
-    async fn go(&self, mut asking: Asking, until: Instant) -> Result<Reply, Status> {
+    async fn go(&self, mut asking: FanOut, until: Instant) -> Result<Reply, Status> {
         let mut step = asking.begin();
         loop {
             let parts = match step {
@@ -210,7 +210,7 @@ impl Gateway {
 
     /// Calls several zones at once, each with a request of its own, and waits a bounded time for
     /// each.
-    async fn ask_zones(&self, requests: Vec<(ZoneId, Request)>, until: Instant) -> Vec<Part> {
+    async fn ask_zones(&self, requests: Vec<(ZoneId, Request)>, until: Instant) -> Vec<ZoneCall> {
         let now = Instant::now();
         let left = until.saturating_duration_since(now);
         let until = now + EACH_ZONE_WITHIN.min(left.mul_f32(0.75));

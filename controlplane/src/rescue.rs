@@ -1,9 +1,9 @@
 //! `ashlar controlplane rescue`: opens the folder of the surviving member, checks that no other
 //! member runs, and lets the zone go on with this one alone (`member/rescue.rs`).
 
-use crate::config::Config;
-use crate::member::{self, RescueError, RescueRequest, Rescued};
-use crate::server::{RunError, open_disks};
+use crate::config::MemberSettings;
+use crate::member::{self, RescueError, RescueRequest, RescueResult};
+use crate::server::{ServerError, open_disks};
 use ashlar_env::listener;
 use std::collections::BTreeMap;
 use std::io;
@@ -22,14 +22,14 @@ const ASK_EVERY: Duration = Duration::from_millis(50);
 /// # Errors
 /// The member runs, a lost one answers, or another [`RescueError`].
 pub fn rescue(
-    config: &Config,
+    config: &MemberSettings,
     request: &RescueRequest,
     dry_run: bool,
-) -> Result<Rescued, RunError> {
+) -> Result<RescueResult, ServerError> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(RunError::Thread)?;
+        .map_err(ServerError::Thread)?;
     let checked = config.checked()?;
     let listen = checked.listen;
     let bound = runtime.block_on(listener::listen(listen));

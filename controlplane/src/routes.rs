@@ -11,8 +11,8 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
 
-type Answer = BoxFuture<http::Response<Body>, Infallible>;
-type Route = Arc<dyn Fn(http::Request<Body>) -> Answer + Send + Sync>;
+type RouteFuture = BoxFuture<http::Response<Body>, Infallible>;
+type Route = Arc<dyn Fn(http::Request<Body>) -> RouteFuture + Send + Sync>;
 
 /// The services by name.
 #[derive(Clone, Default)]
@@ -29,7 +29,7 @@ impl Routes {
                 http::Request<Body>,
                 Response = http::Response<Body>,
                 Error = Infallible,
-                Future = Answer,
+                Future = RouteFuture,
             >,
     {
         // Services of tonic are always ready: they have no state of their own to wait for.
@@ -42,13 +42,13 @@ impl Routes {
 impl Service<http::Request<Body>> for Routes {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = RouteFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Answer {
+    fn call(&mut self, request: http::Request<Body>) -> RouteFuture {
         let name = request.uri().path().split('/').nth(1).unwrap_or_default();
         match self.routes.get(name) {
             Some(route) => {

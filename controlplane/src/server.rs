@@ -3,21 +3,21 @@
 //! Order of the stop: no new connections; streams of nodes and peers end with an error; calls under
 //! way are answered; the thread makes its state durable.
 
-use crate::config::{CheckedConfig, Config, ConfigError};
+use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
 use crate::join;
-use crate::machine::{self, Dial, Drive, Handle, Leadership, OutputChannels};
+use crate::machine::{self, Dial, Drive, Leadership, MemberHandle, OutputChannels};
 use crate::member::{Member, MemberDisks, MemberError, RescueError};
 use crate::nodes::NodeReceiver;
-use crate::peers::{self, Pair, RaftReceiver};
+use crate::peers::{self, MemberPair, RaftReceiver};
 use crate::probe;
 use crate::region::Gateway;
 use crate::routes::Routes;
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::{DiskError, RealDisk};
 use ashlar_env::listener;
 use ashlar_env::meta::{MetaError, SledOptions, SledStore, SledTuning};
+use ashlar_env::rng::SeededRng;
 use ashlar_env::task::spawn_named;
-use ashlar_proto::reach::{Reach, Tcp};
+use ashlar_proto::connector::{Connector, TcpConnector};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::cluster_service_server::{self, ClusterServiceServer};
 use ashlar_proto::v1::node_service_server::{self, NodeServiceServer};
@@ -63,10 +63,10 @@ const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a member did not start, or stopped.
 #[derive(Debug, Error)]
-pub enum RunError {
+pub enum ServerError {
     /// The configuration.
     #[error("configuration: {0}")]
-    Config(#[from] ConfigError),
+    Config(#[from] MemberConfigError),
     /// A folder cannot be used.
     #[error("data folder: {0}")]
     Disk(#[from] DiskError),
@@ -115,7 +115,7 @@ pub enum RunError {
 #[derive(Clone, Debug)]
 pub struct MemberEnvironment {
     /// Other members, other zones and nodes are reached over it.
-    pub reach: Arc<dyn Reach>,
+    pub reach: Arc<dyn Connector>,
     /// What runs the member itself.
     pub drive: Drive,
     /// Members of each zone of the region, `ip:port`; empty: there is one.
@@ -125,13 +125,13 @@ pub struct MemberEnvironment {
 /// Runs a member until the process gets SIGTERM or SIGINT.
 ///
 /// # Errors
-/// See [`RunError`].
-pub fn run_blocking(config: Config) -> Result<(), RunError> {
+/// See [`ServerError`].
+pub fn run_blocking(config: MemberSettings) -> Result<(), ServerError> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .enable_all()
         .build()
-        .map_err(RunError::Thread)?;
+        .map_err(ServerError::Thread)?;
     runtime.block_on(async {
         let shutdown = CancellationToken::new();
         let told = shutdown.clone();
@@ -159,11 +159,11 @@ pub fn run_blocking(config: Config) -> Result<(), RunError> {
 ///
 /// # Errors
 /// Why it did not start, or had to stop.
-pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunError> {
+pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<(), ServerError> {
     let mut checked = config.checked()?;
     let address = checked.listen;
     let listener =
-        listener::listen(address).await.map_err(|cause| RunError::Listen { address, cause })?;
+        listener::listen(address).await.map_err(|cause| ServerError::Listen { address, cause })?;
     if !checked.join.is_empty() {
         checked.member.raft.start = tokio::select! {
             start = join::first_start(&checked) => start?,
@@ -179,8 +179,11 @@ pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunE
     };
     join::started(&checked)?;
     tracing::info!(listen = %address, "opened the member's storage");
-    let ground =
-        MemberEnvironment { reach: Arc::new(Tcp), drive: Drive::Thread, zones: checked.zones };
+    let ground = MemberEnvironment {
+        reach: Arc::new(TcpConnector),
+        drive: Drive::Thread,
+        zones: checked.zones,
+    };
     serve(member, ground, accepted(listener), shutdown).await
 }
 
@@ -207,7 +210,7 @@ pub async fn serve<C>(
     ground: MemberEnvironment,
     incoming: impl Stream<Item = io::Result<C>> + Send + 'static,
     shutdown: CancellationToken,
-) -> Result<(), RunError>
+) -> Result<(), ServerError>
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
@@ -216,7 +219,8 @@ where
     let (probes, to_probe) = mpsc::channel(PROBE_QUEUE);
     let (dials, to_dial) = mpsc::channel(DIAL_QUEUE);
     let ways = OutputChannels { me, dials, probes };
-    let (handle, ended) = machine::start(member, ways, ground.drive).map_err(RunError::Thread)?;
+    let (handle, ended) =
+        machine::start(member, ways, ground.drive).map_err(ServerError::Thread)?;
     let reach = Arc::clone(&ground.reach);
     drop(spawn_named("raft-peers", dial_peers((zone, me), to_dial, reach, handle.clone())));
     let reach = Arc::clone(&ground.reach);
@@ -243,21 +247,21 @@ where
         tracing::warn!("closing connections that did not end in time");
     }
     tracing::info!(%zone, member = me, "member stopped");
-    result.map_err(|_| RunError::Thread(io::Error::other("it vanished")))?.map_err(Into::into)
+    result.map_err(|_| ServerError::Thread(io::Error::other("it vanished")))?.map_err(Into::into)
 }
 
-fn open(checked: &CheckedConfig) -> Result<Member, RunError> {
-    let dice = || Box::new(SeededDice::system());
-    Ok(Member::open(checked.member.clone(), open_disks(checked)?, dice(), dice())?)
+fn open(checked: &CheckedConfig) -> Result<Member, ServerError> {
+    let rng = || Box::new(SeededRng::system());
+    Ok(Member::open(checked.member.clone(), open_disks(checked)?, rng(), rng())?)
 }
 
 /// Opens the disks of a member. Fails while its process runs.
-pub(crate) fn open_disks(checked: &CheckedConfig) -> Result<MemberDisks, RunError> {
+pub(crate) fn open_disks(checked: &CheckedConfig) -> Result<MemberDisks, ServerError> {
     let folder = |name: &str| {
         let folder = checked.data_dir.join(name);
         std::fs::create_dir_all(&folder)
-            .map_err(|cause| RunError::Folder { folder: folder.display().to_string(), cause })?;
-        Ok::<_, RunError>(folder)
+            .map_err(|cause| ServerError::Folder { folder: folder.display().to_string(), cause })?;
+        Ok::<_, ServerError>(folder)
     };
     let log = RealDisk::open(&folder("log")?)?;
     let snapshots = RealDisk::open(&folder("snapshots")?)?;
@@ -271,8 +275,8 @@ pub(crate) fn open_disks(checked: &CheckedConfig) -> Result<MemberDisks, RunErro
 async fn dial_peers(
     (zone, me): (ZoneId, u64),
     mut dials: mpsc::Receiver<Dial>,
-    reach: Arc<dyn Reach>,
-    member: Handle,
+    reach: Arc<dyn Connector>,
+    member: MemberHandle,
 ) {
     while let Some(Dial { peer, address, messages }) = dials.recv().await {
         let Ok(endpoint) = endpoint(&address) else {
@@ -281,15 +285,15 @@ async fn dial_peers(
             continue;
         };
         let own = member.members().addresses.get(&me).cloned().unwrap_or_default();
-        let pair = Pair { zone, me, peer, address: own };
+        let pair = MemberPair { zone, me, peer, address: own };
         let way = (Arc::clone(&reach), endpoint);
-        let task = peers::send(pair, way, messages, member.clone(), SeededDice::system());
+        let task = peers::send(pair, way, messages, member.clone(), SeededRng::system());
         drop(spawn_named("raft-peer", task));
     }
 }
 
 /// The endpoint of a member's services.
-pub(crate) fn endpoint(address: &str) -> Result<Endpoint, RunError> {
+pub(crate) fn endpoint(address: &str) -> Result<Endpoint, ServerError> {
     Ok(Endpoint::from_shared(format!("http://{address}"))?
         .connect_timeout(Duration::from_millis(500))
         .tcp_nodelay(true)
@@ -302,10 +306,10 @@ pub(crate) fn endpoint(address: &str) -> Result<Endpoint, RunError> {
 fn services<C, I>(
     (zone, me): (ZoneId, u64),
     ground: &MemberEnvironment,
-    handle: &Handle,
+    handle: &MemberHandle,
     stop: &CancellationToken,
     incoming: I,
-) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + use<C, I>, RunError>
+) -> Result<impl Future<Output = Result<(), tonic::transport::Error>> + use<C, I>, ServerError>
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
     I: Stream<Item = io::Result<C>> + Send + 'static,

@@ -8,8 +8,8 @@
 
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::machine::Handle;
-use crate::member::{Input, PublishedZone, Revisioned};
+use crate::machine::MemberHandle;
+use crate::member::{MemberInput, PublishedZone, Revisioned};
 use ashlar_env::task::spawn_named;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -55,7 +55,7 @@ pub(crate) struct WatchPosition {
 
 /// The request message of a watch.
 #[tonic::async_trait]
-pub(crate) trait Watch: Clone + Send + Sync + 'static {
+pub(crate) trait WatchRequest: Clone + Send + Sync + 'static {
     /// The response message.
     type WatchMessage: Send + 'static;
 
@@ -101,7 +101,7 @@ fn changed<'a, T: Clone + 'a>(
 }
 
 #[tonic::async_trait]
-impl Watch for v1::WatchVolumesRequest {
+impl WatchRequest for v1::WatchVolumesRequest {
     type WatchMessage = v1::WatchVolumesResponse;
 
     fn zone(&self) -> &str {
@@ -153,7 +153,7 @@ impl Watch for v1::WatchVolumesRequest {
 }
 
 #[tonic::async_trait]
-impl Watch for v1::WatchNodesRequest {
+impl WatchRequest for v1::WatchNodesRequest {
     type WatchMessage = v1::WatchNodesResponse;
 
     fn zone(&self) -> &str {
@@ -196,7 +196,7 @@ impl Watch for v1::WatchNodesRequest {
 }
 
 #[tonic::async_trait]
-impl Watch for v1::WatchEventsRequest {
+impl WatchRequest for v1::WatchEventsRequest {
     type WatchMessage = v1::WatchEventsResponse;
 
     fn zone(&self) -> &str {
@@ -259,9 +259,9 @@ pub(crate) fn until_stopped<T: Send + 'static>(
 }
 
 /// Serves a watch from this member, which is the leader.
-pub(crate) fn serve<W: Watch>(
+pub(crate) fn serve<W: WatchRequest>(
     watch: W,
-    member: &Handle,
+    member: &MemberHandle,
     watchers: &Arc<Semaphore>,
 ) -> Result<WatchMessage<W::WatchMessage>, Status> {
     let Ok(place) = Arc::clone(watchers).try_acquire_owned() else {
@@ -306,9 +306,9 @@ impl<T> Buffer<T> {
 
 /// Sends changes to a watcher until it leaves or is too slow, or this member is no longer the
 /// leader.
-async fn follow<W: Watch>(
+async fn follow<W: WatchRequest>(
     watch: &W,
-    member: &Handle,
+    member: &MemberHandle,
     buffer: &Buffer<W::WatchMessage>,
 ) -> Result<Infallible, WatchEnd> {
     let mut published_zones = member.published_zones();
@@ -316,7 +316,7 @@ async fn follow<W: Watch>(
     let (mut told, mut heard, mut renewed): (Option<WatchPosition>, _, _) = (None, began, None);
     loop {
         if renewed.is_none_or(|at: Instant| at.elapsed() >= BOOKMARK_EVERY) {
-            renewed = member.input(Input::Watched).then(Instant::now);
+            renewed = member.input(MemberInput::Watched).then(Instant::now);
         }
         let published = published_zones.borrow_and_update().clone();
         if published.is_none() && !member.leadership().borrow().serving {

@@ -18,7 +18,7 @@ mod seam {
     pub(crate) use std::sync::PoisonError;
 }
 
-use ashlar_controlplane_core::bulkhead::{Limits, Outcome};
+use ashlar_controlplane_core::bulkhead::{BulkheadLimits, CallOutcome};
 use ashlar_types::backoff::BackoffPolicy;
 use gate::{ZoneGate, now};
 use notice::Notice;
@@ -34,7 +34,7 @@ const RUNNING_MAX: usize = 2;
 fn gate() -> ZoneGate {
     // No time passes: no deadline, no breaker.
     let long = Duration::from_secs(3_600);
-    ZoneGate::new(Limits {
+    ZoneGate::new(BulkheadLimits {
         running_max: RUNNING_MAX,
         waiting_max: 3,
         failures_to_open: 3,
@@ -64,7 +64,7 @@ fn every_place_comes_back() {
                 assert!(before < RUNNING_MAX, "{} run", before + 1);
                 shuttle::thread::yield_now();
                 running.fetch_sub(1, Ordering::SeqCst);
-                if nth % 2 == 0 { pass.end(Outcome::Answered) } else { drop(pass) }
+                if nth % 2 == 0 { pass.end(CallOutcome::Answered) } else { drop(pass) }
             })
         })
         .collect();

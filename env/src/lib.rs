@@ -1,17 +1,17 @@
 //! Everything outside the process: time, random numbers, disks, the metadata store, tasks.
 //!
 //! Cores do no I/O at all; shells do it only through this crate, so that tests and the simulator
-//! can replace it with faulty implementations. Contains [`clock::Clock`], [`dice::Dice`],
+//! can replace it with faulty implementations. Contains [`clock::Clock`], [`rng::Rng`],
 //! [`disk::Disk`] with batch I/O, [`meta::MetaStore`], [`task::spawn_named`], [`span::parse_span`],
 //! [`syscall::uninterrupted`], [`listener::listen`], [`tcp::sent_packets`] and [`text::read`]; no protocols, and no data
 //! formats beyond keys and values.
 
 pub mod address;
 pub mod clock;
-pub mod dice;
 pub mod disk;
 pub mod listener;
 pub mod meta;
+pub mod rng;
 pub mod span;
 pub mod syscall;
 pub mod task;

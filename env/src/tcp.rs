@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UnixStream};
 const READ_BYTES_MIN: usize = 4096;
 
 /// A connection that [`read_ready`] reads from.
-pub trait Connection: AsFd {
+pub trait ReadableStream: AsFd {
     /// Makes a call that reads, if anything may have arrived. From `WouldBlock` on nothing has, until
     /// the kernel reports more.
     ///
@@ -23,13 +23,13 @@ pub trait Connection: AsFd {
     fn when_readable<R>(&self, read: impl FnOnce() -> io::Result<R>) -> io::Result<R>;
 }
 
-impl Connection for TcpStream {
+impl ReadableStream for TcpStream {
     fn when_readable<R>(&self, read: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
         self.try_io(Interest::READABLE, read)
     }
 }
 
-impl Connection for UnixStream {
+impl ReadableStream for UnixStream {
     fn when_readable<R>(&self, read: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
         self.try_io(Interest::READABLE, read)
     }
@@ -42,7 +42,7 @@ impl Connection for UnixStream {
 /// # Errors
 /// `WouldBlock` if nothing has arrived, or that of the host.
 #[allow(unsafe_code, reason = "nothing safe reads into free space and tells how much there was")]
-pub fn read_ready(from: &impl Connection, input: &mut BytesMut) -> io::Result<usize> {
+pub fn read_ready(from: &impl ReadableStream, input: &mut BytesMut) -> io::Result<usize> {
     if input.len() == input.capacity() {
         input.reserve(READ_BYTES_MIN);
     }
@@ -60,14 +60,17 @@ pub fn read_ready(from: &impl Connection, input: &mut BytesMut) -> io::Result<us
 ///
 /// # Errors
 /// As for [`read_ready`].
-pub fn read_ready_into(from: &impl Connection, places: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
+pub fn read_ready_into(
+    from: &impl ReadableStream,
+    places: &mut [IoSliceMut<'_>],
+) -> io::Result<usize> {
     let size = places.iter().map(|place| place.len()).sum();
     read_until_short(from, || Ok(((&*SockRef::from(from)).read_vectored(places)?, size)))
 }
 
 /// Makes one read, which returns how many bytes it got, and for how many it had room. Fewer are all that have arrived.
 fn read_until_short(
-    from: &impl Connection,
+    from: &impl ReadableStream,
     read: impl FnOnce() -> io::Result<(usize, usize)>,
 ) -> io::Result<usize> {
     let mut last = None;

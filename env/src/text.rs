@@ -19,17 +19,17 @@ pub fn read(path: &Path) -> Result<String> {
 /// With line ends and blanks that TOML has, in place of a lone CR and of the no-break spaces of web pages.
 fn plain(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let mut place = Place::Outside;
+    let mut place = TomlContext::Outside;
     let letters = text.chars().map(|letter| {
         place = place.after(letter);
-        if letter == '\u{a0}' && place == Place::Outside { ' ' } else { letter }
+        if letter == '\u{a0}' && place == TomlContext::Outside { ' ' } else { letter }
     });
     letters.collect()
 }
 
 /// Where in a line of TOML a character is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum TomlContext {
     Outside,
     /// In a string that this quote ends.
     Quoted(char),
@@ -38,7 +38,7 @@ enum Place {
     Comment,
 }
 
-impl Place {
+impl TomlContext {
     /// Three quotes begin a string as one does, and a string goes on in the next line.
     fn after(self, letter: char) -> Self {
         match (self, letter) {
@@ -66,11 +66,11 @@ fn decode(bytes: &[u8]) -> Result<String> {
 }
 
 fn from_utf8(bytes: &[u8]) -> Result<String> {
-    let (mut text, mut place) = (String::new(), Place::Outside);
+    let (mut text, mut place) = (String::new(), TomlContext::Outside);
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
-        place = chunk.valid().chars().fold(place, Place::after);
-        if !chunk.invalid().is_empty() && place != Place::Comment {
+        place = chunk.valid().chars().fold(place, TomlContext::after);
+        if !chunk.invalid().is_empty() && place != TomlContext::Comment {
             let line = text.matches('\n').count() + 1;
             let why =
                 format!("line {line} has characters that are not UTF-8; save the file as UTF-8");

@@ -96,7 +96,7 @@ pub(crate) struct RecordHead {
 
 /// A segment's header block.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Header {
+pub(crate) struct SegmentHeader {
     pub(crate) number: u64,
     pub(crate) size: u64,
     pub(crate) previous_end: u64,
@@ -170,7 +170,7 @@ pub(crate) fn read_record(from: &[u8]) -> Option<(RecordHead, &[u8], u32)> {
 }
 
 /// Builds a header block; returns it with its CRC.
-pub(crate) fn write_header(header: &Header) -> (AlignedBuf, u32) {
+pub(crate) fn write_header(header: &SegmentHeader) -> (AlignedBuf, u32) {
     let mut block = AlignedBuf::zeroed(HEADER_LEN);
     let state = header.base.state.as_deref();
     let state_len = state.map_or(NO_STATE, |state| small(as_u64(state.len())));
@@ -190,7 +190,7 @@ pub(crate) fn write_header(header: &Header) -> (AlignedBuf, u32) {
 }
 
 /// Reads the header block of segment `number`; returns it with its CRC.
-pub(crate) fn read_header(number: u64, block: &[u8]) -> Result<(Header, u32), LogError> {
+pub(crate) fn read_header(number: u64, block: &[u8]) -> Result<(SegmentHeader, u32), LogError> {
     let damaged = |why| LogError::Damaged { segment: number, offset: 0, why };
     let short = || damaged("the header is cut off");
     if block.first_chunk() != Some(&SEGMENT_MAGIC) {
@@ -219,7 +219,7 @@ pub(crate) fn read_header(number: u64, block: &[u8]) -> Result<(Header, u32), Lo
         let end = STATE_AT.saturating_add(as_usize(u64::from(state_len)));
         Some(block.get(STATE_AT..end).ok_or_else(short)?.to_vec())
     };
-    let header = Header {
+    let header = SegmentHeader {
         number,
         size: get_u64(block, 56).ok_or_else(short)?,
         previous_end: get_u64(block, 24).ok_or_else(short)?,
@@ -264,7 +264,8 @@ mod tests {
     #[test]
     fn a_header_reads_back_a_newer_one_is_refused_by_name() {
         let base = Base { first: 4, next: 6, state: Some(b"s".to_vec()) };
-        let header = Header { number: 2, size: 1 << 20, previous_end: 4096, previous_crc: 5, base };
+        let header =
+            SegmentHeader { number: 2, size: 1 << 20, previous_end: 4096, previous_crc: 5, base };
         let (block, crc) = write_header(&header);
         assert_eq!(read_header(2, &block), Ok((header, crc)));
         assert!(matches!(read_header(3, &block), Err(LogError::Damaged { .. })));

@@ -116,7 +116,7 @@ pub enum LogError {
 
 /// What [`Log::open`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveredLog {
     /// There was no log: this one is new.
     pub new: bool,
     /// A never-synced tail was cut off.
@@ -184,7 +184,10 @@ impl Log {
     ///
     /// # Errors
     /// `Damaged`, `NewerVersion`, `BadOptions`, `Disk`.
-    pub fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Self, Recovered), LogError> {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        options: LogOptions,
+    ) -> Result<(Self, RecoveredLog), LogError> {
         recover::open(disk, options)
     }
 

@@ -7,17 +7,20 @@ use std::sync::Arc;
 
 use ashlar_env::disk::{AlignedBuf, Disk, DiskFile, IO_ALIGN, OpenHow};
 
-use crate::format::{self, HEADER_LEN, Header, RECORD_HEAD, RecordHead, RecordKind};
+use crate::format::{self, HEADER_LEN, RECORD_HEAD, RecordHead, RecordKind, SegmentHeader};
 use crate::segment::{Segment, Segments, segment_name, segment_number};
-use crate::{Base, Log, LogError, LogOptions, RecordPosition, Recovered, as_u64, as_usize};
+use crate::{Base, Log, LogError, LogOptions, RecordPosition, RecoveredLog, as_u64, as_usize};
 
 /// See [`Log::open`].
-pub(crate) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), LogError> {
+pub(crate) fn open(
+    disk: Arc<dyn Disk>,
+    options: LogOptions,
+) -> Result<(Log, RecoveredLog), LogError> {
     Segments::check(&options)?;
     let mut numbers: Vec<u64> = disk.list()?.iter().filter_map(|n| segment_number(n)).collect();
     numbers.sort_unstable();
     let Some(newest) = numbers.last().copied() else { return create(disk, options) };
-    let mut replay = Replay::default();
+    let mut replay = LogReplay::default();
     let mut open = VecDeque::new();
     let mut torn = false;
     for number in numbers {
@@ -49,7 +52,7 @@ pub(crate) fn open(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Rec
         sealed: false,
         buffer: AlignedBuf::zeroed(IO_ALIGN),
     };
-    Ok((log, Recovered { new: false, torn }))
+    Ok((log, RecoveredLog { new: false, torn }))
 }
 
 /// The whole content of a segment's file.
@@ -63,7 +66,7 @@ fn read_whole(segment: u64, file: &dyn DiskFile) -> Result<AlignedBuf, LogError>
     Ok(content)
 }
 
-fn create(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), LogError> {
+fn create(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, RecoveredLog), LogError> {
     let base = Base { first: 1, next: 1, state: None };
     let (segments, chain) = Segments::create(disk, options, &base)?;
     let log = Log {
@@ -79,12 +82,12 @@ fn create(disk: Arc<dyn Disk>, options: LogOptions) -> Result<(Log, Recovered), 
         sealed: false,
         buffer: AlignedBuf::zeroed(IO_ALIGN),
     };
-    Ok((log, Recovered { new: true, torn: false }))
+    Ok((log, RecoveredLog { new: true, torn: false }))
 }
 
 /// What has been read so far.
 #[derive(Debug, Default)]
-struct Replay {
+struct LogReplay {
     started: bool,
     number: u64,
     places: VecDeque<RecordPosition>,
@@ -94,9 +97,9 @@ struct Replay {
     end: u64,
 }
 
-impl Replay {
+impl LogReplay {
     /// Starts a segment: it must follow the one before it.
-    fn enter(&mut self, header: &Header, crc: u32) -> Result<(), LogError> {
+    fn enter(&mut self, header: &SegmentHeader, crc: u32) -> Result<(), LogError> {
         let damaged = |segment, offset, why| Err(LogError::Damaged { segment, offset, why });
         if self.started {
             if header.number != self.number + 1 {

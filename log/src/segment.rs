@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use ashlar_env::disk::{Disk, DiskError, DiskFile, OpenHow, write_zeros};
 
-use crate::format::{self, HEADER_LEN, Header};
+use crate::format::{self, HEADER_LEN, SegmentHeader};
 use crate::{Base, LogError, LogOptions, as_u64};
 
 /// One open segment.
@@ -147,7 +147,7 @@ fn new_segment(
     let file = disk.open(&spare, OpenHow::EXISTING.direct())?;
     fill_up(&*file, options.segment_bytes)?;
     let (base, size) = (base.clone(), options.segment_bytes);
-    let header = Header { number, size, previous_end, previous_crc, base };
+    let header = SegmentHeader { number, size, previous_end, previous_crc, base };
     let (block, crc) = format::write_header(&header);
     file.write_at(&block, 0)?;
     file.sync_data()?;

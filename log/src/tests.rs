@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::OpenHow;
 use ashlar_env::disk::mem::{FaultOn, MemDisk};
+use ashlar_env::rng::SeededRng;
 use proptest::prelude::*;
 
 use super::*;
 
 const SMALL: LogOptions = LogOptions { segment_bytes: 16 << 10, spare_segments: 1 };
 
-fn open(disk: &MemDisk) -> Result<(Log, Recovered), LogError> {
+fn open(disk: &MemDisk) -> Result<(Log, RecoveredLog), LogError> {
     Log::open(Arc::new(disk.clone()), SMALL)
 }
 
@@ -126,7 +126,7 @@ fn run(ops: &[Op], stop: u64, seed: u64, disk: &MemDisk) -> Result<bool, TestCas
             Op::Reopen => log.sync().and_then(|()| {
                 allowed = vec![model.clone()];
                 open(disk).map(|(again, recovered)| {
-                    assert_eq!(recovered, Recovered { new: false, torn: false });
+                    assert_eq!(recovered, RecoveredLog { new: false, torn: false });
                     log = again;
                 })
             }),
@@ -140,7 +140,7 @@ fn run(ops: &[Op], stop: u64, seed: u64, disk: &MemDisk) -> Result<bool, TestCas
         prop_assert_eq!(&Model::of(&log), &model);
     }
     let stopped = disk.is_powered_off();
-    disk.crash(&mut SeededDice::new(seed));
+    disk.crash(&mut SeededRng::new(seed));
     let (mut log, recovered) = open(disk).map_err(|e| TestCaseError::fail(format!("{e:?}")))?;
     prop_assert!(!recovered.new);
     let mut found = Model::of(&log);
@@ -148,7 +148,7 @@ fn run(ops: &[Op], stop: u64, seed: u64, disk: &MemDisk) -> Result<bool, TestCas
     // It goes on as if nothing had happened, through another crash.
     apply(&mut log, &mut found, &Op::Append(vec![5000, 3, 700]), 0xee).unwrap();
     log.sync().unwrap();
-    disk.crash(&mut SeededDice::new(seed ^ 1));
+    disk.crash(&mut SeededRng::new(seed ^ 1));
     let (log, _) = open(disk).map_err(|e| TestCaseError::fail(format!("{e:?}")))?;
     prop_assert_eq!(Model::of(&log), found);
     Ok(stopped)
@@ -188,7 +188,7 @@ fn without_the_sync_this_test_notices() {
         disk.lie_about_sync("");
         log.append(1, b"acknowledged").unwrap();
         log.sync().unwrap();
-        disk.crash(&mut SeededDice::new(seed));
+        disk.crash(&mut SeededRng::new(seed));
         open(&disk).unwrap().0.next_index() == 1
     });
     assert!(lost);

@@ -2,10 +2,10 @@
 //! Follows `controlplane/core/src/change.rs`. Elections happen at any time, as if every failure detection could be
 //! wrong.
 
+use crate::messages::{Body, CONTROL, Config, Message, NodeId};
 use crate::mutation::Mutation;
 use crate::primary::Primary;
 use crate::scene::Scene;
-use crate::words::{Body, CONTROL, Config, Message, NodeId};
 use crate::zone::{Action, Zone};
 
 impl Zone {

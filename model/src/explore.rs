@@ -13,9 +13,9 @@ const THREADS: usize = 2;
 
 /// A scene as the checker sees it.
 #[derive(Debug)]
-pub(crate) struct Explored(pub(crate) Scene);
+pub(crate) struct CheckedScene(pub(crate) Scene);
 
-impl Model for Explored {
+impl Model for CheckedScene {
     type State = Zone;
     type Action = Action;
 
@@ -38,7 +38,7 @@ impl Model for Explored {
 
 /// An invariant that does not hold, with a shortest counterexample.
 #[derive(Clone, Debug)]
-pub struct Broken {
+pub struct Counterexample {
     /// The invariant.
     pub property: &'static str,
     /// The events of the counterexample, one per line.
@@ -47,7 +47,7 @@ pub struct Broken {
 
 /// Result of a run.
 #[derive(Clone, Debug)]
-pub struct Report {
+pub struct ModelReport {
     /// The scene.
     pub scene: &'static str,
     /// Number of distinct states.
@@ -59,12 +59,12 @@ pub struct Report {
     /// All states within the budgets were explored.
     pub complete: bool,
     /// Invariants that do not hold.
-    pub broken: Vec<Broken>,
+    pub broken: Vec<Counterexample>,
     /// Events that the scene should contain and does not.
     pub unreached: Vec<&'static str>,
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for ModelReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { scene, states, depth, took, .. } = self;
         let rate = u128::try_from(*states).unwrap_or_default() * 1000 / took.as_millis().max(1);
@@ -87,32 +87,36 @@ impl fmt::Display for Report {
 
 /// Explores a scene until all states are explored, an invariant is broken, or time is up.
 #[must_use]
-pub fn explore(scene: Scene, at_most: Duration) -> Report {
+pub fn explore(scene: Scene, at_most: Duration) -> ModelReport {
     run(scene, at_most, HasDiscoveries::AnyFailures)
 }
 
 /// Explores a scene until this invariant is broken, all states are explored, or time is up.
 #[must_use]
-pub fn seek(scene: Scene, at_most: Duration, property: &'static str) -> Report {
+pub fn seek(scene: Scene, at_most: Duration, property: &'static str) -> ModelReport {
     run(scene, at_most, HasDiscoveries::AllOf(BTreeSet::from([property])))
 }
 
-fn run(scene: Scene, at_most: Duration, until: HasDiscoveries) -> Report {
+fn run(scene: Scene, at_most: Duration, until: HasDiscoveries) -> ModelReport {
     let began = Instant::now();
     let (name, reaches) = (scene.name, scene.reaches.clone());
-    let checker = Explored(scene).checker().threads(THREADS).timeout(at_most).finish_when(until);
+    let checker =
+        CheckedScene(scene).checker().threads(THREADS).timeout(at_most).finish_when(until);
     let checker = checker.spawn_bfs().join();
     let took = began.elapsed();
     let mut found = checker.discoveries();
     let unreached = reaches.into_iter().filter(|name| found.remove(name).is_none()).collect();
-    let broken: Vec<Broken> = found
+    let broken: Vec<Counterexample> = found
         .into_iter()
         .map(|(property, path)| {
             let events = path.into_actions();
-            Broken { property, trace: events.iter().map(|event| format!("{event:?}")).collect() }
+            Counterexample {
+                property,
+                trace: events.iter().map(|event| format!("{event:?}")).collect(),
+            }
         })
         .collect();
-    Report {
+    ModelReport {
         scene: name,
         states: checker.unique_state_count(),
         depth: checker.max_depth(),

@@ -4,9 +4,9 @@
 //! Times are ticks of one true clock, and include the allowed drift: a holder with the slowest clock uses a grant no
 //! longer than a granter with the fastest clock waits.
 
+use crate::messages::{Body, Config, NODES, NodeId};
 use crate::mutation::Mutation;
 use crate::node::NodeStep;
-use crate::words::{Body, Config, NODES, NodeId};
 
 /// Leases that a process has granted and holds. A restart forgets them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

@@ -11,20 +11,20 @@
               defect of the model and must stop it"
 )]
 
+mod checker;
 mod control;
 mod explore;
-mod judge;
 mod lease;
+mod messages;
 mod mutation;
 mod node;
 mod primary;
 mod properties;
 mod scene;
 mod secondary;
-mod words;
 mod zone;
 
-pub use explore::{Broken, Report, explore, seek};
+pub use explore::{Counterexample, ModelReport, explore, seek};
 pub use mutation::Mutation;
 pub use properties::{
     ELECTED_IN_SYNC, IDENTICAL, LINEARIZABLE, MEMBERS_KEPT, NOTHING_LOST, ONE_ACKNOWLEDGES,

@@ -1,12 +1,12 @@
 //! A node with its replica of the chunk: durable and volatile state, and the choice of its role. Corresponds to
 //! `node/core/src/replica/mod.rs` and `durable.rs`.
 
-use crate::judge::Judge;
+use crate::checker::HistoryChecker;
 use crate::lease::Leases;
+use crate::messages::{Body, Config, History, Lsn, Message, NodeId, Term, Value};
 use crate::mutation::Mutation;
 use crate::primary::Primary;
 use crate::scene::Scene;
-use crate::words::{Body, Config, History, Lsn, Message, NodeId, Term, Value};
 
 /// Journalled state: survives a restart once it is synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -110,7 +110,7 @@ pub(crate) struct NodeStep<'a> {
     pub(crate) clock: u8,
     pub(crate) me: NodeId,
     pub(crate) node: &'a mut Node,
-    pub(crate) judge: &'a mut Judge,
+    pub(crate) checker: &'a mut HistoryChecker,
     pub(crate) sent: &'a mut Vec<Message>,
 }
 

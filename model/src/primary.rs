@@ -1,10 +1,10 @@
 //! The primary: orders, mirrors, commits and acknowledges writes, and serves reads. Corresponds to
 //! `node/core/src/primary/`.
 
+use crate::messages::{Body, CONTROL, History, Lsn, NODES, NodeId, Set, Term, Value};
 use crate::mutation::Mutation;
 use crate::node::{Durable, NodeStep};
 use crate::scene::Scene;
-use crate::words::{Body, CONTROL, History, Lsn, NODES, NodeId, Set, Term, Value};
 
 /// Progress of opening a term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -269,7 +269,7 @@ impl Primary {
             durable.uncommitted = lsn;
             durable.commit(committed);
         });
-        let newest = &mut step.judge.assigned[usize::from(value)];
+        let newest = &mut step.checker.assigned[usize::from(value)];
         *newest = lsn.max(*newest);
         self.in_flight.push(InFlight { lsn, value, reply });
     }
@@ -345,7 +345,7 @@ impl Primary {
         if step.scene.may_acknowledge(&step.node.now.config) {
             for write in self.in_flight.iter_mut().filter(|write| write.lsn <= self.committed) {
                 if std::mem::take(&mut write.reply) {
-                    step.judge.end_write(write.value, write.lsn);
+                    step.checker.end_write(write.value, write.lsn);
                 }
             }
         }
@@ -438,7 +438,7 @@ impl Primary {
         let now = &step.node.now;
         let uncommitted = now.last > self.committed;
         self.read = Some(Read {
-            ended_at_begin: step.judge.now(),
+            ended_at_begin: step.checker.now(),
             value: now.value,
             seen: if uncommitted { now.last } else { Lsn::ZERO },
             round,

@@ -1,10 +1,10 @@
 //! Invariants of all states, and events that a scene must contain.
 
-use crate::explore::Explored;
+use crate::explore::CheckedScene;
+use crate::messages::NodeId;
 use crate::primary::{Phase, required};
 use crate::scene::{FAILED_OVER, LEASE_READ, PROMOTED, READ, RETIRED, Scene};
 use crate::secondary::is_fenced;
-use crate::words::NodeId;
 use crate::zone::Zone;
 use stateright::Property;
 
@@ -24,9 +24,9 @@ pub const MEMBERS_KEPT: &str = "no order erases a replica of the current configu
 pub const IDENTICAL: &str = "in-sync replicas are identical when quiet";
 
 /// All properties of a scene: first the invariants, then the events that it must contain.
-pub(crate) fn of(scene: &Scene) -> Vec<Property<Explored>> {
-    let always = Property::<Explored>::always;
-    let sometimes = Property::<Explored>::sometimes;
+pub(crate) fn of(scene: &Scene) -> Vec<Property<CheckedScene>> {
+    let always = Property::<CheckedScene>::always;
+    let sometimes = Property::<CheckedScene>::sometimes;
     let mut all = vec![
         always(ONE_ACKNOWLEDGES, |model, zone| {
             let able = |id: &NodeId| can_acknowledge(&model.0, zone, *id);
@@ -36,9 +36,9 @@ pub(crate) fn of(scene: &Scene) -> Vec<Property<Explored>> {
             zone.config()
                 .in_sync
                 .iter()
-                .all(|node| zone.judge.has_acknowledged(zone.nodes[node].stable.value))
+                .all(|node| zone.checker.has_acknowledged(zone.nodes[node].stable.value))
         }),
-        always(LINEARIZABLE, |_, zone| zone.judge.is_linearizable()),
+        always(LINEARIZABLE, |_, zone| zone.checker.is_linearizable()),
         always(ELECTED_IN_SYNC, |_, zone| {
             zone.configs.windows(2).all(|pair| {
                 let [old, new] = pair else { return true };
@@ -54,9 +54,9 @@ pub(crate) fn of(scene: &Scene) -> Vec<Property<Explored>> {
         }),
         always(IDENTICAL, |_, zone| !is_quiet(zone) || are_identical(zone)),
     ];
-    let reached: [Property<Explored>; 5] = [
+    let reached: [Property<CheckedScene>; 5] = [
         sometimes(FAILED_OVER, |_, zone| {
-            let acknowledged = zone.judge.acknowledged.iter().flatten();
+            let acknowledged = zone.checker.acknowledged.iter().flatten();
             acknowledged.into_iter().any(|lsn| lsn.term.elected > 1)
         }),
         sometimes(PROMOTED, |_, zone| {

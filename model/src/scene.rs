@@ -3,8 +3,8 @@
 //! Within the budgets, events happen in every order. The scenes of CI are small enough for a debug build, and have one
 //! write and one read at most ([`Scene::brief`]); nightly runs have them whole, and larger ones.
 
+use crate::messages::{Body, Config, Message, NodeId, Set};
 use crate::mutation::Mutation;
-use crate::words::{Body, Config, Message, NodeId, Set};
 use crate::zone::Action;
 
 /// What a run explores.

@@ -1,10 +1,10 @@
 //! An in-sync secondary or a learner that follows a primary. Corresponds to `node/core/src/replica/secondary.rs`. Where
 //! that refuses a message, this ignores it: every message may arrive again.
 
+use crate::messages::{Body, Lsn, Message, NodeId, Term};
 use crate::mutation::Mutation;
 use crate::node::{NodeStep, Receiving, Role};
 use crate::scene::Scene;
-use crate::words::{Body, Lsn, Message, NodeId, Term};
 
 /// Whether a secondary or learner refuses what a primary sends under this epoch and term.
 pub(crate) fn is_fenced(scene: &Scene, floor: u8, followed: Term, epoch: u8, term: Term) -> bool {

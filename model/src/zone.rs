@@ -4,12 +4,12 @@
 //! Messages that cannot have an effect any more are removed, so that states which differ only in them become one. A
 //! paused process is one without events for a while: some order of events contains it.
 
-use crate::judge::Judge;
+use crate::checker::HistoryChecker;
+use crate::messages::{Body, CONTROL, Config, Lsn, Message, NODES, NodeId, Set, Term, Value};
 use crate::mutation::Mutation;
 use crate::node::{Durable, Node, NodeStep, Role};
 use crate::primary::{Copied, Phase, Primary};
 use crate::scene::Scene;
-use crate::words::{Body, CONTROL, Config, Lsn, Message, NODES, NodeId, Set, Term, Value};
 
 /// How much of each budget is spent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -45,7 +45,7 @@ pub(crate) struct Zone {
     pub(crate) clock: u8,
     pub(crate) spent: Spent,
     pub(crate) seen: Seen,
-    pub(crate) judge: Judge,
+    pub(crate) checker: HistoryChecker,
 }
 
 /// An event.
@@ -114,7 +114,7 @@ impl Zone {
             clock: 0,
             spent: Spent::default(),
             seen: Seen::default(),
-            judge: Judge::new(last),
+            checker: HistoryChecker::new(last),
         };
         for action in &scene.before {
             zone = zone.after(scene, *action).unwrap_or_else(|| unreachable!("{action:?}"));
@@ -174,12 +174,12 @@ impl Zone {
         match action {
             Action::TakeOver(node) => self.primary(scene, node, Primary::take_over),
             Action::Write(node) => {
-                let value = self.judge.begin_write();
+                let value = self.checker.begin_write();
                 self.primary(scene, node, |primary, step| primary.assign(value, true, step));
             }
             Action::Resend(node) => {
                 self.spent.resends += 1;
-                let value = self.judge.begun;
+                let value = self.checker.begun;
                 self.primary(scene, node, |primary, step| primary.assign(value, true, step));
             }
             Action::BeginRead(node) => {
@@ -192,7 +192,7 @@ impl Zone {
                     unreachable!("a read ends at a node that is not primary")
                 };
                 let Some(read) = primary.read.take() else { unreachable!("no read to end") };
-                self.judge.end_read(read.value, read.ended_at_begin);
+                self.checker.end_read(read.value, read.ended_at_begin);
                 self.seen.read = true;
             }
             Action::BeginFill(node, learner) => {
@@ -227,14 +227,14 @@ impl Zone {
     /// Whether the arrival of a message changes nothing. Cheaper than comparing whole states.
     fn changes_nothing(&self, scene: &Scene, message: Message) -> bool {
         let Some(before) = self.nodes.get(message.to) else { return false };
-        let (mut node, mut judge, mut sent) = (before.clone(), self.judge.clone(), Vec::new());
+        let (mut node, mut checker, mut sent) = (before.clone(), self.checker.clone(), Vec::new());
         let (configs, clock, me) = (self.configs.as_slice(), self.clock, message.to);
-        let (judge, sent) = (&mut judge, &mut sent);
-        let mut step = NodeStep { scene, configs, clock, me, node: &mut node, judge, sent };
+        let (checker, sent) = (&mut checker, &mut sent);
+        let mut step = NodeStep { scene, configs, clock, me, node: &mut node, checker, sent };
         step.on_message(message);
         step.end();
         let old = sent.iter().all(|message| self.net.binary_search(message).is_ok());
-        old && node == *before && *judge == self.judge
+        old && node == *before && *checker == self.checker
     }
 
     /// Lets a node handle one input.
@@ -246,7 +246,7 @@ impl Zone {
             clock: self.clock,
             me,
             node: &mut self.nodes[me],
-            judge: &mut self.judge,
+            checker: &mut self.checker,
             sent: &mut sent,
         };
         act(&mut step);
@@ -302,11 +302,11 @@ impl Zone {
         actions: &mut Vec<Action>,
     ) {
         let mut node = self.nodes[id].clone();
-        let mut judge = self.judge.clone();
+        let mut checker = self.checker.clone();
         let mut sent = Vec::new();
         let (configs, clock) = (self.configs.as_slice(), self.clock);
-        let (node, judge, sent) = (&mut node, &mut judge, &mut sent);
-        let step = NodeStep { scene, configs, clock, me: id, node, judge, sent };
+        let (node, checker, sent) = (&mut node, &mut checker, &mut sent);
+        let step = NodeStep { scene, configs, clock, me: id, node, checker, sent };
         if primary.may_take_over(&step) {
             actions.push(Action::TakeOver(id));
         }
@@ -354,8 +354,8 @@ impl Zone {
         primary: &Primary,
         actions: &mut Vec<Action>,
     ) {
-        let begun: Value = self.judge.begun;
-        let answered = begun == 0 || self.judge.acknowledged[usize::from(begun)].is_some();
+        let begun: Value = self.checker.begun;
+        let answered = begun == 0 || self.checker.acknowledged[usize::from(begun)].is_some();
         let may_begin = answered || scene.resends.is_none();
         if may_begin && begun < scene.writes {
             actions.push(Action::Write(id));
@@ -404,7 +404,7 @@ impl Zone {
             stable.held == current.incarnation[*node]
                 && stable.config.epoch >= current.epoch
                 && stable.config.in_sync.contains(*node)
-                && self.judge.has_acknowledged(stable.value)
+                && self.checker.has_acknowledged(stable.value)
         };
         current.in_sync.iter().filter(owns).fold(Set::default(), Set::with)
     }

@@ -14,9 +14,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::{Disk, DiskError, DiskFile, EngineChoice, OpenHow, RealDisk};
-use ashlar_node::store::{Events, Opened, Owner, Store, StoreEvent, StoreOptions};
+use ashlar_env::rng::SeededRng;
+use ashlar_node::store::{Events, OpenedStore, Owner, Store, StoreEvent, StoreOptions};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
@@ -62,16 +62,16 @@ fn main() -> anyhow::Result<()> {
 fn open(
     disk: Arc<dyn Disk>,
     options: StoreOptions,
-) -> anyhow::Result<(Opened, Receiver<StoreEvent>)> {
+) -> anyhow::Result<(OpenedStore, Receiver<StoreEvent>)> {
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| drop(tx.send(event)));
     let owner = Owner { zone: "bench".parse()?, node: NodeId(1) };
-    Ok((Store::open(disk, options, owner, &mut SeededDice::new(1), sink)?, events))
+    Ok((Store::open(disk, options, owner, &mut SeededRng::new(1), sink)?, events))
 }
 
 /// Fills the ring while nothing can be applied.
 fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
-    let disk = Arc::new(Stuck(Arc::new(RealDisk::open(folder)?)));
+    let disk = Arc::new(StuckDisk(Arc::new(RealDisk::open(folder)?)));
     let (opened, events) = open(disk, options)?;
     let block = Bytes::from(vec![0x5a; BLOCK_SIZE]);
     let sums = Sums::Full(vec![crc32c::crc32c(&block)]);
@@ -106,9 +106,9 @@ fn fill(folder: &Path, options: StoreOptions) -> anyhow::Result<()> {
 
 /// A disk that takes content for the data file and never says that it is stable.
 #[derive(Debug)]
-struct Stuck(Arc<RealDisk>);
+struct StuckDisk(Arc<RealDisk>);
 
-impl Disk for Stuck {
+impl Disk for StuckDisk {
     fn open(&self, name: &str, how: OpenHow) -> Result<Arc<dyn DiskFile>, DiskError> {
         let file = self.0.open(name, how)?;
         Ok(if name == "data" && !how.creates() { Arc::new(StuckFile(file)) } else { file })

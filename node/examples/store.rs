@@ -12,9 +12,11 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::disk::EngineChoice;
-use ashlar_node::store::{Events, Opened, Owner, ReadRequest, Store, StoreEvent, StoreOptions};
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_node::store::{
+    Events, OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions,
+};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
@@ -33,7 +35,7 @@ fn main() -> anyhow::Result<()> {
     let engine = arguments.next().map_or(Ok(EngineChoice::Auto), |s| s.parse());
     let engine = engine.map_err(anyhow::Error::msg)?;
     let length = Duration::from_secs(seconds);
-    let mut bench = Bench::open(&folder, blocks, engine)?;
+    let mut bench = StoreBench::open(&folder, blocks, engine)?;
     // Every slot once, so that the rest is not about first writes.
     bench.fill()?;
     for depth in [1, 32, 128] {
@@ -44,7 +46,7 @@ fn main() -> anyhow::Result<()> {
     }
     drop(bench);
     let began = Instant::now();
-    let mut bench = Bench::open(&folder, blocks, engine)?;
+    let mut bench = StoreBench::open(&folder, blocks, engine)?;
     println!("open with replay: {:.0} ms", began.elapsed().as_secs_f64() * 1e3);
     for depth in [1, 32] {
         bench.read(depth, length)?;
@@ -52,10 +54,10 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-struct Bench {
-    opened: Opened,
+struct StoreBench {
+    opened: OpenedStore,
     events: Receiver<StoreEvent>,
-    dice: SeededDice,
+    rng: SeededRng,
     seq: u64,
     blocks: u64,
     block: Bytes,
@@ -78,17 +80,17 @@ fn cpu() -> Duration {
     Duration::from_micros(micros(usage.user_time()) + micros(usage.system_time()))
 }
 
-impl Bench {
+impl StoreBench {
     fn open(folder: &Path, blocks: u64, engine: EngineChoice) -> anyhow::Result<Self> {
         let (tx, events) = channel();
         let sink: Events = Arc::new(move |event| drop(tx.send(event)));
         let owner = Owner { zone: "bench".parse()?, node: NodeId(1) };
         let options = StoreOptions { engine, ..StoreOptions::default() };
-        let mut dice = SeededDice::new(1);
-        let opened = Store::open_folder(folder, options, owner, &mut dice, sink)?;
+        let mut rng = SeededRng::new(1);
+        let opened = Store::open_folder(folder, options, owner, &mut rng, sink)?;
         let block = Bytes::from(vec![0x5a; BLOCK_SIZE]);
         let sum = crc32c::crc32c(&block);
-        Ok(Self { opened, events, dice, seq: 0, blocks, block, sum })
+        Ok(Self { opened, events, rng, seq: 0, blocks, block, sum })
     }
 
     fn record(&mut self, n: u64) -> (JournalSeq, Record) {
@@ -138,7 +140,7 @@ impl Bench {
             let now = Instant::now();
             let mut records = Vec::new();
             while self.seq - durable < depth {
-                let n = self.dice.below(self.blocks);
+                let n = self.rng.below(self.blocks);
                 records.push(self.record(n));
                 begun.push_back(now);
             }
@@ -171,7 +173,7 @@ impl Bench {
             let mut records = Vec::new();
             while self.seq - durable < DEPTH {
                 self.seq += 1;
-                let (chunk, block) = place(self.dice.below(self.blocks));
+                let (chunk, block) = place(self.rng.below(self.blocks));
                 let range = BlockRange::new(block / request * request, request);
                 let sums = Sums::Full(vec![self.sum; count]);
                 let data = BlockData { range, sums, data: bytes.clone() };
@@ -200,7 +202,7 @@ impl Bench {
             let mut requests = Vec::new();
             while asked - done < depth {
                 asked += 1;
-                let (chunk, block) = place(self.dice.below(self.blocks));
+                let (chunk, block) = place(self.rng.below(self.blocks));
                 requests.push(ReadRequest {
                     ticket: asked,
                     chunk,

@@ -3,15 +3,16 @@
 //! Heartbeats are therefore sent and answered in time however busy the machine's task is, and never
 //! wait behind data (design.md section 5). `ashlar_node_core::beats` makes the decisions.
 
-use crate::bounded_sender::{self, BoundedReceiver, BoundedSender, Loss};
+use crate::bounded_sender::{self, BoundedReceiver, BoundedSender, DropPolicy};
 use crate::net::dial::{Diallers, Sources};
 use crate::net::table::ConnectionTable;
-use crate::net::{BeatConnection, EVENTS_MAX, Net, NetEvent, connection};
+use crate::net::{BeatConnection, EVENTS_MAX, NetContext, NetEvent, connection};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::task::{spawn_named, spawn_thread};
 use ashlar_env::tcp::SentPackets;
 use ashlar_node_core::{
-    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, Endpoint, Input, NodeIdentity, Timing,
+    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, Endpoint, NodeIdentity, NodeInput,
+    NodeTiming,
 };
 use ashlar_types::message::cluster::PeerAddress;
 use ashlar_types::{StoreId, Time};
@@ -63,11 +64,13 @@ impl BeatOrders {
                 if *short_of_space != self.short_of_space =>
             {
                 self.short_of_space.clone_from(short_of_space);
-                Loss::Never
+                DropPolicy::Never
             }
-            ToBeats::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => Loss::Allowed,
+            ToBeats::Order(BeatOrder::Progress { .. } | BeatOrder::Settled { .. }) => {
+                DropPolicy::Allowed
+            }
             ToBeats::Order(BeatOrder::Except { .. } | BeatOrder::Ended(_)) | ToBeats::Peers(_) => {
-                Loss::Never
+                DropPolicy::Never
             }
         };
         self.sender.send(order, loss);
@@ -109,8 +112,8 @@ pub(crate) fn accepted_channel() -> (mpsc::Sender<BeatConnection>, mpsc::Receive
 /// If the host refuses a thread or a runtime.
 pub(crate) fn start(
     me: NodeIdentity,
-    timing: Timing,
-    net: &Net,
+    timing: NodeTiming,
+    net: &NetContext,
     sources: Sources,
     accepted: mpsc::Receiver<BeatConnection>,
 ) -> io::Result<(BeatsEnd, BeatsThread)> {
@@ -136,7 +139,7 @@ fn now() -> Time {
 struct Beats {
     core: BeatCore,
     table: ConnectionTable,
-    net: Net,
+    net: NetContext,
     tells: BoundedSender<BeatNews>,
     /// Counts ticks, up to [`PAD_EVERY`].
     turn: u32,
@@ -215,7 +218,7 @@ impl Beats {
         let mut inputs = Vec::new();
         self.table.on_event(event, &mut inputs);
         // Before the first beat: a path that has just failed for its padding must not seem well again.
-        if let Some(&Input::LinkUp { node, network, .. }) = inputs.last() {
+        if let Some(&NodeInput::LinkUp { node, network, .. }) = inputs.last() {
             self.table.pad(|other, over| (other, over) == (node, network), &mut inputs);
         }
         self.inputs.extend(inputs.into_iter().filter_map(input_of));
@@ -275,24 +278,24 @@ impl Beats {
 
 /// An answer lists all exceptions, each heartbeat repeats the last one, and so does each measurement: all may be lost.
 /// The confirmation that an exception is in force is sent once.
-const fn loss_of(news: &BeatNews) -> Loss {
+const fn loss_of(news: &BeatNews) -> DropPolicy {
     match news {
         BeatNews::Heard { .. } | BeatNews::Answered { .. } | BeatNews::Measured { .. } => {
-            Loss::Allowed
+            DropPolicy::Allowed
         }
-        BeatNews::Excepted { .. } => Loss::Never,
+        BeatNews::Excepted { .. } => DropPolicy::Never,
     }
 }
 
 /// Converts an input of the data core to one of the heartbeat core; `None` if it is irrelevant
 /// there.
-fn input_of(input: Input) -> Option<BeatInput> {
+fn input_of(input: NodeInput) -> Option<BeatInput> {
     match input {
-        Input::Frame { from: Endpoint::Peer(node, network), message } => {
+        NodeInput::Frame { from: Endpoint::Peer(node, network), message } => {
             Some(BeatInput::Frame(node, network, message))
         }
-        Input::LinkUp { node, network, .. } => Some(BeatInput::LinkUp(node, network)),
-        Input::LinkDown { node, network, .. } => Some(BeatInput::LinkDown(node, network)),
+        NodeInput::LinkUp { node, network, .. } => Some(BeatInput::LinkUp(node, network)),
+        NodeInput::LinkDown { node, network, .. } => Some(BeatInput::LinkDown(node, network)),
         _of_no_connection => None,
     }
 }

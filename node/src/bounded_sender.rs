@@ -17,7 +17,7 @@ const MESSAGES_MAX: usize = 1_024;
 
 /// Whether a message may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum DropPolicy {
     /// A later message repeats its content, and it may wait for the receiver's next tick.
     Allowed,
     /// The message must arrive, and soon.
@@ -30,13 +30,13 @@ pub(crate) struct BoundedSender<T> {
     to: mpsc::Sender<T>,
     kept: VecDeque<T>,
     /// Dropped after `to`, so that the receiver finds the channel closed.
-    wake: Wake,
+    wake: SenderWaker,
 }
 
 #[derive(Debug)]
-struct Wake(Arc<Notify>);
+struct SenderWaker(Arc<Notify>);
 
-impl Drop for Wake {
+impl Drop for SenderWaker {
     fn drop(&mut self) {
         self.0.notify_one();
     }
@@ -52,7 +52,7 @@ pub(crate) struct BoundedReceiver<T> {
 /// Creates the channel.
 pub(crate) fn channel<T>() -> (BoundedSender<T>, BoundedReceiver<T>) {
     let ((to, from), wake) = (mpsc::channel(MESSAGES_MAX), Arc::new(Notify::new()));
-    let sender = BoundedSender { to, kept: VecDeque::new(), wake: Wake(Arc::clone(&wake)) };
+    let sender = BoundedSender { to, kept: VecDeque::new(), wake: SenderWaker(Arc::clone(&wake)) };
     (sender, BoundedReceiver { from, wake })
 }
 
@@ -70,20 +70,20 @@ impl<T> BoundedReceiver<T> {
 
 impl<T> BoundedSender<T> {
     /// Sends the message. If the channel is full, keeps or drops it.
-    pub(crate) fn send(&mut self, message: T, loss: Loss) {
+    pub(crate) fn send(&mut self, message: T, loss: DropPolicy) {
         self.flush();
         if self.kept.is_empty() {
             match self.to.try_send(message) {
-                Err(TrySendError::Full(message)) if loss == Loss::Never => {
+                Err(TrySendError::Full(message)) if loss == DropPolicy::Never => {
                     self.kept.push_back(message);
                 }
                 // Without a receiver the node is shutting down.
                 Ok(()) | Err(TrySendError::Full(_) | TrySendError::Closed(_)) => {}
             }
-        } else if loss == Loss::Never {
+        } else if loss == DropPolicy::Never {
             self.kept.push_back(message);
         }
-        if loss == Loss::Never || self.to.capacity() < MESSAGES_MAX / 2 {
+        if loss == DropPolicy::Never || self.to.capacity() < MESSAGES_MAX / 2 {
             self.wake.0.notify_one();
         }
     }
@@ -108,14 +108,14 @@ mod tests {
     fn what_must_arrive_waits_in_order_and_the_rest_is_dropped() {
         let (mut sender, mut inbox) = channel();
         for number in 0..MESSAGES_MAX {
-            sender.send(number, Loss::Allowed);
+            sender.send(number, DropPolicy::Allowed);
         }
-        sender.send(5_001, Loss::Never);
-        sender.send(5_002, Loss::Allowed);
-        sender.send(5_003, Loss::Never);
+        sender.send(5_001, DropPolicy::Never);
+        sender.send(5_002, DropPolicy::Allowed);
+        sender.send(5_003, DropPolicy::Never);
         assert_eq!(inbox.try_recv(), Ok(0));
         // The room goes to the message that has waited longest.
-        sender.send(5_004, Loss::Allowed);
+        sender.send(5_004, DropPolicy::Allowed);
         let mut came = vec![];
         loop {
             while let Ok(number) = inbox.try_recv() {
@@ -136,13 +136,13 @@ mod tests {
             let mut context = std::task::Context::from_waker(std::task::Waker::noop());
             std::pin::pin!(inbox.woken()).poll(&mut context).is_ready()
         };
-        sender.send(0, Loss::Allowed);
+        sender.send(0, DropPolicy::Allowed);
         assert!(!is_woken(&inbox));
-        sender.send(1, Loss::Never);
+        sender.send(1, DropPolicy::Never);
         assert!(is_woken(&inbox));
-        (2..MESSAGES_MAX / 2).for_each(|number| sender.send(number, Loss::Allowed));
+        (2..MESSAGES_MAX / 2).for_each(|number| sender.send(number, DropPolicy::Allowed));
         assert!(!is_woken(&inbox));
-        sender.send(0, Loss::Allowed);
+        sender.send(0, DropPolicy::Allowed);
         assert!(is_woken(&inbox), "long before any is dropped");
         while inbox.try_recv().is_ok() {}
         drop(sender);

@@ -57,7 +57,7 @@ const HEARS_FIRST_SECONDS_MAX: u64 = 60;
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
+pub struct NodeSettings {
     /// The zone of the node.
     pub zone: ZoneId,
     /// Its number, unique in the zone.
@@ -101,7 +101,7 @@ pub struct Config {
 
 /// Why a node cannot be started with a configuration.
 #[derive(Debug, Error)]
-pub enum ConfigError {
+pub enum NodeConfigError {
     /// The file cannot be read.
     #[error("cannot read {}: {cause}", path.display())]
     Unreadable {
@@ -131,7 +131,7 @@ pub enum ConfigError {
 /// As it stands in the file.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Raw {
+struct RawConfig {
     zone: String,
     node: u32,
     data_dir: PathBuf,
@@ -178,7 +178,7 @@ const fn default_readopt_seconds() -> u64 {
 }
 
 fn default_copy_bytes() -> u64 {
-    ashlar_node_core::Timing::default().copy_bytes_per_second_min
+    ashlar_node_core::NodeTiming::default().copy_bytes_per_second_min
 }
 
 const fn default_scrub_bytes() -> u64 {
@@ -193,18 +193,18 @@ const fn default_hears_first_seconds() -> u64 {
     HEARS_FIRST_SECONDS_DEFAULT
 }
 
-fn wrong(field: &'static str, problem: impl ToString, remedy: &'static str) -> ConfigError {
-    ConfigError::Field { field, problem: problem.to_string(), remedy }
+fn wrong(field: &'static str, problem: impl ToString, remedy: &'static str) -> NodeConfigError {
+    NodeConfigError::Field { field, problem: problem.to_string(), remedy }
 }
 
-impl Config {
+impl NodeSettings {
     /// Reads and checks a configuration file.
     ///
     /// # Errors
     /// The first thing that is wrong with it, and what to do about it.
-    pub fn load(path: &Path) -> Result<Self, ConfigError> {
+    pub fn load(path: &Path) -> Result<Self, NodeConfigError> {
         let text = ashlar_env::text::read(path)
-            .map_err(|cause| ConfigError::Unreadable { path: path.to_owned(), cause })?;
+            .map_err(|cause| NodeConfigError::Unreadable { path: path.to_owned(), cause })?;
         text.parse()
     }
 
@@ -212,7 +212,7 @@ impl Config {
     ///
     /// # Errors
     /// If one of them is empty or named twice.
-    pub fn with_stores(self, folders: Vec<PathBuf>) -> Result<Self, ConfigError> {
+    pub fn with_stores(self, folders: Vec<PathBuf>) -> Result<Self, NodeConfigError> {
         Ok(Self { stores: stores(&self.data_dir, folders)?, ..self })
     }
 
@@ -220,21 +220,21 @@ impl Config {
     ///
     /// # Errors
     /// If that is no label.
-    pub fn with_rack(self, label: String) -> Result<Self, ConfigError> {
+    pub fn with_rack(self, label: String) -> Result<Self, NodeConfigError> {
         Ok(Self { rack: rack(label)?, ..self })
     }
 }
 
-impl FromStr for Config {
-    type Err = ConfigError;
+impl FromStr for NodeSettings {
+    type Err = NodeConfigError;
 
-    fn from_str(text: &str) -> Result<Self, ConfigError> {
+    fn from_str(text: &str) -> Result<Self, NodeConfigError> {
         let table: toml::Table = toml::from_str(text)?;
         let keys: Vec<String> = table.keys().cloned().collect();
         if let Some(wrong) = wrong_keys(&keys, SETTINGS) {
-            return Err(ConfigError::Keys(wrong));
+            return Err(NodeConfigError::Keys(wrong));
         }
-        let raw: Raw = toml::from_str(text)?;
+        let raw: RawConfig = toml::from_str(text)?;
         let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "choose such a name"))?;
         if raw.node == 0 {
             return Err(wrong("node", "0 is no node number", "number the nodes from 1"));
@@ -288,7 +288,7 @@ impl FromStr for Config {
 const STORE_FOLDER: &str = "store";
 
 /// The folders of the stores: those that are named, none of them twice.
-fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, ConfigError> {
+fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, NodeConfigError> {
     if named.is_empty() {
         return Ok(vec![data_dir.join(STORE_FOLDER)]);
     }
@@ -311,7 +311,7 @@ fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, ConfigEr
     Ok(named)
 }
 
-fn rack(label: String) -> Result<String, ConfigError> {
+fn rack(label: String) -> Result<String, NodeConfigError> {
     if is_rack_label(&label) {
         return Ok(label);
     }
@@ -319,7 +319,7 @@ fn rack(label: String) -> Result<String, ConfigError> {
     Err(wrong("rack", format!("{label:?} is no label of a rack"), remedy))
 }
 
-fn check_sizes(raw: &Raw) -> Result<(), ConfigError> {
+fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
     let size = JOURNAL_BYTES_MIN..=JOURNAL_BYTES_MAX;
     if !size.contains(&raw.journal_bytes) || !raw.journal_bytes.is_multiple_of(JOURNAL_BYTES_STEP) {
         return Err(wrong(
@@ -355,7 +355,7 @@ fn check_sizes(raw: &Raw) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), ConfigError> {
+fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), NodeConfigError> {
     if bytes_per_second == 0 || bytes_per_second >= NETWORK_BYTES_PER_SECOND_MIN {
         return Ok(());
     }
@@ -364,7 +364,7 @@ fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), Co
 }
 
 /// An address to listen on: of this host, not of all the world's.
-fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr, ConfigError> {
+fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr, NodeConfigError> {
     let address: SocketAddr = text
         .parse()
         .map_err(|_| wrong(field, format!("{text:?} is no address"), "write it as ip:port"))?;
@@ -385,7 +385,7 @@ fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr
 }
 
 /// `ip:port` is what peers say, `http://ip:port` what operators write; both mean the same.
-pub(crate) fn endpoint(text: &str) -> Result<String, ConfigError> {
+pub(crate) fn endpoint(text: &str) -> Result<String, NodeConfigError> {
     let with_scheme =
         text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));
     let bare = with_scheme.map_or(text, |(_, bare)| bare);
@@ -417,7 +417,7 @@ mod tests {
 
     #[test]
     fn a_plain_file_gets_the_defaults() {
-        let config: Config = GOOD.parse().unwrap();
+        let config: NodeSettings = GOOD.parse().unwrap();
         assert_eq!(config.node, NodeId(3));
         assert_eq!(config.stores, [Path::new("/tmp/node-3/store")]);
         assert_eq!(config.rack, "");
@@ -461,8 +461,8 @@ mod tests {
             ),
         ] {
             let text = GOOD.replace(from, to);
-            match text.parse::<Config>() {
-                Err(ConfigError::Field { field: named, problem, remedy }) => {
+            match text.parse::<NodeSettings>() {
+                Err(NodeConfigError::Field { field: named, problem, remedy }) => {
                     assert_eq!(named, field, "{problem}");
                     assert!(!problem.is_empty() && !remedy.is_empty());
                 }
@@ -482,8 +482,9 @@ mod tests {
             (stores(64), stores(65), "run a second node on this host"),
             (rack(64), rack(65), "at most 64 characters"),
         ] {
-            format!("{GOOD}\n{largest}").parse::<Config>().unwrap();
-            let refused = format!("{GOOD}\n{beyond}").parse::<Config>().unwrap_err().to_string();
+            format!("{GOOD}\n{largest}").parse::<NodeSettings>().unwrap();
+            let refused =
+                format!("{GOOD}\n{beyond}").parse::<NodeSettings>().unwrap_err().to_string();
             assert!(refused.contains(remedy), "{refused}");
         }
     }
@@ -491,20 +492,20 @@ mod tests {
     #[test]
     fn a_public_address_is_taken_when_the_operator_insists() {
         let text = GOOD.replace("127.1.1.3:7000", "8.8.8.8:7000") + "\ninsecure = true";
-        assert!(text.parse::<Config>().is_ok());
+        assert!(text.parse::<NodeSettings>().is_ok());
     }
 
     #[test]
     fn a_key_that_is_not_known_is_refused() {
         let text = format!("{GOOD}\njurnal_bytes = 1");
-        let refused = text.parse::<Config>().unwrap_err();
-        assert!(matches!(refused, ConfigError::Keys(_)), "{refused:?}");
+        let refused = text.parse::<NodeSettings>().unwrap_err();
+        assert!(matches!(refused, NodeConfigError::Keys(_)), "{refused:?}");
         assert!(refused.to_string().contains("`journal_bytes` may be meant"), "{refused}");
     }
 
     #[test]
     fn all_missing_keys_are_named_at_once_and_another_letter_case_is_spelled() {
-        let refused = "Zone = \"a\"\nnode = 1".parse::<Config>().unwrap_err().to_string();
+        let refused = "Zone = \"a\"\nnode = 1".parse::<NodeSettings>().unwrap_err().to_string();
         assert!(refused.contains("`Zone` is written `zone`; missing: `data_dir`, "), "{refused}");
         assert!(refused.contains("`capacity_bytes`"), "{refused}");
     }
@@ -517,13 +518,13 @@ mod tests {
         let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for bytes in [text.into_bytes(), utf_16] {
             std::fs::write(&file, bytes).unwrap();
-            assert_eq!(Config::load(&file).unwrap(), GOOD.parse::<Config>().unwrap());
+            assert_eq!(NodeSettings::load(&file).unwrap(), GOOD.parse::<NodeSettings>().unwrap());
         }
     }
 
     #[test]
     fn the_listed_keys_are_those_of_the_file() {
-        let refused = toml::from_str::<Raw>("no_such_key = 1").unwrap_err();
+        let refused = toml::from_str::<RawConfig>("no_such_key = 1").unwrap_err();
         let (_, known) = refused.message().split_once("expected").unwrap();
         let known: BTreeSet<&str> = known.split('`').skip(1).step_by(2).collect();
         let listed: BTreeSet<&str> = SETTINGS.iter().map(|setting| setting.key).collect();
@@ -532,7 +533,7 @@ mod tests {
 
     #[test]
     fn words_and_schemes_may_have_any_letter_case() {
-        let with = |text: &str, engine: &str| -> Config {
+        let with = |text: &str, engine: &str| -> NodeSettings {
             format!("{text}\nio_engine = \"{engine}\"").parse().unwrap()
         };
         assert_eq!(with(&GOOD.replace("http:", "HTTP:"), "Threads"), with(GOOD, "threads"));

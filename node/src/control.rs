@@ -17,10 +17,10 @@ use crate::log_line::log_line;
 use crate::revoked;
 use crate::startup_gate::{self, StartupGateControl};
 use crate::task::ControlEvent;
-use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_node_core::Line;
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_node_core::LogLine;
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
@@ -65,7 +65,7 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub struct Control {
     /// Members are reached over it.
-    pub(crate) reach: Arc<dyn Reach>,
+    pub(crate) reach: Arc<dyn Connector>,
     /// Members of the configuration, as `http://ip:port`.
     pub(crate) configured: Vec<String>,
     /// Members that the control plane named last, `ip:port`: dialled first.
@@ -158,9 +158,9 @@ impl StreamEnd {
 /// serves nobody, or must serve nobody any more.
 pub async fn keep(mut control: Control) -> ApiError {
     let mut backoff = Backoff::new(REDIAL);
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     // Not all nodes of a zone begin with the same member.
-    let mut at = usize::try_from(dice.next_u64() >> 33).unwrap_or(0);
+    let mut at = usize::try_from(rng.next_u64() >> 33).unwrap_or(0);
     let mut pointed: Option<String> = None;
     let mut pointers = 0;
     let mut last_error = String::new();
@@ -180,7 +180,7 @@ pub async fn keep(mut control: Control) -> ApiError {
             return std::future::pending().await;
         }
         if let Some(refusal) = end.for_good() {
-            log_line!(Line::Refused, %member, error = %refusal);
+            log_line!(LogLine::Refused, %member, error = %refusal);
             if refusal.reason == Reason::StoreRevoked {
                 control.startup_gate.shut();
                 control.mark_revoked(refusal).await;
@@ -216,7 +216,7 @@ pub async fn keep(mut control: Control) -> ApiError {
         }
         pointers = 0;
         at = at.wrapping_add(1);
-        tokio::time::sleep(backoff.next_wait(dice.next_u64())).await;
+        tokio::time::sleep(backoff.next_wait(rng.next_u64())).await;
     }
 }
 
@@ -239,7 +239,7 @@ impl Control {
     pub fn alone(
         registration: Registration,
         members: &[String],
-        reach: Arc<dyn Reach>,
+        reach: Arc<dyn Connector>,
         folder: &Path,
         events: mpsc::Sender<ControlEvent>,
     ) -> Self {

@@ -12,7 +12,7 @@ use std::path::Path;
 const VERSION: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Versioned<T> {
+struct HintFile<T> {
     version: u32,
     #[serde(flatten)]
     content: T,
@@ -20,7 +20,7 @@ struct Versioned<T> {
 
 /// Parsed before the content, whose format depends on the version.
 #[derive(Deserialize)]
-struct Version {
+struct HintVersion {
     version: u32,
 }
 
@@ -51,11 +51,11 @@ pub(crate) fn load<T: DeserializeOwned>(folder: &Path, name: &str) -> Option<T> 
 }
 
 fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Box<dyn std::error::Error>> {
-    let Version { version } = toml::from_str(text)?;
+    let HintVersion { version } = toml::from_str(text)?;
     if version != VERSION {
         return Err(format!("file version {version} is not supported, expected {VERSION}").into());
     }
-    Ok(toml::from_str::<Versioned<T>>(text)?.content)
+    Ok(toml::from_str::<HintFile<T>>(text)?.content)
 }
 
 /// Replaces the content saved under `name`. A crash leaves the old content or the new one.
@@ -63,7 +63,7 @@ fn parse<T: DeserializeOwned>(text: &str) -> Result<T, Box<dyn std::error::Error
 /// # Errors
 /// If the disk fails; the old content is still there.
 pub(crate) fn save<T: Serialize>(folder: &Path, name: &str, content: T) -> io::Result<()> {
-    let versioned = Versioned { version: VERSION, content };
+    let versioned = HintFile { version: VERSION, content };
     let text = toml::to_string(&versioned).map_err(io::Error::other)?;
     let draft = folder.join(format!("{name}.new"));
     let mut file = File::create(&draft)?;

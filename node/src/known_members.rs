@@ -13,13 +13,13 @@ use std::path::Path;
 const NAME: &str = "members.toml";
 
 #[derive(Debug, Serialize, Deserialize)]
-struct List {
+struct KnownMemberList {
     addresses: Vec<String>,
 }
 
 /// Loads the saved list of `ip:port`; empty if there is none that can be used.
 pub(crate) fn load(folder: &Path) -> Vec<String> {
-    hint::load(folder, NAME).map_or_else(Vec::new, |list: List| list.addresses)
+    hint::load(folder, NAME).map_or_else(Vec::new, |list: KnownMemberList| list.addresses)
 }
 
 /// Saves the list.
@@ -27,7 +27,7 @@ pub(crate) fn load(folder: &Path) -> Vec<String> {
 /// # Errors
 /// If the disk fails; the previous list is still there.
 pub(crate) fn save(folder: &Path, addresses: &[String]) -> io::Result<()> {
-    hint::save(folder, NAME, List { addresses: addresses.to_vec() })
+    hint::save(folder, NAME, KnownMemberList { addresses: addresses.to_vec() })
 }
 
 #[cfg(test)]

@@ -15,13 +15,13 @@ use std::path::Path;
 const NAME: &str = "peers.toml";
 
 #[derive(Debug, Serialize, Deserialize)]
-struct List {
+struct PeerList {
     #[serde(default)]
-    peer: Vec<Entry>,
+    peer: Vec<PeerEntry>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Entry {
+struct PeerEntry {
     node: u32,
     store: String,
     primary_address: String,
@@ -30,8 +30,8 @@ struct Entry {
 
 /// Loads the saved list; empty if there is none that can be used.
 pub(crate) fn load(folder: &Path) -> Vec<PeerAddress> {
-    let list: Option<List> = hint::load(folder, NAME);
-    list.into_iter().flat_map(|list| list.peer).filter_map(Entry::parsed).collect()
+    let list: Option<PeerList> = hint::load(folder, NAME);
+    list.into_iter().flat_map(|list| list.peer).filter_map(PeerEntry::parsed).collect()
 }
 
 /// Saves the list.
@@ -39,10 +39,10 @@ pub(crate) fn load(folder: &Path) -> Vec<PeerAddress> {
 /// # Errors
 /// If the disk fails; the previous list is still there.
 pub(crate) fn save(folder: &Path, peers: &[PeerAddress]) -> io::Result<()> {
-    hint::save(folder, NAME, List { peer: peers.iter().map(Entry::from).collect() })
+    hint::save(folder, NAME, PeerList { peer: peers.iter().map(PeerEntry::from).collect() })
 }
 
-impl Entry {
+impl PeerEntry {
     fn parsed(self) -> Option<PeerAddress> {
         let store: StoreId = self.store.parse().ok()?;
         (self.node != 0).then_some(PeerAddress {
@@ -54,7 +54,7 @@ impl Entry {
     }
 }
 
-impl From<&PeerAddress> for Entry {
+impl From<&PeerAddress> for PeerEntry {
     fn from(peer: &PeerAddress) -> Self {
         Self {
             node: peer.node.0,

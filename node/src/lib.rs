@@ -33,5 +33,5 @@ pub mod stream {
     pub use crate::task::ControlEvent;
 }
 
-pub use config::{Config, ConfigError};
-pub use server::{DuplicateStore, RunError, run_blocking, run_until};
+pub use config::{NodeConfigError, NodeSettings};
+pub use server::{DuplicateStore, NodeError, run_blocking, run_until};

@@ -1,6 +1,6 @@
 //! Completes the reads that the machine's task has begun through the ring of a store.
 
-use crate::store::{Opened, RingReader};
+use crate::store::{OpenedStore, RingReader};
 use ashlar_env::clock::SystemClock;
 use ashlar_env::disk::EngineChoice;
 use ashlar_env::task::spawn_named;
@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 ///
 /// # Errors
 /// If the runtime cannot watch the ring.
-pub(crate) fn start(stores: &mut [(usize, Opened)], engine: EngineChoice) -> io::Result<()> {
+pub(crate) fn start(stores: &mut [(usize, OpenedStore)], engine: EngineChoice) -> io::Result<()> {
     let store = with_ring(stores, engine).map(|(_, opened)| &mut opened.store);
     let Some(ring) = store.and_then(|store| store.read_through_ring(Arc::new(SystemClock))) else {
         return Ok(());

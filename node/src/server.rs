@@ -6,27 +6,28 @@
 
 use crate::admission::Admission;
 use crate::beats::{self, BeatsThread};
-use crate::config::Config;
+use crate::config::NodeSettings;
 use crate::control::{self, Control};
 use crate::known_members;
 use crate::known_peers;
 use crate::net::dial::{Diallers, Sources};
 use crate::net::listen;
 use crate::net::table::ConnectionTable;
-use crate::net::{EVENTS_MAX, Net};
+use crate::net::{EVENTS_MAX, NetContext};
 use crate::startup_gate;
 use crate::store::{
-    NoSpace, Numbered, OpenError, Opened, ReadDone, ReadRequest, Space, Store, StoreFailure,
+    NoSpace, NumberedRecord, OpenError, OpenedStore, ReadDone, ReadRequest, Store, StoreFailure,
+    StoreUsage,
 };
 use crate::store_events::StoreEvents;
 use crate::store_queue::StoreQueue;
 use crate::stores;
-use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, Machine, Storage};
+use crate::task::{CONTROL_EVENTS_MAX, ControlEvent, EventSources, Links, NodeLoop, Storage};
 use ashlar_env::clock::{Clock, SystemClock};
 use ashlar_env::listener;
 use ashlar_env::task::{Task, spawn_named};
-use ashlar_node_core::{DataCore, NodeIdentity, Outbox, Timing};
-use ashlar_proto::reach::Tcp;
+use ashlar_node_core::{DataCore, NodeIdentity, NodeOutbox, NodeTiming};
+use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::message::data::Network;
@@ -44,7 +45,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 /// Why a node could not start, or had to stop.
 #[derive(Debug, Error)]
-pub enum RunError {
+pub enum NodeError {
     /// A store cannot be opened.
     #[error("cannot open the store in {folder}: {cause}")]
     Store {
@@ -90,7 +91,7 @@ pub enum RunError {
     Refused(ApiError),
 }
 
-impl RunError {
+impl NodeError {
     /// Whether the node is a copy of one that runs. Each start of it would disturb that one.
     #[must_use]
     pub fn is_copy(&self) -> bool {
@@ -112,8 +113,8 @@ pub struct DuplicateStore {
 /// Runs a node until the process receives SIGTERM or SIGINT.
 ///
 /// # Errors
-/// See [`RunError`].
-pub fn run_blocking(config: &Config) -> Result<(), RunError> {
+/// See [`NodeError`].
+pub fn run_blocking(config: &NodeSettings) -> Result<(), NodeError> {
     run_until(config, async {
         let (Ok(mut terminate), Ok(mut interrupt)) =
             (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
@@ -131,8 +132,11 @@ pub fn run_blocking(config: &Config) -> Result<(), RunError> {
 /// Runs a node until `shutdown`, on the calling thread.
 ///
 /// # Errors
-/// See [`RunError`].
-pub fn run_until(config: &Config, shutdown: impl Future<Output = ()>) -> Result<(), RunError> {
+/// See [`NodeError`].
+pub fn run_until(
+    config: &NodeSettings,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), NodeError> {
     let store_events = Arc::new(StoreEvents::default());
     let opened = stores::open_all(config, &store_events)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -156,7 +160,7 @@ struct Background {
 fn log_start(
     me: NodeIdentity,
     (primary, replication): (SocketAddr, SocketAddr),
-    opened: &[(usize, Opened)],
+    opened: &[(usize, OpenedStore)],
     folders: &BTreeMap<StoreId, PathBuf>,
 ) {
     let replicas: usize = opened.iter().map(|(_, opened)| opened.state.len()).sum();
@@ -164,19 +168,19 @@ fn log_start(
         zone = %me.zone, node = me.node.0, start = me.start.0,
         %primary, %replication, replicas, "node starts"
     );
-    for (_, Opened { id, state, new, .. }) in opened {
+    for (_, OpenedStore { id, state, new, .. }) in opened {
         let folder = folders.get(id).map(|folder| folder.display());
         tracing::info!(store = %id, folder = ?folder, replicas = state.len(), new, "store open");
     }
 }
 
 async fn serve(
-    config: &Config,
-    mut opened: Vec<(usize, Opened)>,
+    config: &NodeSettings,
+    mut opened: Vec<(usize, OpenedStore)>,
     store_events: Arc<StoreEvents>,
     beats: &mut Option<BeatsThread>,
     shutdown: impl Future<Output = ()>,
-) -> Result<Vec<Store>, RunError> {
+) -> Result<Vec<Store>, NodeError> {
     let start = opened.iter().map(|(_, opened)| opened.start).max().unwrap_or_default();
     let me = NodeIdentity { zone: config.zone, node: config.node, start };
     let replicas: usize = opened.iter().map(|(_, opened)| opened.state.len()).sum();
@@ -193,8 +197,14 @@ async fn serve(
     let admission = Arc::new(Admission::load(&config.data_dir));
     let (beat_connections, accepted) = beats::accepted_channel();
     let (gate_control, gate) = startup_gate::channel(replicas > 0, config.hears_first);
-    let network =
-        Net::new(me, stores.clone(), admission.clone(), gate, net_events.clone(), beat_connections);
+    let network = NetContext::new(
+        me,
+        stores.clone(),
+        admission.clone(),
+        gate,
+        net_events.clone(),
+        beat_connections,
+    );
     let sources = Sources { primary: addresses.0.ip(), replication: addresses.1.ip() };
     let table = ConnectionTable::new(Diallers::new(network.clone(), sources), net_events);
     let (beats_end, thread) = beats::start(me, timing(config), &network, sources, accepted)?;
@@ -213,7 +223,7 @@ async fn serve(
     machine.on_control(ControlEvent::KnownPeers(known.clone()));
 
     let stream = Control {
-        reach: Arc::new(Tcp),
+        reach: Arc::new(TcpConnector),
         configured: config.control.clone(),
         members: known_members::load(&config.data_dir),
         registration: registration(config, me, ids, addresses),
@@ -246,11 +256,11 @@ async fn serve(
 /// It gets a task of its own. Between its tasks and the future that it was started with, a runtime
 /// looks at all sockets, which would be once more for each message.
 async fn run_machine(
-    machine: Machine<Store>,
+    machine: NodeLoop<Store>,
     sources: EventSources,
     stream: Task<ApiError>,
     shutdown: impl Future<Output = ()>,
-) -> Result<Vec<Store>, RunError> {
+) -> Result<Vec<Store>, NodeError> {
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move {
         stopped.await.ok();
@@ -262,7 +272,7 @@ async fn run_machine(
             drop(stop);
             machine.await
         }
-        Ok(refusal) = stream => return Err(RunError::Refused(refusal)),
+        Ok(refusal) = stream => return Err(NodeError::Refused(refusal)),
     };
     let Ok(stores) = ended else { unreachable!("nobody cancels the machine's task") };
     Ok(stores?)
@@ -270,7 +280,7 @@ async fn run_machine(
 
 /// The first message to the control plane.
 fn registration(
-    config: &Config,
+    config: &NodeSettings,
     me: NodeIdentity,
     stores: Vec<StoreId>,
     (primary, replication): (SocketAddr, SocketAddr),
@@ -288,53 +298,53 @@ fn registration(
 }
 
 /// The folder of each open store.
-fn folders(config: &Config, opened: &[(usize, Opened)]) -> BTreeMap<StoreId, PathBuf> {
+fn folders(config: &NodeSettings, opened: &[(usize, OpenedStore)]) -> BTreeMap<StoreId, PathBuf> {
     let folder_of = |number: &usize| config.stores.get(*number).cloned();
     opened.iter().filter_map(|(number, opened)| Some((opened.id, folder_of(number)?))).collect()
 }
 
-fn timing(config: &Config) -> Timing {
-    Timing {
+fn timing(config: &NodeSettings) -> NodeTiming {
+    NodeTiming {
         readopt_window: config.readopt_window,
         primary_bytes_per_second: config.primary_bytes_per_second,
         replication_bytes_per_second: config.replication_bytes_per_second,
         copy_bytes_per_second_min: config.copy_bytes_per_second_min,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         scrub_cycle: config.scrub_cycle,
-        ..Timing::default()
+        ..NodeTiming::default()
     }
 }
 
 fn machine(
-    config: &Config,
+    config: &NodeSettings,
     me: NodeIdentity,
-    opened: Vec<(usize, Opened)>,
+    opened: Vec<(usize, OpenedStore)>,
     links: Links,
-) -> Machine<Store> {
+) -> NodeLoop<Store> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
-    let mut out = Outbox::default();
+    let mut out = NodeOutbox::default();
     let now = Time::from_nanos(clock.now_nanos());
     let mut queues = Vec::new();
     let mut states = Vec::new();
-    for (number, Opened { store, state, id, .. }) in opened {
+    for (number, OpenedStore { store, state, id, .. }) in opened {
         queues.push(StoreQueue::new(number, id, store));
         states.push((id, state));
     }
     let core = DataCore::new(now, me, timing(config), states, &mut out);
-    Machine::new(core, out, clock, links, queues)
+    NodeLoop::new(core, out, clock, links, queues)
 }
 
-async fn listener(address: SocketAddr, network: Network) -> Result<TcpListener, RunError> {
+async fn listener(address: SocketAddr, network: Network) -> Result<TcpListener, NodeError> {
     let network = crate::net::name(network);
-    listener::listen(address).await.map_err(|cause| RunError::Listen { address, network, cause })
+    listener::listen(address).await.map_err(|cause| NodeError::Listen { address, network, cause })
 }
 
 impl Storage for Store {
-    fn append(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         Self::append(self, records)
     }
 
-    fn append_kept(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         Self::append_kept(self, records)
     }
 
@@ -346,7 +356,7 @@ impl Storage for Store {
         Self::read(self, requests)
     }
 
-    fn space(&self) -> Space {
+    fn space(&self) -> StoreUsage {
         Self::space(self)
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum StartupState {
     /// No message from the control plane yet.
     Waiting,
     Open,
@@ -22,13 +22,13 @@ enum State {
 /// Opens and closes the gate.
 #[derive(Clone, Debug)]
 pub(crate) struct StartupGateControl {
-    state: watch::Sender<State>,
+    state: watch::Sender<StartupState>,
     timeout: Duration,
 }
 
 /// The side on which connecting clients wait.
 #[derive(Clone, Debug)]
-pub(crate) struct StartupGate(watch::Receiver<State>);
+pub(crate) struct StartupGate(watch::Receiver<StartupState>);
 
 /// A gate that is closed at first if the node holds replicas, and open otherwise.
 pub(crate) fn channel(
@@ -36,7 +36,7 @@ pub(crate) fn channel(
     timeout: Duration,
 ) -> (StartupGateControl, StartupGate) {
     let (state, startup_gate) =
-        watch::channel(if holds_replicas { State::Waiting } else { State::Open });
+        watch::channel(if holds_replicas { StartupState::Waiting } else { StartupState::Open });
     (StartupGateControl { state, timeout }, StartupGate(startup_gate))
 }
 
@@ -44,9 +44,9 @@ impl StartupGateControl {
     /// Opens the gate, because the control plane has answered.
     pub(crate) fn open(&self) {
         self.state.send_if_modified(|state| {
-            let waiting = *state == State::Waiting;
+            let waiting = *state == StartupState::Waiting;
             if waiting {
-                *state = State::Open;
+                *state = StartupState::Open;
             }
             waiting
         });
@@ -54,7 +54,7 @@ impl StartupGateControl {
 
     /// Closes the gate for good, because a store was revoked.
     pub(crate) fn shut(&self) {
-        self.state.send_replace(State::Shut);
+        self.state.send_replace(StartupState::Shut);
     }
 
     /// Opens the gate if the control plane has not answered in time.
@@ -68,8 +68,8 @@ impl StartupGate {
     /// Waits until the gate is opened or shut for good; returns whether a client may connect.
     pub(crate) async fn admits_clients(&self) -> bool {
         let mut startup_gate = self.0.clone();
-        let decided = startup_gate.wait_for(|state| *state != State::Waiting).await;
-        decided.is_ok_and(|state| *state == State::Open)
+        let decided = startup_gate.wait_for(|state| *state != StartupState::Waiting).await;
+        decided.is_ok_and(|state| *state == StartupState::Open)
     }
 }
 

@@ -9,12 +9,12 @@
 //! free the space that they need. So they wait only until all primaries have learned that the store
 //! is full and stop assigning positions to writes that need new space. Then they get the space that
 //! the store keeps in reserve. Where that is too little (`docs/limits.md` says when), records that
-//! follow no content of their chunk go first (`Backlog::let_others_pass`).
+//! follow no content of their chunk go first (`StoreBacklog::let_others_pass`).
 
 use crate::log_line::log_line;
-use crate::store::{NoSpace, Numbered, ReadDone, ReadRequest, Space};
+use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
 use crate::task::Storage;
-use ashlar_node_core::{DataCore, Input, JournalSeq, Line, ReadTicket, Record};
+use ashlar_node_core::{DataCore, JournalSeq, LogLine, NodeInput, ReadTicket, Record};
 use ashlar_types::{BlockData, ChunkId, StoreId};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -39,19 +39,19 @@ pub(crate) struct StoreQueue<S> {
     pub(crate) id: StoreId,
     pub(crate) store: S,
     /// Space as last reported to the core.
-    space: Option<Space>,
+    space: Option<StoreUsage>,
     ticks: u32,
     /// Number of scrub cycles at the end of which the store last verified its metadata.
     scrubbed: u64,
-    pub(crate) records: Vec<Numbered>,
+    pub(crate) records: Vec<NumberedRecord>,
     pub(crate) reads: Vec<ReadRequest>,
     /// Records for which the store has no space, in order, and reads that must come after them.
-    pub(crate) full: Backlog,
+    pub(crate) full: StoreBacklog,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
-    pub(crate) records: VecDeque<Numbered>,
+pub(crate) struct StoreBacklog {
+    pub(crate) records: VecDeque<NumberedRecord>,
     chunks: BTreeSet<ChunkId>,
     reads: Vec<ReadRequest>,
     /// Whether the log has the message that the store is full: written once, and not while the
@@ -63,7 +63,7 @@ pub(crate) struct Backlog {
     renumbered: VecDeque<Range<JournalSeq>>,
 }
 
-impl Backlog {
+impl StoreBacklog {
     /// Moves to the front the records of each chunk up to its first one with content. Trims and erasures would wait for
     /// ever behind content that needs their space. Returns whether any has moved.
     ///
@@ -71,7 +71,7 @@ impl Backlog {
     /// store takes them only in order; see [`Self::durable`].
     fn let_others_pass(&mut self) -> bool {
         let mut blocked = BTreeSet::new();
-        let passes = |(_, record): &Numbered| {
+        let passes = |(_, record): &NumberedRecord| {
             if record.content().is_some_and(|data| data.data_blocks() > 0) {
                 blocked.insert(record.chunk());
             }
@@ -127,12 +127,12 @@ impl<S: Storage> StoreQueue<S> {
             scrubbed: 0,
             records: Vec::new(),
             reads: Vec::new(),
-            full: Backlog::default(),
+            full: StoreBacklog::default(),
         }
     }
 
     /// Passes the collected records to the store.
-    pub(crate) fn append(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn append(&mut self, inputs: &mut Vec<NodeInput>) {
         if self.records.is_empty() {
             return;
         }
@@ -154,16 +154,16 @@ impl<S: Storage> StoreQueue<S> {
         self.retry_full(inputs);
     }
 
-    fn note_full(&mut self, full: NoSpace, inputs: &mut Vec<Input>) {
+    fn note_full(&mut self, full: NoSpace, inputs: &mut Vec<NodeInput>) {
         if full != NoSpace::Soon && !core::mem::replace(&mut self.full.is_logged, true) {
-            log_line!(Line::Full, store = %self.id, %full);
+            log_line!(LogLine::Full, store = %self.id, %full);
             // At once, because learners take content until the core knows.
             self.report_space(inputs);
         }
     }
 
     /// Handles a tick: offers waiting records again, and reclaims freed space.
-    pub(crate) fn on_tick(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn on_tick(&mut self, inputs: &mut Vec<NodeInput>) {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(GIVE_BACK_TICKS) {
             self.store.give_back();
@@ -174,7 +174,7 @@ impl<S: Storage> StoreQueue<S> {
     }
 
     /// Offers waiting records again one by one, up to the first that still finds no space.
-    pub(crate) fn retry_full(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn retry_full(&mut self, inputs: &mut Vec<NodeInput>) {
         if self.full.records.is_empty() {
             return;
         }
@@ -212,14 +212,14 @@ impl<S: Storage> StoreQueue<S> {
     }
 
     /// Starts the reads that no record of their chunk holds back any more.
-    fn release_reads(&mut self, inputs: &mut Vec<Input>) {
+    fn release_reads(&mut self, inputs: &mut Vec<NodeInput>) {
         self.full.chunks = self.full.records.iter().map(|(_, record)| record.chunk()).collect();
         self.reads.append(&mut self.full.reads);
         self.read(inputs);
     }
 
     /// Passes the collected reads to the store.
-    pub(crate) fn read(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn read(&mut self, inputs: &mut Vec<NodeInput>) {
         if self.reads.is_empty() {
             return;
         }
@@ -236,7 +236,7 @@ impl<S: Storage> StoreQueue<S> {
     }
 
     /// Tells the core when the available space has changed; heartbeats report it.
-    pub(crate) fn report_space(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn report_space(&mut self, inputs: &mut Vec<NodeInput>) {
         let mut space = self.store.space();
         if self.full.is_logged {
             // The store may have a slot left, but too few for the next record. Primaries must stop before the
@@ -245,7 +245,7 @@ impl<S: Storage> StoreQueue<S> {
         }
         if self.space != Some(space) {
             self.space = Some(space);
-            inputs.push(Input::Space {
+            inputs.push(NodeInput::Space {
                 store: self.id,
                 capacity_bytes: u64::from(space.total_slots) * SLOT_BYTES,
                 used_bytes: u64::from(space.used_slots) * SLOT_BYTES,
@@ -267,9 +267,9 @@ impl<S: Storage> StoreQueue<S> {
 }
 
 /// Passes the results of reads to the core.
-pub(crate) fn take_reads(done: Vec<ReadDone>, inputs: &mut Vec<Input>) {
+pub(crate) fn take_reads(done: Vec<ReadDone>, inputs: &mut Vec<NodeInput>) {
     inputs.extend(done.into_iter().map(|ReadDone { ticket, result }| {
-        let content = result.inspect_err(|error| log_line!(Line::ReadFailed, %error)).ok();
-        Input::BlocksRead { ticket: ReadTicket(ticket), content }
+        let content = result.inspect_err(|error| log_line!(LogLine::ReadFailed, %error)).ok();
+        NodeInput::BlocksRead { ticket: ReadTicket(ticket), content }
     }));
 }

@@ -10,15 +10,15 @@
 //! distinguished by it. If no disk is left that knows an earlier number, it starts from the wall
 //! clock: peers may remember the previous process and must not confuse the two.
 
-use crate::config::Config;
+use crate::config::NodeSettings;
 use crate::hint;
 use crate::revoked;
-use crate::server::{DuplicateStore, RunError};
-use crate::store::{Events, OpenError, Opened, Owner, Store, StoreOptions};
+use crate::server::{DuplicateStore, NodeError};
+use crate::store::{Events, OpenError, OpenedStore, Owner, Store, StoreOptions};
 use crate::store_events::StoreEvents;
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::DiskError;
+use ashlar_env::rng::SeededRng;
 use ashlar_types::StartNumber;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
@@ -34,9 +34,9 @@ struct LastStart {
 
 /// Opens all stores; returns each with its index.
 pub(crate) fn open_all(
-    config: &Config,
+    config: &NodeSettings,
     store_events: &Arc<StoreEvents>,
-) -> Result<Vec<(usize, Opened)>, RunError> {
+) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
     std::fs::create_dir_all(&config.data_dir)?;
     // Stores that are missing now may have seen later start numbers than those that are present.
     let last: Option<LastStart> = hint::load(&config.data_dir, LAST);
@@ -62,18 +62,18 @@ fn seconds_since_1970() -> u64 {
 }
 
 fn open_each(
-    config: &Config,
+    config: &NodeSettings,
     store_events: &Arc<StoreEvents>,
     floor: StartNumber,
-) -> Result<Vec<(usize, Opened)>, RunError> {
-    let mut all: Vec<(usize, Opened)> = Vec::new();
+) -> Result<Vec<(usize, OpenedStore)>, NodeError> {
+    let mut all: Vec<(usize, OpenedStore)> = Vec::new();
     let mut failed = None;
     for (number, folder) in config.stores.iter().enumerate() {
         let opened = if revoked::is_marked(folder) {
-            Err(RunError::Revoked { folder: shown(folder) })
+            Err(NodeError::Revoked { folder: shown(folder) })
         } else {
             open(config, folder, (number, store_events), floor)
-                .map_err(|cause| RunError::Store { folder: shown(folder), cause })
+                .map_err(|cause| NodeError::Store { folder: shown(folder), cause })
         };
         let error = match opened {
             Ok(opened) => {
@@ -81,7 +81,7 @@ fn open_each(
                     let other = config.stores.get(*other).map(|path| shown(path));
                     let (store, one) = (opened.id, other.unwrap_or_default());
                     let duplicate = DuplicateStore { store, one, other: shown(folder) };
-                    return Err(RunError::SameStore(Box::new(duplicate)));
+                    return Err(NodeError::SameStore(Box::new(duplicate)));
                 }
                 all.push((number, opened));
                 continue;
@@ -104,20 +104,20 @@ fn open_each(
 }
 
 /// Whether the node starts without this store: its disk failed, or it was revoked.
-fn is_left_out(error: &RunError) -> bool {
-    if let RunError::Revoked { .. } = error {
+fn is_left_out(error: &NodeError) -> bool {
+    if let NodeError::Revoked { .. } = error {
         return true;
     }
-    let RunError::Store { cause: OpenError::Disk(cause), .. } = error else { return false };
+    let NodeError::Store { cause: OpenError::Disk(cause), .. } = error else { return false };
     matches!(cause, DiskError::Io { .. } | DiskError::NoSpace { .. } | DiskError::PastEnd { .. })
 }
 
 fn open(
-    config: &Config,
+    config: &NodeSettings,
     folder: &Path,
     (number, store_events): (usize, &Arc<StoreEvents>),
     floor: StartNumber,
-) -> Result<Opened, OpenError> {
+) -> Result<OpenedStore, OpenError> {
     let options = StoreOptions {
         journal_bytes: config.journal_bytes,
         capacity_bytes: config.capacity_bytes,
@@ -127,7 +127,7 @@ fn open(
     let owner = Owner { zone: config.zone, node: config.node };
     let store_events = Arc::clone(store_events);
     let events: Events = Arc::new(move |event| store_events.put(number, event));
-    Store::open_folder(folder, options, owner, &mut SeededDice::system(), events)
+    Store::open_folder(folder, options, owner, &mut SeededRng::system(), events)
 }
 
 fn shown(folder: &Path) -> String {

@@ -20,16 +20,16 @@ use crate::huge_pages::HugePages;
 use crate::log_line::log_line;
 use crate::net::NetEvent;
 use crate::net::table::ConnectionTable;
-use crate::store::{NoSpace, Numbered, ReadDone, ReadRequest, Space, StoreFailure};
+use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreFailure, StoreUsage};
 use crate::store_events::{MergedEvents, StoreEvents};
 use crate::store_queue::{StoreQueue, take_reads};
 use ashlar_env::clock::Clock;
 use ashlar_env::task::spawn_thread;
-use ashlar_node_core::{Alarm, BeatNews, DataCore, Effect, Input, Outbox};
+use ashlar_node_core::{Alarm, BeatNews, DataCore, NodeEffect, NodeInput, NodeOutbox};
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{ControlDown, Order, PeerAddress};
 use ashlar_types::{StoreId, Time};
-use start::Start;
+use start::StartPhase;
 use std::fmt;
 use std::future::Future;
 use std::pin::pin;
@@ -57,13 +57,13 @@ pub(crate) trait Storage: Send + fmt::Debug {
     ///
     /// # Errors
     /// If there is no space; `records` is unchanged then.
-    fn append(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace>;
+    fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
     /// The same for records that nothing new follows; they may use the space kept in reserve.
     ///
     /// # Errors
     /// See [`Storage::append`].
-    fn append_kept(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace>;
+    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
     /// Whether appending also writes the records, because the store is in memory.
     fn writes_at_once(&self) -> bool {
@@ -75,7 +75,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     fn read(&mut self, requests: Vec<ReadRequest>) -> Vec<ReadDone>;
 
     /// Space for data, minus what is reserved for content in memory.
-    fn space(&self) -> Space;
+    fn space(&self) -> StoreUsage;
 
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn give_back(&mut self);
@@ -128,9 +128,9 @@ pub(crate) struct Links {
 
 /// The core, and everything that its effects reach.
 #[derive(Debug)]
-pub(crate) struct Machine<S> {
+pub(crate) struct NodeLoop<S> {
     core: DataCore,
-    out: Outbox,
+    out: NodeOutbox,
     clock: Arc<dyn Clock>,
     table: ConnectionTable,
     /// To the heartbeat thread.
@@ -144,20 +144,20 @@ pub(crate) struct Machine<S> {
     control: ToControl,
     /// To the task that connects to the control plane: orders that a peer has relayed.
     relayed: mpsc::Sender<ControlDown>,
-    inputs: Vec<Input>,
+    inputs: Vec<NodeInput>,
     last_tick: Time,
     /// Until all chunks are served that the node leads.
-    start: Option<Start>,
+    start: Option<StartPhase>,
     huge_pages: HugePages,
     /// The turn has a single message: what it causes is sent before a journal is written here.
     is_alone: bool,
 }
 
-impl<S: Storage + 'static> Machine<S> {
+impl<S: Storage + 'static> NodeLoop<S> {
     /// A machine around a core. `out` holds the effects of the core's creation.
     pub(crate) fn new(
         core: DataCore,
-        out: Outbox,
+        out: NodeOutbox,
         clock: Arc<dyn Clock>,
         links: Links,
         stores: Vec<StoreQueue<S>>,
@@ -165,7 +165,7 @@ impl<S: Storage + 'static> Machine<S> {
         // Long ago, so that the first round reports the available space to the core.
         let last_tick = Time::ZERO;
         let now = Time::from_nanos(clock.now_nanos());
-        let start = Start::new(now, core.unserved());
+        let start = StartPhase::new(now, core.unserved());
         let Links { table, beats, working_stores, admission, relayed } = links;
         Self {
             core,
@@ -229,7 +229,7 @@ impl<S: Storage + 'static> Machine<S> {
             // Handle heartbeat events before frames: they tell which peers answer and which leases
             // are valid now.
             while let Ok(news) = sources.beats.try_recv() {
-                self.inputs.push(Input::Beats(news));
+                self.inputs.push(NodeInput::Beats(news));
             }
             while events.len() < crate::net::EVENTS_MAX
                 && let Ok(event) = sources.net.try_recv()
@@ -277,7 +277,7 @@ impl<S: Storage + 'static> Machine<S> {
                 queue.report_space(&mut self.inputs);
                 queue.verify_after_scrub(&self.core);
             }
-            self.inputs.push(Input::Tick);
+            self.inputs.push(NodeInput::Tick);
             self.beats.flush();
             self.stores.iter_mut().for_each(|queue| queue.on_tick(&mut self.inputs));
         }
@@ -289,7 +289,7 @@ impl<S: Storage + 'static> Machine<S> {
             for input in inputs.drain(..) {
                 self.core.handle(now, input, &mut self.out);
             }
-            self.core.handle(now, Input::BatchEnd, &mut self.out);
+            self.core.handle(now, NodeInput::BatchEnd, &mut self.out);
             // Reuse the allocation; applying the effects adds new inputs.
             self.inputs = inputs;
             self.apply_effects();
@@ -302,19 +302,19 @@ impl<S: Storage + 'static> Machine<S> {
         }
         for effect in self.out.drain() {
             match effect {
-                Effect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
-                Effect::Persist { store, seq, record } => {
+                NodeEffect::Send { to, message } => self.table.send(to, &message, &mut self.inputs),
+                NodeEffect::Persist { store, seq, record } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
                         queue.records.push((seq, record));
                     }
                 }
-                Effect::Read { store, ticket, chunk, range, survey } => {
+                NodeEffect::Read { store, ticket, chunk, range, survey } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
                         queue.reads.push(ReadRequest { ticket: ticket.0, chunk, range, survey });
                     }
                 }
-                Effect::Control(up) => self.control.say(up),
-                Effect::Told(message) => {
+                NodeEffect::Control(up) => self.control.say(up),
+                NodeEffect::Told(message) => {
                     if let ControlDown::Peers(peers) = &message {
                         self.table.update_peers(peers, &mut self.inputs);
                         self.beats.send(ToBeats::Peers(peers.clone()));
@@ -322,8 +322,8 @@ impl<S: Storage + 'static> Machine<S> {
                     // While there is no stream, the order is repeated.
                     let _full = self.relayed.try_send(message);
                 }
-                Effect::VolumeLeft(volume) => self.admission.forget(volume),
-                Effect::Alarm(alarm) => log_alarm(&alarm),
+                NodeEffect::VolumeLeft(volume) => self.admission.forget(volume),
+                NodeEffect::Alarm(alarm) => log_alarm(&alarm),
             }
         }
         self.control.flush();
@@ -349,7 +349,7 @@ impl<S: Storage + 'static> Machine<S> {
                 return Err(failure);
             }
             let StoreQueue { id, store, .. } = self.stores.remove(at);
-            self.inputs.push(Input::StoreFailed { store: id });
+            self.inputs.push(NodeInput::StoreFailed { store: id });
             let ids = self.stores.iter().map(|queue| queue.id).collect();
             self.working_stores.send_replace(ids);
             // Its threads may hang on the disk, so do not wait for them.
@@ -360,7 +360,7 @@ impl<S: Storage + 'static> Machine<S> {
         }
         let Some(queue) = self.stores.get_mut(at) else { return Ok(()) };
         if let Some(seq) = events.durable.map(|seq| queue.full.durable(seq)) {
-            self.inputs.push(Input::Durable { store: queue.id, seq });
+            self.inputs.push(NodeInput::Durable { store: queue.id, seq });
         }
         take_reads(events.reads, &mut self.inputs);
         if events.space {
@@ -378,17 +378,17 @@ impl<S: Storage + 'static> Machine<S> {
         match event {
             ControlEvent::Open(sender) => {
                 self.control.open(sender);
-                self.inputs.push(Input::ControlUp);
+                self.inputs.push(NodeInput::ControlUp);
             }
             ControlEvent::Closed => {
                 self.control.close();
-                self.inputs.push(Input::ControlLost);
+                self.inputs.push(NodeInput::ControlLost);
             }
             ControlEvent::Down(order) => {
                 if let ControlDown::Peers(peers) = &order.message {
                     self.update_peers(peers);
                 }
-                self.inputs.push(Input::Control(order));
+                self.inputs.push(NodeInput::Control(order));
             }
             ControlEvent::KnownPeers(peers) => self.update_peers(&peers),
         }

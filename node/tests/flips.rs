@@ -12,8 +12,8 @@
 
 use crate::zone::client::filled;
 use crate::zone::{BLOCKS, PATIENCE, Zone, chunk, until};
-use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_node::store::{Opened, Owner, ReadRequest, Store, StoreEvent, StoreOptions};
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_node::store::{OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions};
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, NodeId};
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -105,9 +105,9 @@ fn read_offline(folder: &Path, node: u32) -> (bool, BTreeMap<u32, u8>) {
     let owner = Owner { zone: "t".parse().unwrap(), node: NodeId(node) };
     let sink = Arc::new(move |event| drop(tx.send(event)));
     let options = StoreOptions { journal_bytes: 16 << 20, ..StoreOptions::default() };
-    let mut dice = SeededDice::new(1);
-    let Opened { store, state, .. } =
-        Store::open_folder(folder, options, owner, &mut dice, sink).unwrap();
+    let mut rng = SeededRng::new(1);
+    let OpenedStore { store, state, .. } =
+        Store::open_folder(folder, options, owner, &mut rng, sink).unwrap();
     let suspect = state.has_gaps() || state.iter().any(|(_, replica)| replica.suspect);
     let mut content = BTreeMap::new();
     for first in (0..BLOCKS).step_by(64) {
@@ -146,7 +146,7 @@ fn judge(zone: &mut Zone) {
 #[test]
 fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
     let mut zone = serving(4);
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     let mut client = zone.client(1);
     // A handful at a time in one node, the primary or a secondary.
     for round in 0..flips().div_ceil(8) {
@@ -155,13 +155,13 @@ fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
         let live = live_blocks(&folder);
         let mut flipped = BTreeMap::new();
         while flipped.len() < 8 {
-            let at = live[dice.below(live.len() as u64) as usize] + dice.below(4096);
+            let at = live[rng.below(live.len() as u64) as usize] + rng.below(4096);
             let was = byte(&data, at);
-            data.write_all_at(&[was ^ (1 << dice.below(8))], at).unwrap();
+            data.write_all_at(&[was ^ (1 << rng.below(8))], at).unwrap();
             flipped.entry(at).or_insert(was);
         }
         // A read in the middle of it never shows a wrong byte.
-        let block = dice.below(u64::from(BLOCKS)) as u32;
+        let block = rng.below(u64::from(BLOCKS)) as u32;
         let expected = if written(block) { mark(block) } else { 0 };
         assert_eq!(client.must_read(1, BlockRange::new(block, 1)), [expected]);
         for (at, was) in flipped {
@@ -174,18 +174,18 @@ fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
 #[test]
 fn what_a_store_keeps_for_itself_is_written_anew_when_it_rots() {
     let mut zone = serving(5);
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     for _ in 0..flips() / 8 {
-        let folder = zone.store(1 + dice.below(3) as u32);
+        let folder = zone.store(1 + rng.below(3) as u32);
         // Map pages of the slots in use, both superblocks, the journal's first megabytes.
-        let (name, size) = match dice.below(3) {
+        let (name, size) = match rng.below(3) {
             0 => ("map", 4 * 2 * 4096),
             1 => ("super", 2 * 4096),
             _ => ("journal", 4 << 20),
         };
         let file = open(&folder, name);
-        let at = dice.below(size);
-        file.write_all_at(&[byte(&file, at) ^ (1 << dice.below(8))], at).unwrap();
+        let at = rng.below(size);
+        file.write_all_at(&[byte(&file, at) ^ (1 << rng.below(8))], at).unwrap();
         wait_verified(&[folder]);
     }
     judge(&mut zone);

@@ -38,9 +38,9 @@ mod seam {
     }
 }
 
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::{FaultOn, MemDisk};
 use ashlar_env::disk::{Disk, EngineChoice, OpenHow};
+use ashlar_env::rng::SeededRng;
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation,
@@ -49,7 +49,7 @@ use ashlar_types::{
 use bytes::Bytes;
 use seam::{Condvar, Mutex};
 use std::sync::Arc;
-use store::{Opened, Owner, ReadRequest, Space, Store, StoreEvent, StoreOptions};
+use store::{OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions, StoreUsage};
 use store_events::StoreEvents;
 
 const OPTIONS: StoreOptions = StoreOptions {
@@ -98,7 +98,7 @@ struct Heard {
     /// Answered reads: ticket and the first byte.
     reads: Vec<(u64, Option<u8>)>,
     failures: u32,
-    space: Space,
+    space: StoreUsage,
 }
 
 #[derive(Debug, Default)]
@@ -147,12 +147,12 @@ fn first_byte(result: Result<BlockData, store::ReadError>) -> Option<u8> {
     result.expect("a read").data.first().copied()
 }
 
-fn open(disk: &MemDisk) -> (Opened, Arc<Ear>) {
+fn open(disk: &MemDisk) -> (OpenedStore, Arc<Ear>) {
     let ear = Arc::new(Ear::default());
     let (events, disk) = (ear.clone(), Arc::new(disk.clone()));
     let owner = Owner { zone: "a".parse().unwrap(), node: NodeId(1) };
     let sink = Arc::new(move |event| events.take(event));
-    let opened = Store::open(disk, OPTIONS, owner, &mut SeededDice::new(1), sink).unwrap();
+    let opened = Store::open(disk, OPTIONS, owner, &mut SeededRng::new(1), sink).unwrap();
     (opened, ear)
 }
 
@@ -277,7 +277,7 @@ fn a_store_without_space_for_its_state_ends(made: &MemDisk) {
     let mut records = (1..30).map(|n| (JournalSeq(u64::from(n)), adopt(n))).collect();
     opened.store.append(&mut records).unwrap();
     let slots = u32::try_from(OPTIONS.capacity_bytes >> 20).unwrap();
-    ear.until(|heard| heard.space == Space { total_slots: slots, used_slots: slots + 1 });
+    ear.until(|heard| heard.space == StoreUsage { total_slots: slots, used_slots: slots + 1 });
     drop(opened.store);
     assert_eq!(ear.heard.lock().unwrap().failures, 0);
     disk.set_capacity(None);

@@ -3,7 +3,7 @@
 use crate::zone::client::{Client, filled};
 use crate::zone::control::ControlPlane;
 use crate::zone::{Node, Zone, free_address, lone_config, until};
-use ashlar_node::RunError;
+use ashlar_node::NodeError;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, ChunkConfig, NodeId};
@@ -69,7 +69,7 @@ fn a_node_whose_number_is_taken_ends_and_says_so() {
     let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start(lone_config(23, folder.path(), &[control.address()]));
     match node.join() {
-        Err(RunError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::NodeIdTaken),
+        Err(NodeError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::NodeIdTaken),
         other => panic!("{other:?}"),
     }
 }
@@ -85,7 +85,7 @@ fn a_node_whose_original_runs_elsewhere_ends_although_it_serves() {
     next.refuse(refusal.with("address", "10.1.0.11:7000"));
     drop(leader);
     let ended = node.join();
-    assert!(ended.as_ref().is_err_and(RunError::is_copy), "{ended:?}");
+    assert!(ended.as_ref().is_err_and(NodeError::is_copy), "{ended:?}");
 }
 
 #[test]
@@ -103,13 +103,13 @@ fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_agai
     next.refuse(refusal.with("store", known.stores[0].to_string()));
     drop(leader);
     match node.join() {
-        Err(RunError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::StoreRevoked),
+        Err(NodeError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::StoreRevoked),
         other => panic!("{other:?}"),
     }
     // Before it asks anybody: whoever is alone in sync would serve from its start on.
     let asked = next.calls();
     match Node::start(settings.clone()).join() {
-        Err(RunError::Revoked { folder }) => {
+        Err(NodeError::Revoked { folder }) => {
             assert_eq!(*folder, *settings.stores[0].display().to_string())
         }
         other => panic!("{other:?}"),
@@ -132,7 +132,7 @@ fn an_address_in_use_and_a_foreign_store_are_refused_by_name() {
     let settings = lone_config(24, folder.path(), &[control.address()]);
     let holder = std::net::TcpListener::bind(settings.replication_address).unwrap();
     match Node::start(settings.clone()).join() {
-        Err(RunError::Listen { address, network: "replication", .. }) => {
+        Err(NodeError::Listen { address, network: "replication", .. }) => {
             assert_eq!(address, settings.replication_address);
         }
         other => panic!("{other:?}"),
@@ -141,7 +141,7 @@ fn an_address_in_use_and_a_foreign_store_are_refused_by_name() {
     let mut other = settings.clone();
     other.node = NodeId(2);
     match Node::start(other).join() {
-        Err(RunError::Store { cause: ashlar_node::store::OpenError::Foreign { .. }, .. }) => {}
+        Err(NodeError::Store { cause: ashlar_node::store::OpenError::Foreign { .. }, .. }) => {}
         other => panic!("{other:?}"),
     }
 }
@@ -195,5 +195,5 @@ fn who_was_alone_in_sync_and_is_revoked_while_it_was_down_serves_nobody() {
     zone.control().be_silent(false);
     assert!(client.receive().is_none(), "a client of before was answered");
     let ended = zone.nodes.get_mut(&1).unwrap().join();
-    assert!(matches!(ended, Err(RunError::Refused(_))), "{ended:?}");
+    assert!(matches!(ended, Err(NodeError::Refused(_))), "{ended:?}");
 }

@@ -10,7 +10,7 @@
 
 use crate::zone::client::filled;
 use crate::zone::{Node, Zone, lone_config, until};
-use ashlar_node::RunError;
+use ashlar_node::NodeError;
 use ashlar_node::store::OpenError;
 use ashlar_types::message::cluster::{Change, RemovalReason};
 use ashlar_types::{BlockRange, ChunkConfig, Epoch, NodeId};
@@ -160,7 +160,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     let refused = Node::start(foreign).join();
     let foreign = |cause: &OpenError| matches!(cause, OpenError::Foreign { .. });
     assert!(
-        matches!(&refused, Err(RunError::Store { cause, .. }) if foreign(cause)),
+        matches!(&refused, Err(NodeError::Store { cause, .. }) if foreign(cause)),
         "{refused:?}"
     );
 
@@ -169,7 +169,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     let copied = Command::new("cp").arg("-a").args([&one, &copy]).status().unwrap();
     assert!(copied.success());
     let refused = Node::start(config(&[&one, &copy, &two])).join();
-    let Err(RunError::SameStore(twins)) = refused else { panic!("{refused:?}") };
+    let Err(NodeError::SameStore(twins)) = refused else { panic!("{refused:?}") };
     assert_eq!(twins.store, both.stores[0]);
     assert!(twins.one.ends_with("one") && twins.other.ends_with("copy"), "{twins:?}");
 
@@ -207,5 +207,5 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     node.stop().unwrap();
     // With no disk at all there is nothing to start with.
     let refused = Node::start(config(&[&two])).join();
-    assert!(matches!(refused, Err(RunError::Store { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(NodeError::Store { .. })), "{refused:?}");
 }

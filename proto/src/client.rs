@@ -4,8 +4,8 @@
 //! from member to member do not come here, as a member knows which one leads; nor does the stream of a
 //! node, which lasts and follows the leader.
 
-use crate::reach::Reach;
-use crate::within::{BoundedChannel, DefaultDeadline};
+use crate::connector::Connector;
+use crate::deadline::{BoundedChannel, DefaultDeadline};
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use std::error::Error;
 use std::fmt;
@@ -27,12 +27,12 @@ const PING_WITHIN: Duration = Duration::from_millis(1_500);
 
 /// A member of a control plane: its address and the way to it.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct MemberChannel {
     address: String,
     channel: Channel,
 }
 
-impl Member {
+impl MemberChannel {
     /// The member at this address (`ip:port` or `http://ip:port`), which may take `connect_within` to accept
     /// a connection. Connects when it is first called; must be made within a tokio runtime.
     ///
@@ -40,7 +40,7 @@ impl Member {
     /// This is no address.
     pub fn at(
         address: &str,
-        reach: &dyn Reach,
+        reach: &dyn Connector,
         connect_within: Duration,
     ) -> Result<Self, tonic::transport::Error> {
         let has_scheme = address.contains("://");
@@ -115,7 +115,7 @@ pub enum CallError {
 /// The members of a control plane, called until one answers.
 #[derive(Clone, Debug)]
 pub struct ControlPlaneClient {
-    members: Vec<Member>,
+    members: Vec<MemberChannel>,
     /// The one that answered last: it is called first.
     preferred: usize,
     /// Random numbers that spread the rounds of many clients.
@@ -125,13 +125,13 @@ pub struct ControlPlaneClient {
 impl ControlPlaneClient {
     /// A client of these members, called in this order.
     #[must_use]
-    pub fn new(members: Vec<Member>, jitter: fn() -> u64) -> Self {
+    pub fn new(members: Vec<MemberChannel>, jitter: fn() -> u64) -> Self {
         Self { members, preferred: 0, jitter }
     }
 
     /// The members, in the order in which they were given.
     #[must_use]
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[MemberChannel] {
         &self.members
     }
 
@@ -199,7 +199,7 @@ impl ControlPlaneClient {
         let count = self.members.len();
         let mut unanswered = CallError::Unanswered { last: String::new(), timed_out: false };
         let in_turn = self.members.iter().enumerate().cycle().skip(self.preferred).take(count);
-        for (turn, (index, Member { address, channel })) in in_turn.enumerate() {
+        for (turn, (index, MemberChannel { address, channel })) in in_turn.enumerate() {
             let left = time.left();
             let limit = match each {
                 EachWithin::AtMost(most) => left.min(most),
@@ -261,14 +261,16 @@ pub fn root_cause(status: &Status) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reach::Tcp;
+    use crate::connector::TcpConnector;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     const SOON: Duration = Duration::from_millis(100);
 
     /// A client of three members; the tests answer in their place.
     fn client() -> ControlPlaneClient {
-        let member = |port: u16| Member::at(&format!("127.0.0.1:{port}"), &Tcp, SOON).unwrap();
+        let member = |port: u16| {
+            MemberChannel::at(&format!("127.0.0.1:{port}"), &TcpConnector, SOON).unwrap()
+        };
         ControlPlaneClient::new([1, 2, 3].map(member).into(), || 0)
     }
 
@@ -297,7 +299,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_round_without_time_does_not_hide_what_the_last_one_found() {
-        let member = Member::at("127.0.0.1:1", &Tcp, SOON).unwrap();
+        let member = MemberChannel::at("127.0.0.1:1", &TcpConnector, SOON).unwrap();
         // The wait after the first round leaves a tenth of the time.
         let mut client = ControlPlaneClient::new(vec![member], || 90_000_000);
         let limits = CallLimits { within: SOON, each: EachWithin::HalfOfRest };

@@ -95,7 +95,7 @@ pub enum FrameError {
 /// # Errors
 /// If the bytes are not a valid frame; the connection cannot be used any more.
 pub fn next_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
-    let Some(header) = Header::at(input)? else { return Ok(None) };
+    let Some(header) = FrameHeader::at(input)? else { return Ok(None) };
     let total = header.head_bytes() + header.data_bytes;
     if input.len() < total {
         // One allocation for the whole frame instead of doubling with each read.
@@ -108,14 +108,14 @@ pub fn next_frame(input: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
 
 /// The verified header of a frame.
 #[derive(Clone, Copy, Debug)]
-struct Header {
+struct FrameHeader {
     kind: u8,
     body_bytes: usize,
     data_bytes: usize,
     body_crc: u32,
 }
 
-impl Header {
+impl FrameHeader {
     /// The header at the front of `input`, if it has arrived.
     fn at(input: &[u8]) -> Result<Option<Self>, FrameError> {
         let Some(header) = input.first_chunk::<HEADER_BYTES>() else { return Ok(None) };

@@ -7,13 +7,13 @@
 
 pub mod checksum;
 pub mod client;
+pub mod connector;
 pub mod convert;
+pub mod deadline;
 pub mod frame;
 pub mod mask;
-pub mod reach;
 pub mod reason;
 pub mod token;
-pub mod within;
 
 /// Messages, clients and servers generated from `ashlar/v1/*.proto` by `proto/generator`; documented there.
 pub mod v1 {

@@ -24,9 +24,9 @@ mod zone;
 use crate::control::lines::Lines;
 use crate::faults::kinds::Kinds;
 use crate::region;
-use crate::run::{Options, Scene};
-use crate::scenario::Load;
-use ashlar_node_core::Timing;
+use crate::run::{SimOptions, Topology};
+use crate::scenario::ClientLoad;
+use ashlar_node_core::NodeTiming;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -53,7 +53,8 @@ const USED_ONE_IN: u32 = 10;
 const USED_MIN: u32 = 20;
 
 /// Load of a client: a request each second on average, most of them writes.
-pub(crate) const LOAD: Load = Load { depth: 4, reads: 20, per_second: Some(1), ..Load::USUAL };
+pub(crate) const LOAD: ClientLoad =
+    ClientLoad { depth: 4, reads: 20, per_second: Some(1), ..ClientLoad::USUAL };
 
 /// What AWS named as protections against a repetition. On is how Ashlar works; off is how the zone behaved that AWS
 /// described, and changes nothing else.
@@ -162,8 +163,8 @@ impl April {
     }
 
     /// Durations and bounds of its nodes: those of the product.
-    pub(crate) fn timing(self) -> Timing {
-        Timing { prefers_former: self.protections.backoff, ..Timing::default() }
+    pub(crate) fn timing(self) -> NodeTiming {
+        NodeTiming { prefers_former: self.protections.backoff, ..NodeTiming::default() }
     }
 }
 
@@ -272,8 +273,8 @@ impl AprilReport {
 /// Replays the outage. `progress` is shown each simulated second.
 #[must_use]
 pub fn replay_april(seed: u64, april: April, progress: &dyn Fn(&Sample)) -> AprilReport {
-    let usual = Options::of_scene(Scene::Region, seed);
-    let options = Options { kinds: Kinds::NONE, april: Some(april), ..usual };
+    let usual = SimOptions::of_scene(Topology::Region, seed);
+    let options = SimOptions { kinds: Kinds::NONE, april: Some(april), ..usual };
     let lines = Lines::default();
     lines.catch(|| region::april::replay(&options, april, &lines, progress))
 }

@@ -5,14 +5,15 @@ pub(crate) mod connections;
 pub(crate) mod content;
 pub(crate) mod observer;
 
+use crate::checker::effects::ReplyCounts;
+use crate::checker::{BlockKey, CELLS, CellVersions, Checker};
 use crate::client::content::{CellSpan, WrittenContent, bytes_in};
-use crate::judge::effects::Answers;
-use crate::judge::{Block, CELLS, Judge, Versions};
-use crate::scenario::Load;
+use crate::scenario::ClientLoad;
 use ashlar_client_core::{
-    Content, Effect, Fence, Input, Io, OpError, OpId, Outbox, VolumeCore, VolumeSettings,
+    ClientEffect, ClientInput, ClientOutbox, Content, Fence, Io, OpError, OpId, VolumeCore,
+    VolumeSettings,
 };
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::limit::{CHUNK_BYTES_MIN, IO_BLOCKS_MAX};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{
@@ -26,13 +27,13 @@ use std::time::Duration;
 const WORK_MAX: Duration = Duration::from_millis(3);
 
 #[derive(Debug)]
-enum Pending {
-    Read { span: CellSpan, floors: Vec<Versions> },
+enum PendingIo {
+    Read { span: CellSpan, floors: Vec<CellVersions> },
     Write { span: CellSpan, versions: Vec<u64>, zeroes: bool },
     Flush,
 }
 
-impl Pending {
+impl PendingIo {
     const fn is_write(&self) -> bool {
         matches!(self, Self::Write { .. })
     }
@@ -44,19 +45,19 @@ pub(crate) struct SimClient {
     /// Number of the client. It is part of all that the client writes, so no two clients write the same bytes.
     number: usize,
     core: VolumeCore,
-    dice: SeededDice,
+    rng: SeededRng,
     /// Draws which requests begin or end within a block, and where. It is separate, so that all other random
     /// numbers of a seed stay the same with and without such requests.
-    cell_dice: SeededDice,
+    cell_rng: SeededRng,
     settings: VolumeSettings,
-    load: Load,
+    load: ClientLoad,
     blocks: u64,
     /// Size in blocks before the volume grew for the first time.
     first_size: Option<u64>,
     chunk_blocks: u64,
-    pending: BTreeMap<OpId, Pending>,
+    pending: BTreeMap<OpId, PendingIo>,
     begun: BTreeMap<OpId, Time>,
-    answers: Answers,
+    answers: ReplyCounts,
     /// Highest latency of a write.
     longest_write: Duration,
     /// Latency of each request, if it is recorded.
@@ -80,21 +81,21 @@ impl SimClient {
         number: usize,
         settings: VolumeSettings,
         configs: Vec<ChunkConfig>,
-        load: Load,
+        load: ClientLoad,
         seed: u64,
     ) -> Self {
         let blocks = settings.geometry.size_bytes() / BLOCK_SIZE as u64;
         let chunk_blocks = u64::from(settings.geometry.chunk_blocks());
         let kept = settings.clone();
-        let mut retry_dice = SeededDice::stream(seed, "client retries");
-        let chance = Box::new(move || retry_dice.next_u64());
+        let mut retry_rng = SeededRng::stream(seed, "client retries");
+        let chance = Box::new(move || retry_rng.next_u64());
         let sums = |blocks: &[u8]| ashlar_proto::checksum::of_blocks(blocks).collect();
         let core = VolumeCore::new(settings, configs, chance, sums);
         Self {
             number,
             core,
-            dice: SeededDice::stream(seed, "client workload"),
-            cell_dice: SeededDice::stream(seed, "client cells"),
+            rng: SeededRng::stream(seed, "client workload"),
+            cell_rng: SeededRng::stream(seed, "client cells"),
             settings: kept,
             load,
             blocks,
@@ -102,7 +103,7 @@ impl SimClient {
             chunk_blocks,
             pending: BTreeMap::new(),
             begun: BTreeMap::new(),
-            answers: Answers::default(),
+            answers: ReplyCounts::default(),
             longest_write: Duration::ZERO,
             took: None,
             next_op: 0,
@@ -115,7 +116,7 @@ impl SimClient {
         }
     }
 
-    pub(crate) fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+    pub(crate) fn handle(&mut self, now: Time, input: ClientInput, out: &mut ClientOutbox) {
         self.core.handle(now, input, out);
     }
 
@@ -197,18 +198,18 @@ impl SimClient {
         self.took.take().unwrap_or_default()
     }
 
-    /// A block of its volume, as the judge knows it.
-    pub(crate) const fn block(&self, number: u64) -> Block {
-        Block { client: self.number, number }
+    /// A block of its volume, as the checker knows it.
+    pub(crate) const fn block(&self, number: u64) -> BlockKey {
+        BlockKey { client: self.number, number }
     }
 
-    /// Blocks of a chunk, as the judge knows them.
+    /// Blocks of a chunk, as the checker knows them.
     pub(crate) fn blocks_of(
         &self,
         chunk: ChunkIndex,
-    ) -> impl Iterator<Item = Block> + Clone + use<> {
+    ) -> impl Iterator<Item = BlockKey> + Clone + use<> {
         let (client, first) = (self.number, u64::from(chunk.0) * self.chunk_blocks);
-        (first..first + self.chunk_blocks).map(move |number| Block { client, number })
+        (first..first + self.chunk_blocks).map(move |number| BlockKey { client, number })
     }
 
     /// Blocks of a chunk.
@@ -217,7 +218,7 @@ impl SimClient {
     }
 
     /// Whether a write that was sent has not been acknowledged to the user.
-    pub(crate) fn is_unanswered(&self, write: &DataMessage, judge: &Judge) -> bool {
+    pub(crate) fn is_unanswered(&self, write: &DataMessage, checker: &Checker) -> bool {
         let DataMessage::Write { stamp, data, .. } = write else { return false };
         let first = u64::from(stamp.chunk.index.0) * self.chunk_blocks;
         // The unchanged part of an unaligned write may have been acknowledged before.
@@ -225,7 +226,7 @@ impl SimClient {
         data.iter().all(|(block, content)| {
             let Some((_, bytes)) = content else { return false };
             let block = first + u64::from(block);
-            let floor = judge.read_floor(self.block(block));
+            let floor = checker.read_floor(self.block(block));
             // Zeroes may be those of an older write, which was acknowledged: they prove nothing.
             let versions = self.content.versions_of(block, &[0; CELLS], Some(&bytes));
             versions.is_some_and(|versions| versions.iter().zip(&floor).any(is_newer))
@@ -238,7 +239,7 @@ impl SimClient {
     }
 
     /// Counts about its requests.
-    pub(crate) const fn answers(&self) -> Answers {
+    pub(crate) const fn answers(&self) -> ReplyCounts {
         self.answers
     }
 
@@ -263,8 +264,8 @@ impl SimClient {
             .pending
             .values()
             .filter_map(|pending| match pending {
-                Pending::Write { span, .. } => Some((span.first, span.first + span.count)),
-                Pending::Read { .. } | Pending::Flush => None,
+                PendingIo::Write { span, .. } => Some((span.first, span.first + span.count)),
+                PendingIo::Read { .. } | PendingIo::Flush => None,
             })
             .collect();
         let later = |at: usize| writes.get(at + 1..).unwrap_or_default();
@@ -286,9 +287,9 @@ impl SimClient {
         let pending = self.pending.values();
         pending
             .filter_map(|pending| match pending {
-                Pending::Read { span, .. } | Pending::Write { span, .. } => chunk(span),
+                PendingIo::Read { span, .. } | PendingIo::Write { span, .. } => chunk(span),
                 // A flush waits for all writes.
-                Pending::Flush => None,
+                PendingIo::Flush => None,
             })
             .filter(|_| !self.gone)
             .collect()
@@ -307,7 +308,7 @@ impl SimClient {
     }
 
     /// Submits the next requests of the workload.
-    pub(crate) fn work(&mut self, now: Time, judge: &mut Judge, out: &mut Outbox) {
+    pub(crate) fn work(&mut self, now: Time, checker: &mut Checker, out: &mut ClientOutbox) {
         let mut wanted = if self.load.per_second.is_some() { 1 } else { self.load.depth };
         while wanted > 0
             && !(self.resting || self.fenced)
@@ -317,51 +318,51 @@ impl SimClient {
             wanted -= 1;
             self.next_op += 1;
             let op = OpId(self.next_op);
-            let count = 1 + self.dice.below(self.load.blocks_max);
+            let count = 1 + self.rng.below(self.load.blocks_max);
             // A few hot blocks, so that writes overlap often.
-            let hot = self.dice.chance(1, 2);
+            let hot = self.rng.chance(1, 2);
             let span = if hot { self.load.hot_blocks } else { self.load.used_blocks };
             let starts = span.min(self.blocks).saturating_sub(count).max(1);
-            let first = self.dice.below(starts);
+            let first = self.rng.below(starts);
             let is_beyond = self.first_size.is_some_and(|size| first + count > size);
             self.answers.beyond += u64::from(is_beyond);
             let span = self.draw_cells(first, count);
-            let Load { reads, zeroes, .. } = self.load;
+            let ClientLoad { reads, zeroes, .. } = self.load;
             // With clocks too far apart, reads may be stale. An unaligned write would write such content back.
-            let written = if judge.clocks_apart { CellSpan::aligned(first, count) } else { span };
-            let (request, pending) = match self.dice.below(100) {
-                drawn if drawn < reads => self.read(span, judge),
+            let written = if checker.clocks_apart { CellSpan::aligned(first, count) } else { span };
+            let (request, pending) = match self.rng.below(100) {
+                drawn if drawn < reads => self.read(span, checker),
                 drawn if drawn < reads + zeroes => {
                     let trimmed = self.draw_long_trim().unwrap_or(written);
-                    self.zero(trimmed, judge)
+                    self.zero(trimmed, checker)
                 }
-                drawn if drawn >= 95 => (Io::Flush, Pending::Flush),
-                _ => self.write(written, judge),
+                drawn if drawn >= 95 => (Io::Flush, PendingIo::Flush),
+                _ => self.write(written, checker),
             };
             self.pending.insert(op, pending);
             self.begun.insert(op, now);
             self.answers.most_open = self.answers.most_open.max(self.pending.len());
-            self.core.handle(now, Input::Submit { op, request }, out);
+            self.core.handle(now, ClientInput::Submit { op, request }, out);
         }
     }
 
     /// Draws whether a zeroing is a long one instead, and its blocks. Every other one begins with the hot blocks.
     fn draw_long_trim(&mut self) -> Option<CellSpan> {
-        if self.load.long_trims == 0 || self.dice.below(100) >= self.load.long_trims {
+        if self.load.long_trims == 0 || self.rng.below(100) >= self.load.long_trims {
             return None;
         }
         let blocks = self.blocks.min(self.load.used_blocks);
         let (least, most) = (u64::from(IO_BLOCKS_MAX) + 1, CHUNK_BYTES_MIN / BLOCK_SIZE as u64);
-        let count = (least + self.dice.below(most - least + 1)).min(blocks);
-        let first = if self.dice.chance(1, 2) { 0 } else { self.dice.below(blocks - count + 1) };
+        let count = (least + self.rng.below(most - least + 1)).min(blocks);
+        let first = if self.rng.chance(1, 2) { 0 } else { self.rng.below(blocks - count + 1) };
         Some(CellSpan::aligned(first, count))
     }
 
     /// Draws where a request to these blocks begins and ends.
     fn draw_cells(&mut self, first: u64, count: u64) -> CellSpan {
         let mut span = CellSpan::aligned(first, count);
-        if self.load.unaligned > 0 && self.cell_dice.below(100) < self.load.unaligned {
-            let mut cell = || usize::try_from(self.cell_dice.below(CELLS as u64)).unwrap_or(0);
+        if self.load.unaligned > 0 && self.cell_rng.below(100) < self.load.unaligned {
+            let mut cell = || usize::try_from(self.cell_rng.below(CELLS as u64)).unwrap_or(0);
             (span.from, span.to) = (cell(), cell() + 1);
             if count == 1 {
                 span.to = span.to.max(span.from + 1);
@@ -370,33 +371,34 @@ impl SimClient {
         span
     }
 
-    fn read(&self, span: CellSpan, judge: &Judge) -> (Io, Pending) {
-        let floors = span.blocks().map(|(block, _)| judge.read_floor(self.block(block))).collect();
+    fn read(&self, span: CellSpan, checker: &Checker) -> (Io, PendingIo) {
+        let floors =
+            span.blocks().map(|(block, _)| checker.read_floor(self.block(block))).collect();
         let len = u32::try_from(span.len()).unwrap_or(u32::MAX);
-        (Io::Read { offset: span.offset(), len }, Pending::Read { span, floors })
+        (Io::Read { offset: span.offset(), len }, PendingIo::Read { span, floors })
     }
 
-    fn zero(&mut self, span: CellSpan, judge: &mut Judge) -> (Io, Pending) {
+    fn zero(&mut self, span: CellSpan, checker: &mut Checker) -> (Io, PendingIo) {
         let mut versions = Vec::new();
         for (block, cells) in span.blocks() {
-            let version = judge.write_submitted(self.block(block));
+            let version = checker.write_submitted(self.block(block));
             self.content.zero(block, cells, version);
             versions.push(version);
         }
         let request = Io::Zero { offset: span.offset(), len: span.len() };
-        (request, Pending::Write { span, versions, zeroes: true })
+        (request, PendingIo::Write { span, versions, zeroes: true })
     }
 
-    fn write(&self, span: CellSpan, judge: &mut Judge) -> (Io, Pending) {
+    fn write(&self, span: CellSpan, checker: &mut Checker) -> (Io, PendingIo) {
         let mut data = BytesMut::with_capacity(usize::try_from(span.len()).unwrap_or(0) + 8);
         let mut versions = Vec::new();
         for (block, cells) in span.blocks() {
-            let version = judge.write_submitted(self.block(block));
+            let version = checker.write_submitted(self.block(block));
             self.content.fill(block, cells, version, &mut data);
             versions.push(version);
         }
         let request = Io::Write { offset: span.offset(), data: data.freeze() };
-        (request, Pending::Write { span, versions, zeroes: false })
+        (request, PendingIo::Write { span, versions, zeroes: false })
     }
 
     /// Judges the answer to a request.
@@ -405,12 +407,12 @@ impl SimClient {
         now: Time,
         op: OpId,
         result: Result<Content, OpError>,
-        judge: &mut Judge,
+        checker: &mut Checker,
     ) {
         if let Some(begun) = self.begun.remove(&op) {
             self.answers.longest = self.answers.longest.max(now.since(begun));
             self.answers.all += 1;
-            if self.pending.get(&op).is_some_and(Pending::is_write) {
+            if self.pending.get(&op).is_some_and(PendingIo::is_write) {
                 self.longest_write = self.longest_write.max(now.since(begun));
             }
             if let Some(took) = &mut self.took {
@@ -418,31 +420,31 @@ impl SimClient {
             }
         }
         let Some(pending) = self.pending.remove(&op) else {
-            judge.violated(now, "unknown content", format!("{op:?} completed twice"));
+            checker.violated(now, "unknown content", format!("{op:?} completed twice"));
             return;
         };
         match (pending, result) {
-            (Pending::Read { span, floors }, Ok(content)) => {
-                self.judge_read(now, span, &floors, content, judge);
+            (PendingIo::Read { span, floors }, Ok(content)) => {
+                self.check_read(now, span, &floors, content, checker);
             }
-            (Pending::Write { span, versions, zeroes }, Ok(_)) => {
+            (PendingIo::Write { span, versions, zeroes }, Ok(_)) => {
                 self.answers.zeroings += u64::from(zeroes);
                 self.answers.unaligned += u64::from(!span.is_aligned());
                 for ((block, cells), version) in span.blocks().zip(versions) {
-                    judge.write_acknowledged(self.block(block), cells, version);
+                    checker.write_acknowledged(self.block(block), cells, version);
                 }
             }
-            (Pending::Flush, Ok(_)) => {}
-            (Pending::Read { span, .. }, Err(OpError::Unreadable(range)))
+            (PendingIo::Flush, Ok(_)) => {}
+            (PendingIo::Read { span, .. }, Err(OpError::Unreadable(range)))
                 if self.names_damage(span, range) =>
             {
-                judge.reads_refused += 1;
+                checker.reads_refused += 1;
             }
             // An unaligned write fails if the rest of its block cannot be read.
-            (Pending::Write { span, .. }, Err(OpError::Unreadable(range)))
+            (PendingIo::Write { span, .. }, Err(OpError::Unreadable(range)))
                 if !span.is_aligned() && self.names_damage(span, range) =>
             {
-                judge.reads_refused += 1;
+                checker.reads_refused += 1;
             }
             (_, Err(_)) if self.gone => {}
             (_, Err(OpError::Fenced(Fence::Generation { .. }))) if self.may_be_fenced => {
@@ -451,23 +453,23 @@ impl SimClient {
             }
             (pending, result) => {
                 let detail = format!("{pending:?} ended with {result:?}");
-                judge.violated(now, "error for a transient fault", detail);
+                checker.violated(now, "error for a transient fault", detail);
             }
         }
     }
 
-    fn judge_read(
+    fn check_read(
         &self,
         now: Time,
         span: CellSpan,
-        floors: &[Versions],
+        floors: &[CellVersions],
         content: Content,
-        judge: &mut Judge,
+        checker: &mut Checker,
     ) {
         let bytes = content.into_bytes();
         if bytes.len() as u64 != span.len() {
             let detail = format!("{} bytes for {span:?}", bytes.len());
-            judge.violated(now, "unknown content", detail);
+            checker.violated(now, "unknown content", detail);
         }
         let mut rest = &bytes[..];
         for ((block, cells), floor) in span.blocks().zip(floors) {
@@ -475,7 +477,7 @@ impl SimClient {
             rest = behind;
             let floor = if self.gone { &[0; CELLS] } else { floor };
             let versions = self.content.versions_in(block, cells.clone(), floor, Some(shown));
-            judge.read_shows(now, self.block(block), cells, floor, versions.as_ref());
+            checker.read_shows(now, self.block(block), cells, floor, versions.as_ref());
         }
     }
 
@@ -496,10 +498,10 @@ impl SimClient {
 }
 
 /// Removes the completions from the core's effects, and returns them.
-pub(crate) fn completions(out: &mut Outbox) -> Vec<(OpId, Result<Content, OpError>)> {
+pub(crate) fn completions(out: &mut ClientOutbox) -> Vec<(OpId, Result<Content, OpError>)> {
     let mut done = Vec::new();
     out.retain_mut(|effect| match effect {
-        Effect::Complete { op, result } => {
+        ClientEffect::Complete { op, result } => {
             done.push((*op, core::mem::replace(result, Ok(Content::default()))));
             false
         }

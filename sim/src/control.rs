@@ -12,17 +12,17 @@ mod streams;
 
 use crate::control::member::{MEMBERS, SimMember};
 use crate::control::replace::Replacements;
-use crate::net::{Host, Wire};
+use crate::net::{SimHost, SimWire};
 use crate::node::SimNode;
 use crate::region::REGION_CALLS;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{
-    CallId, Input, Member, MemberError, MemberReply, Output, Reply, Request, SessionKey,
-    TICK_MILLIS,
+    CallId, Member, MemberError, MemberInput, MemberOutput, MemberReply, Reply, Request,
+    SessionKey, TICK_MILLIS,
 };
 use ashlar_controlplane_core::observe::ProbeResult;
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core as node;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::message::cluster::{ControlDown, Order, SearchBudget};
@@ -32,7 +32,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(crate) use event::ControlEvent;
+pub(crate) use event::ControlPlaneEvent;
 
 /// Time after which a process that has ended by itself is started again.
 const RESTART: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ const REDIAL_MAX: Duration = Duration::from_millis(100);
 
 /// A stream of a node to a member.
 #[derive(Clone, Copy, Debug)]
-struct Session {
+struct NodeStream {
     node: NodeId,
     node_life: u64,
     member: u64,
@@ -56,13 +56,13 @@ pub(crate) struct SimControl {
     seed: u64,
     zone: ZoneId,
     members: BTreeMap<u64, SimMember>,
-    sessions: BTreeMap<SessionKey, Session>,
+    sessions: BTreeMap<SessionKey, NodeStream>,
     /// The stream that each node uses now.
     stream_of: BTreeMap<NodeId, SessionKey>,
     /// The member that each node tries next.
     try_next: BTreeMap<NodeId, u64>,
     /// Time of the last delivery in each direction: messages do not overtake each other.
-    last_delivery: BTreeMap<(Host, Host), Time>,
+    last_delivery: BTreeMap<(SimHost, SimHost), Time>,
     next_number: u64,
     /// A member has handled an input since this was last reset.
     pub(crate) ran: bool,
@@ -192,8 +192,8 @@ impl SimControl {
     }
 
     /// Power fails in the middle of one of the next writes of a member's log.
-    pub(crate) fn tear_log(&mut self, member: u64, dice: &mut SeededDice) {
-        self.member_mut(member).tear_log(dice);
+    pub(crate) fn tear_log(&mut self, member: u64, rng: &mut SeededRng) {
+        self.member_mut(member).tear_log(rng);
     }
 
     /// Makes a member unable to open files, or ends that.
@@ -295,19 +295,22 @@ impl World {
     /// Starts all members.
     pub(crate) fn begin_control(&mut self) {
         for member in 1..=MEMBERS {
-            self.schedule_in(Duration::ZERO, Event::Control(ControlEvent::Start { member }));
+            self.schedule_in(
+                Duration::ZERO,
+                SimEvent::Control(ControlPlaneEvent::Start { member }),
+            );
         }
     }
 
-    fn control_in(&mut self, wait: Duration, event: ControlEvent) {
-        self.schedule_in(wait, Event::Control(event));
+    fn control_in(&mut self, wait: Duration, event: ControlPlaneEvent) {
+        self.schedule_in(wait, SimEvent::Control(event));
     }
 
     /// When a message arrives that is sent now. Messages between two hosts keep their order.
-    fn arrival(&mut self, from: Host, to: Host) -> Time {
-        let wire = Wire { from, to, network: Network::Primary };
+    fn arrival(&mut self, from: SimHost, to: SimHost) -> Time {
+        let wire = SimWire { from, to, network: Network::Primary };
         let sent = self.net.unclogged(self.now, wire);
-        let at = sent + self.net.delay_on(wire, &mut self.dice);
+        let at = sent + self.net.delay_on(wire, &mut self.rng);
         let last = self.control.last_delivery.entry((from, to)).or_default();
         *last = at.max(*last);
         *last
@@ -315,82 +318,83 @@ impl World {
 
     /// Whether a member's process runs and is not paused.
     pub(crate) fn is_member_serving(&self, member: u64) -> bool {
-        self.control.is_running(member) && !self.is_paused(Host::Member(member))
+        self.control.is_running(member) && !self.is_paused(SimHost::Member(member))
     }
 
-    pub(crate) fn is_cut_between(&self, a: Host, b: Host) -> bool {
+    pub(crate) fn is_cut_between(&self, a: SimHost, b: SimHost) -> bool {
         let network = Network::Primary;
-        self.net.is_cut(Wire { from: a, to: b, network })
-            || self.net.is_cut(Wire { from: b, to: a, network })
+        self.net.is_cut(SimWire { from: a, to: b, network })
+            || self.net.is_cut(SimWire { from: b, to: a, network })
     }
 
-    pub(crate) fn control_event(&mut self, event: ControlEvent) {
+    pub(crate) fn control_event(&mut self, event: ControlPlaneEvent) {
         match event {
-            ControlEvent::Start { member } => self.start_member(member),
-            ControlEvent::Tick { member, life } => {
+            ControlPlaneEvent::Start { member } => self.start_member(member),
+            ControlPlaneEvent::Tick { member, life } => {
                 if self.control.is_up(member, life) {
-                    self.member_input(member, Input::Tick);
+                    self.member_input(member, MemberInput::Tick);
                     self.note_voter(member);
                     let wait = Duration::from_millis(TICK_MILLIS);
-                    self.control_in(wait, ControlEvent::Tick { member, life });
+                    self.control_in(wait, ControlPlaneEvent::Tick { member, life });
                 }
             }
-            ControlEvent::Raft { from, to, life, bytes } => {
+            ControlPlaneEvent::Raft { from, to, life, bytes } => {
                 if self.control.is_up(to, life) {
                     self.raft_arrives(from, to, bytes);
                 }
             }
-            ControlEvent::Open { node, life } => self.open_stream(node, life),
-            ControlEvent::Up { session, message, .. } => {
+            ControlPlaneEvent::Open { node, life } => self.open_stream(node, life),
+            ControlPlaneEvent::Up { session, message, .. } => {
                 if let Some(known) = self.control.sessions.get(&session).copied()
                     && self.control.is_up(known.member, known.member_life)
                 {
-                    self.member_input(known.member, Input::NodeSaid { session, message });
+                    self.member_input(known.member, MemberInput::NodeSaid { session, message });
                 }
             }
-            ControlEvent::Down { session, order, .. } => self.order_arrives(session, order),
-            ControlEvent::Close { session, leader } => self.end_session(session, leader),
-            ControlEvent::Gone { session, member, life } => {
+            ControlPlaneEvent::Down { session, order, .. } => self.order_arrives(session, order),
+            ControlPlaneEvent::Close { session, leader } => self.end_session(session, leader),
+            ControlPlaneEvent::Gone { session, member, life } => {
                 if self.control.is_up(member, life) {
-                    self.member_input(member, Input::NodeClosed { session });
+                    self.member_input(member, MemberInput::NodeClosed { session });
                 }
             }
-            ControlEvent::Lost { node, life } => {
+            ControlPlaneEvent::Lost { node, life } => {
                 // A later stream may be open already.
-                let streams = |s: &Session| (s.node, s.node_life, s.spoken) == (node, life, true);
+                let streams =
+                    |s: &NodeStream| (s.node, s.node_life, s.spoken) == (node, life, true);
                 if self.lives(node, life) && !self.control.sessions.values().any(streams) {
-                    self.input(node, node::Input::ControlLost);
+                    self.input(node, node::NodeInput::ControlLost);
                 }
             }
-            ControlEvent::Missed { session } => {
+            ControlPlaneEvent::Missed { session } => {
                 if self.is_missed(session) {
                     self.end_session(session, None);
                 }
             }
-            ControlEvent::Call { call, member, life, request, deadline } => {
+            ControlPlaneEvent::Call { call, member, life, request, deadline } => {
                 if self.control.is_up(member, life) {
-                    self.member_input(member, Input::Call { call, request, deadline });
+                    self.member_input(member, MemberInput::Call { call, request, deadline });
                 }
             }
-            ControlEvent::Probed { member, life, node, network } => {
+            ControlPlaneEvent::Probed { member, life, node, network } => {
                 if self.control.is_up(member, life) {
                     let result = self.probe(member, node, network);
-                    self.member_input(member, Input::Probed { node, network, result });
+                    self.member_input(member, MemberInput::Probed { node, network, result });
                 }
             }
-            ControlEvent::Replace { turn } => self.continue_replacing(turn),
-            ControlEvent::Rescue { left } => self.rescue_control(left),
-            ControlEvent::Told { member, life } => {
+            ControlPlaneEvent::Replace { turn } => self.continue_replacing(turn),
+            ControlPlaneEvent::Rescue { left } => self.rescue_control(left),
+            ControlPlaneEvent::Told { member, life } => {
                 if self.control.is_up(member, life) {
-                    self.member_input(member, Input::ToldRemoved);
+                    self.member_input(member, MemberInput::ToldRemoved);
                 }
             }
-            ControlEvent::CallEnds { call } => {
+            ControlPlaneEvent::CallEnds { call } => {
                 if let Some(request) = self.control.calls.remove(&call) {
                     self.call_failed(&request);
                 }
             }
-            ControlEvent::Answered { call, result } => self.answered(call, *result),
+            ControlPlaneEvent::Answered { call, result } => self.answered(call, *result),
         }
     }
 
@@ -403,7 +407,7 @@ impl World {
                 session.spoken = true;
             }
             self.tell_space(known.node);
-            self.input(known.node, node::Input::ControlUp);
+            self.input(known.node, node::NodeInput::ControlUp);
         }
         self.control.note_told(known.node, &order.message);
         self.watch_ended(&order.message);
@@ -417,7 +421,7 @@ impl World {
             _ => {}
         }
         let order = self.april.pass_on(order);
-        self.input(known.node, node::Input::Control(order));
+        self.input(known.node, node::NodeInput::Control(order));
     }
 
     fn start_member(&mut self, id: u64) {
@@ -437,12 +441,15 @@ impl World {
                 }
                 let life = member.life;
                 let wait = Duration::from_millis(TICK_MILLIS);
-                self.control_in(wait, ControlEvent::Tick { member: id, life });
+                self.control_in(wait, ControlPlaneEvent::Tick { member: id, life });
             }
             Err(error) => {
-                self.logged(Host::Member(id), &format!("ERROR this member cannot start: {error}"));
+                self.logged(
+                    SimHost::Member(id),
+                    &format!("ERROR this member cannot start: {error}"),
+                );
                 self.note_member_failed(id);
-                self.control_in(RESTART, ControlEvent::Start { member: id });
+                self.control_in(RESTART, ControlPlaneEvent::Start { member: id });
             }
         }
         self.member_logged(id);
@@ -450,11 +457,11 @@ impl World {
 
     /// Kills a member's process. Its streams break.
     pub(crate) fn crash_member(&mut self, id: u64) {
-        self.pauses.forget(Host::Member(id));
+        self.pauses.forget(SimHost::Member(id));
         if self.control.is_running(id) {
             self.control.died.push(id);
         }
-        if self.control.member_mut(id).crash(&mut self.dice) {
+        if self.control.member_mut(id).crash(&mut self.rng) {
             self.tally.note("writes torn");
         }
         let broken: Vec<SessionKey> = self
@@ -466,12 +473,12 @@ impl World {
             .collect();
         for session in broken {
             let wait = self.draw(REDIAL_MAX);
-            self.control_in(wait, ControlEvent::Close { session, leader: None });
+            self.control_in(wait, ControlPlaneEvent::Close { session, leader: None });
         }
     }
 
     /// Gives a member an input, and carries out the outputs.
-    fn member_input(&mut self, id: u64, input: Input) {
+    fn member_input(&mut self, id: u64, input: MemberInput) {
         let mut out = Vec::new();
         let now = self.now;
         self.control.ran = true;
@@ -485,10 +492,10 @@ impl World {
             Err(error) => {
                 // The process ends, and its supervisor starts it again.
                 let line = format!("ERROR this member cannot go on: {error}");
-                self.logged(Host::Member(id), &line);
+                self.logged(SimHost::Member(id), &line);
                 self.note_member_failed(id);
                 self.crash_member(id);
-                self.control_in(RESTART, ControlEvent::Start { member: id });
+                self.control_in(RESTART, ControlPlaneEvent::Start { member: id });
             }
         }
         self.member_logged(id);
@@ -498,60 +505,68 @@ impl World {
         }
     }
 
-    fn member_output(&mut self, id: u64, life: u64, output: Output) {
+    fn member_output(&mut self, id: u64, life: u64, output: MemberOutput) {
         match output {
-            Output::Raft { to, bytes } => {
+            MemberOutput::Raft { to, bytes } => {
                 self.note_order_of_elections(&bytes);
                 let lost = self.net.conditions.loss_one_in;
-                let lost = lost > 0 && self.dice.chance(1, lost);
+                let lost = lost > 0 && self.rng.chance(1, lost);
                 let lost = lost || !self.control.replacements.can_send(id, to);
-                if !lost && !self.is_cut_between(Host::Member(id), Host::Member(to)) {
-                    let at = self.arrival(Host::Member(id), Host::Member(to));
+                if !lost && !self.is_cut_between(SimHost::Member(id), SimHost::Member(to)) {
+                    let at = self.arrival(SimHost::Member(id), SimHost::Member(to));
                     let life = self.control.life(to);
-                    let event = ControlEvent::Raft { from: id, to, life, bytes };
-                    self.schedule(at, Event::Control(event));
+                    let event = ControlPlaneEvent::Raft { from: id, to, life, bytes };
+                    self.schedule(at, SimEvent::Control(event));
                 }
             }
-            Output::Answer { call, result } if call.0 >= REGION_CALLS => {
+            MemberOutput::Answer { call, result } if call.0 >= REGION_CALLS => {
                 // Nothing may be drawn from the zone's random numbers because of a call from elsewhere.
                 self.control.region_answers.push((call, (*result).map(MemberReply::finish)));
             }
-            Output::Answer { call, result } => {
-                let wait = self.net.delay(&mut self.dice);
+            MemberOutput::Answer { call, result } => {
+                let wait = self.net.delay(&mut self.rng);
                 let result = Box::new((*result).map(MemberReply::finish));
-                self.control_in(wait, ControlEvent::Answered { call, result });
+                self.control_in(wait, ControlPlaneEvent::Answered { call, result });
             }
-            Output::Node { session, term, message } => {
+            MemberOutput::Node { session, term, message } => {
                 self.note_relayed_order(&message);
                 let Some(known) = self.control.sessions.get(&session).copied() else { return };
-                if self.is_cut_between(Host::Member(id), Host::Node(known.node)) {
-                    self.control_in(REDIAL_MAX, ControlEvent::Close { session, leader: None });
+                if self.is_cut_between(SimHost::Member(id), SimHost::Node(known.node)) {
+                    self.control_in(REDIAL_MAX, ControlPlaneEvent::Close { session, leader: None });
                     return;
                 }
                 let (node, order) = (known.node, Order { term, message });
-                let at = self.arrival(Host::Member(id), Host::Node(node));
-                self.schedule(at, Event::Control(ControlEvent::Down { session, node, order }));
+                let at = self.arrival(SimHost::Member(id), SimHost::Node(node));
+                self.schedule(
+                    at,
+                    SimEvent::Control(ControlPlaneEvent::Down { session, node, order }),
+                );
             }
-            Output::CloseNode { session, error } => {
+            MemberOutput::CloseNode { session, error } => {
                 let known = self.control.sessions.get(&session).copied();
                 if let Some(known) = known.filter(|_| error.reason.refuses_node_for_good()) {
-                    self.node_logs(known.node, node::Line::Refused, &error.to_string());
+                    self.node_logs(known.node, node::LogLine::Refused, &error.to_string());
                 }
                 if let Some(known) = known.filter(|_| error.reason == Reason::StoreRevoked) {
                     let store = error.metadata.get("store").and_then(|text| text.parse().ok());
                     self.node_is_revoked(known.node, store);
                 }
                 let leader = error.metadata.get("leader").and_then(|text| text.parse().ok());
-                let wait = self.net.delay(&mut self.dice);
-                self.control_in(wait, ControlEvent::Close { session, leader });
+                let wait = self.net.delay(&mut self.rng);
+                self.control_in(wait, ControlPlaneEvent::Close { session, leader });
             }
-            Output::Probe { node, network, .. } => {
-                let wait = self.net.delay(&mut self.dice);
-                self.control_in(wait, ControlEvent::Probed { member: id, life, node, network });
+            MemberOutput::Probe { node, network, .. } => {
+                let wait = self.net.delay(&mut self.rng);
+                self.control_in(
+                    wait,
+                    ControlPlaneEvent::Probed { member: id, life, node, network },
+                );
             }
-            Output::Members(members) => self.control.replacements.set_ways(id, members),
-            Output::Leader { serving: true, .. } => self.tally.note("members that began to lead"),
-            Output::Leader { .. } | Output::Published(_) => {}
+            MemberOutput::Members(members) => self.control.replacements.set_ways(id, members),
+            MemberOutput::Leader { serving: true, .. } => {
+                self.tally.note("members that began to lead")
+            }
+            MemberOutput::Leader { .. } | MemberOutput::Published(_) => {}
         }
     }
 
@@ -561,12 +576,12 @@ impl World {
         let receiver = self.control.members.get(&to).and_then(SimMember::process);
         if receiver.is_some_and(|process| process.state().is_removed(from)) {
             let life = self.control.life(from);
-            return self.control_in(REDIAL_MAX, ControlEvent::Told { member: from, life });
+            return self.control_in(REDIAL_MAX, ControlPlaneEvent::Told { member: from, life });
         }
         if let Some(introduction) = self.control.replacements.introduction(from) {
             self.member_input(to, introduction);
         }
-        self.member_input(to, Input::Raft { peer: from, bytes });
+        self.member_input(to, MemberInput::Raft { peer: from, bytes });
     }
 
     /// Counts added members that have begun to vote.
@@ -580,9 +595,9 @@ impl World {
     }
 
     fn probe(&mut self, member: u64, node: NodeId, network: Network) -> ProbeResult {
-        let (from, to) = (Host::Member(member), Host::Node(node));
+        let (from, to) = (SimHost::Member(member), SimHost::Node(node));
         let turned_away = self.net.turns_away(self.now, to);
-        let dark = self.net.is_dark(self.now, Wire { from, to, network }) && !turned_away;
+        let dark = self.net.is_dark(self.now, SimWire { from, to, network }) && !turned_away;
         // Without a descriptor for a socket the probe gets no answer.
         let dark = dark || self.is_off(node) || self.lacks_descriptor(from);
         match self.nodes.get(&node).is_some_and(SimNode::is_up) {

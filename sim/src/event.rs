@@ -1,8 +1,8 @@
 //! Everything that happens in a simulated zone, at a point in time.
 
-use crate::control::ControlEvent;
-use crate::faults::Fault;
-use crate::net::{Host, Wire};
+use crate::control::ControlPlaneEvent;
+use crate::faults::SimFault;
+use crate::net::{SimHost, SimWire};
 use ashlar_node_core::{ConnectionId, JournalSeq, ReadTicket};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{
@@ -11,7 +11,7 @@ use ashlar_types::{
 
 /// An event.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub(crate) enum SimEvent {
     NodeTick {
         node: NodeId,
         life: u64,
@@ -26,16 +26,16 @@ pub(crate) enum Event {
         life: u64,
     },
     LinkLost {
-        wire: Wire,
+        wire: SimWire,
         life: u64,
     },
     Deliver {
-        wire: Wire,
+        wire: SimWire,
         connection: u64,
         message: DataMessage,
     },
     Arrived {
-        wire: Wire,
+        wire: SimWire,
         connection: u64,
         message: DataMessage,
     },
@@ -115,20 +115,20 @@ pub(crate) enum Event {
     },
     RenewAgain,
     GivenUp {
-        wire: Wire,
+        wire: SimWire,
         connection: u64,
     },
-    Control(ControlEvent),
-    Fault(Fault),
+    Control(ControlPlaneEvent),
+    Fault(SimFault),
     Resume {
-        host: Host,
+        host: SimHost,
         number: u64,
     },
 }
 
-impl Event {
+impl SimEvent {
     /// The process that handles it, if that can be paused.
-    pub(crate) fn host(&self) -> Option<Host> {
+    pub(crate) fn host(&self) -> Option<SimHost> {
         match self {
             Self::NodeTick { node, .. }
             | Self::Synced { node, .. }
@@ -136,14 +136,14 @@ impl Event {
             | Self::ReadLate { node, .. }
             | Self::ClientGone { node, .. }
             | Self::Observed { node, .. }
-            | Self::FormerHeard { node, .. } => Some(Host::Node(*node)),
-            Self::Dial { from, .. } => Some(Host::Node(*from)),
+            | Self::FormerHeard { node, .. } => Some(SimHost::Node(*node)),
+            Self::Dial { from, .. } => Some(SimHost::Node(*from)),
             Self::LinkLost { wire, .. } => Some(wire.from),
             Self::Deliver { wire, .. } | Self::Arrived { wire, .. } => Some(wire.to),
             Self::ClientDial { client, .. }
             | Self::ClientLinkLost { client, .. }
             | Self::ClientTick { client, .. }
-            | Self::Work { client, .. } => Some(Host::Client(*client)),
+            | Self::Work { client, .. } => Some(SimHost::Client(*client)),
             Self::Control(event) => event.host(),
             Self::Start { .. }
             | Self::Observe
@@ -168,7 +168,7 @@ impl Event {
             self,
             Self::NodeTick { .. }
                 | Self::ClientTick { .. }
-                | Self::Control(ControlEvent::Tick { .. })
+                | Self::Control(ControlPlaneEvent::Tick { .. })
         )
     }
 }

@@ -3,27 +3,27 @@
 
 mod age;
 pub(crate) mod beyond;
+pub(crate) mod budget;
 pub(crate) mod descriptors;
 pub(crate) mod kinds;
 mod loads;
 pub(crate) mod misplaced;
 pub(crate) mod pause;
-pub(crate) mod promise;
 mod stranding;
 pub(crate) mod swarm;
 
-use crate::client::attached::Attached;
+use crate::client::attached::AttachedClient;
 use crate::client::connections::wire_to;
-use crate::control::ControlEvent;
-use crate::faults::beyond::{FOR_EVER, Loss};
+use crate::control::ControlPlaneEvent;
+use crate::faults::beyond::{FOR_EVER, FatalLoss};
 use crate::faults::kinds::FaultKind;
-use crate::net::{Host, Impairment, Wire};
+use crate::net::{Impairment, SimHost, SimWire};
 use crate::node::disk::WriteFault;
 use crate::node::store::SimStore;
-use crate::node::{End, SimNode};
-use crate::world::{Event, World};
-use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_node_core::{Input, Line};
+use crate::node::{ProcessExit, SimNode};
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_node_core::{LogLine, NodeInput};
 use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
 use std::time::Duration;
@@ -33,7 +33,7 @@ pub(crate) const DRIFT_PROMISED: i64 = 100;
 
 /// A fault with all its parameters.
 #[derive(Clone, Debug)]
-pub(crate) enum Fault {
+pub(crate) enum SimFault {
     /// Draws the next fault of the swarm and schedules the one after it.
     Draw,
     /// A fault of this kind, with random parameters.
@@ -49,14 +49,14 @@ pub(crate) enum Fault {
     /// All processes die at once. Each comes back within this time.
     CrashAll { away_max: Duration },
     /// These wires are cut.
-    Cut { wires: Vec<Wire>, length: Duration },
+    Cut { wires: Vec<SimWire>, length: Duration },
     /// A partition: these nodes and members can reach each other, and no others. The client may be cut off from
     /// them, too.
-    Part { apart: Vec<Host>, client: bool, length: Duration },
+    Part { apart: Vec<SimHost>, client: bool, length: Duration },
     /// A cut ends.
-    Mend { wires: Vec<Wire> },
+    Mend { wires: Vec<SimWire> },
     /// A process is paused.
-    Pause { host: Host, length: Duration },
+    Pause { host: SimHost, length: Duration },
     /// A node's process shuts down cleanly and comes back.
     Stop { node: NodeId, away: Duration },
     /// A node's machine loses power and comes back.
@@ -66,11 +66,11 @@ pub(crate) enum Fault {
     /// A member's machine loses power during one of the next writes to its log. Its supervisor starts it again.
     TearLog { member: u64 },
     /// These wires deliver nothing for so long, then everything; if it `breaks` connections, TCP gives up before.
-    Clog { wires: Vec<Wire>, length: Duration, breaks: bool },
+    Clog { wires: Vec<SimWire>, length: Duration, breaks: bool },
     /// A host's messages take so many times as long.
-    Slow { host: Host, factor: u32, length: Duration },
+    Slow { host: SimHost, factor: u32, length: Duration },
     /// These wires are slower or lossier than the rest for so long.
-    Impair { wires: Vec<Wire>, impairment: Impairment, length: Duration },
+    Impair { wires: Vec<SimWire>, impairment: Impairment, length: Duration },
     /// One message in so many is lost.
     Lose { one_in: u64, length: Duration },
     /// A node is cut off, and its machine refuses connections.
@@ -118,7 +118,7 @@ pub(crate) enum Fault {
     /// An operator looks at the status.
     LookAtStatus,
     /// An operator limits how replicas are made again.
-    Limit(crate::operator::limit::Limit),
+    Limit(crate::operator::limit::LimitRequest),
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
@@ -136,13 +136,13 @@ pub(crate) enum Fault {
     /// A client's volume is deleted, and another one with the same name is created.
     NameAgain { client: usize },
     /// A loss beyond what Ashlar promises to survive.
-    Beyond { loss: Loss },
+    Beyond { loss: FatalLoss },
     /// This zone is cut off from the others.
     CutOff { length: Duration },
     /// A process can open no further file descriptor for so long.
-    NoDescriptors { host: Host, length: Duration },
+    NoDescriptors { host: SimHost, length: Duration },
     /// A process can open descriptors again, unless another such fault lasts longer.
-    Descriptors { host: Host },
+    Descriptors { host: SimHost },
     /// A node's disk is put into another node for so long. Both processes are restarted.
     PutDisk { from: NodeId, into: NodeId, length: Duration },
     /// Disks of other nodes are removed from a node, and it is started.
@@ -153,7 +153,7 @@ pub(crate) enum Fault {
     CoreGoesOn { node: NodeId },
 }
 
-impl Fault {
+impl SimFault {
     /// Its name in the tally of a run.
     pub(crate) const fn name(&self) -> &'static str {
         match self {
@@ -220,78 +220,78 @@ impl Fault {
 }
 
 /// Both directions between two hosts on a network.
-pub(crate) fn both_ways(a: Host, b: Host, network: Network) -> Vec<Wire> {
-    vec![Wire { from: a, to: b, network }, Wire { from: b, to: a, network }]
+pub(crate) fn both_ways(a: SimHost, b: SimHost, network: Network) -> Vec<SimWire> {
+    vec![SimWire { from: a, to: b, network }, SimWire { from: b, to: a, network }]
 }
 
 impl World {
-    pub(crate) fn strike(&mut self, fault: Fault) {
+    pub(crate) fn strike(&mut self, fault: SimFault) {
         match fault {
-            Fault::Draw => self.draw_fault(),
-            Fault::Drawn { kind } => self.strike_drawn(kind),
-            Fault::FailSync { node, away } => self.fail_sync(node, away),
-            Fault::Crash { node, away } => self.end_for(node, End::Killed, away),
-            Fault::Stop { node, away } => self.end_for(node, End::Stopped, away),
-            Fault::PowerOff { node, away } => self.end_for(node, End::PowerCut, away),
-            Fault::Tear { node, away } => self.end_for(node, End::Torn, away),
-            Fault::CrashAll { away_max } => self.crash_all(away_max),
-            Fault::Cut { wires, length } => {
+            SimFault::Draw => self.draw_fault(),
+            SimFault::Drawn { kind } => self.strike_drawn(kind),
+            SimFault::FailSync { node, away } => self.fail_sync(node, away),
+            SimFault::Crash { node, away } => self.end_for(node, ProcessExit::Killed, away),
+            SimFault::Stop { node, away } => self.end_for(node, ProcessExit::Stopped, away),
+            SimFault::PowerOff { node, away } => self.end_for(node, ProcessExit::PowerCut, away),
+            SimFault::Tear { node, away } => self.end_for(node, ProcessExit::Torn, away),
+            SimFault::CrashAll { away_max } => self.crash_all(away_max),
+            SimFault::Cut { wires, length } => {
                 for wire in &wires {
                     self.net.cut(*wire);
                 }
-                self.schedule_in(length, Event::Fault(Fault::Mend { wires }));
+                self.schedule_in(length, SimEvent::Fault(SimFault::Mend { wires }));
             }
-            Fault::Part { apart, client, length } => {
+            SimFault::Part { apart, client, length } => {
                 let wires = self.wires_between(&apart, client);
-                self.strike(Fault::Cut { wires, length });
+                self.strike(SimFault::Cut { wires, length });
             }
-            Fault::TurnAway { node, length } => self.turn_away(node, length),
-            Fault::LateReads { node, length } => {
+            SimFault::TurnAway { node, length } => self.turn_away(node, length),
+            SimFault::LateReads { node, length } => {
                 if let Some(known) = self.nodes.get_mut(&node) {
                     known.reads_late_until = self.now + length;
                 }
             }
-            Fault::Mend { wires } => {
+            SimFault::Mend { wires } => {
                 for wire in wires {
                     self.net.mend(wire);
                 }
             }
-            Fault::Pause { host, length } => self.pause(host, length),
-            Fault::Reattach { length } => self.reattach(length),
-            Fault::RestartClient { client } => self.restart_client(client),
-            Fault::Beyond { loss } => self.lose(loss),
-            Fault::CutOff { length } => self.cut_off_until = self.now + length,
-            Fault::Strand => self.strand(),
-            Fault::Salvage => self.begin_salvage(),
-            Fault::Limit(limit) => self.begin_limit(limit),
-            Fault::LookAtStatus => self.look_at_status(),
-            Fault::Drain { node, cancel } => self.begin_drain(node, cancel),
-            Fault::RemoveNode { node } => self.begin_removal(node),
-            Fault::Grow { chunks } => self.begin_growth(chunks),
-            Fault::ShortLived { chunks, length } => self.begin_passing(chunks, length),
-            Fault::NameAgain { client } => self.begin_renewal(client),
-            of_a_disk @ (Fault::RotEverywhere
-            | Fault::SpoilWrite { .. }
-            | Fault::ShowOld { .. }
-            | Fault::Differ { .. }
-            | Fault::FillDisk { .. }
-            | Fault::ShortOfSpace { .. }
-            | Fault::SpaceAgain { .. }
-            | Fault::Rot { .. }
-            | Fault::StallDisk { .. }
-            | Fault::FailReads { .. }) => self.strike_disk(of_a_disk),
-            of_the_net @ (Fault::Clog { .. }
-            | Fault::Slow { .. }
-            | Fault::Impair { .. }
-            | Fault::Lose { .. }) => {
+            SimFault::Pause { host, length } => self.pause(host, length),
+            SimFault::Reattach { length } => self.reattach(length),
+            SimFault::RestartClient { client } => self.restart_client(client),
+            SimFault::Beyond { loss } => self.lose(loss),
+            SimFault::CutOff { length } => self.cut_off_until = self.now + length,
+            SimFault::Strand => self.strand(),
+            SimFault::Salvage => self.begin_salvage(),
+            SimFault::Limit(limit) => self.begin_limit(limit),
+            SimFault::LookAtStatus => self.look_at_status(),
+            SimFault::Drain { node, cancel } => self.begin_drain(node, cancel),
+            SimFault::RemoveNode { node } => self.begin_removal(node),
+            SimFault::Grow { chunks } => self.begin_growth(chunks),
+            SimFault::ShortLived { chunks, length } => self.begin_passing(chunks, length),
+            SimFault::NameAgain { client } => self.begin_renewal(client),
+            of_a_disk @ (SimFault::RotEverywhere
+            | SimFault::SpoilWrite { .. }
+            | SimFault::ShowOld { .. }
+            | SimFault::Differ { .. }
+            | SimFault::FillDisk { .. }
+            | SimFault::ShortOfSpace { .. }
+            | SimFault::SpaceAgain { .. }
+            | SimFault::Rot { .. }
+            | SimFault::StallDisk { .. }
+            | SimFault::FailReads { .. }) => self.strike_disk(of_a_disk),
+            of_the_net @ (SimFault::Clog { .. }
+            | SimFault::Slow { .. }
+            | SimFault::Impair { .. }
+            | SimFault::Lose { .. }) => {
                 self.strike_net(of_the_net);
             }
-            of_a_member @ (Fault::CrashMember { .. }
-            | Fault::ReplaceMember { .. }
-            | Fault::LoseOtherMembers { .. }
-            | Fault::RotLog { .. }
-            | Fault::TearLog { .. }
-            | Fault::FillLog { .. }) => self.strike_member(of_a_member),
+            of_a_member @ (SimFault::CrashMember { .. }
+            | SimFault::ReplaceMember { .. }
+            | SimFault::LoseOtherMembers { .. }
+            | SimFault::RotLog { .. }
+            | SimFault::TearLog { .. }
+            | SimFault::FillLog { .. }) => self.strike_member(of_a_member),
             of_a_machine => self.strike_machine(of_a_machine),
         }
     }
@@ -299,96 +299,96 @@ impl World {
     fn crash_all(&mut self, away_max: Duration) {
         for member in self.control.ids() {
             let away = self.draw_fault_time(away_max);
-            self.strike(Fault::CrashMember { member, away });
+            self.strike(SimFault::CrashMember { member, away });
         }
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
             let away = self.draw_fault_time(away_max);
-            self.strike(Fault::Crash { node, away });
+            self.strike(SimFault::Crash { node, away });
         }
     }
 
     /// A sync of one of a node's stores fails: the process ends, unless it has another store.
     fn fail_sync(&mut self, node: NodeId, away: Duration) {
         if self.nodes.get(&node).is_some_and(SimNode::is_up) {
-            self.node_logs(node, Line::StoreEnds, "a sync failed");
+            self.node_logs(node, LogLine::StoreEnds, "a sync failed");
             if self.fail_one_store(node, away) {
                 return;
             }
             self.tally.note("processes ended by a failed sync");
         }
-        self.strike(Fault::Crash { node, away });
+        self.strike(SimFault::Crash { node, away });
     }
 
     /// A node's process ends, and is started again after a while.
-    fn end_for(&mut self, node: NodeId, how: End, away: Duration) {
+    fn end_for(&mut self, node: NodeId, how: ProcessExit, away: Duration) {
         self.end_node(node, how);
         if away >= FOR_EVER {
             self.lost.nodes.insert(node);
         }
-        self.schedule_in(away, Event::Start { node });
+        self.schedule_in(away, SimEvent::Start { node });
     }
 
-    fn strike_member(&mut self, fault: Fault) {
+    fn strike_member(&mut self, fault: SimFault) {
         match fault {
-            Fault::CrashMember { member, away } => {
+            SimFault::CrashMember { member, away } => {
                 self.crash_member(member);
                 if away >= FOR_EVER {
                     self.lost.members.insert(member);
                 }
-                self.schedule_in(away, Event::Control(ControlEvent::Start { member }));
+                self.schedule_in(away, SimEvent::Control(ControlPlaneEvent::Start { member }));
             }
-            Fault::ReplaceMember { member } => self.replace_member(member),
-            Fault::LoseOtherMembers { left, away } => self.lose_other_members(left, away),
-            Fault::RotLog { member, away } => {
+            SimFault::ReplaceMember { member } => self.replace_member(member),
+            SimFault::LoseOtherMembers { left, away } => self.lose_other_members(left, away),
+            SimFault::RotLog { member, away } => {
                 self.crash_member(member);
                 if self.control.rot_log(member) {
                     self.tally.note("logs rotten");
                 }
-                self.schedule_in(away, Event::Control(ControlEvent::Start { member }));
+                self.schedule_in(away, SimEvent::Control(ControlPlaneEvent::Start { member }));
             }
-            Fault::TearLog { member } => self.control.tear_log(member, &mut self.fault_dice),
-            Fault::FillLog { member, length } => {
+            SimFault::TearLog { member } => self.control.tear_log(member, &mut self.fault_rng),
+            SimFault::FillLog { member, length } => {
                 self.control.fill_log(member, !length.is_zero());
                 if !length.is_zero() {
-                    let over = Fault::FillLog { member, length: Duration::ZERO };
-                    self.schedule_in(length, Event::Fault(over));
+                    let over = SimFault::FillLog { member, length: Duration::ZERO };
+                    self.schedule_in(length, SimEvent::Fault(over));
                 }
             }
             _not_of_a_member => {}
         }
     }
 
-    fn strike_net(&mut self, fault: Fault) {
+    fn strike_net(&mut self, fault: SimFault) {
         match fault {
-            Fault::Clog { wires, length, breaks } => {
+            SimFault::Clog { wires, length, breaks } => {
                 let until = self.now + length;
                 for wire in &wires {
                     self.net.clog(*wire, until, breaks);
                     self.control_misses(wire.from);
                 }
             }
-            Fault::Slow { host, factor, length } => {
+            SimFault::Slow { host, factor, length } => {
                 self.net.slow_down(host, factor);
                 if factor > 1 {
-                    let usual = Fault::Slow { host, factor: 1, length };
-                    self.schedule_in(length, Event::Fault(usual));
+                    let usual = SimFault::Slow { host, factor: 1, length };
+                    self.schedule_in(length, SimEvent::Fault(usual));
                 }
             }
-            Fault::Impair { wires, impairment, length } => {
+            SimFault::Impair { wires, impairment, length } => {
                 wires.iter().for_each(|wire| self.net.impair(*wire, impairment));
                 if !length.is_zero() {
                     let (impairment, none) = (Impairment::NONE, Duration::ZERO);
-                    let usual = Fault::Impair { wires, impairment, length: none };
-                    self.schedule_in(length, Event::Fault(usual));
+                    let usual = SimFault::Impair { wires, impairment, length: none };
+                    self.schedule_in(length, SimEvent::Fault(usual));
                 }
             }
-            Fault::Lose { one_in, length } => {
+            SimFault::Lose { one_in, length } => {
                 let usual = self.net.conditions.loss_one_in;
                 self.net.conditions.loss_one_in = one_in;
                 if !length.is_zero() {
-                    let usual = Fault::Lose { one_in: usual, length: Duration::ZERO };
-                    self.schedule_in(length, Event::Fault(usual));
+                    let usual = SimFault::Lose { one_in: usual, length: Duration::ZERO };
+                    self.schedule_in(length, SimEvent::Fault(usual));
                 }
             }
             _not_of_the_net => {}
@@ -397,7 +397,7 @@ impl World {
 
     /// A node seems to be dead at once although it is alive.
     fn turn_away(&mut self, node: NodeId, length: Duration) {
-        self.net.turn_away(Host::Node(node), self.now + length);
+        self.net.turn_away(SimHost::Node(node), self.now + length);
         let mut wires = self.wires_to_servers(node);
         // Clients notice at once. The observer, on its own host, still reaches the node.
         for client in 0..self.clients.len() {
@@ -405,88 +405,88 @@ impl World {
             wires.extend([wire, wire.back()]);
             self.notice_later(wire);
         }
-        self.strike(Fault::Cut { wires, length });
+        self.strike(SimFault::Cut { wires, length });
     }
 
-    fn strike_machine(&mut self, fault: Fault) {
+    fn strike_machine(&mut self, fault: SimFault) {
         match fault {
-            Fault::Join { node } => self.join(node),
-            Fault::JumpClock { member, seconds, length } => {
+            SimFault::Join { node } => self.join(node),
+            SimFault::JumpClock { member, seconds, length } => {
                 self.control.set_wall_clock(member, seconds);
                 if seconds != 0 {
-                    let right = Fault::JumpClock { member, seconds: 0, length };
-                    self.schedule_in(length, Event::Fault(right));
+                    let right = SimFault::JumpClock { member, seconds: 0, length };
+                    self.schedule_in(length, SimEvent::Fault(right));
                 }
             }
-            Fault::Drift { node, permille } => {
-                self.judge.clocks_apart |= permille.abs() > DRIFT_PROMISED;
+            SimFault::Drift { node, permille } => {
+                self.checker.clocks_apart |= permille.abs() > DRIFT_PROMISED;
                 self.with_node(node, |node, now, _| node.drift(now, permille));
             }
-            Fault::StallCore { node, length } => {
+            SimFault::StallCore { node, length } => {
                 self.with_node(node, |node, now, _| node.stall(now + length));
-                self.schedule_in(length, Event::Fault(Fault::CoreGoesOn { node }));
+                self.schedule_in(length, SimEvent::Fault(SimFault::CoreGoesOn { node }));
             }
-            Fault::CoreGoesOn { node } => self.core_goes_on(node),
-            Fault::NoDescriptors { host, length } => self.no_descriptors(host, length),
-            Fault::Descriptors { host } => self.descriptors_again(host),
-            Fault::PutDisk { from, into, length } => self.put_disk(from, into, length),
-            Fault::TakeDiskOut { node } => self.take_disk_out(node),
-            Fault::LoseRecords { node, away } => {
-                self.end_node(node, End::Killed);
+            SimFault::CoreGoesOn { node } => self.core_goes_on(node),
+            SimFault::NoDescriptors { host, length } => self.no_descriptors(host, length),
+            SimFault::Descriptors { host } => self.descriptors_again(host),
+            SimFault::PutDisk { from, into, length } => self.put_disk(from, into, length),
+            SimFault::TakeDiskOut { node } => self.take_disk_out(node),
+            SimFault::LoseRecords { node, away } => {
+                self.end_node(node, ProcessExit::Killed);
                 self.with_store(node, |store, _| store.lose_records());
-                self.schedule_in(away, Event::Start { node });
+                self.schedule_in(away, SimEvent::Start { node });
             }
-            Fault::NewDisk { node, away } => {
-                self.end_node(node, End::Killed);
+            SimFault::NewDisk { node, away } => {
+                self.end_node(node, ProcessExit::Killed);
                 let chunk = self.first_chunk();
-                self.with_node(node, |node, _, dice| node.replace_disk(node.struck(chunk), dice));
-                self.schedule_in(away, Event::Start { node });
+                self.with_node(node, |node, _, rng| node.replace_disk(node.struck(chunk), rng));
+                self.schedule_in(away, SimEvent::Start { node });
             }
             _not_of_a_machine => {}
         }
     }
 
-    fn strike_disk(&mut self, fault: Fault) {
+    fn strike_disk(&mut self, fault: SimFault) {
         let until = |length| self.now + length;
         let first = self.first_chunk();
         match fault {
-            Fault::StallDisk { node, length } => {
+            SimFault::StallDisk { node, length } => {
                 let until = until(length);
                 self.with_store(node, |store, _| store.disk.stall(until));
             }
-            Fault::FailReads { node, length } => {
+            SimFault::FailReads { node, length } => {
                 let until = until(length);
                 self.with_store(node, |store, _| store.disk.fail_reads(until));
             }
-            Fault::ShowOld { node, length } => {
+            SimFault::ShowOld { node, length } => {
                 let until = until(length);
                 self.with_store(node, |store, _| store.show_old(until));
             }
-            Fault::FillDisk { node, length } => {
+            SimFault::FillDisk { node, length } => {
                 let until = until(length);
                 self.with_store(node, |store, _| store.disk.full_until = until);
             }
-            Fault::ShortOfSpace { node, length } => {
+            SimFault::ShortOfSpace { node, length } => {
                 self.short_of_space.insert(node);
                 self.tell_space(node);
-                self.schedule_in(length, Event::Fault(Fault::SpaceAgain { node }));
+                self.schedule_in(length, SimEvent::Fault(SimFault::SpaceAgain { node }));
             }
-            Fault::SpaceAgain { node } => {
+            SimFault::SpaceAgain { node } => {
                 self.short_of_space.remove(&node);
                 self.tell_space(node);
             }
-            Fault::SpoilWrite { node, how } => {
+            SimFault::SpoilWrite { node, how } => {
                 self.with_store(node, |store, _| store.disk.spoil_next_write(how));
             }
-            Fault::Rot { node } => {
+            SimFault::Rot { node } => {
                 let Some(chunk) = first else { return };
                 let mut rotten = false;
-                self.with_store(node, |store, dice| rotten = store.rot(chunk, dice));
+                self.with_store(node, |store, rng| rotten = store.rot(chunk, rng));
                 if rotten {
                     self.tally.note("blocks rotten");
                 }
             }
-            Fault::Differ { node } => {
+            SimFault::Differ { node } => {
                 let Some(chunk) = first else { return };
                 let mut differs = false;
                 self.with_store(node, |store, _| differs = store.differ(chunk));
@@ -494,7 +494,7 @@ impl World {
                     self.tally.note("replicas made to differ");
                 }
             }
-            Fault::RotEverywhere => self.rot_everywhere(),
+            SimFault::RotEverywhere => self.rot_everywhere(),
             _not_of_a_disk => {}
         }
     }
@@ -503,14 +503,14 @@ impl World {
     pub(crate) fn fill_all(&mut self, length: Duration) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
-            self.strike_disk(Fault::ShortOfSpace { node, length });
+            self.strike_disk(SimFault::ShortOfSpace { node, length });
         }
     }
 
     /// Corrupts a random block of the first chunk in every in-sync replica that has it.
     fn rot_everywhere(&mut self) {
         let Some(config) = self.control.configs().next().cloned() else { return };
-        let block = u32::try_from(self.fault_dice.below(u64::from(config.blocks))).unwrap_or(0);
+        let block = u32::try_from(self.fault_rng.below(u64::from(config.blocks))).unwrap_or(0);
         // A replica whose disk is lost is no good copy either.
         let has_store = |replica: &&ReplicaId| {
             self.nodes.get(&replica.node).is_some_and(|node| node.has_store_of(**replica))
@@ -529,7 +529,7 @@ impl World {
             self.tally.note("blocks rotten everywhere");
         }
         // If one good copy is left, it may be lost before the others are repaired from it.
-        let has = |known: &&mut Attached| known.volume == config.chunk.volume;
+        let has = |known: &&mut AttachedClient| known.volume == config.chunk.volume;
         if let Some(known) = self.clients.iter_mut().find(has) {
             known.client.may_not_read(config.chunk, block);
         }
@@ -545,29 +545,29 @@ impl World {
     fn fail_one_store(&mut self, node: NodeId, away: Duration) -> bool {
         let chunk = self.first_chunk();
         let mut failed = None;
-        self.with_node(node, |node, _, dice| failed = node.fail_store(node.struck(chunk), dice));
+        self.with_node(node, |node, _, rng| failed = node.fail_store(node.struck(chunk), rng));
         let Some(store) = failed else { return false };
         self.tally.note("stores failed under a process");
-        self.input(node, Input::StoreFailed { store });
+        self.input(node, NodeInput::StoreFailed { store });
         self.introduce_again(node);
-        self.schedule_in(away, Event::Fault(Fault::Crash { node, away: Duration::ZERO }));
+        self.schedule_in(away, SimEvent::Fault(SimFault::Crash { node, away: Duration::ZERO }));
         true
     }
 
     /// The disk of a node that a fault strikes.
-    fn with_store(&mut self, node: NodeId, act: impl FnOnce(&mut SimStore, &mut SeededDice)) {
+    fn with_store(&mut self, node: NodeId, act: impl FnOnce(&mut SimStore, &mut SeededRng)) {
         let chunk = self.first_chunk();
-        self.with_node(node, |node, _, dice| {
+        self.with_node(node, |node, _, rng| {
             let at = node.struck(chunk);
             if let Some(store) = node.stores.get_mut(at) {
-                act(store, dice);
+                act(store, rng);
             }
         });
     }
 
-    fn with_node(&mut self, node: NodeId, act: impl FnOnce(&mut SimNode, Time, &mut SeededDice)) {
+    fn with_node(&mut self, node: NodeId, act: impl FnOnce(&mut SimNode, Time, &mut SeededRng)) {
         if let Some(node) = self.nodes.get_mut(&node) {
-            act(node, self.now, &mut self.fault_dice);
+            act(node, self.now, &mut self.fault_rng);
         }
     }
 }

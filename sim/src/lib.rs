@@ -2,7 +2,7 @@
 //!
 //! The real cores of nodes, control-plane members and clients run here. What surrounds them (two networks, disks,
 //! crashes, time) is simulated. The same seed gives the same events and the same output. `world.rs` carries out
-//! events in order of time; `faults.rs` has the faults, `operator.rs` the actions of operators, `judge.rs` the
+//! events in order of time; `faults.rs` has the faults, `operator.rs` the actions of operators, `checker.rs` the
 //! rules that must hold.
 //!
 //! Not simulated: the shells (sockets, gRPC, files). The tests in `tests/` run those for real.
@@ -12,12 +12,11 @@
 )]
 
 mod april;
+mod checker;
 mod client;
 mod control;
 mod event;
 mod faults;
-mod journal;
-mod judge;
 mod net;
 mod node;
 mod operator;
@@ -29,15 +28,16 @@ mod setup;
 mod shrink;
 mod state;
 mod tally;
+mod trace;
 mod world;
 
 pub use april::{April, AprilReport, OtherZones, Protections, Sample, replay_april};
 pub use ashlar_env::span::parse_span;
+pub use checker::Violation;
 pub use faults::kinds::{FaultKind, Kinds, UnknownKind};
-pub use judge::Violation;
-pub use run::{InjectedBug, Options, Outcome, Scene, run, run_logged, run_stepped};
+pub use run::{InjectedBug, SimOptions, SimOutcome, Topology, run, run_logged, run_stepped};
 pub use scenario::{
-    Scenario, ScenarioError, network_states, scenario, scenarios, truth_table,
+    SimScenario, SimScenarioError, network_states, scenario, scenarios, truth_table,
     truth_table_with_ceilings,
 };
 pub use shrink::shrink;

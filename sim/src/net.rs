@@ -4,7 +4,7 @@
 
 mod by_wire;
 
-use ashlar_env::dice::Dice;
+use ashlar_env::rng::Rng;
 use ashlar_types::message::data::{Lane, Network};
 use ashlar_types::{NodeId, Time};
 use by_wire::ByWire;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// One end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Host {
+pub(crate) enum SimHost {
     /// A storage node.
     Node(NodeId),
     /// A control-plane member.
@@ -25,22 +25,22 @@ pub(crate) enum Host {
 
 /// One direction of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wire {
+pub(crate) struct SimWire {
     /// Sender.
-    pub(crate) from: Host,
+    pub(crate) from: SimHost,
     /// Receiver.
-    pub(crate) to: Host,
+    pub(crate) to: SimHost,
     /// Over which network (control traffic: primary).
     pub(crate) network: Network,
 }
 
-impl Wire {
+impl SimWire {
     /// A number that wires are compared by: each message looks up several of them. Hosts have small numbers.
     fn code(self) -> u64 {
-        let host = |host: Host| match host {
-            Host::Node(node) => u64::from(node.0),
-            Host::Member(member) => 1 << 24 | member,
-            Host::Client(client) => 2 << 24 | client as u64,
+        let host = |host: SimHost| match host {
+            SimHost::Node(node) => u64::from(node.0),
+            SimHost::Member(member) => 1 << 24 | member,
+            SimHost::Client(client) => 2 << 24 | client as u64,
         };
         host(self.from) << 27 | host(self.to) << 1 | u64::from(self.network == Network::Replication)
     }
@@ -51,13 +51,13 @@ impl Wire {
     }
 }
 
-impl Ord for Wire {
+impl Ord for SimWire {
     fn cmp(&self, other: &Self) -> Ordering {
         self.code().cmp(&other.code())
     }
 }
 
-impl PartialOrd for Wire {
+impl PartialOrd for SimWire {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -131,9 +131,9 @@ impl Impairment {
 
     /// How much later a message arrives because TCP has to send it again, and how often it does. Draws nothing on wires
     /// that lose none.
-    fn late_by_loss(self, dice: &mut dyn Dice) -> (Duration, u32) {
+    fn late_by_loss(self, rng: &mut dyn Rng) -> (Duration, u32) {
         let (mut late, mut wait, mut times) = (Duration::ZERO, RESENT_AFTER, 0);
-        while self.resent_one_in > 0 && wait < PATIENCE && dice.chance(1, self.resent_one_in) {
+        while self.resent_one_in > 0 && wait < PATIENCE && rng.chance(1, self.resent_one_in) {
             late += wait;
             wait *= 2;
             times += 1;
@@ -149,21 +149,21 @@ const RESENT_AFTER: Duration = Duration::from_millis(200);
 
 /// All connections.
 #[derive(Debug)]
-pub(crate) struct Net {
+pub(crate) struct SimNet {
     links: ByWire<Link>,
     /// Cut wires, each with its number of cuts.
     cuts: ByWire<u32>,
-    clogs: BTreeMap<Wire, Clog>,
+    clogs: BTreeMap<SimWire, Clog>,
     /// Hosts whose machine refuses connections where the wires are cut, and until when.
-    turning_away: BTreeMap<Host, Time>,
+    turning_away: BTreeMap<SimHost, Time>,
     /// Slow hosts: how many times as long their messages take.
-    slow: BTreeMap<Host, u32>,
+    slow: BTreeMap<SimHost, u32>,
     /// Wires that are slower or lossier than the rest.
     impairments: ByWire<Impairment>,
     /// When the last byte leaves that a host has queued on a network.
-    queued: BTreeMap<(Host, Network), Time>,
+    queued: BTreeMap<(SimHost, Network), Time>,
     /// The same for wires that carry less than their host sends.
-    queued_on: BTreeMap<Wire, Time>,
+    queued_on: BTreeMap<SimWire, Time>,
     next_connection: u64,
     pub(crate) conditions: NetworkConditions,
 }
@@ -174,7 +174,7 @@ fn time_for(bytes: usize, per_second: u64) -> Duration {
 }
 
 /// The fate of a message.
-pub(crate) enum Fate {
+pub(crate) enum DeliveryOutcome {
     /// Delivered at this time, if the connection is still up then.
     Deliver { at: Time, connection: u64 },
     /// Lost, together with the connection. The sender will notice.
@@ -185,7 +185,7 @@ pub(crate) enum Fate {
     NoConnection,
 }
 
-impl Net {
+impl SimNet {
     pub(crate) fn new(conditions: NetworkConditions) -> Self {
         Self {
             links: ByWire::default(),
@@ -202,16 +202,16 @@ impl Net {
     }
 
     /// A delay drawn for one message.
-    pub(crate) fn delay(&self, dice: &mut dyn Dice) -> Duration {
+    pub(crate) fn delay(&self, rng: &mut dyn Rng) -> Duration {
         let span = self.conditions.delay_max.saturating_sub(self.conditions.delay_min);
         let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
         // Squared: most messages are fast, a few are slow.
-        let share = dice.below(1_000);
+        let share = rng.below(1_000);
         self.conditions.delay_min + Duration::from_nanos(nanos / 1_000 * (share * share / 1_000))
     }
 
     /// Sets up a connection. Messages on an earlier one are not read any more.
-    pub(crate) fn connect(&mut self, now: Time, wire: Wire) -> u64 {
+    pub(crate) fn connect(&mut self, now: Time, wire: SimWire) -> u64 {
         self.next_connection += 1;
         let connection = self.next_connection;
         let link = Link {
@@ -228,24 +228,24 @@ impl Net {
     }
 
     /// The id of the present connection.
-    pub(crate) fn connection(&self, wire: Wire) -> Option<u64> {
+    pub(crate) fn connection(&self, wire: SimWire) -> Option<u64> {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.connection)
     }
 
     /// Packets with beats that were sent over the present connection, and those of them that were sent again.
-    pub(crate) fn sent_beats(&self, wire: Wire) -> Option<(u32, u32)> {
+    pub(crate) fn sent_beats(&self, wire: SimWire) -> Option<(u32, u32)> {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.beats)
     }
 
     /// Whether messages of a connection still reach the receiver's process.
-    pub(crate) fn delivers(&self, wire: Wire, connection: u64) -> bool {
+    pub(crate) fn delivers(&self, wire: SimWire, connection: u64) -> bool {
         self.links
             .get(&wire)
             .is_some_and(|link| link.connection == connection && (link.up || link.drains))
     }
 
     /// Breaks a connection. If it `drains`, messages in flight still arrive until the next connection is set up.
-    pub(crate) fn disconnect(&mut self, wire: Wire, drains: bool) {
+    pub(crate) fn disconnect(&mut self, wire: SimWire, drains: bool) {
         if let Some(link) = self.links.get_mut(&wire) {
             link.drains = drains && (link.up || link.drains);
             link.up = false;
@@ -253,27 +253,27 @@ impl Net {
     }
 
     /// The receiver's process has ended: messages in flight are lost.
-    pub(crate) fn lose_all_to(&mut self, host: Host) {
+    pub(crate) fn lose_all_to(&mut self, host: SimHost) {
         let to_it = self.links.iter_mut().filter(|(wire, _)| wire.to == host);
         to_it.for_each(|(_, link)| link.drains = false);
     }
 
     /// All connections of a host.
-    pub(crate) fn wires_of(&self, host: Host) -> Vec<Wire> {
-        let touches = |wire: &Wire| wire.from == host || wire.to == host;
+    pub(crate) fn wires_of(&self, host: SimHost) -> Vec<SimWire> {
+        let touches = |wire: &SimWire| wire.from == host || wire.to == host;
         let links = self.links.iter().filter(|(wire, link)| link.up && touches(wire));
-        let mut wires: Vec<Wire> = links.map(|(wire, _)| *wire).collect();
+        let mut wires: Vec<SimWire> = links.map(|(wire, _)| *wire).collect();
         wires.sort_unstable();
         wires
     }
 
     /// Cuts a wire. It is up again after as many calls of `mend`.
-    pub(crate) fn cut(&mut self, wire: Wire) {
+    pub(crate) fn cut(&mut self, wire: SimWire) {
         *self.cuts.entry(wire).or_default() += 1;
     }
 
     /// Removes one cut of a wire.
-    pub(crate) fn mend(&mut self, wire: Wire) {
+    pub(crate) fn mend(&mut self, wire: SimWire) {
         if let Some(count) = self.cuts.get_mut(&wire) {
             *count -= 1;
             if *count == 0 {
@@ -283,22 +283,22 @@ impl Net {
     }
 
     /// Clogs a wire until then.
-    pub(crate) fn clog(&mut self, wire: Wire, until: Time, breaks: bool) {
+    pub(crate) fn clog(&mut self, wire: SimWire, until: Time, breaks: bool) {
         self.clogs.insert(wire, Clog { until, breaks });
     }
 
     /// When a message that is sent now can leave a clogged wire.
-    pub(crate) fn unclogged(&self, now: Time, wire: Wire) -> Time {
+    pub(crate) fn unclogged(&self, now: Time, wire: SimWire) -> Time {
         self.clogs.get(&wire).map_or(now, |clog| clog.until.max(now))
     }
 
     /// Slows a host down by a factor; 1: normal speed.
-    pub(crate) fn slow_down(&mut self, host: Host, factor: u32) {
+    pub(crate) fn slow_down(&mut self, host: SimHost, factor: u32) {
         self.slow.insert(host, factor);
     }
 
     /// Sets the additional delay and loss of a wire.
-    pub(crate) fn impair(&mut self, wire: Wire, impairment: Impairment) {
+    pub(crate) fn impair(&mut self, wire: SimWire, impairment: Impairment) {
         self.impairments.insert(wire, impairment);
     }
 
@@ -315,7 +315,7 @@ impl Net {
     /// The present faults of the networks, for people.
     pub(crate) fn troubles(&self, now: Time) -> [(&'static str, String); 3] {
         let list = |of: &mut dyn Iterator<Item = String>| of.collect::<Vec<_>>().join(", ");
-        let cuts: BTreeSet<&Wire> = self.cuts.keys().collect();
+        let cuts: BTreeSet<&SimWire> = self.cuts.keys().collect();
         let cuts = list(&mut cuts.into_iter().map(ToString::to_string));
         let clogged = self.clogs.iter().filter(|(_, clog)| clog.until > now);
         let clogs = list(&mut clogged.map(|(wire, _)| wire.to_string()));
@@ -325,34 +325,34 @@ impl Net {
     }
 
     /// Whether a wire is cut or clogged.
-    pub(crate) fn is_cut(&self, wire: Wire) -> bool {
+    pub(crate) fn is_cut(&self, wire: SimWire) -> bool {
         self.cuts.contains_key(&wire)
     }
 
     /// Lets a host's machine refuse connections until then, where wires are cut.
-    pub(crate) fn turn_away(&mut self, host: Host, until: Time) {
+    pub(crate) fn turn_away(&mut self, host: SimHost, until: Time) {
         self.turning_away.insert(host, until);
     }
 
     /// Whether a host refuses connections at once.
-    pub(crate) fn turns_away(&self, now: Time, host: Host) -> bool {
+    pub(crate) fn turns_away(&self, now: Time, host: SimHost) -> bool {
         self.turning_away.get(&host).is_some_and(|until| *until > now)
     }
 
     /// Whether dialling over a wire gets no answer.
-    pub(crate) fn is_dark(&self, now: Time, wire: Wire) -> bool {
+    pub(crate) fn is_dark(&self, now: Time, wire: SimWire) -> bool {
         [wire, wire.back()].into_iter().any(|w| self.is_cut(w) || self.unclogged(now, w) > now)
     }
 
     /// A delay drawn for a message on a wire.
-    pub(crate) fn delay_on(&self, wire: Wire, dice: &mut dyn Dice) -> Duration {
+    pub(crate) fn delay_on(&self, wire: SimWire, rng: &mut dyn Rng) -> Duration {
         let of = |host| self.slow.get(&host).copied().unwrap_or(1);
         let impairment = self.impairments.get(&wire).map_or(1, |impairment| impairment.factor);
-        self.delay(dice) * of(wire.from).max(of(wire.to)).max(impairment)
+        self.delay(rng) * of(wire.from).max(of(wire.to)).max(impairment)
     }
 
     /// When the last byte of a message has left its host, and has got through if the wire is narrow.
-    fn leaves(&mut self, now: Time, wire: Wire, bytes: usize) -> Time {
+    fn leaves(&mut self, now: Time, wire: SimWire, bytes: usize) -> Time {
         let queue = self.queued.entry((wire.from, wire.network)).or_default();
         let rate = match wire.network {
             Network::Primary => self.conditions.bytes_per_second,
@@ -374,39 +374,39 @@ impl Net {
     pub(crate) fn send(
         &mut self,
         now: Time,
-        wire: Wire,
+        wire: SimWire,
         (bytes, lane): (usize, Lane),
-        dice: &mut dyn Dice,
-    ) -> Fate {
+        rng: &mut dyn Rng,
+    ) -> DeliveryOutcome {
         let impairment = self.impairments.get(&wire).copied().unwrap_or(Impairment::NONE);
-        let delay = self.delay_on(wire, dice) + impairment.delay;
-        let (late, resent) = impairment.late_by_loss(dice);
+        let delay = self.delay_on(wire, rng) + impairment.delay;
+        let (late, resent) = impairment.late_by_loss(rng);
         let loss_one_in = if impairment.loss_one_in > 0 {
             impairment.loss_one_in
         } else {
             self.conditions.loss_one_in
         };
-        let lost = loss_one_in > 0 && dice.chance(1, loss_one_in);
+        let lost = loss_one_in > 0 && rng.chance(1, loss_one_in);
         let cut = self.is_cut(wire);
         let sent = match lane {
             Lane::Data => self.leaves(now, wire, bytes),
             Lane::Beats => now,
         };
         let clog = self.clogs.get(&wire).copied().filter(|clog| clog.until > now);
-        let Some(link) = self.links.get_mut(&wire) else { return Fate::NoConnection };
+        let Some(link) = self.links.get_mut(&wire) else { return DeliveryOutcome::NoConnection };
         if !link.up || link.dying {
-            return Fate::NoConnection;
+            return DeliveryOutcome::NoConnection;
         }
         if lost || cut {
             // Messages sent before the lost one still arrive.
             link.up = false;
             link.drains = true;
-            return Fate::Broken;
+            return DeliveryOutcome::Broken;
         }
         let connection = link.connection;
         if clog.is_some_and(|clog| clog.breaks && clog.until > now + PATIENCE) {
             link.dying = true;
-            return Fate::Stuck { connection, gives_up: now + PATIENCE };
+            return DeliveryOutcome::Stuck { connection, gives_up: now + PATIENCE };
         }
         let sent = clog.map_or(sent, |clog| clog.until.max(sent));
         let last = match lane {
@@ -418,17 +418,20 @@ impl Net {
         };
         let at = (sent + delay + late).max(*last);
         *last = at;
-        Fate::Deliver { at, connection }
+        DeliveryOutcome::Deliver { at, connection }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ashlar_env::dice::SeededDice;
+    use ashlar_env::rng::SeededRng;
 
-    const WIRE: Wire =
-        Wire { from: Host::Node(NodeId(1)), to: Host::Node(NodeId(2)), network: Network::Primary };
+    const WIRE: SimWire = SimWire {
+        from: SimHost::Node(NodeId(1)),
+        to: SimHost::Node(NodeId(2)),
+        network: Network::Primary,
+    };
 
     /// When messages of 1,000 bytes arrive over a wire, of which a hundred are sent at once.
     fn arrivals(impairment: Impairment) -> Vec<Time> {
@@ -440,11 +443,11 @@ mod tests {
             bytes_per_second: 1_000_000_000,
             replication_bytes_per_second: 1_000_000_000,
         };
-        let (mut net, mut dice) = (Net::new(conditions), SeededDice::new(1));
+        let (mut net, mut rng) = (SimNet::new(conditions), SeededRng::new(1));
         net.connect(Time::ZERO, WIRE);
         net.impair(WIRE, impairment);
-        let mut arrival = || match net.send(Time::ZERO, WIRE, (1_000, Lane::Data), &mut dice) {
-            Fate::Deliver { at, .. } => at,
+        let mut arrival = || match net.send(Time::ZERO, WIRE, (1_000, Lane::Data), &mut rng) {
+            DeliveryOutcome::Deliver { at, .. } => at,
             _lost => panic!("the connection does not hold"),
         };
         (0..100).map(|_| arrival()).collect()

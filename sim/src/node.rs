@@ -6,9 +6,9 @@ pub(crate) mod store;
 pub(crate) mod wires;
 
 use crate::node::store::SimStore;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::{
-    Input, JournalSeq, NodeCore, NodeIdentity, Outbox, Process, Record, Timing,
+    JournalSeq, NodeCore, NodeIdentity, NodeInput, NodeOutbox, NodeTiming, PeerProcess, Record,
 };
 #[cfg(not(debug_assertions))]
 use ashlar_types::message::data::DataMessage;
@@ -30,23 +30,23 @@ const CHECK_ALL_EVERY: u64 = 64;
 
 /// The chunk that an input is for, if there is one.
 #[cfg(not(debug_assertions))]
-fn chunk_of(input: &Input) -> Option<ChunkId> {
+fn chunk_of(input: &NodeInput) -> Option<ChunkId> {
     match input {
-        Input::Frame {
+        NodeInput::Frame {
             message: DataMessage::Read { stamp, .. } | DataMessage::Write { stamp, .. },
             ..
         } => Some(stamp.chunk),
-        Input::Frame { message, .. } => message.peer_chunk(),
+        NodeInput::Frame { message, .. } => message.peer_chunk(),
         _about_none_or_all => None,
     }
 }
 
 /// Whether it is a beat: there are many, and none reaches a replica.
 #[cfg(not(debug_assertions))]
-const fn is_beat(input: &Input) -> bool {
+const fn is_beat(input: &NodeInput) -> bool {
     matches!(
         input,
-        Input::Frame { message: DataMessage::Beat { .. } | DataMessage::BeatReply { .. }, .. }
+        NodeInput::Frame { message: DataMessage::Beat { .. } | DataMessage::BeatReply { .. }, .. }
     )
 }
 
@@ -56,13 +56,13 @@ pub(crate) struct SimNode {
     pub(crate) identity: NodeIdentity,
     /// Counts its processes: events of an earlier process are ignored.
     pub(crate) life: u64,
-    timing: Timing,
+    timing: NodeTiming,
     /// Its disks.
     pub(crate) stores: Vec<SimStore>,
     core: Option<NodeCore>,
     /// Until when the data core is stalled, and the inputs that wait for it.
     stalled_until: Time,
-    backlog: Vec<Input>,
+    backlog: Vec<NodeInput>,
     /// Until then reads take long, and return the content from when they were submitted.
     pub(crate) reads_late_until: Time,
     /// Number of inputs but beats since everything was checked.
@@ -88,7 +88,7 @@ pub(crate) enum ReadFault {
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum ProcessExit {
     /// It is killed. Part of the unsynced records has reached the disk.
     Killed,
     /// It shuts down cleanly: all records are on disk.
@@ -135,15 +135,15 @@ impl SimNode {
     pub(crate) fn new(
         zone: ZoneId,
         node: NodeId,
-        timing: Timing,
+        timing: NodeTiming,
         stores: u32,
-        dice: &mut SeededDice,
+        rng: &mut SeededRng,
     ) -> Self {
         Self {
             identity: NodeIdentity { zone, node, start: StartNumber(0) },
             life: 0,
             timing,
-            stores: (0..stores).map(|_| SimStore::new(StoreId(dice.next_u128()))).collect(),
+            stores: (0..stores).map(|_| SimStore::new(StoreId(rng.next_u128()))).collect(),
             core: None,
             stalled_until: Time::ZERO,
             backlog: Vec::new(),
@@ -171,8 +171,8 @@ impl SimNode {
     }
 
     /// The identity that its process sends to others.
-    pub(crate) fn process(&self) -> Process {
-        Process { stores: self.living(), start: self.identity.start }
+    pub(crate) fn process(&self) -> PeerProcess {
+        PeerProcess { stores: self.living(), start: self.identity.start }
     }
 
     /// Whether it has the replica's store, in working order.
@@ -197,7 +197,7 @@ impl SimNode {
     }
 
     /// Starts the process with what is on disk.
-    pub(crate) fn start(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn start(&mut self, now: Time, out: &mut NodeOutbox) {
         self.life += 1;
         self.identity.start = self.identity.start.next();
         let states: Vec<_> = self.stores.iter_mut().map(|s| (s.id, s.open())).collect();
@@ -210,28 +210,28 @@ impl SimNode {
     }
 
     /// Ends the process. Returns how many unsynced records were lost.
-    pub(crate) fn end_process(&mut self, how: End, dice: &mut SeededDice) -> u64 {
+    pub(crate) fn end_process(&mut self, how: ProcessExit, rng: &mut SeededRng) -> u64 {
         self.core = None;
         (self.stalled_until, self.backlog) = (Time::ZERO, Vec::new());
-        self.off = matches!(how, End::PowerCut | End::Torn);
-        self.stores.iter_mut().map(|store| store.end(how, dice)).sum()
+        self.off = matches!(how, ProcessExit::PowerCut | ProcessExit::Torn);
+        self.stores.iter_mut().map(|store| store.end(how, rng)).sum()
     }
 
     /// A sync of a store has failed. Part of its unsynced records has reached the disk, and the process goes on
     /// without the store if it has another one. Returns the store's id.
-    pub(crate) fn fail_store(&mut self, at: usize, dice: &mut SeededDice) -> Option<StoreId> {
+    pub(crate) fn fail_store(&mut self, at: usize, rng: &mut SeededRng) -> Option<StoreId> {
         let others = self.stores.iter().filter(|store| !store.failed).count() > 1;
         let store = self.stores.get_mut(at).filter(|store| others && !store.failed)?;
         store.failed = true;
-        store.end(End::Killed, dice);
+        store.end(ProcessExit::Killed, rng);
         Some(store.id)
     }
 
     /// Replaces a disk by an empty one. The process must be down. A node with a single disk loses its start number
     /// with it.
-    pub(crate) fn replace_disk(&mut self, at: usize, dice: &mut SeededDice) {
+    pub(crate) fn replace_disk(&mut self, at: usize, rng: &mut SeededRng) {
         if let Some(store) = self.stores.get_mut(at) {
-            store.replace(StoreId(dice.next_u128()));
+            store.replace(StoreId(rng.next_u128()));
         }
         self.forget_start();
     }
@@ -308,7 +308,7 @@ impl SimNode {
     }
 
     /// Lets the data core continue if its stall is over. Returns the inputs that have waited.
-    pub(crate) fn resume(&mut self, now: Time) -> Vec<Input> {
+    pub(crate) fn resume(&mut self, now: Time) -> Vec<NodeInput> {
         if now < self.stalled_until {
             return Vec::new();
         }
@@ -319,7 +319,7 @@ impl SimNode {
     }
 
     /// Gives the core an input, if the process runs.
-    pub(crate) fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+    pub(crate) fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         let now = self.clock.at(now);
         let Some(core) = &mut self.core else { return };
         if core.is_stalled() && !NodeCore::is_for_beats(&input) {
@@ -374,7 +374,7 @@ impl SimNode {
         store: StoreId,
         seq: JournalSeq,
         record: Record,
-        dice: &mut SeededDice,
+        rng: &mut SeededRng,
     ) -> bool {
         match &record {
             Record::Write { chunk, lsn, data, .. } => {
@@ -389,7 +389,7 @@ impl SimNode {
             }
             _facts_without_a_position => {}
         }
-        self.store_mut(store).is_some_and(|store| store.append(seq, record, dice))
+        self.store_mut(store).is_some_and(|store| store.append(seq, record, rng))
     }
 
     /// Writes of its replicas that are not known to be committed.

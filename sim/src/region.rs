@@ -3,7 +3,7 @@
 //!
 //! Zones share nothing: each has its own random numbers, and receives from others only the calls that gateways
 //! forward. So the events of a zone do not depend on faults of another one, as long as that zone does not call it.
-//! If it does, callers must not notice the faults (invariant 8, `region/judge.rs`). To check that, each seed runs
+//! If it does, callers must not notice the faults (invariant 8, `region/checker.rs`). To check that, each seed runs
 //! twice: with the faults of the one zone that has any, and without.
 //!
 //! | file | holds |
@@ -11,30 +11,30 @@
 //! | `region/gateway.rs` | a member's gateway: bulkheads, tries, probes; calls to several zones |
 //! | `region/local.rs` | a call within the zone that it is for: the member asked, its leader |
 //! | `region/callers.rs` | who calls, what, and how often |
-//! | `region/judge.rs` | what a fault in one zone may not change in the others |
+//! | `region/checker.rs` | what a fault in one zone may not change in the others |
 //! | `region/april.rs` | April 2011 in one zone, and what callers of the others notice |
 
 pub(crate) mod april;
 mod callers;
+mod checker;
 mod gateway;
-mod judge;
 mod local;
 
+use crate::checker::Violation;
 use crate::control::lines::Lines;
 use crate::faults::kinds::{FaultKind, Kinds};
-use crate::journal::Sink;
-use crate::judge::Violation;
-use crate::run::{InjectedBug, Options, Outcome, build};
+use crate::run::{InjectedBug, SimOptions, SimOutcome, build};
 use crate::tally::Tally;
+use crate::trace::TraceSink;
 use crate::world::World;
 use ashlar_controlplane::gateway::Status;
 use ashlar_controlplane::member::{CallId, Reply, Request};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::{Time, ZoneId};
-use callers::{Caller, Done};
-use gateway::{Call, CallOrigin, GateKey, Gateway, Part};
-use judge::Seen;
-use local::Local;
+use callers::{FinishedCall, ZoneCallers};
+use checker::HealthyZoneStats;
+use gateway::{Call, CallOrigin, CallPart, GateKey, SimGateway};
+use local::LocalCall;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -77,11 +77,11 @@ enum RegionEvent {
 }
 
 #[derive(Debug)]
-struct Zone {
+struct SimZone {
     id: ZoneId,
     world: World,
-    gateways: BTreeMap<u64, Gateway>,
-    caller: Caller,
+    gateways: BTreeMap<u64, SimGateway>,
+    caller: ZoneCallers,
     /// Ids of calls to its members: counted per zone, so that they do not depend on other zones.
     next_call: u64,
     /// The call within the zone that a member's answer is for.
@@ -92,23 +92,23 @@ struct Zone {
 pub(crate) const REGION_CALLS: u64 = 1 << 40;
 
 /// Logs a line if the run is logged.
-type LogSink = Option<Rc<RefCell<Sink>>>;
+type LogSink = Option<Rc<RefCell<TraceSink>>>;
 
-struct Region {
+struct SimRegion {
     now: Time,
-    zones: Vec<Zone>,
+    zones: Vec<SimZone>,
     queue: BTreeMap<(Time, u64), RegionEvent>,
     calls: BTreeMap<u64, Call>,
-    parts: BTreeMap<u64, Part>,
-    locals: BTreeMap<u64, Local>,
+    parts: BTreeMap<u64, CallPart>,
+    locals: BTreeMap<u64, LocalCall>,
     next: u64,
     /// Random delays for each pair of zones and direction.
-    delays: BTreeMap<(usize, usize), SeededDice>,
+    delays: BTreeMap<(usize, usize), SeededRng>,
     /// Callers make no more calls after this time.
     asks_until: Time,
     events: u64,
     tally: Tally,
-    seen: Seen,
+    seen: HealthyZoneStats,
     violations: Vec<Violation>,
     bug: InjectedBug,
     seed: u64,
@@ -116,29 +116,34 @@ struct Region {
 }
 
 /// Runs a seed of a region, with faults and without.
-pub(crate) fn run(options: &Options, lines: &Lines, sink: Option<Sink>, changes: bool) -> Outcome {
+pub(crate) fn run(
+    options: &SimOptions,
+    lines: &Lines,
+    sink: Option<TraceSink>,
+    changes: bool,
+) -> SimOutcome {
     let told = sink.map(|sink| Rc::new(RefCell::new(sink)));
-    let (mut outcome, seen) = Region::play(options, lines, true, (told, changes));
+    let (mut outcome, seen) = SimRegion::play(options, lines, true, (told, changes));
     if outcome.violations.is_empty() {
-        let (calm, without) = Region::play(options, lines, false, (None, false));
+        let (calm, without) = SimRegion::play(options, lines, false, (None, false));
         outcome.events += calm.events;
         outcome.simulated += calm.simulated;
         outcome.violations = calm.violations;
         if outcome.violations.is_empty() {
-            outcome.violations = judge::compare(&seen, &without, outcome.simulated);
+            outcome.violations = checker::compare(&seen, &without, outcome.simulated);
         }
     }
     outcome
 }
 
-impl Region {
+impl SimRegion {
     /// One run: everything up, faults in one zone, and healing.
     fn play(
-        options: &Options,
+        options: &SimOptions,
         lines: &Lines,
         faults: bool,
         (told, changes): (LogSink, bool),
-    ) -> (Outcome, Seen) {
+    ) -> (SimOutcome, HealthyZoneStats) {
         let mut region = Self::build(options, lines, &told, changes);
         region.set_up(options);
         let begun = region.zones.iter().map(|zone| zone.world.now).max().unwrap_or_default();
@@ -163,7 +168,7 @@ impl Region {
         }
         let healed = begun + options.storm;
         region.run_until(region.asks_until + LAST_CALLS);
-        region.judge_calls(healed);
+        region.check_calls(healed);
         region.look_back();
         // The zones are cut off from each other: each recovers by itself.
         if let Some(zone) = region.zones.get_mut(STRUCK) {
@@ -171,14 +176,14 @@ impl Region {
         }
         for (index, zone) in region.zones.iter_mut().enumerate() {
             let struck = index == STRUCK && faults;
-            if zone.world.judge.violations.is_empty() {
+            if zone.world.checker.violations.is_empty() {
                 zone.world.end_healed(&zone_options(options, zone.id, struck));
             }
         }
         region.finish()
     }
 
-    fn build(options: &Options, lines: &Lines, told: &LogSink, changes: bool) -> Self {
+    fn build(options: &SimOptions, lines: &Lines, told: &LogSink, changes: bool) -> Self {
         let zones = NAMES.iter().enumerate().map(|(index, name)| {
             let id: ZoneId = name.parse().unwrap_or_default();
             let of_zone = zone_options(options, id, index == STRUCK);
@@ -190,18 +195,18 @@ impl Region {
                 }
             }
             let asks_abroad = index != STRUCK || options.zone_with_faults_asks();
-            Zone {
+            SimZone {
                 id,
                 world,
                 gateways: BTreeMap::new(),
-                caller: Caller::new(index, asks_abroad, options),
+                caller: ZoneCallers::new(index, asks_abroad, options),
                 next_call: REGION_CALLS,
                 asked: BTreeMap::new(),
             }
         });
         let pairs = (0..NAMES.len()).flat_map(|a| (0..NAMES.len()).map(move |b| (a, b)));
-        let dice =
-            |(a, b)| ((a, b), SeededDice::stream(options.seed, &format!("way from {a} to {b}")));
+        let rng =
+            |(a, b)| ((a, b), SeededRng::stream(options.seed, &format!("way from {a} to {b}")));
         Self {
             now: Time::ZERO,
             zones: zones.collect(),
@@ -210,11 +215,11 @@ impl Region {
             parts: BTreeMap::new(),
             locals: BTreeMap::new(),
             next: 0,
-            delays: pairs.map(dice).collect(),
+            delays: pairs.map(rng).collect(),
             asks_until: Time::ZERO,
             events: 0,
             tally: Tally::default(),
-            seen: Seen::default(),
+            seen: HealthyZoneStats::default(),
             violations: Vec::new(),
             bug: options.bug,
             seed: options.seed,
@@ -223,7 +228,7 @@ impl Region {
     }
 
     /// Sets up every zone: a volume with a client, and a volume that callers look up by name.
-    fn set_up(&mut self, options: &Options) {
+    fn set_up(&mut self, options: &SimOptions) {
         for (index, zone) in self.zones.iter_mut().enumerate() {
             let of_zone = zone_options(options, zone.id, index == STRUCK);
             zone.world.set_up_volumes(&of_zone);
@@ -232,7 +237,7 @@ impl Region {
             }
             let request = callers::named_volume(zone.id);
             if let Err(detail) = zone.world.ask_until_done(&request) {
-                zone.world.judge.violated(zone.world.now, "not alive", detail);
+                zone.world.checker.violated(zone.world.now, "not alive", detail);
             }
         }
         let demos: Vec<String> = self
@@ -257,8 +262,8 @@ impl Region {
 
     /// A delay between two zones, or within one.
     fn delay(&mut self, from: usize, to: usize) -> Duration {
-        let dice = self.delays.get_mut(&(from, to));
-        let share = dice.map_or(0, |dice| dice.below(1_000));
+        let rng = self.delays.get_mut(&(from, to));
+        let share = rng.map_or(0, |rng| rng.below(1_000));
         let least = Duration::from_micros(if from == to { 50 } else { 400 });
         least + least / 1_000 * u32::try_from(share).unwrap_or(0) * 3
     }
@@ -293,7 +298,7 @@ impl Region {
         zone.world.step(at);
         let died = core::mem::take(&mut zone.world.control.died);
         let answers = core::mem::take(&mut zone.world.control.region_answers);
-        if let Some(broken) = zone.world.judge.violations.first() {
+        if let Some(broken) = zone.world.checker.violations.first() {
             self.violations.push(of_zone(zone.id, broken));
         }
         for member in died {
@@ -347,8 +352,8 @@ impl Region {
         }
     }
 
-    fn finish(self) -> (Outcome, Seen) {
-        let mut outcome = Outcome {
+    fn finish(self) -> (SimOutcome, HealthyZoneStats) {
+        let mut outcome = SimOutcome {
             violations: self.violations,
             writes: 0,
             reads: 0,
@@ -360,10 +365,10 @@ impl Region {
         for zone in self.zones {
             let world = zone.world;
             let known = !outcome.violations.is_empty();
-            let broken = world.judge.violations.iter().filter(|_| !known);
+            let broken = world.checker.violations.iter().filter(|_| !known);
             outcome.violations.extend(broken.map(|violation| of_zone(zone.id, violation)));
-            outcome.writes += world.judge.writes_acknowledged;
-            outcome.reads += world.judge.reads_finished;
+            outcome.writes += world.checker.writes_acknowledged;
+            outcome.reads += world.checker.reads_finished;
             outcome.events += world.events;
             outcome.simulated = outcome.simulated.max(world.now.since(Time::ZERO));
             outcome.tally.add(&world.tally);
@@ -374,7 +379,7 @@ impl Region {
 }
 
 /// Whether so many calls would fill a zone without faults, too: then it has to be full from the beginning.
-fn is_full(zone: usize, faults: bool, options: &Options) -> bool {
+fn is_full(zone: usize, faults: bool, options: &SimOptions) -> bool {
     zone == STRUCK && !faults && options.scenario.is_some_and(|scenario| scenario.calls.is_some())
 }
 
@@ -384,13 +389,13 @@ const OF_ONE_ZONE: [FaultKind; 4] =
     [FaultKind::SeveralVolumes, FaultKind::NameAgain, FaultKind::AddNode, FaultKind::ReplaceMember];
 
 /// The options of a zone: a seed of its own, and faults in one zone only.
-fn zone_options(options: &Options, zone: ZoneId, struck: bool) -> Options {
-    let seed = SeededDice::stream(options.seed, &format!("zone {zone}")).next_u64();
+fn zone_options(options: &SimOptions, zone: ZoneId, struck: bool) -> SimOptions {
+    let seed = SeededRng::stream(options.seed, &format!("zone {zone}")).next_u64();
     let kinds = OF_ONE_ZONE.into_iter().fold(options.kinds, Kinds::without);
     let kinds = if struck { kinds } else { Kinds::NONE };
     let april = options.april.filter(|_| struck);
     let nodes = april.map_or(options.nodes, |april| april.nodes);
-    Options { seed, kinds, nodes, april, ..*options }
+    SimOptions { seed, kinds, nodes, april, ..*options }
 }
 
 fn of_zone(zone: ZoneId, violation: &Violation) -> Violation {
@@ -398,7 +403,7 @@ fn of_zone(zone: ZoneId, violation: &Violation) -> Violation {
 }
 
 /// Adds the zone's name to the lines of its log. Lines about changes keep their indentation.
-fn prefixed(zone: &'static str, told: Rc<RefCell<Sink>>) -> Sink {
+fn prefixed(zone: &'static str, told: Rc<RefCell<TraceSink>>) -> TraceSink {
     Box::new(move |at, line: &str| {
         let text = match line.strip_prefix("    ") {
             Some(change) => format!("    {zone}: {change}"),
@@ -408,12 +413,12 @@ fn prefixed(zone: &'static str, told: Rc<RefCell<Sink>>) -> Sink {
     })
 }
 
-impl Region {
+impl SimRegion {
     /// Handles the answer to a call.
-    fn ended(&mut self, done: Done) {
+    fn ended(&mut self, done: FinishedCall) {
         if let Some(zone) = self.zones.get_mut(done.from) {
             zone.caller.learns(&done);
         }
-        self.judge_call(&done);
+        self.check_call(&done);
     }
 }

@@ -1,25 +1,25 @@
 //! A run: builds a zone, lets faults occur, heals it, and judges the result.
 
 use crate::april::April;
+use crate::checker::Violation;
+use crate::checker::ceilings::Ceilings;
+use crate::checker::watch::LOOK_EVERY;
 use crate::control::SimControl;
 use crate::control::lines::Lines;
-use crate::faults::Fault;
+use crate::faults::SimFault;
 use crate::faults::kinds::{FaultKind, Kinds};
 use crate::faults::swarm::Swarm;
-use crate::journal::Sink;
-use crate::judge::Violation;
-use crate::judge::ceilings::Ceilings;
-use crate::judge::watch::LOOK_EVERY;
-use crate::net::{Net, NetworkConditions};
-use crate::node::{End, SimNode};
-use crate::operator::limit::Limit;
+use crate::net::{NetworkConditions, SimNet};
+use crate::node::{ProcessExit, SimNode};
+use crate::operator::limit::LimitRequest;
 use crate::region;
-use crate::scenario::{Load, Scenario, Script, longest};
+use crate::scenario::{ClientLoad, Script, SimScenario, longest};
 use crate::tally::Tally;
-use crate::world::{Event, World};
+use crate::trace::TraceSink;
+use crate::world::{SimEvent, World};
 use ashlar_controlplane_core::observe::SLOW_WINDOW;
-use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_node_core::Timing;
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_node_core::NodeTiming;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{Epoch, NodeId, RequestId, Time, ZoneId};
@@ -27,7 +27,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// A rule that is disabled, to show that the judge notices.
+/// A rule that is disabled, to show that the checker notices.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InjectedBug {
     /// All rules are in effect.
@@ -69,7 +69,7 @@ pub enum InjectedBug {
 
 /// The kind of zone and load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Scene {
+pub enum Topology {
     /// 4 nodes, and a client that keeps its queue full: many states in a short time.
     #[default]
     Busy,
@@ -79,7 +79,7 @@ pub enum Scene {
     Region,
 }
 
-impl Scene {
+impl Topology {
     /// Its name on the command line.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -90,10 +90,10 @@ impl Scene {
         }
     }
 
-    pub(crate) const fn load(self) -> Load {
+    pub(crate) const fn load(self) -> ClientLoad {
         match self {
-            Self::Busy => Load::USUAL,
-            Self::Zone | Self::Region => Load::ZONE,
+            Self::Busy => ClientLoad::USUAL,
+            Self::Zone | Self::Region => ClientLoad::ZONE,
         }
     }
 
@@ -121,7 +121,7 @@ impl Scene {
     }
 }
 
-impl FromStr for Scene {
+impl FromStr for Topology {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -131,7 +131,7 @@ impl FromStr for Scene {
     }
 }
 
-impl fmt::Display for Scene {
+impl fmt::Display for Topology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
@@ -139,11 +139,11 @@ impl fmt::Display for Scene {
 
 /// Options of a run.
 #[derive(Clone, Copy, Debug)]
-pub struct Options {
+pub struct SimOptions {
     /// Seed of all random numbers.
     pub seed: u64,
     /// Zone and load.
-    pub scene: Scene,
+    pub scene: Topology,
     /// Number of zones. With several, faults occur in one of them.
     pub zones: u32,
     /// Storage nodes of each zone.
@@ -161,7 +161,7 @@ pub struct Options {
     /// Most requests that a client has in progress, if fewer than the scene says.
     pub depth: usize,
     /// A scenario to run instead of a swarm.
-    pub scenario: Option<&'static Scenario>,
+    pub scenario: Option<&'static SimScenario>,
     /// A pair of faults instead of a swarm: within a second, in this order.
     pub pair: Option<(FaultKind, FaultKind)>,
     /// The outage of April 2011 instead of a swarm, in the zone with faults (`replay_april`).
@@ -176,18 +176,18 @@ pub struct Options {
     pub digest: bool,
 }
 
-impl Options {
+impl SimOptions {
     /// The default run of a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self {
             seed,
-            scene: Scene::Busy,
+            scene: Topology::Busy,
             zones: 1,
-            nodes: Scene::Busy.nodes(),
+            nodes: Topology::Busy.nodes(),
             stores: 1,
             racks: 0,
-            storm: Scene::Busy.storm(),
+            storm: Topology::Busy.storm(),
             calm: Duration::from_secs(60),
             kinds: Kinds::ALL,
             depth: usize::MAX,
@@ -209,14 +209,14 @@ impl Options {
 
     /// The default run of a scene, without a digest.
     #[must_use]
-    pub const fn of_scene(scene: Scene, seed: u64) -> Self {
+    pub const fn of_scene(scene: Topology, seed: u64) -> Self {
         let (zones, nodes, storm) = (scene.zones(), scene.nodes(), scene.storm());
         Self { scene, zones, nodes, storm, ..Self::of_many(seed) }
     }
 
     /// A run of a scenario, without a digest.
     #[must_use]
-    pub fn of_scenario(scenario: &'static Scenario, seed: u64) -> Self {
+    pub fn of_scenario(scenario: &'static SimScenario, seed: u64) -> Self {
         Self {
             zones: scenario.zones,
             nodes: scenario.nodes,
@@ -254,7 +254,7 @@ impl Options {
         let is_swarm = self.pair.is_none() && self.zones == 1;
         let mut kinds = if is_swarm { self.kinds } else { self.kinds.and(Kinds::COMMON) };
         // Other scenes have their load, and ceilings are drawn for the usual one.
-        if self.scene != Scene::Busy || self.ceilings {
+        if self.scene != Topology::Busy || self.ceilings {
             kinds = FaultKind::LOADS.into_iter().fold(kinds, Kinds::without);
         }
         // It has losses and salvages of its own, of the first volume.
@@ -262,14 +262,14 @@ impl Options {
             let others = [FaultKind::Salvage, FaultKind::ManyChunks, FaultKind::Churn];
             kinds = others.into_iter().fold(kinds, Kinds::without);
         }
-        Swarm::draw(&mut SeededDice::stream(self.seed, "kinds"), kinds)
+        Swarm::draw(&mut SeededRng::stream(self.seed, "kinds"), kinds)
     }
 
     /// Whether callers in the zone with faults call other zones. If not, nothing at all may differ in those. Drawn
     /// from the seed.
     #[must_use]
     pub fn zone_with_faults_asks(&self) -> bool {
-        SeededDice::stream(self.seed, "who asks whom").chance(1, 2)
+        SeededRng::stream(self.seed, "who asks whom").chance(1, 2)
     }
 
     /// What nodes know of the bytes that their primary and their replication network carry in a second; 0: nothing.
@@ -280,8 +280,8 @@ impl Options {
         if self.scenario.is_some() {
             return (conditions.bytes_per_second, conditions.replication_bytes_per_second);
         }
-        let mut dice = SeededDice::stream(self.seed, "ceilings");
-        let mut draw = || CAPACITY_MIN + dice.below(4_000_000);
+        let mut rng = SeededRng::stream(self.seed, "ceilings");
+        let mut draw = || CAPACITY_MIN + rng.below(4_000_000);
         (draw(), draw())
     }
 
@@ -295,7 +295,7 @@ impl Options {
             let (seed, first, second) = (self.seed, first.name(), second.name());
             return format!("ashlar sim replay {seed} --pair {first},{second}");
         }
-        let usual = Self::of_scene(Scene::Busy, self.seed);
+        let usual = Self::of_scene(Topology::Busy, self.seed);
         let mut command = format!("ashlar sim replay {}", self.seed);
         if self.scene != usual.scene {
             command.push_str(&format!(" --scene {}", self.scene));
@@ -334,7 +334,7 @@ const REFILL_WITHIN: Duration = Duration::from_secs(300);
 
 /// Result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SimOutcome {
     /// Broken rules; empty is good.
     pub violations: Vec<Violation>,
     /// Blocks written and acknowledged.
@@ -353,24 +353,24 @@ pub struct Outcome {
 
 /// Runs one seed.
 #[must_use]
-pub fn run(options: Options) -> Outcome {
+pub fn run(options: SimOptions) -> SimOutcome {
     run_told(options, None, false)
 }
 
 /// Runs one seed and logs every event: its simulated time and a line.
 #[must_use]
-pub fn run_logged(options: Options, sink: impl FnMut(Duration, &str) + 'static) -> Outcome {
+pub fn run_logged(options: SimOptions, sink: impl FnMut(Duration, &str) + 'static) -> SimOutcome {
     run_told(options, Some(Box::new(sink)), false)
 }
 
 /// Runs one seed and logs every event, followed by lines with its changes, which begin with four spaces. The run
 /// waits while `sink` handles a line.
 #[must_use]
-pub fn run_stepped(options: Options, sink: impl FnMut(Duration, &str) + 'static) -> Outcome {
+pub fn run_stepped(options: SimOptions, sink: impl FnMut(Duration, &str) + 'static) -> SimOutcome {
     run_told(options, Some(Box::new(sink)), true)
 }
 
-fn run_told(options: Options, sink: Option<Sink>, changes: bool) -> Outcome {
+fn run_told(options: SimOptions, sink: Option<TraceSink>, changes: bool) -> SimOutcome {
     let lines = Lines::default();
     if options.zones > 1 {
         return lines.catch(|| region::run(&options, &lines, sink, changes));
@@ -384,7 +384,7 @@ fn run_told(options: Options, sink: Option<Sink>, changes: bool) -> Outcome {
     })
 }
 
-fn run_world(mut world: World, options: Options, sink: Option<Sink>) -> Outcome {
+fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> SimOutcome {
     if let Some(sink) = sink {
         world.journal.tell(sink);
     }
@@ -393,22 +393,22 @@ fn run_world(mut world: World, options: Options, sink: Option<Sink>) -> Outcome 
     let storm_ends = world.now + options.storm;
     world.run_until(storm_ends, |_| false);
     let beyond = options.beyond || options.scenario.is_some_and(|scenario| scenario.beyond);
-    if beyond && world.judge.violations.is_empty() {
+    if beyond && world.checker.violations.is_empty() {
         world.end_beyond(options.calm);
         if let Some(scenario) = options.scenario {
-            world.judge_script(scenario);
+            world.check_script(scenario);
         }
-    } else if world.judge.violations.is_empty() {
+    } else if world.checker.violations.is_empty() {
         world.quiet_down();
         world.end_healed(&options);
     }
-    for violation in &world.judge.violations {
+    for violation in &world.checker.violations {
         world.journal.remark(world.now, &format!("broken: {violation}"));
     }
-    Outcome {
-        violations: world.judge.violations,
-        writes: world.judge.writes_acknowledged,
-        reads: world.judge.reads_finished,
+    SimOutcome {
+        violations: world.checker.violations,
+        writes: world.checker.writes_acknowledged,
+        reads: world.checker.reads_finished,
         events: world.events,
         simulated: world.now.since(Time::ZERO),
         tally: world.tally,
@@ -417,17 +417,17 @@ fn run_world(mut world: World, options: Options, sink: Option<Sink>) -> Outcome 
 }
 
 /// Builds a zone without faults.
-pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
-    let mut dice = SeededDice::stream(options.seed, "swarm");
+pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
+    let mut rng = SeededRng::stream(options.seed, "swarm");
     let swarm = options.swarm();
-    let loss_one_in = 300 + dice.below(3_000);
-    let drawn = 5_000_000 + dice.below(200_000_000);
+    let loss_one_in = 300 + rng.below(3_000);
+    let drawn = 5_000_000 + rng.below(200_000_000);
     let drawn = swarm.slow_link(options.seed).unwrap_or(drawn);
     let bytes_per_second = options.scenario.and_then(|s| s.network_bytes).unwrap_or(drawn);
     let replication = options.scenario.and_then(|s| s.replication_bytes);
     let conditions = NetworkConditions {
-        delay_min: Duration::from_micros(20 + dice.below(100)),
-        delay_max: Duration::from_micros(200 + dice.below(8_000)),
+        delay_min: Duration::from_micros(20 + rng.below(100)),
+        delay_max: Duration::from_micros(200 + rng.below(8_000)),
         loss_one_in: if swarm.kinds.contains(FaultKind::Loss) { loss_one_in } else { 0 },
         bytes_per_second,
         replication_bytes_per_second: replication.unwrap_or(bytes_per_second),
@@ -437,13 +437,13 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
     if options.april.is_some() {
         control.expect_many_volumes();
     }
-    let mut world = World::new(options, swarm, Net::new(conditions), control);
+    let mut world = World::new(options, swarm, SimNet::new(conditions), control);
     world.ceilings = Ceilings::new(capacities);
     // Small pieces, so that small chunks are copied in several, too.
     let is_small = options.scenario.map_or(swarm.chunk_bytes(), |s| s.chunk_bytes) < LARGE_CHUNK;
-    let copy_blocks = if is_small { 4 } else { Timing::default().copy_blocks };
+    let copy_blocks = if is_small { 4 } else { NodeTiming::default().copy_blocks };
     let readopt_window = options.scenario.and_then(|scenario| scenario.readopt_window);
-    let timing = Timing {
+    let timing = NodeTiming {
         readopt_window: readopt_window.unwrap_or(Duration::from_secs(3)),
         ended_asked: Duration::from_secs(3),
         copy_blocks,
@@ -451,14 +451,16 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
         openings_max: 1,
         primary_bytes_per_second: capacities.0,
         replication_bytes_per_second: capacities.1,
-        ..Timing::default()
+        ..NodeTiming::default()
     };
     let timing = match options.scenario.and_then(|scenario| scenario.scrub) {
-        Some(scrub_cycle) => Timing { scrub_cycle, scrub_bytes_per_second: SCRUB_RATE, ..timing },
+        Some(scrub_cycle) => {
+            NodeTiming { scrub_cycle, scrub_bytes_per_second: SCRUB_RATE, ..timing }
+        }
         None => timing,
     };
     let timing = match options.bug {
-        InjectedBug::KeepLeases => Timing { lease_used: Duration::from_secs(3_600), ..timing },
+        InjectedBug::KeepLeases => NodeTiming { lease_used: Duration::from_secs(3_600), ..timing },
         _ => timing,
     };
     let timing = options.april.map_or(timing, April::timing);
@@ -467,9 +469,9 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
     }
     for number in 1..=options.nodes + u32::from(swarm.kinds.contains(FaultKind::AddNode)) {
         let node = NodeId(number);
-        world.nodes.insert(node, SimNode::new(zone, node, timing, options.stores, &mut dice));
+        world.nodes.insert(node, SimNode::new(zone, node, timing, options.stores, &mut rng));
         if !world.late.contains(&node) {
-            world.schedule(Time::from_millis(1), Event::Start { node });
+            world.schedule(Time::from_millis(1), SimEvent::Start { node });
         }
     }
     if options.scenario.is_some_and(|scenario| scenario.scrub.is_some()) {
@@ -482,7 +484,7 @@ pub(crate) fn build(options: &Options, zone: ZoneId, lines: Lines) -> World {
 
 impl World {
     /// Schedules faults: of a scenario, of a pair, or of a swarm; none if they `strike` another zone.
-    pub(crate) fn begin_faults(&mut self, options: &Options, strike: bool) {
+    pub(crate) fn begin_faults(&mut self, options: &SimOptions, strike: bool) {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()
             || self.swarm.kinds.contains(FaultKind::Reattach)
@@ -500,17 +502,17 @@ impl World {
             }
             None => {
                 self.expect_lines_of(self.swarm.kinds);
-                self.schedule_in(Duration::from_millis(300), Event::Fault(Fault::Draw));
+                self.schedule_in(Duration::from_millis(300), SimEvent::Fault(SimFault::Draw));
                 for node in self.late.clone() {
                     let at = self.draw_fault_time(options.storm / 2);
-                    self.schedule_in(at, Event::Fault(Fault::Join { node }));
+                    self.schedule_in(at, SimEvent::Fault(SimFault::Join { node }));
                 }
                 if self.swarm.kinds.contains(FaultKind::FullStores) {
                     self.schedule_full_stores(options.storm);
                 }
                 if self.swarm.kinds.contains(FaultKind::Salvage) {
                     let at = self.draw_fault_time(options.storm / 2);
-                    self.schedule_in(at, Event::Fault(Fault::Strand));
+                    self.schedule_in(at, SimEvent::Fault(SimFault::Strand));
                 }
                 self.schedule_age(options.storm);
                 if options.beyond {
@@ -524,11 +526,11 @@ impl World {
     }
 
     /// After all faults have ended: waits until the zone has recovered, and judges the result.
-    pub(crate) fn end_healed(&mut self, options: &Options) {
+    pub(crate) fn end_healed(&mut self, options: &SimOptions) {
         let writable = self.now + options.calm;
         self.run_until(writable, Self::is_writable);
         if !self.is_writable() {
-            self.judge_liveness("not writable");
+            self.check_liveness("not writable");
         }
         let is_done = |world: &Self| {
             world.is_whole()
@@ -550,17 +552,17 @@ impl World {
         }
         self.note_drained();
         self.note_primaries();
-        for _ in 0..self.judge.reads_refused {
+        for _ in 0..self.checker.reads_refused {
             self.tally.note("reads refused, damage named");
         }
-        self.judge_end();
-        self.judge_rest();
-        self.judge_kept();
+        self.check_end();
+        self.check_rest();
+        self.check_kept();
         self.note_answers();
         if let Some(scenario) = options.scenario.filter(|_| self.script.is_some()) {
-            self.judge_script(scenario);
+            self.check_script(scenario);
         }
-        self.judge_pair(options);
+        self.check_pair(options);
     }
 
     /// Allows the log lines that these kinds of faults cause.
@@ -581,7 +583,7 @@ impl World {
         self.former.rest();
         self.give_up_drains();
         self.give_up_passing();
-        self.begin_limit(Limit::None);
+        self.begin_limit(LimitRequest::None);
         if let Some(script) = &mut self.script {
             script.end();
         }
@@ -600,7 +602,7 @@ impl World {
         let without: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| failed(node)).map(|(id, _)| *id).collect();
         for node in without {
-            self.end_node(node, End::Killed);
+            self.end_node(node, ProcessExit::Killed);
         }
         // In a scenario, a step has to do that.
         if self.script.is_none() {
@@ -611,7 +613,7 @@ impl World {
         let down: Vec<NodeId> =
             self.nodes.iter().filter(|(_, node)| !node.is_up()).map(|(id, _)| *id).collect();
         for node in down {
-            self.schedule_in(Duration::from_millis(10), Event::Start { node });
+            self.schedule_in(Duration::from_millis(10), SimEvent::Start { node });
         }
         self.begin_control();
         for known in self.clients.iter_mut() {
@@ -625,7 +627,7 @@ impl World {
     pub(crate) fn run_until(&mut self, until: Time, holds: impl Fn(&Self) -> bool) {
         while !holds(self) {
             for _ in 0..LOOK_EVERY {
-                if !self.judge.violations.is_empty() || !self.step(until) {
+                if !self.checker.violations.is_empty() || !self.step(until) {
                     return;
                 }
             }

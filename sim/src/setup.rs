@@ -4,12 +4,12 @@ use crate::april;
 use crate::client::SimClient;
 use crate::client::attached::FIRST;
 use crate::faults::kinds::FaultKind;
-use crate::run::Options;
-use crate::scenario::Load;
-use crate::world::{Event, World};
+use crate::run::SimOptions;
+use crate::scenario::ClientLoad;
+use crate::world::{SimEvent, World};
 use ashlar_client_core::{VolumeSettings, WaitPolicy};
 use ashlar_controlplane::member::{Reply, Request};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::v1;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::{ChunkConfig, Generation, Geometry, SessionId};
@@ -25,7 +25,7 @@ pub(crate) const DEMO: &str = "demo";
 /// Of 100 requests of a seed, how many begin or end within a block. None in every fourth seed, because requests
 /// that wait for such writes hide other orders of events.
 fn unaligned_share(seed: u64) -> u64 {
-    SeededDice::stream(seed, "unaligned requests").below(4) * 15
+    SeededRng::stream(seed, "unaligned requests").below(4) * 15
 }
 
 /// Settings and configurations of a client, from the map that came with its attachment.
@@ -45,14 +45,14 @@ pub(crate) fn settings_of(map: &v1::VolumeMap) -> Option<(VolumeSettings, Vec<Ch
 
 impl World {
     /// Creates and attaches the volumes, and starts the clients and the observer.
-    pub(crate) fn set_up_volumes(&mut self, options: &Options) {
+    pub(crate) fn set_up_volumes(&mut self, options: &SimOptions) {
         match self.set_up(options) {
-            Ok(()) => self.schedule_in(Duration::from_millis(1), Event::Observe),
-            Err(detail) => self.judge.violated(self.now, "not alive", detail),
+            Ok(()) => self.schedule_in(Duration::from_millis(1), SimEvent::Observe),
+            Err(detail) => self.checker.violated(self.now, "not alive", detail),
         }
     }
 
-    fn set_up(&mut self, options: &Options) -> Result<(), String> {
+    fn set_up(&mut self, options: &SimOptions) -> Result<(), String> {
         // Waits for all nodes: otherwise the first ones would get all replicas.
         let patience = self.now + Duration::from_secs(2);
         let registered = |world: &Self| world.control.state().map_or(0, |s| s.nodes().count());
@@ -65,9 +65,9 @@ impl World {
         self.set_up_volume(DEMO, (chunks, chunk_bytes), options)?;
         let again = |(one, other)| [one, other].contains(&FaultKind::NameAgain);
         if self.swarm.kinds.contains(FaultKind::SeveralVolumes) || options.pair.is_some_and(again) {
-            let mut dice = SeededDice::stream(options.seed, "volumes");
-            for other in 1..=1 + dice.below(OTHERS_MAX) {
-                let size = (1 + dice.below(CHUNKS_MAX), CHUNK_BYTES_FLOOR);
+            let mut rng = SeededRng::stream(options.seed, "volumes");
+            for other in 1..=1 + rng.below(OTHERS_MAX) {
+                let size = (1 + rng.below(CHUNKS_MAX), CHUNK_BYTES_FLOOR);
                 self.set_up_volume(&format!("beside-{other}"), size, options)?;
             }
             self.tally.note("runs with several volumes");
@@ -80,7 +80,7 @@ impl World {
         &mut self,
         name: &str,
         (chunks, chunk_bytes): (u64, u64),
-        options: &Options,
+        options: &SimOptions,
     ) -> Result<(), String> {
         let create = v1::CreateVolumeRequest {
             name: name.into(),
@@ -105,13 +105,13 @@ impl World {
         let (settings, configs) = settings_of(&map).ok_or("the volume has no chunks")?;
         let usual = options.april.map_or(options.scene.load(), |_| april::LOAD);
         let usual = self.swarm.load().filter(|_| self.clients.is_empty()).unwrap_or(usual);
-        let drawn = || Load { unaligned: unaligned_share(options.seed), ..usual };
+        let drawn = || ClientLoad { unaligned: unaligned_share(options.seed), ..usual };
         let load = options.scenario.map_or_else(drawn, |scenario| scenario.load);
-        let load = Load { depth: load.depth.min(options.depth), ..load };
+        let load = ClientLoad { depth: load.depth.min(options.depth), ..load };
         let (number, volume) = (self.clients.len(), settings.volume);
         let seed = match number {
             FIRST => options.seed,
-            other => SeededDice::stream(options.seed, &format!("client {other}")).next_u64(),
+            other => SeededRng::stream(options.seed, &format!("client {other}")).next_u64(),
         };
         self.attached(name.into(), volume, SimClient::new(number, settings, configs, load, seed));
         Ok(())

@@ -1,7 +1,7 @@
 //! Looks for a smaller run that breaks the same rule: with fewer kinds of faults, fewer requests at a time, and a
 //! shorter time with faults. It is easier to read. It is a different run, not a part of the original one.
 
-use crate::run::{Options, Outcome, run};
+use crate::run::{SimOptions, SimOutcome, run};
 use std::time::Duration;
 
 /// Shortest time with faults that is tried.
@@ -10,37 +10,37 @@ const STORM_MIN: Duration = Duration::from_millis(400);
 /// The smallest run found in at most `runs_max` runs that breaks the same rule as `options`; `options` if they
 /// break none.
 #[must_use]
-pub fn shrink(options: Options, runs_max: usize) -> Options {
+pub fn shrink(options: SimOptions, runs_max: usize) -> SimOptions {
     shrink_by(options, runs_max, &mut run)
 }
 
 fn shrink_by(
-    options: Options,
+    options: SimOptions,
     runs_max: usize,
-    run: &mut dyn FnMut(Options) -> Outcome,
-) -> Options {
+    run: &mut dyn FnMut(SimOptions) -> SimOutcome,
+) -> SimOptions {
     let mut left = runs_max;
-    let mut broken_rule = |options: Options| {
+    let mut broken_rule = |options: SimOptions| {
         left = left.checked_sub(1)?;
         run(options).violations.first().map(|violation| violation.rule)
     };
     let Some(rule) = broken_rule(options) else { return options };
     let mut best = options;
     for kind in options.kinds.iter() {
-        let fewer = Options { kinds: best.kinds.without(kind), ..best };
+        let fewer = SimOptions { kinds: best.kinds.without(kind), ..best };
         if broken_rule(fewer) == Some(rule) {
             best = fewer;
         }
     }
-    let fewer = |options: Options| {
+    let fewer = |options: SimOptions| {
         let depth = options.depth.min(options.scene.load().depth) / 2;
-        (depth > 0).then_some(Options { depth, ..options })
+        (depth > 0).then_some(SimOptions { depth, ..options })
     };
-    let shorter = |options: Options| {
+    let shorter = |options: SimOptions| {
         let storm = options.storm / 2;
-        (storm >= STORM_MIN).then_some(Options { storm, ..options })
+        (storm >= STORM_MIN).then_some(SimOptions { storm, ..options })
     };
-    for halve in [&fewer as &dyn Fn(Options) -> Option<Options>, &shorter] {
+    for halve in [&fewer as &dyn Fn(SimOptions) -> Option<SimOptions>, &shorter] {
         while let Some(smaller) = halve(best)
             && broken_rule(smaller) == Some(rule)
         {
@@ -53,14 +53,14 @@ fn shrink_by(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checker::Violation;
     use crate::faults::kinds::{FaultKind, Kinds};
-    use crate::judge::Violation;
     use crate::tally::Tally;
     use ashlar_types::Time;
 
-    fn outcome(rule: Option<&'static str>) -> Outcome {
+    fn outcome(rule: Option<&'static str>) -> SimOutcome {
         let violation = |rule| Violation { at: Time::ZERO, rule, detail: String::new() };
-        Outcome {
+        SimOutcome {
             violations: rule.map(violation).into_iter().collect(),
             writes: 0,
             reads: 0,
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn only_what_the_failure_needs_is_left() {
         let mut runs = 0;
-        let smaller = shrink_by(Options::of_many(7), 100, &mut |options| {
+        let smaller = shrink_by(SimOptions::of_many(7), 100, &mut |options| {
             runs += 1;
             let needed = options.kinds.contains(FaultKind::PauseNode)
                 && options.storm >= Duration::from_secs(2)
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn another_rule_does_not_count_and_runs_are_bounded() {
         let mut runs = 0;
-        let options = Options::of_many(7);
+        let options = SimOptions::of_many(7);
         let same = shrink_by(options, 5, &mut |tried| {
             runs += 1;
             let same = tried.kinds == options.kinds && tried.storm == options.storm;

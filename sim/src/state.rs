@@ -4,20 +4,20 @@
 //! and other runs do not compute it.
 
 use crate::control::member::SimMember;
-use crate::net::Host;
+use crate::net::SimHost;
 use crate::node::SimNode;
 use crate::world::World;
 use ashlar_types::{ChunkConfig, ChunkId};
 use std::collections::BTreeMap;
 
 /// Properties of one subject (a host, a replica on a host, the networks), by name.
-type Facts = BTreeMap<&'static str, String>;
+type Properties = BTreeMap<&'static str, String>;
 
 /// All subjects, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct State(BTreeMap<String, Facts>);
+pub(crate) struct StateDump(BTreeMap<String, Properties>);
 
-impl State {
+impl StateDump {
     fn note(&mut self, subject: String, facts: impl IntoIterator<Item = (&'static str, String)>) {
         self.0.insert(subject, facts.into_iter().collect());
     }
@@ -32,7 +32,7 @@ impl State {
         let gone = self.0.keys().filter(|name| !next.0.contains_key(*name));
         let mut lines: Vec<String> = gone.map(|name| format!("{name}: gone")).collect();
         for (name, facts) in &next.0 {
-            let empty = Facts::new();
+            let empty = Properties::new();
             let known = self.0.get(name).unwrap_or(&empty);
             let changed: Vec<String> = facts
                 .iter()
@@ -71,10 +71,10 @@ fn parts(config: &ChunkConfig) -> String {
 
 impl World {
     /// The present state of everything.
-    pub(crate) fn state(&self) -> State {
-        let mut state = State::default();
+    pub(crate) fn state(&self) -> StateDump {
+        let mut state = StateDump::default();
         for (id, node) in &self.nodes {
-            let process = self.process_of(Host::Node(*id), node.is_up(), node.off);
+            let process = self.process_of(SimHost::Node(*id), node.is_up(), node.off);
             let stream = self.control.stream_to(*id);
             let stream = stream.map_or("none".into(), |member| format!("member-{member}"));
             let unsynced = node.unsynced().to_string();
@@ -85,7 +85,7 @@ impl World {
         }
         for (id, member) in self.control.members() {
             let up = member.process().is_some();
-            let process = self.process_of(Host::Member(id), up, false);
+            let process = self.process_of(SimHost::Member(id), up, false);
             state.note(format!("member-{id}"), member_facts(process, member));
         }
         for config in self.control.configs() {
@@ -99,7 +99,7 @@ impl World {
         for (number, known) in self.clients.iter().enumerate() {
             let sessions = known.sessions.iter();
             let sessions = sessions.map(|(node, (session, ..))| format!("{node} #{}", session.0));
-            let host = Host::Client(number);
+            let host = SimHost::Client(number);
             let facts = [
                 ("unanswered", known.client.unfinished().to_string()),
                 ("connected", sessions.collect::<Vec<_>>().join(" ")),
@@ -111,7 +111,7 @@ impl World {
         state
     }
 
-    fn process_of(&self, host: Host, up: bool, off: bool) -> String {
+    fn process_of(&self, host: SimHost, up: bool, off: bool) -> String {
         match (up, off) {
             (true, _) if self.is_paused(host) => "stands still",
             (true, _) => "up",
@@ -129,7 +129,7 @@ impl World {
         }
     }
 
-    fn note_replicas(&self, state: &mut State, name: &str, node: &SimNode) {
+    fn note_replicas(&self, state: &mut StateDump, name: &str, node: &SimNode) {
         let Some(core) = node.core() else { return };
         for report in core.reports() {
             let Some(durable) = core.durable(report.chunk) else { continue };
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn a_difference_names_what_changed_came_and_went_and_nothing_else() {
-        let mut before = State::default();
+        let mut before = StateDump::default();
         before.note("node-1".into(), [("process", "up".into()), ("unsynced", "0".into())]);
         before.note("node-1 chunk 0".into(), [("last", "1.1.4".into())]);
-        let mut after = State::default();
+        let mut after = StateDump::default();
         after.note("node-1".into(), [("process", "down".into()), ("unsynced", "0".into())]);
         after.note("node-2".into(), [("process", "up".into())]);
         let lines = before.changes_to(&after);

@@ -6,39 +6,39 @@
 
 use crate::april::protections::AprilZone;
 use crate::april::{April, Protections};
-use crate::client::attached::Clients;
-use crate::client::connections::Asked;
+use crate::checker::Checker;
+use crate::checker::ceilings::Ceilings;
+use crate::checker::effects::Effects;
+use crate::checker::erased::ReportedErasures;
+use crate::checker::watch::InvariantMonitor;
+use crate::client::attached::SimClients;
+use crate::client::connections::SentRequest;
 use crate::client::observer::Observer;
 use crate::control::SimControl;
 use crate::control::lines::Lines;
-use crate::faults::beyond::Lost;
+use crate::faults::beyond::LostHosts;
+use crate::faults::budget::FaultBudget;
 use crate::faults::descriptors::Descriptors;
-use crate::faults::misplaced::Misplaced;
+use crate::faults::misplaced::MisplacedDisks;
 use crate::faults::pause::Pauses;
-use crate::faults::promise::Promise;
 use crate::faults::swarm::Swarm;
-use crate::journal::Journal;
-use crate::judge::Judge;
-use crate::judge::ceilings::Ceilings;
-use crate::judge::effects::Effects;
-use crate::judge::erased::Erased;
-use crate::judge::watch::Watch;
-use crate::net::{Host, Net, Wire};
+use crate::net::{SimHost, SimNet, SimWire};
 use crate::node::store::SimStore;
 use crate::node::{ReadFault, SimNode};
 use crate::operator::balance::ROOM_USUAL;
 use crate::operator::drain::Drains;
-use crate::operator::former::Former;
-use crate::operator::grow::Growth;
-use crate::operator::limit::Limits;
+use crate::operator::former::FormerClient;
+use crate::operator::grow::GrowthRequests;
+use crate::operator::limit::LimitRequests;
 use crate::operator::renewal::Renewals;
 use crate::operator::salvage::Salvages;
 use crate::operator::volume_churn::VolumeChurn;
-use crate::queue::Queue;
-use crate::run::{InjectedBug, Options};
-use crate::scenario::{Moment, Script};
+use crate::queue::EventQueue;
+use crate::run::{InjectedBug, SimOptions};
+use crate::scenario::{ProtocolTrigger, Script};
 use crate::tally::Tally;
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::trace::Trace;
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core as node;
 use ashlar_node_core::{Endpoint, JournalSeq, ReadTicket, Record};
 use ashlar_types::limit::IO_BLOCKS_MAX;
@@ -48,7 +48,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-pub(crate) use crate::event::Event;
+pub(crate) use crate::event::SimEvent;
 
 /// How often a node's shell ticks its core.
 pub(crate) const NODE_TICK: Duration = Duration::from_millis(50);
@@ -67,13 +67,13 @@ fn surveyed(content: &BlockData) -> BlockData {
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) now: Time,
-    queue: Queue,
+    queue: EventQueue,
     pub(crate) events: u64,
-    pub(crate) dice: SeededDice,
+    pub(crate) rng: SeededRng,
     /// Random numbers for faults only, so that the effects of a fault do not change which ones follow.
-    pub(crate) fault_dice: SeededDice,
+    pub(crate) fault_rng: SeededRng,
     pub(crate) swarm: Swarm,
-    pub(crate) net: Net,
+    pub(crate) net: SimNet,
     pub(crate) nodes: BTreeMap<NodeId, SimNode>,
     /// Number of racks; 0: nodes have no rack labels.
     pub(crate) racks: u32,
@@ -85,18 +85,18 @@ pub(crate) struct World {
     pub(crate) late: BTreeSet<NodeId>,
     pub(crate) control: SimControl,
     /// Clients, each with its own volume. Scenarios and operators use the volume of the first one.
-    pub(crate) clients: Clients,
+    pub(crate) clients: SimClients,
     pub(crate) observer: Observer,
     /// The former client of the first volume, if that is attached elsewhere.
-    pub(crate) former: Former,
+    pub(crate) former: FormerClient,
     pub(crate) salvages: Salvages,
     pub(crate) drains: Drains,
-    pub(crate) growth: Growth,
-    pub(crate) limits: Limits,
+    pub(crate) growth: GrowthRequests,
+    pub(crate) limits: LimitRequests,
     pub(crate) passing: VolumeChurn,
     pub(crate) renewals: Renewals,
-    pub(crate) watch: Watch,
-    pub(crate) erased: Erased,
+    pub(crate) watch: InvariantMonitor,
+    pub(crate) erased: ReportedErasures,
     pub(crate) effects: Effects,
     /// The remaining steps of a scenario.
     pub(crate) script: Option<Script>,
@@ -108,16 +108,16 @@ pub(crate) struct World {
     /// Processes without file descriptors.
     pub(crate) descriptors: Descriptors,
     /// Disks in wrong nodes.
-    pub(crate) misplaced: Misplaced,
+    pub(crate) misplaced: MisplacedDisks,
     /// Requests without an answer, by connection and id.
-    pub(crate) asked: BTreeMap<(u64, u64), Asked>,
+    pub(crate) asked: BTreeMap<(u64, u64), SentRequest>,
     /// Number of reads and writes sent by clients, including repetitions.
     pub(crate) requests_sent: u64,
     /// How many of them nodes have refused for now, so that they are sent again.
     pub(crate) requests_refused: u64,
-    pub(crate) judge: Judge,
+    pub(crate) checker: Checker,
     pub(crate) bug: InjectedBug,
-    pub(crate) journal: Journal,
+    pub(crate) journal: Trace,
     /// Counts of the run.
     pub(crate) tally: Tally,
     /// Used space that each node reports: the scrub rate depends on it.
@@ -127,28 +127,33 @@ pub(crate) struct World {
     /// Nodes whose stores are nearly full.
     pub(crate) short_of_space: BTreeSet<NodeId>,
     /// Nodes and members that never come back.
-    pub(crate) lost: Lost,
+    pub(crate) lost: LostHosts,
     /// Keeps a swarm within the promise.
-    pub(crate) promise: Promise,
+    pub(crate) promise: FaultBudget,
     /// The zone is cut off from others until then.
     pub(crate) cut_off_until: Time,
     /// Protections that are off, in a replay of April 2011, and counts for it.
     pub(crate) april: AprilZone,
     /// Effects of a node's core, while they are carried out.
-    outbox: node::Outbox,
+    outbox: node::NodeOutbox,
 }
 
 impl World {
-    pub(crate) fn new(options: &Options, swarm: Swarm, net: Net, control: SimControl) -> Self {
+    pub(crate) fn new(
+        options: &SimOptions,
+        swarm: Swarm,
+        net: SimNet,
+        control: SimControl,
+    ) -> Self {
         let room_bytes = options.scenario.and_then(|scenario| scenario.room_bytes);
         let room_bytes = options.april.map(April::room_bytes).or(room_bytes);
         let protections = options.april.map_or(Protections::ALL, |april| april.protections);
         Self {
             now: Time::ZERO,
-            queue: Queue::default(),
+            queue: EventQueue::default(),
             events: 0,
-            dice: SeededDice::stream(options.seed, "world"),
-            fault_dice: SeededDice::stream(options.seed, "faults"),
+            rng: SeededRng::stream(options.seed, "world"),
+            fault_rng: SeededRng::stream(options.seed, "faults"),
             swarm,
             net,
             nodes: BTreeMap::new(),
@@ -157,54 +162,54 @@ impl World {
             room_bytes: room_bytes.unwrap_or(ROOM_USUAL),
             late: options.late_nodes().collect(),
             control,
-            clients: Clients::default(),
+            clients: SimClients::default(),
             observer: Observer::default(),
-            former: Former::default(),
+            former: FormerClient::default(),
             salvages: Salvages::default(),
             drains: Drains::default(),
-            growth: Growth::default(),
-            limits: Limits::default(),
+            growth: GrowthRequests::default(),
+            limits: LimitRequests::default(),
             passing: VolumeChurn::default(),
             renewals: Renewals::default(),
-            watch: Watch::default(),
-            erased: Erased::default(),
+            watch: InvariantMonitor::default(),
+            erased: ReportedErasures::default(),
             effects: Effects::default(),
             script: None,
             lines_allowed: Vec::new(),
             lines: Lines::default(),
             pauses: Pauses::default(),
             descriptors: Descriptors::default(),
-            misplaced: Misplaced::default(),
+            misplaced: MisplacedDisks::default(),
             asked: BTreeMap::new(),
             requests_sent: 0,
             requests_refused: 0,
-            judge: Judge::default(),
+            checker: Checker::default(),
             bug: options.bug,
-            journal: Journal::new(options.digest),
+            journal: Trace::new(options.digest),
             tally: Tally::default(),
             used_bytes: 0,
             ceilings: Ceilings::default(),
             short_of_space: BTreeSet::new(),
-            lost: Lost::default(),
-            promise: Promise::default(),
+            lost: LostHosts::default(),
+            promise: FaultBudget::default(),
             cut_off_until: Time::ZERO,
             april: AprilZone::new(protections),
-            outbox: node::Outbox::default(),
+            outbox: node::NodeOutbox::default(),
         }
     }
 
-    pub(crate) fn schedule(&mut self, at: Time, event: Event) {
+    pub(crate) fn schedule(&mut self, at: Time, event: SimEvent) {
         self.queue.push(at.max(self.now), event);
     }
 
-    pub(crate) fn schedule_in(&mut self, wait: Duration, event: Event) {
+    pub(crate) fn schedule_in(&mut self, wait: Duration, event: SimEvent) {
         self.schedule(self.now + wait, event);
     }
 
     /// Draws a duration below `max`.
     pub(crate) fn draw(&mut self, max: Duration) -> Duration {
         let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.dice.below(nanos))
+        Duration::from_nanos(self.rng.below(nanos))
     }
 
     /// Time of the next event.
@@ -234,32 +239,32 @@ impl World {
     }
 
     /// Carries out an event, or keeps it if its process is paused.
-    pub(crate) fn carry_out(&mut self, event: Event) {
+    pub(crate) fn carry_out(&mut self, event: SimEvent) {
         let host = event.host().or_else(|| self.caller_of(&event));
         if let Some(host) = host.filter(|host| self.is_paused(*host)) {
             self.keep_for(host, event);
             return;
         }
         match event {
-            Event::NodeTick { node, life } => self.node_ticks(node, life),
-            Event::Start { node } => self.start_node(node),
-            Event::Dial { from, to, network, life } => self.dial(from, to, network, life),
-            Event::LinkLost { wire, life } => self.link_lost(wire, life),
-            Event::Deliver { wire, connection, message } => {
+            SimEvent::NodeTick { node, life } => self.node_ticks(node, life),
+            SimEvent::Start { node } => self.start_node(node),
+            SimEvent::Dial { from, to, network, life } => self.dial(from, to, network, life),
+            SimEvent::LinkLost { wire, life } => self.link_lost(wire, life),
+            SimEvent::Deliver { wire, connection, message } => {
                 if self.net.delivers(wire, connection) {
                     self.arrive(wire, connection, message);
                 }
             }
-            Event::Arrived { wire, connection, message } => {
+            SimEvent::Arrived { wire, connection, message } => {
                 self.arrive(wire, connection, message);
             }
-            Event::Synced { node, life, store, seq } => self.synced((node, life), store, seq),
-            Event::BlocksRead { node, life, store, ticket, chunk, range, survey } => {
+            SimEvent::Synced { node, life, store, seq } => self.synced((node, life), store, seq),
+            SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey } => {
                 // A store that has failed since does not answer.
                 let known = self.nodes.get(&node).and_then(|node| node.store(store));
                 if known.is_some_and(|store| store.reads_wait(chunk)) {
                     let again =
-                        Event::BlocksRead { node, life, store, ticket, chunk, range, survey };
+                        SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey };
                     self.schedule_in(NODE_TICK, again);
                 } else if self.lives(node, life)
                     && let Some(store) = known
@@ -268,42 +273,42 @@ impl World {
                     if let Err(fault) = read {
                         self.read_failed(node, chunk, range, fault);
                     }
-                    self.input(node, node::Input::BlocksRead { ticket, content: read.ok() });
+                    self.input(node, node::NodeInput::BlocksRead { ticket, content: read.ok() });
                 }
             }
-            Event::ReadLate { node, life, ticket, content, asked } => {
+            SimEvent::ReadLate { node, life, ticket, content, asked } => {
                 if self.lives(node, life) {
                     self.note_late_read(node, asked);
-                    self.input(node, node::Input::BlocksRead { ticket, content });
+                    self.input(node, node::NodeInput::BlocksRead { ticket, content });
                 }
             }
-            Event::ClientDial { client, process, node, session, since } => {
+            SimEvent::ClientDial { client, process, node, session, since } => {
                 self.client_dial((client, process), node, session, since);
             }
-            Event::ClientLinkLost { client, node, session } => {
+            SimEvent::ClientLinkLost { client, node, session } => {
                 self.client_link_lost(client, node, session);
             }
-            Event::ClientGone { node, life, connection, volume } => {
+            SimEvent::ClientGone { node, life, connection, volume } => {
                 self.client_gone((node, life), connection, volume);
             }
-            Event::ClientTick { client, process } => self.client_ticks(client, process),
-            Event::Work { client, process } => self.work(client, process),
-            Event::Observe => self.observe(),
-            Event::Observed { node, life, message } => self.observed(node, life, message),
-            Event::ObserverTold { message } => self.observer_told(&message),
-            Event::FormerWrites => self.former_writes(),
-            Event::FormerHeard { node, life, message } => self.former_heard(node, life, message),
-            Event::AttachAgain => self.attach_again(),
-            Event::SalvageAgain => self.salvage_again(),
-            Event::DrainAgain { node } => self.drain_again(node),
-            Event::LimitAgain => self.limit_again(),
-            Event::GrowAgain => self.grow_again(),
-            Event::PassingAgain { name } => self.passing_again(name),
-            Event::RenewAgain => self.renew_again(),
-            Event::GivenUp { wire, connection } => self.given_up(wire, connection),
-            Event::Control(event) => self.control_event(event),
-            Event::Fault(fault) => self.strike(fault),
-            Event::Resume { host, number } => self.resume(host, number),
+            SimEvent::ClientTick { client, process } => self.client_ticks(client, process),
+            SimEvent::Work { client, process } => self.work(client, process),
+            SimEvent::Observe => self.observe(),
+            SimEvent::Observed { node, life, message } => self.observed(node, life, message),
+            SimEvent::ObserverTold { message } => self.observer_told(&message),
+            SimEvent::FormerWrites => self.former_writes(),
+            SimEvent::FormerHeard { node, life, message } => self.former_heard(node, life, message),
+            SimEvent::AttachAgain => self.attach_again(),
+            SimEvent::SalvageAgain => self.salvage_again(),
+            SimEvent::DrainAgain { node } => self.drain_again(node),
+            SimEvent::LimitAgain => self.limit_again(),
+            SimEvent::GrowAgain => self.grow_again(),
+            SimEvent::PassingAgain { name } => self.passing_again(name),
+            SimEvent::RenewAgain => self.renew_again(),
+            SimEvent::GivenUp { wire, connection } => self.given_up(wire, connection),
+            SimEvent::Control(event) => self.control_event(event),
+            SimEvent::Fault(fault) => self.strike(fault),
+            SimEvent::Resume { host, number } => self.resume(host, number),
         }
     }
 
@@ -329,8 +334,8 @@ impl World {
                 self.retry_full(node);
             }
             self.count_packets(node);
-            self.input(node, node::Input::Tick);
-            self.schedule_in(NODE_TICK, Event::NodeTick { node, life });
+            self.input(node, node::NodeInput::Tick);
+            self.schedule_in(NODE_TICK, SimEvent::NodeTick { node, life });
         }
     }
 
@@ -349,42 +354,42 @@ impl World {
     }
 
     /// A host logs a warning or an error. An unexpected one breaks a rule.
-    pub(crate) fn logged(&mut self, host: Host, text: &str) {
+    pub(crate) fn logged(&mut self, host: SimHost, text: &str) {
         let text = format!("{host}: {text}");
         self.journal.remark(self.now, &text);
         self.tally.note("warnings and errors logged");
         if !self.lines_allowed.iter().any(|allowed| text.contains(allowed)) {
-            self.judge.violated(self.now, "logged", text);
+            self.checker.violated(self.now, "logged", text);
         }
     }
 
     /// A node's shell logs a line of its table.
-    pub(crate) fn node_logs(&mut self, node: NodeId, line: node::Line, about: &str) {
+    pub(crate) fn node_logs(&mut self, node: NodeId, line: node::LogLine, about: &str) {
         let text = format!("{} {} {about}", line.level().name(), line.text());
-        self.logged(Host::Node(node), &text);
+        self.logged(SimHost::Node(node), &text);
     }
 
     /// Judges the lines that a member and its libraries have logged since the last call.
     pub(crate) fn member_logged(&mut self, member: u64) {
         for line in self.lines.take() {
-            self.logged(Host::Member(member), &line);
+            self.logged(SimHost::Member(member), &line);
         }
     }
 
     /// Notes moments of a write that a scenario may wait for, and how much is overwritten and copied.
     fn note_sent(&mut self, message: &DataMessage) {
         match message {
-            DataMessage::Mirror { chunk, .. } => self.moment(*chunk, Moment::Mirrored),
+            DataMessage::Mirror { chunk, .. } => self.moment(*chunk, ProtocolTrigger::Mirrored),
             DataMessage::OpenTerm { chunk, overwrite, .. } => {
                 self.tally.measure("most ranges of an opening", overwrite.len() as u64);
                 if overwrite.iter().any(|range| range.count > IO_BLOCKS_MAX) {
                     self.tally.note("openings over a long trim");
                 }
-                self.moment(*chunk, Moment::Opening);
+                self.moment(*chunk, ProtocolTrigger::Opening);
             }
             DataMessage::Copy { chunk, data, .. } => {
                 self.april.copied_bytes += data.data.len() as u64;
-                self.moment(*chunk, Moment::Filling);
+                self.moment(*chunk, ProtocolTrigger::Filling);
             }
             _other => {}
         }
@@ -394,7 +399,7 @@ impl World {
         // A stall that began since delays this sync, too.
         let at = self.disk_done(node, store, self.now);
         if at > self.now {
-            self.schedule(at, Event::Synced { node, life, store, seq });
+            self.schedule(at, SimEvent::Synced { node, life, store, seq });
             return;
         }
         self.note_journalled(node);
@@ -403,12 +408,12 @@ impl World {
         {
             known.synced(seq);
             self.note_synced(node, store);
-            self.input(node, node::Input::Durable { store, seq });
+            self.input(node, node::NodeInput::Durable { store, seq });
         }
     }
 
     /// Gives a node's core an input, and carries out the effects.
-    pub(crate) fn input(&mut self, id: NodeId, input: node::Input) {
+    pub(crate) fn input(&mut self, id: NodeId, input: node::NodeInput) {
         let now = self.now;
         let mut out = core::mem::take(&mut self.outbox);
         if let Some(node) = self.nodes.get_mut(&id) {
@@ -419,13 +424,13 @@ impl World {
         self.outbox = out;
     }
 
-    pub(crate) fn effects(&mut self, id: NodeId, out: &mut node::Outbox) {
+    pub(crate) fn effects(&mut self, id: NodeId, out: &mut node::NodeOutbox) {
         let life = self.life(id);
         let mut persisted: Vec<StoreId> = Vec::new();
         for effect in out.drain() {
             match effect {
-                node::Effect::Send { to: Endpoint::Peer(to, network), message } => {
-                    let wire = Wire { from: Host::Node(id), to: Host::Node(to), network };
+                node::NodeEffect::Send { to: Endpoint::Peer(to, network), message } => {
+                    let wire = SimWire { from: SimHost::Node(id), to: SimHost::Node(to), network };
                     if self.bug == InjectedBug::AcknowledgeEarly {
                         self.acknowledge_early(id, to, &message);
                     }
@@ -436,17 +441,17 @@ impl World {
                     self.note_data(id, Endpoint::Peer(to, network), &message);
                     self.transmit(wire, message);
                 }
-                node::Effect::Send { to: Endpoint::Client(connection), message } => {
+                node::NodeEffect::Send { to: Endpoint::Client(connection), message } => {
                     self.note_data(id, Endpoint::Client(connection), &message);
                     self.answer_client(id, connection, message);
                 }
-                node::Effect::Persist { store, seq, record } => {
+                node::NodeEffect::Persist { store, seq, record } => {
                     if !persisted.contains(&store) {
                         persisted.push(store);
                     }
                     self.persist(id, store, seq, record);
                 }
-                node::Effect::Read { store, ticket, chunk, range, survey } => {
+                node::NodeEffect::Read { store, ticket, chunk, range, survey } => {
                     if self.reads_late(id, store, ticket, (chunk, range)) {
                         continue;
                     }
@@ -454,14 +459,14 @@ impl World {
                     let at = self.disk_done(id, store, self.now + wait);
                     let node = id;
                     let read =
-                        Event::BlocksRead { node, life, store, ticket, chunk, range, survey };
+                        SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey };
                     self.schedule(at, read);
                 }
-                node::Effect::Control(message) => self.control_send_up(id, message),
-                node::Effect::Told(message) => self.control.note_told(id, &message),
+                node::NodeEffect::Control(message) => self.control_send_up(id, message),
+                node::NodeEffect::Told(message) => self.control.note_told(id, &message),
                 // Tokens are checked by the shells.
-                node::Effect::VolumeLeft(_) => {}
-                node::Effect::Alarm(alarm) => {
+                node::NodeEffect::VolumeLeft(_) => {}
+                node::NodeEffect::Alarm(alarm) => {
                     if matches!(alarm, node::Alarm::Repaired { .. }) {
                         self.tally.note("blocks repaired");
                     }
@@ -493,7 +498,7 @@ impl World {
         let (life, content) = (self.life(node), read.ok());
         let asked = (chunk, self.term_of(node, chunk));
         let wait = self.draw(LATE_READ_MAX);
-        self.schedule_in(wait, Event::ReadLate { node, life, ticket, content, asked });
+        self.schedule_in(wait, SimEvent::ReadLate { node, life, ticket, content, asked });
         true
     }
 
@@ -509,7 +514,7 @@ impl World {
             let life = self.life(id);
             let wait = Duration::from_micros(80) + self.draw(Duration::from_micros(400));
             let at = self.disk_done(id, store, self.now + wait);
-            self.schedule(at, Event::Synced { node: id, life, store, seq });
+            self.schedule(at, SimEvent::Synced { node: id, life, store, seq });
         }
     }
 
@@ -533,7 +538,7 @@ impl World {
             self.watch_erasure(id, store, *chunk);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        if node.append(store, seq, record, &mut self.fault_dice) {
+        if node.append(store, seq, record, &mut self.fault_rng) {
             self.tally.note("writes gone wrong");
         }
     }
@@ -544,9 +549,9 @@ impl World {
         let about = format!("{chunk} {range}");
         if fault == ReadFault::Damaged {
             self.tally.note("damaged reads");
-            self.node_logs(id, node::Line::Damaged, &about);
+            self.node_logs(id, node::LogLine::Damaged, &about);
         }
-        self.node_logs(id, node::Line::ReadFailed, &about);
+        self.node_logs(id, node::LogLine::ReadFailed, &about);
     }
 
     /// Journals a record of a node.
@@ -562,7 +567,7 @@ impl World {
         if let Record::OpenTerm { chunk, term, overwrite, .. } = &record {
             let config = node.core().and_then(|core| core.config(*chunk));
             if config.is_some_and(|config| config.primary.node == id) {
-                self.judge.term_opened(*chunk, *term, node.end(*chunk));
+                self.checker.term_opened(*chunk, *term, node.end(*chunk));
                 if !overwrite.is_empty() {
                     self.tally.note("terms opened over uncommitted writes");
                 }
@@ -574,7 +579,7 @@ impl World {
             self.append(id, store, seq, record);
         } else if known.wait_for_room(seq, record) {
             self.tally.note("writes waited for space");
-            self.node_logs(id, node::Line::Full, "");
+            self.node_logs(id, node::LogLine::Full, "");
         }
     }
 
@@ -590,7 +595,7 @@ impl World {
             config.primary.node == id && config.secondaries().all(|r| last(r.node) < last(id))
         });
         if ahead {
-            self.moment(chunk, Moment::Journalled);
+            self.moment(chunk, ProtocolTrigger::Journalled);
         }
     }
 
@@ -600,11 +605,14 @@ impl World {
         let Some(start) = self.nodes.get(&to).map(|node| node.identity.start) else { return };
         let message =
             DataMessage::MirrorAck { chunk: *chunk, epoch: *epoch, lsn: *lsn, start, fill: None };
-        self.input(id, node::Input::Frame { from: Endpoint::Peer(to, Network::Primary), message });
+        self.input(
+            id,
+            node::NodeInput::Frame { from: Endpoint::Peer(to, Network::Primary), message },
+        );
     }
 
     /// Removes all scheduled faults from the queue.
     pub(crate) fn drop_faults(&mut self) {
-        self.queue.drop_all(|event| matches!(event, Event::Fault(_) | Event::Resume { .. }));
+        self.queue.drop_all(|event| matches!(event, SimEvent::Fault(_) | SimEvent::Resume { .. }));
     }
 }

@@ -6,7 +6,7 @@
     reason = "a test speaks, and fails by panicking"
 )]
 
-use ashlar_sim::{April, AprilReport, Options, Protections, replay_april, run, scenarios};
+use ashlar_sim::{April, AprilReport, Protections, SimOptions, replay_april, run, scenarios};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ fn replay(protections: Protections) -> AprilReport {
 /// Runs a scenario with another seed than `scenarios.rs` has. Its file says what is expected of it.
 fn survives(name: &str, figure: &str) {
     let scenario = scenarios().unwrap().iter().find(|scenario| scenario.name == name).unwrap();
-    let options = Options::of_scenario(scenario, 2);
+    let options = SimOptions::of_scenario(scenario, 2);
     let outcome = run(options);
     assert_eq!(outcome.violations, [], "{}", options.replay_command());
     println!("{name}: {figure}: {}", outcome.tally.of(figure));

@@ -1,13 +1,13 @@
 //! Seeds that lose more than is promised to be survived: nobody is shown wrong bytes, and what cannot be
-//! served is refused with its cause (`sim/src/faults/beyond.rs`); and the judge would notice if not.
+//! served is refused with its cause (`sim/src/faults/beyond.rs`); and the checker would notice if not.
 
 use crate::regressions::Findings;
 use crate::size::seeds;
-use ashlar_sim::{FaultKind, InjectedBug, Kinds, Options, Tally, run};
+use ashlar_sim::{FaultKind, InjectedBug, Kinds, SimOptions, Tally, run};
 use std::time::Duration;
 
-fn options(seed: u64) -> Options {
-    Options { beyond: true, ..Options::of_many(seed) }
+fn options(seed: u64) -> SimOptions {
+    SimOptions { beyond: true, ..SimOptions::of_many(seed) }
 }
 
 /// Among so many seeds there are some for everything.
@@ -84,7 +84,7 @@ fn no_seed_that_failed_once_fails_again() {
     let whole = SEEDS.iter().map(|(seed, found)| (options(*seed), found));
     let smaller = SMALLER.iter().map(|(seed, depth, storm, found)| {
         let (depth, storm) = (*depth, Duration::from_millis(*storm));
-        (Options { depth, storm, ..options(*seed) }, found)
+        (SimOptions { depth, storm, ..options(*seed) }, found)
     });
     let mut findings = Findings::default();
     for (options, found) in whole.chain(smaller) {
@@ -92,7 +92,7 @@ fn no_seed_that_failed_once_fails_again() {
             continue;
         }
         // The kinds of faults that there were.
-        let options = Options { kinds: Kinds::COMMON, ..options };
+        let options = SimOptions { kinds: Kinds::COMMON, ..options };
         let outcome = run(options);
         let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
         let command = options.replay_command();
@@ -100,11 +100,11 @@ fn no_seed_that_failed_once_fails_again() {
     }
 }
 
-/// With a rule taken out, one of these seeds must break that of the judge.
+/// With a rule taken out, one of these seeds must break that of the checker.
 fn must_break(rule: &str, bug: InjectedBug, mut tried: impl Iterator<Item = u64>) {
     let kinds = Kinds::NONE.with(FaultKind::CrashNode);
     let found = tried.any(|seed| {
-        let outcome = run(Options { bug, kinds, ..options(seed) });
+        let outcome = run(SimOptions { bug, kinds, ..options(seed) });
         outcome.violations.iter().any(|violation| violation.rule == rule)
     });
     assert!(found, "{bug:?} was not noticed by «{rule}»");

@@ -2,7 +2,7 @@
 //! roles flap (design.md section 5): at most two change.
 
 use crate::size::{is_night, seeds};
-use ashlar_sim::{Options, network_states, run};
+use ashlar_sim::{SimOptions, network_states, run};
 
 /// States in which the primary network carries the pair's messages. `networks.rs` has the same between a node and all
 /// others, where even less may happen, so they are tried at night only.
@@ -17,7 +17,7 @@ fn whatever_two_networks_are_like_roles_do_not_flap() {
     assert_eq!(states.len(), 24);
     for scenario in states.iter().filter(|state| is_night() || !is_harmless(state.name)) {
         for seed in 1..=seeds(1, 2) {
-            let options = Options::of_scenario(scenario, seed);
+            let options = SimOptions::of_scenario(scenario, seed);
             let replay = options.replay_command();
             let outcome = run(options);
             if let Some(violation) = outcome.violations.first() {

@@ -7,7 +7,7 @@
 )]
 
 use crate::size::seeds;
-use ashlar_sim::{Options, Scenario, run, truth_table, truth_table_with_ceilings};
+use ashlar_sim::{SimOptions, SimScenario, run, truth_table, truth_table_with_ceilings};
 use std::path::Path;
 
 fn name_of((primary, replication): (&str, &str)) -> String {
@@ -18,10 +18,10 @@ fn holds(cell: (&str, &str)) {
     holds_in(truth_table().unwrap(), &name_of(cell));
 }
 
-fn holds_in(table: &'static [Scenario], name: &str) {
+fn holds_in(table: &'static [SimScenario], name: &str) {
     let scenario = table.iter().find(|scenario| scenario.name == name).unwrap();
     for seed in 1..=seeds(1, 1) {
-        let options = Options::of_scenario(scenario, seed);
+        let options = SimOptions::of_scenario(scenario, seed);
         let outcome = run(options);
         let longest = outcome.tally.of("longest request, ms");
         println!("{name}, seed {seed}: {longest} ms at most, {} events", outcome.events);

@@ -1,7 +1,7 @@
 //! All ordered pairs of faults within one second (F23): what no one had tried in 2011.
 
 use crate::size::is_night;
-use ashlar_sim::{FaultKind, Options, run};
+use ashlar_sim::{FaultKind, SimOptions, run};
 
 /// Of so many pairs one is run; every night all. More than there are kinds, and without a common divisor: so every kind
 /// comes first in about one pair, and second in another.
@@ -16,7 +16,7 @@ fn every_pair_of_faults_within_a_second_is_survived() {
     let pairs = kinds.clone().flat_map(|first| kinds.clone().map(move |second| (first, second)));
     let mut failures = Vec::new();
     for (number, pair) in pairs.enumerate().step_by(step()) {
-        let options = Options::of_pair(pair, number as u64);
+        let options = SimOptions::of_pair(pair, number as u64);
         if let Some(violation) = run(options).violations.first() {
             let text: String = violation.to_string().chars().take(600).collect();
             failures.push(format!("{} --log\n    {text}", options.replay_command()));

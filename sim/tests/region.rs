@@ -1,9 +1,9 @@
 //! Three zones under one clock: what a fault in one of them may not change in the others (I8), and that
-//! the judge would notice if it did. The scenarios of a region run in `scenarios.rs`.
+//! the checker would notice if it did. The scenarios of a region run in `scenarios.rs`.
 
 use crate::size::seeds;
 use ashlar_sim::{
-    InjectedBug, Kinds, Options, Outcome, Scenario, Scene, run, run_logged, scenario,
+    InjectedBug, Kinds, SimOptions, SimOutcome, SimScenario, Topology, run, run_logged, scenario,
 };
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -12,7 +12,7 @@ use std::rc::Rc;
 const ZONES: [&str; 3] = ["a: ", "b: ", "c: "];
 
 /// The whole log of each zone, and how the run ended.
-fn logs_of(options: Options) -> ([Vec<String>; 3], Outcome) {
+fn logs_of(options: SimOptions) -> ([Vec<String>; 3], SimOutcome) {
     let logs = Rc::<RefCell<[Vec<String>; 3]>>::default();
     let sink = Rc::clone(&logs);
     let outcome = run_logged(options, move |_, line| {
@@ -28,7 +28,8 @@ fn logs_of(options: Options) -> ([Vec<String>; 3], Outcome) {
 
 /// Seeds of which the zone with faults asks nothing of the others.
 fn seeds_of_silence() -> Vec<u64> {
-    let silent = |seed: &u64| !Options::of_scene(Scene::Region, *seed).zone_with_faults_asks();
+    let silent =
+        |seed: &u64| !SimOptions::of_scene(Topology::Region, *seed).zone_with_faults_asks();
     (0..40).filter(silent).collect()
 }
 
@@ -37,7 +38,7 @@ fn seeds_of_a_region_break_no_rule() {
     let mut failures = Vec::new();
     // In the first two the zone with faults asks the others; the next test has one in which it does not.
     for seed in 0..seeds(2, 6) {
-        let options = Options::of_scene(Scene::Region, seed);
+        let options = SimOptions::of_scene(Topology::Region, seed);
         let outcome = run(options);
         if let Some(violation) = outcome.violations.first() {
             let text: String = violation.to_string().chars().take(600).collect();
@@ -51,9 +52,9 @@ fn seeds_of_a_region_break_no_rule() {
 #[test]
 fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
     let seed = *seeds_of_silence().first().unwrap();
-    let options = Options { digest: true, ..Options::of_scene(Scene::Region, seed) };
+    let options = SimOptions { digest: true, ..SimOptions::of_scene(Topology::Region, seed) };
     let ([a, b, c], outcome) = logs_of(options);
-    let ([calm_a, calm_b, calm_c], _) = logs_of(Options { kinds: Kinds::NONE, ..options });
+    let ([calm_a, calm_b, calm_c], _) = logs_of(SimOptions { kinds: Kinds::NONE, ..options });
     for (zone, with, without) in [("a", a, calm_a), ("c", c, calm_c)] {
         let differs = with.iter().zip(&without).find(|(a, b)| a != b);
         assert_eq!(differs, None, "seed {seed}, zone {zone}");
@@ -65,10 +66,10 @@ fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
     assert_eq!(run(options), outcome);
 }
 
-/// With a rule of the gateways taken out, one of the first seeds must break that of the judge.
-fn must_break(scenario: &'static Scenario, bug: InjectedBug, seeds: &[u64]) {
+/// With a rule of the gateways taken out, one of the first seeds must break that of the checker.
+fn must_break(scenario: &'static SimScenario, bug: InjectedBug, seeds: &[u64]) {
     let found = seeds.iter().any(|seed| {
-        let outcome = run(Options { bug, ..Options::of_scenario(scenario, *seed) });
+        let outcome = run(SimOptions { bug, ..SimOptions::of_scenario(scenario, *seed) });
         outcome.violations.iter().any(|violation| violation.rule == "fault in another zone")
     });
     assert!(found, "{bug:?} was not noticed");

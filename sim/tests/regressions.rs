@@ -2,7 +2,7 @@
 //! world, what they say about it does not. `all` stands for the kinds of faults that there were: `Kinds::COMMON`.
 
 use crate::size::is_night;
-use ashlar_sim::{FaultKind, Kinds, Options, Scene, run};
+use ashlar_sim::{FaultKind, Kinds, SimOptions, Topology, run};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -138,7 +138,7 @@ impl Findings {
     }
 }
 
-fn passes(options: Options, found: &str) {
+fn passes(options: SimOptions, found: &str) {
     let outcome = run(options);
     let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
     assert!(shown.is_empty(), "{found}: {} --log\n{shown:#?}", options.replay_command());
@@ -153,20 +153,23 @@ fn no_seed_that_failed_once_fails_again() {
         }
         let kinds = Kinds::COMMON.and(kinds.parse().unwrap());
         let storm = Duration::from_millis(*storm);
-        passes(Options { kinds, storm, ..Options::of_many(*seed) }, found);
+        passes(SimOptions { kinds, storm, ..SimOptions::of_many(*seed) }, found);
     }
     for (seed, kinds, storm, found) in ZONE {
         let kinds = Kinds::COMMON.and(kinds.parse().unwrap());
         let storm = Duration::from_millis(*storm);
-        passes(Options { kinds, storm, ..Options::of_scene(Scene::Zone, *seed) }, found);
+        passes(SimOptions { kinds, storm, ..SimOptions::of_scene(Topology::Zone, *seed) }, found);
     }
     for (seed, found) in OF_RARE_KINDS {
         let kinds = FaultKind::OF_AGE.into_iter().fold(Kinds::ALL, Kinds::without);
-        passes(Options { kinds, ..Options::of_many(*seed) }, found);
+        passes(SimOptions { kinds, ..SimOptions::of_many(*seed) }, found);
     }
     for (seed, found) in TWO_STORES {
         if findings.want(found) {
-            passes(Options { stores: 2, kinds: Kinds::COMMON, ..Options::of_many(*seed) }, found);
+            passes(
+                SimOptions { stores: 2, kinds: Kinds::COMMON, ..SimOptions::of_many(*seed) },
+                found,
+            );
         }
     }
 }

@@ -1,16 +1,16 @@
 //! Every scenario, with one seed or more: its faults struck, and no rule broke.
 
 use crate::size::{is_night, seeds};
-use ashlar_sim::{InjectedBug, Options, Scenario, run, scenarios};
+use ashlar_sim::{InjectedBug, SimOptions, SimScenario, run, scenarios};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-fn must_be_survived(scenarios: impl Iterator<Item = &'static Scenario>) {
+fn must_be_survived(scenarios: impl Iterator<Item = &'static SimScenario>) {
     let mut failures = Vec::new();
     for scenario in scenarios {
         for seed in 1..=seeds(1, 1) {
-            let options = Options::of_scenario(scenario, seed);
+            let options = SimOptions::of_scenario(scenario, seed);
             let outcome = run(options);
             if let Some(violation) = outcome.violations.first() {
                 let text: String = violation.to_string().chars().take(600).collect();
@@ -41,7 +41,7 @@ fn leases_outlive_a_restart_and_a_fast_clock() {
     // The first seed has run with all scenarios. `cargo xtask mutants` takes out both rules, and tries twelve.
     let last = if is_night() { 12 } else { 4 };
     let runs: Vec<_> = scenarios
-        .flat_map(|scenario| (2..=last).map(|seed| Options::of_scenario(scenario, seed)))
+        .flat_map(|scenario| (2..=last).map(|seed| SimOptions::of_scenario(scenario, seed)))
         .collect();
     assert!(runs.len() > OF_LEASES.len());
     for options in runs {
@@ -58,12 +58,12 @@ const GOES_ON: Duration = Duration::from_secs(2);
 fn a_scenario_whose_faults_do_nothing_is_noticed() {
     let mut unnoticed = Vec::new();
     for scenario in scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones()) {
-        let whole = Options::of_scenario(scenario, 1);
+        let whole = SimOptions::of_scenario(scenario, 1);
         // What only a fault can show is missing however few requests there are. Whether a scenario expects more than
         // many requests, which come without any fault, is seen at night, with its own load.
         let storm = whole.storm.min(scenario.last_step() + GOES_ON);
-        let options = if is_night() { whole } else { Options { depth: 1, storm, ..whole } };
-        let outcome = run(Options { bug: InjectedBug::IdleFaults, ..options });
+        let options = if is_night() { whole } else { SimOptions { depth: 1, storm, ..whole } };
+        let outcome = run(SimOptions { bug: InjectedBug::IdleFaults, ..options });
         if outcome.violations.is_empty() {
             unnoticed.push(scenario.name);
         }

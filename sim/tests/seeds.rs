@@ -1,9 +1,9 @@
-//! Seeds of the simulation: none may break a rule, and the judge must notice when a rule is gone.
+//! Seeds of the simulation: none may break a rule, and the checker must notice when a rule is gone.
 
 #![allow(clippy::print_stdout, reason = "a test says which seed was enough")]
 
 use crate::size::{is_night, seeds};
-use ashlar_sim::{FaultKind, InjectedBug, Kinds, Options, run, run_logged, run_stepped};
+use ashlar_sim::{FaultKind, InjectedBug, Kinds, SimOptions, run, run_logged, run_stepped};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ fn no_seed_breaks_a_rule() {
     for seed in 0..seeds(8, 40) {
         // Every fourth zone has two stores in each node.
         let stores = 1 + u32::from(seed % 4 == 3);
-        let options = Options { stores, ..Options::of_many(seed) };
+        let options = SimOptions { stores, ..SimOptions::of_many(seed) };
         let outcome = run(options);
         unaligned += outcome.tally.of("unaligned writes acknowledged");
         if let Some(violation) = outcome.violations.first() {
@@ -41,7 +41,7 @@ fn no_seed_breaks_a_rule() {
 fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
     let mut waited = 0;
     for seed in 0..seeds(4, 40) {
-        let options = Options { ceilings: true, ..Options::of_many(seed) };
+        let options = SimOptions { ceilings: true, ..SimOptions::of_many(seed) };
         let outcome = run(options);
         let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
         assert!(shown.is_empty(), "{} --log\n{shown:#?}", options.replay_command());
@@ -54,7 +54,7 @@ fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
 #[test]
 fn load_alone_gets_nobody_removed() {
     for seed in 0..seeds(4, 16) {
-        let outcome = run(Options { kinds: Kinds::NONE, ..Options::of_many(seed) });
+        let outcome = run(SimOptions { kinds: Kinds::NONE, ..SimOptions::of_many(seed) });
         assert_eq!(outcome.violations, [], "seed {seed}");
         for what in ["elections", "removals", "placements asked for"] {
             assert_eq!(outcome.tally.of(what), 0, "seed {seed}: {what}");
@@ -63,7 +63,7 @@ fn load_alone_gets_nobody_removed() {
 }
 
 /// The whole log of a run.
-fn log_of(options: Options) -> Vec<String> {
+fn log_of(options: SimOptions) -> Vec<String> {
     let lines = Rc::new(RefCell::new(Vec::new()));
     let sink = Rc::clone(&lines);
     let outcome = run_logged(options, move |_, line| sink.borrow_mut().push(line.to_owned()));
@@ -75,7 +75,7 @@ fn log_of(options: Options) -> Vec<String> {
 fn the_same_seed_gives_the_same_log() {
     // The first of these has all kinds of faults.
     for seed in [13, 0, 1, 2].into_iter().take(if is_night() { 4 } else { 1 }) {
-        let (first, second) = (log_of(Options::new(seed)), log_of(Options::new(seed)));
+        let (first, second) = (log_of(SimOptions::new(seed)), log_of(SimOptions::new(seed)));
         let differs = first.iter().zip(&second).find(|(a, b)| a != b);
         assert_eq!(differs, None, "seed {seed}");
         assert_eq!(first.len(), second.len(), "seed {seed}");
@@ -88,7 +88,7 @@ fn what_events_change_is_told_and_telling_changes_nothing() {
     let scenario = ashlar_sim::scenario("n32-primary-before-mirror").unwrap();
     // Long enough for one fault and its election: the whole state is compared after each event.
     let storm = Duration::from_secs(3);
-    let options = Options { digest: true, storm, ..Options::of_scenario(scenario, 1) };
+    let options = SimOptions { digest: true, storm, ..SimOptions::of_scenario(scenario, 1) };
     let lines = Rc::new(RefCell::new(Vec::new()));
     let sink = Rc::clone(&lines);
     let stepped = run_stepped(options, move |_, line| sink.borrow_mut().push(line.to_owned()));
@@ -117,7 +117,7 @@ fn processes_that_stand_still_are_part_of_the_swarm() {
     let (tried, least) = if is_night() { (0..12, 20) } else { (3..4, 2) };
     let mut paused = 0;
     for seed in tried {
-        let outcome = run(Options { kinds, ..Options::of_many(seed) });
+        let outcome = run(SimOptions { kinds, ..SimOptions::of_many(seed) });
         let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
         assert!(shown.is_empty(), "replay: ashlar sim replay {seed} --faults {kinds}\n{shown:#?}");
         paused += outcome.tally.of(FaultKind::PauseNode.name());
@@ -138,7 +138,7 @@ fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
         (Kinds::NONE.with(FaultKind::AddNode), "copies moved for balance under load"),
     ] {
         let mut seen = 0;
-        let all = (0..12).map(|seed| Options { kinds, ..Options::of_many(seed) });
+        let all = (0..12).map(|seed| SimOptions { kinds, ..SimOptions::of_many(seed) });
         for options in all.filter(|options| is_night() || options.enabled_kinds() == kinds) {
             let outcome = run(options);
             let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
@@ -165,7 +165,7 @@ fn loads_salvages_age_and_size_are_part_of_the_swarm() {
         (FaultKind::YearsWrong, "years-wrong", 2),
     ] {
         let (kinds, storm) = (Kinds::NONE.with(kind), Duration::from_secs(4));
-        let all = (0..400).map(|seed| Options { kinds, storm, ..Options::of_many(seed) });
+        let all = (0..400).map(|seed| SimOptions { kinds, storm, ..SimOptions::of_many(seed) });
         let seen = all.filter(|options| options.enabled_kinds() == kinds).any(|options| {
             let outcome = run(options);
             assert_eq!(outcome.violations, [], "{} --log", options.replay_command());
@@ -178,13 +178,13 @@ fn loads_salvages_age_and_size_are_part_of_the_swarm() {
 /// Rules whose breaking loses or hides data.
 const RULES_OF_DATA: [&str; 4] = ["lost write", "two writers", "replicas differ", "stale read"];
 
-/// With a rule of Ashlar taken out, one of 200 seeds must break one of these rules of the judge.
+/// With a rule of Ashlar taken out, one of 200 seeds must break one of these rules of the checker.
 ///
 /// The search begins with `first`: a seed that is known to be enough. It prints the one that was, so that it can be
 /// named here when what seeds run has changed: each that shows nothing takes a second or two.
 fn must_break_one_of(rules: &[&str], bug: InjectedBug, kinds: Kinds, first: u64) {
     let (mut broken, mut enough) = (BTreeMap::new(), None);
-    let all = (first..).map(|seed| Options { bug, kinds, ..Options::of_many(seed) });
+    let all = (first..).map(|seed| SimOptions { bug, kinds, ..SimOptions::of_many(seed) });
     // Without any fault nothing breaks.
     for options in all.filter(|options| !options.enabled_kinds().is_empty()).take(200) {
         for violation in run(options).violations {
@@ -260,18 +260,18 @@ fn a_learner_that_is_never_full_is_caught() {
 fn a_line_that_a_scenario_does_not_list_is_caught() {
     // With the lines that they list they pass, as all scenarios do (`scenarios.rs`).
     for name in ["n44-rot-in-the-primary", "n48-failed-sync", "n51-empty-disk"] {
-        let options = Options::of_scenario(ashlar_sim::scenario(name).unwrap(), 1);
-        let outcome = run(Options { bug: InjectedBug::ExpectNoLine, ..options });
+        let options = SimOptions::of_scenario(ashlar_sim::scenario(name).unwrap(), 1);
+        let outcome = run(SimOptions { bug: InjectedBug::ExpectNoLine, ..options });
         let logged = |v: &ashlar_sim::Violation| v.rule == "logged";
         assert!(outcome.violations.iter().any(logged), "{name}: {:?}", outcome.violations);
     }
 }
 
 #[test]
-fn a_salvage_loses_writes_and_the_judge_would_tell() {
+fn a_salvage_loses_writes_and_the_checker_would_tell() {
     let name = "salvage-after-all-in-sync-are-lost";
-    let options = Options::of_scenario(ashlar_sim::scenario(name).unwrap(), 1);
-    let outcome = run(Options { bug: InjectedBug::ExpectNoLoss, ..options });
+    let options = SimOptions::of_scenario(ashlar_sim::scenario(name).unwrap(), 1);
+    let outcome = run(SimOptions { bug: InjectedBug::ExpectNoLoss, ..options });
     let lost = |v: &ashlar_sim::Violation| v.rule == "lost write";
     assert!(outcome.violations.iter().any(lost), "{:?}", outcome.violations);
 }

@@ -18,7 +18,7 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 use crate::netns::Netns;
-use crate::turn::Turn;
+use crate::permit::ClusterPermit;
 use crate::{binary, is_night, wait};
 
 /// Time limit for a cluster to start. Far above the goal (5 s), which has its own test.
@@ -41,13 +41,13 @@ pub struct Cluster {
     arguments: Vec<String>,
     /// Network namespace of its processes; `None` for that of the test.
     netns: Option<Netns>,
-    dev: Option<Dev>,
-    _turn: Turn,
+    dev: Option<DevProcess>,
+    _turn: ClusterPermit,
 }
 
 /// The `ashlar dev` process and its output.
 #[derive(Debug)]
-struct Dev {
+struct DevProcess {
     child: Child,
     lines: Receiver<String>,
     said: Vec<String>,
@@ -64,7 +64,7 @@ impl Cluster {
     /// The same with no other cluster running, whose processes would take this one's mounts along.
     #[must_use]
     pub fn start_alone(arguments: &[&str]) -> Self {
-        Self::start_zones(Turn::alone(), None, &[&["--zones", "1"], arguments].concat())
+        Self::start_zones(ClusterPermit::alone(), None, &[&["--zones", "1"], arguments].concat())
     }
 
     /// The same for tests that print how long something takes. No other cluster runs at night, when that is read.
@@ -76,33 +76,33 @@ impl Cluster {
     /// The same with the number of zones in `arguments`; three by default.
     #[must_use]
     pub fn start_region(arguments: &[&str]) -> Self {
-        Self::start_zones(Turn::shared(), None, arguments)
+        Self::start_zones(ClusterPermit::shared(), None, arguments)
     }
 
     /// The same in a separate network.
     #[must_use]
     pub fn start_in(netns: Option<Netns>, arguments: &[&str]) -> Self {
-        Self::start_zones(Turn::shared(), netns, &[&["--zones", "1"], arguments].concat())
+        Self::start_zones(ClusterPermit::shared(), netns, &[&["--zones", "1"], arguments].concat())
     }
 
     /// Starts a cluster that was stored earlier; `fill` puts its files into the empty folder. It runs in a separate
     /// network, because its ports were chosen then and may be in use here.
     #[must_use]
     pub fn start_stored(arguments: &[&str], fill: impl FnOnce(&Path)) -> Self {
-        let mut cluster = Self::stopped(Turn::shared(), Some(Netns::new()), arguments);
+        let mut cluster = Self::stopped(ClusterPermit::shared(), Some(Netns::new()), arguments);
         fs::create_dir(cluster.folder()).expect("create the cluster's folder");
         fill(&cluster.folder());
         cluster.start_again();
         cluster
     }
 
-    fn start_zones(turn: Turn, netns: Option<Netns>, arguments: &[&str]) -> Self {
+    fn start_zones(turn: ClusterPermit, netns: Option<Netns>, arguments: &[&str]) -> Self {
         let mut cluster = Self::stopped(turn, netns, arguments);
         cluster.start_again();
         cluster
     }
 
-    fn stopped(turn: Turn, netns: Option<Netns>, arguments: &[&str]) -> Self {
+    fn stopped(turn: ClusterPermit, netns: Option<Netns>, arguments: &[&str]) -> Self {
         let folder = tempfile::Builder::new().prefix("ashlar-test-").tempdir().expect("a folder");
         Self {
             folder,
@@ -131,7 +131,7 @@ impl Cluster {
             .spawn()
             .expect("start ashlar dev");
         let lines = read_lines(child.stdout.take().expect("its output"));
-        let mut dev = Dev { child, lines, said: Vec::new() };
+        let mut dev = DevProcess { child, lines, said: Vec::new() };
         dev.wait_for("Ctrl-C stops everything", READY_WITHIN);
         self.dev = Some(dev);
         began.elapsed()
@@ -429,7 +429,7 @@ impl Drop for Cluster {
     }
 }
 
-impl Dev {
+impl DevProcess {
     fn wait_for(&mut self, wanted: &str, within: Duration) {
         let deadline = Instant::now() + within;
         loop {

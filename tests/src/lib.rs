@@ -17,14 +17,14 @@
 pub mod binary;
 pub mod cgroup;
 pub mod cluster;
+pub mod host_stall;
 pub mod load;
 pub mod nbd;
 pub mod needs;
 pub mod netns;
+pub mod permit;
 pub mod qemu_io;
-pub mod standstill;
 pub mod tree;
-pub mod turn;
 pub mod wait;
 pub mod writer;
 

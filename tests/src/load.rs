@@ -27,19 +27,19 @@ const HANG: Duration = Duration::from_secs(120);
 const READS: usize = 8;
 
 /// The version of each block in one MiB; 0 stands for zeroes.
-type Versions = [u8; 256];
+type BlockVersions = [u8; 256];
 
 /// An attached volume.
 #[derive(Debug)]
-pub struct Load {
+pub struct VolumeLoad {
     volume: Volume,
     runtime: Runtime,
     /// By the number of the MiB.
-    expected: Mutex<BTreeMap<u64, Versions>>,
+    expected: Mutex<BTreeMap<u64, BlockVersions>>,
     written: AtomicU64,
 }
 
-impl Load {
+impl VolumeLoad {
     /// Attaches a volume of the cluster.
     #[must_use]
     pub fn attach(cluster: &Cluster, volume: &str) -> Self {
@@ -110,7 +110,7 @@ impl Load {
 
     /// The same among these MiB.
     pub fn assert_content_of(&self, mibs: Range<u64>) {
-        let check = async |(mib, versions): (u64, Versions)| {
+        let check = async |(mib, versions): (u64, BlockVersions)| {
             let range = mib * MIB..(mib + 1) * MIB;
             let read = self.volume.read(range.start, u32::try_from(MIB).unwrap());
             let data = answered("read", &range, read).await;

@@ -17,14 +17,14 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 /// An attach daemon without a FUSE file.
 #[derive(Debug)]
-pub struct Attached {
+pub struct NbdDaemon {
     /// Its process id.
     pub daemon: Pid,
     /// Its NBD socket.
     pub socket: PathBuf,
 }
 
-impl Attached {
+impl NbdDaemon {
     /// Attaches a volume.
     #[must_use]
     pub fn new(cluster: &Cluster, volume: &str) -> Self {
@@ -57,16 +57,16 @@ impl Attached {
 
 /// `nbdkit` with its retry filter in front of an attached volume; ended when dropped.
 #[derive(Debug)]
-pub struct Retrying {
+pub struct RetryProxy {
     process: Child,
     /// Its NBD socket. Clients do not notice a restart of the attach daemon.
     pub socket: PathBuf,
 }
 
-impl Retrying {
+impl RetryProxy {
     /// Serves `volume` of `attached` at the socket `at`.
     #[must_use]
-    pub fn new(attached: &Attached, volume: &str, at: &Path) -> Self {
+    pub fn new(attached: &NbdDaemon, volume: &str, at: &Path) -> Self {
         let uri = format!("uri=nbd+unix:///{volume}?socket={}", attached.socket.display());
         let process = Command::new("nbdkit")
             .args(["--foreground", "--exit-with-parent", "--filter=retry", "-U"])
@@ -81,7 +81,7 @@ impl Retrying {
     }
 }
 
-impl Drop for Retrying {
+impl Drop for RetryProxy {
     fn drop(&mut self) {
         // It may already have ended.
         self.process.kill().ok();

@@ -23,7 +23,7 @@ struct Aligned([u8; BLOCK]);
 
 /// Results of a writer.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub struct WriterStats {
     /// Last acknowledged number of every written block.
     pub acknowledged: BTreeMap<u64, u64>,
     /// Start and duration of each write, in order.
@@ -32,7 +32,7 @@ pub struct Seen {
     pub error: Option<String>,
 }
 
-impl Seen {
+impl WriterStats {
     /// Duration of the longest write that ended after `from`.
     #[must_use]
     pub fn longest_since(&self, from: Instant) -> Duration {
@@ -50,7 +50,7 @@ impl Seen {
 pub struct Writer {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
-    thread: JoinHandle<Seen>,
+    thread: JoinHandle<WriterStats>,
     path: PathBuf,
 }
 
@@ -82,7 +82,7 @@ impl Writer {
 
     /// Stops the writer and returns its results.
     #[must_use]
-    pub fn finish(self) -> Seen {
+    pub fn finish(self) -> WriterStats {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the writer ends")
     }
@@ -109,8 +109,8 @@ fn write_until(
     stride: u64,
     stop: &AtomicBool,
     count: &AtomicU64,
-) -> Seen {
-    let mut seen = Seen::default();
+) -> WriterStats {
+    let mut seen = WriterStats::default();
     let file = OpenOptions::new()
         .write(true)
         .custom_flags(libc::O_DIRECT)
@@ -143,7 +143,7 @@ fn fill(buffer: &mut Aligned, number: u64) {
 
 /// Panics unless every acknowledged block of `path` has the written content, or that of a later
 /// write that was in flight when the writer stopped.
-pub fn assert_there(path: &Path, seen: &Seen) {
+pub fn assert_there(path: &Path, seen: &WriterStats) {
     let file = OpenOptions::new()
         .read(true)
         .custom_flags(libc::O_DIRECT)

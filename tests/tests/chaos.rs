@@ -16,7 +16,7 @@ use ashlar_chaos::replicas_equal;
 use ashlar_client::{Volume, VolumeOptions};
 use ashlar_tests::cluster::{Cluster, is_mounted};
 use ashlar_tests::needs::Need;
-use ashlar_tests::turn::Turn;
+use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, needs, wait};
 use ashlar_types::BLOCK_SIZE;
 use bytes::Bytes;
@@ -421,7 +421,7 @@ fn disks_of_containers_stay_as_they_are_until_they_are_unmounted() {
     if !needs::has_all("chaos", DISKS) {
         return;
     }
-    let (_turn, folder) = (Turn::shared(), tempfile::tempdir().unwrap());
+    let (_turn, folder) = (ClusterPermit::shared(), tempfile::tempdir().unwrap());
     let dev = |arguments: &str| {
         let mut dev = Command::new(binary::ashlar());
         let said =
@@ -444,7 +444,7 @@ fn a_region_that_is_stopped_while_it_gets_its_disks_leaves_none_mounted() {
     if !needs::has_all("chaos", DISKS) {
         return;
     }
-    let (_turn, folder) = (Turn::shared(), tempfile::tempdir().unwrap());
+    let (_turn, folder) = (ClusterPermit::shared(), tempfile::tempdir().unwrap());
     let disk = |node: u32| folder.path().join(format!("disks/node-{node}"));
     let dev = Command::new(binary::ashlar())
         .args(["dev", "--disks", "--zones", "1", "--members", "1", "--nodes", "8", "--no-mount"])

@@ -10,7 +10,7 @@ use std::io::Read;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use ashlar_tests::turn::Turn;
+use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, is_night, sized, wait};
 use serde_json::Value;
 
@@ -334,7 +334,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
         return;
     }
     // Containers that start have the mounts of other tests for a moment, which these then cannot end.
-    let _alone = Turn::alone();
+    let _alone = ClusterPermit::alone();
     // Another run of the tests would choose the same networks.
     let turn = File::open(std::env::temp_dir()).unwrap();
     turn.lock().unwrap();

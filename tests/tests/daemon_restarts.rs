@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use ashlar_client::holder;
 use ashlar_tests::cluster::{Cluster, is_mounted};
 use ashlar_tests::needs::{self, Need};
-use ashlar_tests::writer::{self, Seen, Writer};
+use ashlar_tests::writer::{self, Writer, WriterStats};
 use ashlar_tests::{binary, sized, tree, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -124,7 +124,7 @@ impl Scene {
     }
 }
 
-fn no_error(seen: &Seen) {
+fn no_error(seen: &WriterStats) {
     assert_eq!(seen.error, None, "the writer saw an error");
 }
 

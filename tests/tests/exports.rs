@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::nbd::{Attached, Retrying};
+use ashlar_tests::nbd::{NbdDaemon, RetryProxy};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::qemu_io::QemuIo;
 use ashlar_tests::{binary, wait};
@@ -34,11 +34,11 @@ fn wait_for(socket: &Path) {
 }
 
 /// The daemon dies while a client writes, and starts anew on what it kept.
-fn survive(cluster: &Cluster, attached: &mut Attached, client: &mut QemuIo) {
+fn survive(cluster: &Cluster, attached: &mut NbdDaemon, client: &mut QemuIo) {
     client.ask("write -P 1 0 64k").unwrap();
     attached.kill();
     client.say("write -P 2 64k 64k");
-    *attached = Attached::again(cluster, "served");
+    *attached = NbdDaemon::again(cluster, "served");
     client.outcome().unwrap();
     client.ask("read -P 1 0 64k").unwrap();
     client.ask("read -P 2 64k 64k").unwrap();
@@ -51,13 +51,13 @@ fn clients_that_connect_again_outlive_a_killed_daemon() {
     }
     let mut cluster = Cluster::start(&["--no-mount", "--members", "1", "--nodes", "3"]);
     cluster.must(&["volume", "create", "served", "--size", "64MiB"]);
-    let mut attached = Attached::new(&cluster, "served");
+    let mut attached = NbdDaemon::new(&cluster, "served");
     let at = format!("server.type=unix,server.path={},export=served", attached.socket.display());
     let mut qemu = QemuIo::open(&format!("driver=nbd,{at},reconnect-delay=60"), false);
     survive(&cluster, &mut attached, &mut qemu);
     drop(qemu);
     // A client that does not connect again, behind one that does.
-    let nbdkit = Retrying::new(&attached, "served", &cluster.folder().join("nbdkit.sock"));
+    let nbdkit = RetryProxy::new(&attached, "served", &cluster.folder().join("nbdkit.sock"));
     let at = format!("nbd+unix:///?socket={}", nbdkit.socket.display());
     let mut plain = QemuIo::open(&at, false);
     survive(&cluster, &mut attached, &mut plain);
@@ -84,7 +84,7 @@ fn all_volumes_of_a_host_are_served_at_one_address() {
     let at = |name: &str| format!("nbd+unix:///{name}?socket={}", front.display());
     for name in ["first", "second"] {
         cluster.must(&["volume", "create", name, "--size", "64MiB"]);
-        drop(Attached::new(&cluster, name));
+        drop(NbdDaemon::new(&cluster, name));
     }
     let list = Command::new("nbdinfo").arg("--list").arg(at("")).output().unwrap();
     let list = String::from_utf8_lossy(&list.stdout).into_owned();

@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::writer::{self, Seen, Writer};
+use ashlar_tests::writer::{self, Writer, WriterStats};
 use ashlar_tests::{needs, sized, tree, wait};
 
 /// Blocks that the writer goes round in.
@@ -29,7 +29,7 @@ fn median(mut times: Vec<Duration>) -> Duration {
     times.get(times.len() / 2).copied().unwrap_or_default()
 }
 
-fn no_error(seen: &Seen) {
+fn no_error(seen: &WriterStats) {
     assert_eq!(seen.error, None, "the writer saw an error");
 }
 
@@ -60,7 +60,7 @@ fn kill_nodes(cluster: &Cluster, writer: &Writer, kills: usize) -> Vec<Instant> 
 }
 
 /// The longest write between each moment and the next.
-fn pauses(seen: &Seen, moments: &[Instant]) -> Vec<Duration> {
+fn pauses(seen: &WriterStats, moments: &[Instant]) -> Vec<Duration> {
     let far = Duration::from_secs(3600);
     moments
         .iter()

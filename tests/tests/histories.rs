@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::history::{self, Event};
+use ashlar_tests::history::{self, HistoryEvent};
 use ashlar_tests::{needs, sized, stamp, wait};
 use nix::sys::signal::Signal;
 
@@ -38,7 +38,7 @@ struct Aligned([u8; BLOCK]);
 struct Workers {
     stop: Arc<AtomicBool>,
     count: Arc<AtomicU64>,
-    threads: Vec<JoinHandle<Vec<Event>>>,
+    threads: Vec<JoinHandle<Vec<HistoryEvent>>>,
 }
 
 impl Workers {
@@ -51,8 +51,8 @@ impl Workers {
             .map(|worker| {
                 let (stop, count, versions) = (stop.clone(), count.clone(), versions.clone());
                 let file = open(path);
-                let dice = SeededDice::stream(seed, &format!("worker {worker}"));
-                std::thread::spawn(move || work(&file, dice, &versions, &stop, &count))
+                let rng = SeededRng::stream(seed, &format!("worker {worker}"));
+                std::thread::spawn(move || work(&file, rng, &versions, &stop, &count))
             })
             .collect();
         Self { stop, count, threads }
@@ -62,7 +62,7 @@ impl Workers {
         self.count.load(Ordering::Relaxed)
     }
 
-    fn finish(self) -> Vec<Event> {
+    fn finish(self) -> Vec<HistoryEvent> {
         self.stop.store(true, Ordering::Relaxed);
         self.threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     }
@@ -75,17 +75,17 @@ fn open(path: &Path) -> File {
 
 fn work(
     file: &File,
-    mut dice: SeededDice,
+    mut rng: SeededRng,
     versions: &[Mutex<u64>],
     stop: &AtomicBool,
     count: &AtomicU64,
-) -> Vec<Event> {
+) -> Vec<HistoryEvent> {
     let mut events = Vec::new();
     let mut buffer = Box::new(Aligned([0; BLOCK]));
     while !stop.load(Ordering::Relaxed) {
-        let block = dice.below(BLOCKS);
+        let block = rng.below(BLOCKS);
         let offset = block * STRIDE * BLOCK as u64;
-        let write = dice.chance(1, 2);
+        let write = rng.chance(1, 2);
         let mut turn = None;
         if write {
             // Somebody else writes it: take another.
@@ -105,23 +105,23 @@ fn work(
             file.read_exact_at(&mut buffer.0, offset).unwrap();
             version = stamp::version_of(&buffer.0, block).unwrap();
         }
-        events.push(Event { block, version, write, began, ended: Instant::now() });
+        events.push(HistoryEvent { block, version, write, began, ended: Instant::now() });
         count.fetch_add(1, Ordering::Relaxed);
     }
     events
 }
 
 /// One thing that goes wrong, and heals.
-fn hurt(cluster: &Cluster, dice: &mut SeededDice) -> String {
-    let node = format!("node-{}", 1 + dice.below(4));
+fn hurt(cluster: &Cluster, rng: &mut SeededRng) -> String {
+    let node = format!("node-{}", 1 + rng.below(4));
     let leader = cluster.status().and_then(|status| status["leader"].as_u64()).unwrap_or(1);
-    let member = format!("member-{}", if dice.chance(2, 3) { leader } else { 1 + dice.below(3) });
-    let name = if dice.chance(2, 3) { node } else { member };
-    if dice.chance(1, 2) {
+    let member = format!("member-{}", if rng.chance(2, 3) { leader } else { 1 + rng.below(3) });
+    let name = if rng.chance(2, 3) { node } else { member };
+    if rng.chance(1, 2) {
         cluster.kill(&name);
         return format!("{name} killed");
     }
-    let millis = STOPS_MILLIS[usize::try_from(dice.below(STOPS_MILLIS.len() as u64)).unwrap()];
+    let millis = STOPS_MILLIS[usize::try_from(rng.below(STOPS_MILLIS.len() as u64)).unwrap()];
     cluster.signal(&name, Signal::SIGSTOP);
     // The time is the fault.
     wait::throughout(Duration::from_millis(millis), || None);
@@ -167,7 +167,13 @@ impl Scene {
             let began = Instant::now();
             file.read_exact_at(&mut buffer.0, block * STRIDE * BLOCK as u64).unwrap();
             let version = stamp::version_of(&buffer.0, block).unwrap();
-            events.push(Event { block, version, write: false, began, ended: Instant::now() });
+            events.push(HistoryEvent {
+                block,
+                version,
+                write: false,
+                began,
+                ended: Instant::now(),
+            });
         }
         drop(file);
         let violations = history::judge(&events);
@@ -186,11 +192,11 @@ impl Scene {
 }
 
 /// The judge would have noticed: the same history with one answer turned into one that must not be.
-fn assert_is_noticed(events: &[Event], seed: u64) {
-    let mut dice = SeededDice::stream(seed, "falsified");
+fn assert_is_noticed(events: &[HistoryEvent], seed: u64) {
+    let mut rng = SeededRng::stream(seed, "falsified");
     // The first from some place on: to ask of each takes a look at all, and there are many.
-    let mut any = |wanted: &dyn Fn(&Event) -> bool| {
-        let from = usize::try_from(dice.below(events.len() as u64)).unwrap();
+    let mut any = |wanted: &dyn Fn(&HistoryEvent) -> bool| {
+        let from = usize::try_from(rng.below(events.len() as u64)).unwrap();
         let found = (from..events.len()).chain(0..from).find(|at| wanted(&events[*at]));
         found.unwrap()
     };
@@ -199,8 +205,8 @@ fn assert_is_noticed(events: &[Event], seed: u64) {
         events[at].version = version;
         history::judge(&events)
     };
-    let settled = |read: &Event| {
-        let before = |e: &&Event| e.block == read.block && e.ended < read.began;
+    let settled = |read: &HistoryEvent| {
+        let before = |e: &&HistoryEvent| e.block == read.block && e.ended < read.began;
         events.iter().filter(before).map(|e| e.version).max().unwrap_or(0)
     };
     // A stale read: what was there before the last write that had been acknowledged.
@@ -216,7 +222,7 @@ fn assert_is_noticed(events: &[Event], seed: u64) {
     let write = events[lost];
     let unseen = events.iter().map(|event| {
         let sees = !event.write && event.block == write.block && event.version == write.version;
-        Event { version: event.version - u64::from(sees), ..*event }
+        HistoryEvent { version: event.version - u64::from(sees), ..*event }
     });
     let found = history::judge(&unseen.collect::<Vec<_>>());
     assert!(found.iter().any(|v| v.block == write.block), "a lost write passed");
@@ -228,11 +234,11 @@ fn histories_under_kills_and_stops_are_linearizable() {
         return;
     }
     let mut scene = Scene::start();
-    let mut dice = SeededDice::stream(scene.seed, "faults");
+    let mut rng = SeededRng::stream(scene.seed, "faults");
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(sized(40, 3_600)) {
-        scene.endure(200, |cluster| hurt(cluster, &mut dice));
-        if dice.chance(1, 3) {
+        scene.endure(200, |cluster| hurt(cluster, &mut rng));
+        if rng.chance(1, 3) {
             scene.cluster.wait_whole(WITHIN);
         }
     }
@@ -245,10 +251,10 @@ fn kills_in_a_loop_tear_no_block_and_lose_none() {
         return;
     }
     let mut scene = Scene::start();
-    let mut dice = SeededDice::stream(scene.seed, "kills");
+    let mut rng = SeededRng::stream(scene.seed, "kills");
     for _ in 0..sized(25, 1_000) {
         scene.endure(20, |cluster| {
-            let name = format!("node-{}", 1 + dice.below(4));
+            let name = format!("node-{}", 1 + rng.below(4));
             cluster.kill(&name);
             format!("{name} killed")
         });

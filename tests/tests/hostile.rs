@@ -12,11 +12,11 @@
 )]
 
 mod clean;
-mod dice;
 mod frames;
 mod grpc;
 mod kinds;
 mod nbd;
+mod rng;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -32,9 +32,9 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{sized, wait};
 use ashlar_types::Generation;
-use dice::Dice;
 use kinds::{After, Bait, Door, Kind, NodePorts, World};
 use nix::unistd::Pid;
+use rng::Rng;
 use serde_json::Value;
 
 const SEED: u64 = 4;
@@ -74,8 +74,8 @@ fn tcp(address: &str) -> Box<dyn Connection> {
     Box::new(stream)
 }
 
-fn connect(door: Door, dice: &mut Dice, world: &World) -> Box<dyn Connection> {
-    let node = &world.nodes[dice.below(world.nodes.len())];
+fn connect(door: Door, rng: &mut Rng, world: &World) -> Box<dyn Connection> {
+    let node = &world.nodes[rng.below(world.nodes.len())];
     match door {
         Door::Nbd => {
             let stream = UnixStream::connect(&world.socket).unwrap();
@@ -85,8 +85,8 @@ fn connect(door: Door, dice: &mut Dice, world: &World) -> Box<dyn Connection> {
         }
         Door::Primary => tcp(&node.primary),
         Door::Replication => tcp(&node.replication),
-        Door::Data => tcp(dice.one(&[&node.primary, &node.replication])),
-        Door::Member => tcp(&world.members[dice.below(world.members.len())]),
+        Door::Data => tcp(rng.one(&[&node.primary, &node.replication])),
+        Door::Member => tcp(&world.members[rng.below(world.members.len())]),
     }
 }
 
@@ -96,11 +96,11 @@ fn is_late(error: &io::Error) -> bool {
 }
 
 /// Sends one case; gives what is wrong with what came back.
-fn send(kind: &Kind, dice: &mut Dice, world: &World) -> Result<(), String> {
-    let bytes = (kind.make)(dice, world);
+fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
+    let bytes = (kind.make)(rng, world);
     let mut connection = loop {
         let began = Instant::now();
-        let mut connection = connect(kind.door, dice, world);
+        let mut connection = connect(kind.door, rng, world);
         let written = connection.write_all(&bytes);
         if written.as_ref().is_err_and(is_late) {
             return Err("the bytes are neither taken nor refused".to_owned());
@@ -133,7 +133,7 @@ fn send_all(world: &World, kinds: &[Kind], from: u64, to: u64, sent: &[AtomicU64
                 for case in (from..to).filter(|case| case % SENDERS == sender) {
                     let place = usize::try_from(case % count).unwrap();
                     let kind = &kinds[place];
-                    if let Err(what) = send(kind, &mut Dice::new(SEED, case), world) {
+                    if let Err(what) = send(kind, &mut Rng::new(SEED, case), world) {
                         panic!("seed {SEED}, case {case}, `{}`: {what}", kind.name);
                     }
                     sent[place].fetch_add(1, Ordering::Relaxed);

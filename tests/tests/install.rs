@@ -17,7 +17,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use ashlar_tests::needs::{self, Need};
-use ashlar_tests::turn::Turn;
+use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, wait};
 
 /// How long a command that asks the zone may fail, because the zone is still forming.
@@ -191,7 +191,7 @@ fn three_hosts_are_installed_as_the_page_says() {
     if !needs::has_all("install", &needed) {
         return;
     }
-    let _turn = Turn::alone();
+    let _turn = ClusterPermit::alone();
     let folder = tempfile::tempdir().unwrap();
     // Where the page's build would have put it.
     fs::create_dir_all(folder.path().join("target/release")).unwrap();

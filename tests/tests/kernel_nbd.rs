@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::nbd::{Attached, Retrying};
+use ashlar_tests::nbd::{NbdDaemon, RetryProxy};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::writer::{self, Writer};
 use ashlar_tests::{tree, wait};
@@ -95,7 +95,7 @@ fn the_kernel_keeps_a_file_system_on_a_volume() {
         return;
     }
     let cluster = zone();
-    let attached = Attached::new(&cluster, VOLUME);
+    let attached = NbdDaemon::new(&cluster, VOLUME);
     let disk = Disk::new(&attached.socket, cluster.folder().join("place"));
     let wanted = tree::generate(11, FILES);
     tree::write(&disk.place, &wanted);
@@ -112,8 +112,8 @@ fn a_file_system_of_the_kernels_client_outlives_killed_daemons() {
         return;
     }
     let cluster = zone();
-    let mut attached = Attached::new(&cluster, VOLUME);
-    let retrying = Retrying::new(&attached, VOLUME, &cluster.folder().join("nbdkit.sock"));
+    let mut attached = NbdDaemon::new(&cluster, VOLUME);
+    let retrying = RetryProxy::new(&attached, VOLUME, &cluster.folder().join("nbdkit.sock"));
     let disk = Disk::new(&retrying.socket, cluster.folder().join("place"));
     let blocks = disk.place.join("blocks");
     writer::prepare(&blocks, BLOCKS);
@@ -125,7 +125,7 @@ fn a_file_system_of_the_kernels_client_outlives_killed_daemons() {
     };
     for _ in 0..KILLS {
         attached.kill();
-        attached = Attached::again(&cluster, VOLUME);
+        attached = NbdDaemon::again(&cluster, VOLUME);
         let before = writer.count();
         wait::until("writes to go on", WITHIN, || (writer.count() > before).then_some(()));
     }

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ashlar_tests::needs::Need;
-use ashlar_tests::turn::Turn;
+use ashlar_tests::permit::ClusterPermit;
 use ashlar_tests::{binary, needs, sized};
 use serde_json::Value;
 
@@ -99,7 +99,7 @@ fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_n
     if !needs::has_all("outages", &[needs::NETWORK, &[Need::Tool("tc")]].concat()) {
         return;
     }
-    let (turn, folder) = (Turn::shared(), tempfile::tempdir().unwrap());
+    let (turn, folder) = (ClusterPermit::shared(), tempfile::tempdir().unwrap());
     let file = folder.path().join("small.toml");
     fs::write(&file, SMALL).unwrap();
     let report = run(folder.path(), &["--file", file.to_str().unwrap()]);
@@ -121,7 +121,7 @@ fn f01_to_f05_a_full_zone_loses_nodes_as_in_april_2011_and_its_neighbour_fails_n
     let outages = at_night();
     assert!(outages.iter().any(|name| name == "april-2011"), "{outages:?}");
     for scenario in outages.iter().take(sized(0, outages.len())) {
-        let _turn = Turn::alone();
+        let _turn = ClusterPermit::alone();
         let report = run(folder.path(), &[scenario]);
         println!("{scenario}: {:#}", report["checks"]);
         assert!(failed(&report).is_empty(), "{scenario}: {:?}", failed(&report));

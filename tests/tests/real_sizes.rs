@@ -16,7 +16,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::load::{self, BLOCK, Load, MIB};
+use ashlar_tests::load::{self, BLOCK, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::netns::Netns;
 use ashlar_tests::{is_night, sized, wait};
@@ -93,7 +93,7 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
 }
 
 /// Runs `faults` while blocks are written all over a volume of so many MiB; returns the longest write.
-fn while_writing(load: &Load, mibs: u64, depth: usize, faults: impl FnOnce()) -> Duration {
+fn while_writing(load: &VolumeLoad, mibs: u64, depth: usize, faults: impl FnOnce()) -> Duration {
     /// A prime, so that its multiples come to every block before they come to one again.
     const STEP: u64 = 1_000_003;
     let is_over = AtomicBool::new(false);
@@ -173,7 +173,7 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     let large = File::options().read(true).write(true).open(cluster.fuse_file("large")).unwrap();
     let marks = || (1..=size / CHUNK).map(|chunk| chunk * CHUNK - 1);
     create(&cluster, "small", SMALL_MIBS);
-    let small = Load::attach(&cluster, "small");
+    let small = VolumeLoad::attach(&cluster, "small");
     // In pieces, whose times show the pause, and as one request.
     for (node, piece) in NODES.into_iter().zip([CHUNK, size]).take(if is_night() { 2 } else { 1 }) {
         marks().for_each(|mark| large.write_all_at(&[1], mark).unwrap());
@@ -231,7 +231,7 @@ fn f06_f07_no_node_ends_when_ten_thousand_writes_lose_their_secondary_at_once() 
         "64MiB",
         "--wait",
     ]);
-    let load = Load::attach(&cluster, "deep");
+    let load = VolumeLoad::attach(&cluster, "deep");
     let staying = || [NODES[0], NODES[1]].map(|node| cluster.pid(node));
     let before = staying();
     let rounds = sized(1, 10);
@@ -258,7 +258,7 @@ fn a_second_node_is_killed_while_the_first_one_is_refilled() {
     }
     let cluster = Cluster::start_measured(&ZONE);
     create(&cluster, "data", mibs);
-    let load = Load::attach(&cluster, "data");
+    let load = VolumeLoad::attach(&cluster, "data");
     load.write(load::whole(0..mibs), 8, 1);
     let gaps = [300, 1_500, 0].map(Duration::from_millis);
     for (at, gap) in gaps.into_iter().enumerate().take(sized(1_u8, 3).into()) {

@@ -12,7 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::load::{self, Load, MIB};
+use ashlar_tests::load::{self, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{is_night, wait};
 use serde_json::Value;
@@ -24,7 +24,7 @@ const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const ABSENT: &str = "node-3";
 
 /// A zone with the volume `cold`, all of whose content a node lacks that is off.
-fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Cluster, Load)> {
+fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Cluster, VolumeLoad)> {
     if !is_night() || !needs::has_all("recovery_speed", &[Need::Space(mibs * MIB * 33 / 10)]) {
         return None;
     }
@@ -34,7 +34,7 @@ fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Clu
     let size = format!("{mibs}MiB");
     cluster.must(&["volume", "create", "cold", "--size", &size, "--chunk-size", "2GiB", "--wait"]);
     cluster.must(&["dev", "stop", ABSENT]);
-    let cold = Load::attach(&cluster, "cold");
+    let cold = VolumeLoad::attach(&cluster, "cold");
     cold.write(load::whole(0..mibs), 8, 1);
     Some((cluster, cold))
 }

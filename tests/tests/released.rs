@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::nbd::Attached;
+use ashlar_tests::nbd::NbdDaemon;
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{binary, wait};
 use serde_json::{Value, json};
@@ -162,7 +162,7 @@ fn the_zone_that_69206d0_stored_opens_whole_and_keeps_new_writes() {
     assert!(demo["size_bytes"] == 1_073_741_824 && demo["data_bytes"] == 0, "{demo}");
 
     for (volume, _) in CONTENTS {
-        pattern(&cluster, "write", &Attached::new(&cluster, volume).socket);
+        pattern(&cluster, "write", &NbdDaemon::new(&cluster, volume).socket);
         cluster.must(&["detach", volume]);
     }
     // Through the attachment that the release made.

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::load::{self, Load, MIB};
+use ashlar_tests::load::{self, MIB, VolumeLoad};
 use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{is_night, sized, wait};
 use serde_json::Value;
@@ -68,7 +68,7 @@ enum Fill {
 fn fill(
     cluster: &Cluster,
     nodes: &[&str],
-    load: &Load,
+    load: &VolumeLoad,
     mibs: u64,
     (how, depth): (Fill, usize),
     version: u8,
@@ -104,7 +104,7 @@ fn fill_again_and_again(mibs: u64) {
     cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
     cluster.set_capacity(nodes, mibs * MIB, WITHIN);
     cluster.must(&["volume", "create", "full", "--size", &size, "--copies", &count, "--wait"]);
-    let load = Load::attach(&cluster, "full");
+    let load = VolumeLoad::attach(&cluster, "full");
     let ways =
         [(Fill::Strided, 256), (Fill::Sequential, 1), (Fill::Sequential, 256), (Fill::Strided, 1)];
     for (version, (how, depth)) in (1..).zip(ways).take(if is_night() { ways.len() } else { 2 }) {
@@ -196,11 +196,11 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
 }
 
 /// A volume of which two chunks are written, on disks that have room for about one more.
-fn nearly_full() -> Option<(Cluster, Load)> {
+fn nearly_full() -> Option<(Cluster, VolumeLoad)> {
     needs::has_all("space", &[Need::Root, Need::Tool("mount")]).then(|| {
         let cluster = on_small_disks();
         cluster.must(&["volume", "create", "large", "--size", "1GiB", "--wait"]);
-        let load = Load::attach(&cluster, "large");
+        let load = VolumeLoad::attach(&cluster, "large");
         load.write(load::whole(0..128), 4, 1);
         (cluster, load)
     })
@@ -208,7 +208,7 @@ fn nearly_full() -> Option<(Cluster, Load)> {
 
 /// Writes these MiB, 256 at a time. They lie in all chunks, so that every primary sends what it may when the disks fill
 /// up, and no chunk is left without writes that wait.
-fn write_scattered(load: &Load, mibs: impl Iterator<Item = u64>) {
+fn write_scattered(load: &VolumeLoad, mibs: impl Iterator<Item = u64>) {
     let mut ranges: Vec<_> = mibs.flat_map(|mib| load::whole(mib..mib + 1)).collect();
     ranges.sort_by_key(|range| range.start / MIB % 64);
     load.write(ranges.into_iter(), 256, 1);

@@ -28,12 +28,12 @@ impl Backoff {
     }
 
     /// Counts a failed attempt and returns the wait before the next one: uniform between zero and
-    /// the current bound, chosen by `dice` (any 64 random bits).
-    pub fn next_wait(&mut self, dice: u64) -> Duration {
+    /// the current bound, chosen by `rng` (any 64 random bits).
+    pub fn next_wait(&mut self, rng: u64) -> Duration {
         let doubled = self.policy.first.saturating_mul(1_u32 << self.attempts.min(20));
         self.attempts = self.attempts.saturating_add(1);
         let bound = u64::try_from(doubled.min(self.policy.max).as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(dice % bound.max(1))
+        Duration::from_nanos(rng % bound.max(1))
     }
 
     /// Failed attempts since the last reset.

@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::figures::Page;
+use crate::figures::FiguresPage;
 use crate::mutants::{generated, minutes};
 use crate::{host, programs};
-use regions::{Backend, Region};
-use scenarios::Scenario;
-use table::{Outcome, Row, Table};
+use regions::{RegionKind, TestRegion};
+use scenarios::ListedScenario;
+use table::{ChaosRow, ChaosTable, RunOutcome};
 
 mod containers;
 mod plot;
@@ -27,8 +27,8 @@ mod scenarios;
 mod table;
 
 /// Where the table goes.
-pub(crate) const PAGE: Page =
-    Page { path: "docs/failures.md", command: "cargo xtask chaos --page" };
+pub(crate) const PAGE: FiguresPage =
+    FiguresPage { path: "docs/failures.md", command: "cargo xtask chaos --page" };
 
 /// The drawing beside that page, and its name there.
 const DRAWING: &str = "docs/longest-stalls.svg";
@@ -39,9 +39,9 @@ const SECONDS_PER_RUN: u64 = 30;
 
 /// What was asked for.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Options {
+pub(crate) struct ChaosOptions {
     /// Kinds of regions; all that this host can have, if none is named.
-    backends: Vec<Backend>,
+    backends: Vec<RegionKind>,
     /// All, if none is named.
     scenarios: Vec<String>,
     json: Option<PathBuf>,
@@ -51,7 +51,7 @@ pub(crate) struct Options {
     time: Option<Duration>,
 }
 
-impl Options {
+impl ChaosOptions {
     /// From the command line; nothing, if it is not understood.
     pub(crate) fn parse(arguments: &[&str]) -> Option<Self> {
         let mut options = Self::default();
@@ -65,7 +65,7 @@ impl Options {
                 }
                 ["--backend", names @ ..] if !names.is_empty() => {
                     for name in names {
-                        options.backends.push(Backend::named(name)?);
+                        options.backends.push(RegionKind::named(name)?);
                     }
                 }
                 ["--scenario", names @ ..] if !names.is_empty() => {
@@ -82,7 +82,7 @@ impl Options {
 ///
 /// # Errors
 /// If this host lacks what was asked for, a region does not start, a file cannot be written, or the user interrupts it.
-pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     let has_all = options.scenarios.is_empty() && options.time.is_none();
     ensure!(has_all || !options.page, "--page takes all scenarios, and no --minutes");
     if let Some(path) = &options.json {
@@ -94,14 +94,14 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     let ashlar = crate::build_release()?;
     let scenarios = scenarios::chosen(&ashlar, &options.scenarios, options.time.is_some())?;
     programs::catch_signals()?;
-    let mut runs: Vec<(Backend, &Scenario)> = Vec::new();
+    let mut runs: Vec<(RegionKind, &ListedScenario)> = Vec::new();
     for backend in backends {
         runs.extend(scenarios.iter().map(|scenario| (backend, scenario)));
     }
     if let Some(time) = options.time {
         begin_elsewhere(&mut runs, time, generated::days()?);
     }
-    let mut table = Table { host: host::describe(&std::env::temp_dir()), rows: Vec::new() };
+    let mut table = ChaosTable { host: host::describe(&std::env::temp_dir()), rows: Vec::new() };
     let ended = run_each(&ashlar, &runs, options.time, &mut table);
     if !table.rows.is_empty() {
         print!("{}", table.markdown());
@@ -121,8 +121,8 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
 
 /// The kinds of regions that are named, or all that this host can have; but no plain processes beside namespaces, which
 /// have the same faults and more.
-fn backends(named: &[Backend]) -> anyhow::Result<Vec<Backend>> {
-    let wanted: &[Backend] = if named.is_empty() { &Backend::ALL } else { named };
+fn backends(named: &[RegionKind]) -> anyhow::Result<Vec<RegionKind>> {
+    let wanted: &[RegionKind] = if named.is_empty() { &RegionKind::ALL } else { named };
     let mut found = Vec::new();
     for backend in wanted {
         match backend.missing() {
@@ -131,8 +131,8 @@ fn backends(named: &[Backend]) -> anyhow::Result<Vec<Backend>> {
             Some(why) => bail!("this host cannot have the backend {}: {why}", backend.name()),
         }
     }
-    if named.is_empty() && found.contains(&Backend::Netns) {
-        found.retain(|backend| *backend != Backend::Processes);
+    if named.is_empty() && found.contains(&RegionKind::Netns) {
+        found.retain(|backend| *backend != RegionKind::Processes);
     }
     Ok(found)
 }
@@ -147,15 +147,15 @@ fn begin_elsewhere<T>(runs: &mut [T], time: Duration, day: u64) {
 /// Runs one after the other, each kind of region as long as it has its turn.
 fn run_each(
     ashlar: &Path,
-    runs: &[(Backend, &Scenario)],
+    runs: &[(RegionKind, &ListedScenario)],
     time: Option<Duration>,
-    table: &mut Table,
+    table: &mut ChaosTable,
 ) -> anyhow::Result<()> {
     let reports = crate::target_folder().join("chaos");
     fs::create_dir_all(&reports)?;
     let equipment = regions::equipment(ashlar, runs.iter().any(|(_, run)| run.other_release))?;
-    let (began, mut last) = (Instant::now(), None::<Region>);
-    let mut broken: Vec<Backend> = Vec::new();
+    let (began, mut last) = (Instant::now(), None::<TestRegion>);
+    let mut broken: Vec<RegionKind> = Vec::new();
     let count = u32::try_from(runs.len())?;
     for (number, (backend, scenario)) in (1..).zip(runs) {
         if time.is_some_and(|time| began.elapsed() >= time) {
@@ -170,10 +170,10 @@ fn run_each(
             continue;
         }
         // The one before ends first.
-        let is_usual = |region: &Region| region.backend() == *backend && own.is_none();
+        let is_usual = |region: &TestRegion| region.backend() == *backend && own.is_none();
         let region = match last.take().filter(is_usual) {
             Some(region) => Ok(region),
-            None => Region::start(ashlar, *backend, own, &equipment),
+            None => TestRegion::start(ashlar, *backend, own, &equipment),
         };
         let since = Instant::now();
         let (outcome, stall) = match &region {
@@ -181,11 +181,11 @@ fn run_each(
             Err(error) => {
                 programs::check_signals()?;
                 broken.extend(own.is_none().then_some(*backend));
-                (Outcome::Failed(format!("the region does not start: {error:#}")), None)
+                (RunOutcome::Failed(format!("the region does not start: {error:#}")), None)
             }
         };
         let (scenario, took) = (scenario.name.clone(), since.elapsed());
-        let row = Row { backend: *backend, scenario, outcome, stall, took };
+        let row = ChaosRow { backend: *backend, scenario, outcome, stall, took };
         let left = minutes(began.elapsed() / number * (count - number));
         eprintln!("{number:3} of {count}, {left} left  {row}");
         if let Ok(region) = region {
@@ -207,10 +207,10 @@ mod tests {
 
     #[test]
     fn options_are_read_and_others_refused() {
-        let read = |line: &str| Options::parse(&line.split_whitespace().collect::<Vec<_>>());
-        assert_eq!(read(""), Some(Options::default()));
-        let all = Options {
-            backends: vec![Backend::Netns, Backend::Processes],
+        let read = |line: &str| ChaosOptions::parse(&line.split_whitespace().collect::<Vec<_>>());
+        assert_eq!(read(""), Some(ChaosOptions::default()));
+        let all = ChaosOptions {
+            backends: vec![RegionKind::Netns, RegionKind::Processes],
             scenarios: vec!["kill-primary".to_owned(), "pause-leader".to_owned()],
             json: Some(PathBuf::from("new.json")),
             page: true,

@@ -10,12 +10,12 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 
-use crate::figures::Page;
+use crate::figures::FiguresPage;
 use crate::mutants::minutes;
 use crate::{host, programs};
-use loads::{LOADS, Load, RUN_TIME, Run};
+use loads::{BenchLoad, BenchRun, LOADS, RUN_TIME};
 use subjects::Subjects;
-use table::{Former, Row, Table};
+use table::{CompareRow, CompareTable, PreviousRatios};
 
 mod bars;
 mod ceph;
@@ -27,8 +27,8 @@ mod table;
 mod tools;
 
 /// Where the table goes.
-pub(crate) const PAGE: Page =
-    Page { path: "docs/performance.md", command: "cargo xtask compare --page" };
+pub(crate) const PAGE: FiguresPage =
+    FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --page" };
 
 /// Turns of each load, unless said otherwise.
 const TURNS: u32 = 3;
@@ -41,7 +41,7 @@ const PLACE: &str = "/dev/shm";
 
 /// What was asked for.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Options {
+pub(crate) struct CompareOptions {
     turns: u32,
     /// The folder in which the replicas get a folder of their own.
     place: PathBuf,
@@ -53,7 +53,7 @@ pub(crate) struct Options {
     ceph: bool,
 }
 
-impl Options {
+impl CompareOptions {
     /// From the command line; nothing, if it is not understood.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let place = PathBuf::from(PLACE);
@@ -93,7 +93,7 @@ impl Options {
 ///
 /// # Errors
 /// If a tool is missing, a program fails, a file cannot be read or written, or the user interrupts it.
-pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     tools::check_tools()?;
     // Both files are tried now, because the measurement takes minutes.
     let former = options.before.as_deref().map(read_former).transpose()?;
@@ -116,12 +116,13 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
     Ok(crate::exit_code(former.is_none_or(|former| is_as_fast(&table, &former))))
 }
 
-fn read_former(path: &Path) -> anyhow::Result<Former> {
+fn read_former(path: &Path) -> anyhow::Result<PreviousRatios> {
     let text = fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
-    Former::parse(&text).with_context(|| format!("{} was not written by `--json`", path.display()))
+    PreviousRatios::parse(&text)
+        .with_context(|| format!("{} was not written by `--json`", path.display()))
 }
 
-fn measure(ashlar: &Path, options: &Options) -> anyhow::Result<Table> {
+fn measure(ashlar: &Path, options: &CompareOptions) -> anyhow::Result<CompareTable> {
     let ceph = options.ceph.then(tools::ceph_version).flatten();
     let runs = u32::try_from(LOADS.len())? * options.turns * (3 + u32::from(ceph.is_some()));
     eprintln!("{runs} runs take {}", minutes(RUN_TIME * runs));
@@ -141,13 +142,13 @@ fn measure(ashlar: &Path, options: &Options) -> anyhow::Result<Table> {
         }
     }
     rows.append(&mut costs);
-    Ok(Table { host: host::describe(subjects.folder()), ceph, rows })
+    Ok(CompareTable { host: host::describe(subjects.folder()), ceph, rows })
 }
 
 /// The runs of nbdkit, the library and the NBD export; and that of Ceph.
-type Turn = ([Run; 3], Option<Run>);
+type CompareRound = ([BenchRun; 3], Option<BenchRun>);
 
-fn measure_turn(subjects: &Subjects, load: &Load, turn: u32) -> anyhow::Result<Turn> {
+fn measure_turn(subjects: &Subjects, load: &BenchLoad, turn: u32) -> anyhow::Result<CompareRound> {
     let runs = subjects.turn(load).context(load.name)?;
     let ceph = subjects.on_ceph(load).context(load.name)?;
     let [yardstick, library, nbd] = runs.map(|run| run.iops);
@@ -159,13 +160,23 @@ fn measure_turn(subjects: &Subjects, load: &Load, turn: u32) -> anyhow::Result<T
     Ok((runs, ceph))
 }
 
-fn row(name: String, is_cost: bool, turns: &[Turn], value: fn(Run) -> f64) -> Row {
+fn row(
+    name: String,
+    is_cost: bool,
+    turns: &[CompareRound],
+    value: fn(BenchRun) -> f64,
+) -> CompareRow {
     let ceph = turns.iter().filter_map(|(_, ceph)| ceph.map(value)).collect();
-    Row { name, is_cost, turns: turns.iter().map(|(runs, _)| runs.map(value)).collect(), ceph }
+    CompareRow {
+        name,
+        is_cost,
+        turns: turns.iter().map(|(runs, _)| runs.map(value)).collect(),
+        ceph,
+    }
 }
 
 /// Says what has become slower.
-fn is_as_fast(table: &Table, former: &Former) -> bool {
+fn is_as_fast(table: &CompareTable, former: &PreviousRatios) -> bool {
     if table.host != former.host {
         eprintln!("compared with another host, whose ratios may differ: {}", former.host);
     }
@@ -188,10 +199,10 @@ mod tests {
 
     #[test]
     fn options_are_read_and_others_refused() {
-        let read = |line: &str| Options::parse(&line.split_whitespace().collect::<Vec<_>>());
+        let read = |line: &str| CompareOptions::parse(&line.split_whitespace().collect::<Vec<_>>());
         let plain = read("").unwrap();
         assert_eq!((plain.turns, plain.place.as_path()), (TURNS, Path::new(PLACE)));
-        let all = Options {
+        let all = CompareOptions {
             turns: 5,
             place: PathBuf::from("here"),
             json: Some(PathBuf::from("new.json")),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 
-use crate::programs::{self, Program};
+use crate::programs::{self, ChildProcess};
 
 /// Folder of the region, seen from the one in which commands are run: paths of its sockets must be short.
 pub(crate) const FOLDER: &str = "region";
@@ -19,11 +19,11 @@ const UP: &str = "Ctrl-C stops everything";
 
 /// A running region, which ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Dev {
-    _program: Program,
+pub(crate) struct DevRegion {
+    _program: ChildProcess,
 }
 
-impl Dev {
+impl DevRegion {
     /// Starts it in a folder, with what [`command`] returns for `dev`, and waits until it is up.
     ///
     /// # Errors
@@ -31,7 +31,7 @@ impl Dev {
     pub(crate) fn start(mut command: Command, folder: &Path) -> anyhow::Result<Self> {
         // It ends with this program, also if that is killed.
         command.env("ASHLAR_DIE_WITH_PARENT", std::process::id().to_string());
-        let mut program = Program::start("dev", &mut command, folder)?;
+        let mut program = ChildProcess::start("dev", &mut command, folder)?;
         programs::wait("the start of the region", READY_WITHIN, || {
             ensure!(!program.has_ended()?, "`ashlar dev` has ended");
             Ok(program.printed()?.contains(UP).then_some(()))

@@ -9,14 +9,14 @@ const END: &str = "<!-- end of the figures -->";
 
 /// A page with figures.
 #[derive(Debug)]
-pub(crate) struct Page {
+pub(crate) struct FiguresPage {
     /// Its path, seen from the repository.
     pub(crate) path: &'static str,
     /// What writes the figures.
     pub(crate) command: &'static str,
 }
 
-impl Page {
+impl FiguresPage {
     /// The comment before the figures.
     fn begin(&self) -> String {
         format!("<!-- figures: written by `{}` -->", self.command)
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn only_the_figures_are_replaced() {
-        let begin = Page { path: "speed.md", command: "measure" }.begin();
+        let begin = FiguresPage { path: "speed.md", command: "measure" }.begin();
         let page = format!("# Speed\n\n{begin}\nold\n{END}\n\nMore.\n");
         let wanted = format!("# Speed\n\n{begin}\n\nnew\n\n{END}\n\nMore.\n");
         assert_eq!(with_figures(&page, &begin, "new\n"), Some(wanted.clone()));
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn the_pages_have_a_place_for_figures() {
-        let has_place = |page: &Page| {
+        let has_place = |page: &FiguresPage| {
             let text = fs::read_to_string(crate::repository().join(page.path)).unwrap();
             with_figures(&text, &page.begin(), "").is_some()
         };

@@ -59,19 +59,19 @@ fn main() -> ExitCode {
         ["mutants", "--generated"] => run_generated("20"),
         ["mutants", "--generated", "--minutes", minutes] => run_generated(minutes),
         ["mutants", only] if !only.starts_with('-') => run_mutants(only),
-        ["nightly", options @ ..] => match nightly::Options::parse(options) {
+        ["nightly", options @ ..] => match nightly::NightlyOptions::parse(options) {
             Some(options) => nightly::run(&options),
             None => return not_understood(),
         },
-        ["compare", options @ ..] => match compare::Options::parse(options) {
+        ["compare", options @ ..] => match compare::CompareOptions::parse(options) {
             Some(options) => compare::run(&options),
             None => return not_understood(),
         },
-        ["ladder", options @ ..] => match compare::Options::parse(options) {
+        ["ladder", options @ ..] => match compare::CompareOptions::parse(options) {
             Some(options) => compare::ladder::run(&options),
             None => return not_understood(),
         },
-        ["chaos", options @ ..] => match chaos::Options::parse(options) {
+        ["chaos", options @ ..] => match chaos::ChaosOptions::parse(options) {
             Some(options) => chaos::run(&options),
             None => return not_understood(),
         },

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 
-use check::{Built, Check};
+use check::{BuildCache, MutantCheck};
 
 mod check;
 mod control;
@@ -28,16 +28,16 @@ mod switched;
 /// A file, a text that stands there once, and what is there instead while the mutant is on; nothing, if the
 /// text is a statement to be left out. Of a text with « and » only what is between them is replaced; it
 /// is an expression.
-type Change = (&'static str, &'static str, &'static str);
+type SourceEdit = (&'static str, &'static str, &'static str);
 
 /// One rule taken out.
 #[derive(Debug)]
 struct Mutant {
     /// The rule, as a sentence.
     rule: &'static str,
-    changes: &'static [Change],
+    changes: &'static [SourceEdit],
     /// Each of these must fail.
-    noticed_by: &'static [Check],
+    noticed_by: &'static [MutantCheck],
 }
 
 fn rows() -> Vec<&'static Mutant> {
@@ -73,13 +73,13 @@ pub(crate) fn run(repository: &Path, target: &Path, only: &str) -> anyhow::Resul
     println!("compiling {} rules, each with a switch", all.len());
     let began = Instant::now();
     let checks = chosen.iter().flat_map(|(_, mutant)| mutant.noticed_by).copied().collect();
-    let built = Built::new(&sources, &work.join("build"), &checks)?;
+    let built = BuildCache::new(&sources, &work.join("build"), &checks)?;
     println!("compiled in {} s", began.elapsed().as_secs());
     Ok(try_all(&chosen, &built))
 }
 
 /// As many rows at a time as there are cores; most tests have one that they use.
-fn try_all(chosen: &[(usize, &Mutant)], built: &Built) -> Vec<String> {
+fn try_all(chosen: &[(usize, &Mutant)], built: &BuildCache) -> Vec<String> {
     let (began, next, done) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
     let wrong = Mutex::new(Vec::new());
     let work = || {
@@ -108,8 +108,8 @@ fn try_all(chosen: &[(usize, &Mutant)], built: &Built) -> Vec<String> {
     wrong
 }
 
-fn findings(built: &Built, number: usize, mutant: &Mutant) -> Vec<String> {
-    let finding = |check: &Check| match built.notices(*check, number) {
+fn findings(built: &BuildCache, number: usize, mutant: &Mutant) -> Vec<String> {
+    let finding = |check: &MutantCheck| match built.notices(*check, number) {
         Ok(true) => None,
         Ok(false) => Some(format!("{check} passes without the rule: {}", mutant.rule)),
         Err(error) => Some(format!("{error:#} (for the rule: {})", mutant.rule)),

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 
 use crate::mutants::{generated, minutes};
-use notes::{Ended, Notes, Plan};
+use notes::{NightlyPlan, NightlyState, StageResult};
 use tests::LongTest;
 
 mod notes;
@@ -30,7 +30,7 @@ const CHAOS: Duration = Duration::from_secs(70 * 60);
 
 /// What was asked for.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Options {
+pub(crate) struct NightlyOptions {
     /// How long the stages may take together.
     night: Duration,
     /// Goes on with the run before, whatever else is said.
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     only: Vec<String>,
 }
 
-impl Options {
+impl NightlyOptions {
     /// From the command line; nothing, if it is not understood.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let mut options = Self { night: NIGHT, resume: false, only: Vec::new() };
@@ -67,7 +67,7 @@ impl Options {
 
 /// What a stage does.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Work {
+enum StageWork {
     /// Everything that the other stages run.
     Build,
     /// Sweeps of the simulation with these options, so many seeds at a time, until the time is over.
@@ -88,7 +88,7 @@ struct Stage {
     name: &'static str,
     /// How long it should take.
     time: Duration,
-    work: Work,
+    work: StageWork,
 }
 
 /// The stages of a night. Long tests take what the others leave, beginning with another one each day;
@@ -98,14 +98,14 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
     let minutes = |count: u64| Duration::from_secs(count * 60).mul_f64(scale);
     let stage = |name, time, work| Stage { name, time, work };
     let mut stages = vec![
-        stage("build", BUILD, Work::Build),
-        stage("seeds", minutes(12), Work::Seeds(&[], 40)),
-        stage("seeds-beyond", minutes(7), Work::Seeds(&["--beyond"], 40)),
-        stage("seeds-region", minutes(5), Work::Seeds(&["--scene", "region"], 10)),
-        stage("scenarios", minutes(6), Work::Scenarios),
-        stage("mutants", MUTANTS, Work::Mutants),
-        stage("generated-mutants", minutes(15), Work::Generated),
-        stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, Work::Chaos),
+        stage("build", BUILD, StageWork::Build),
+        stage("seeds", minutes(12), StageWork::Seeds(&[], 40)),
+        stage("seeds-beyond", minutes(7), StageWork::Seeds(&["--beyond"], 40)),
+        stage("seeds-region", minutes(5), StageWork::Seeds(&["--scene", "region"], 10)),
+        stage("scenarios", minutes(6), StageWork::Scenarios),
+        stage("mutants", MUTANTS, StageWork::Mutants),
+        stage("generated-mutants", minutes(15), StageWork::Generated),
+        stage("chaos", if night < NIGHT { minutes(15) } else { CHAOS }, StageWork::Chaos),
     ];
     let taken = stages.iter().map(|stage| stage.time).sum();
     let named = tests::named(only);
@@ -121,11 +121,12 @@ fn stages(night: Duration, day: u64, only: &[String]) -> Vec<Stage> {
 ///
 /// # Errors
 /// If a stage is not known, or the notes cannot be read or written.
-pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(options: &NightlyOptions) -> anyhow::Result<ExitCode> {
     let folder = crate::target_folder().join("nightly");
     fs::create_dir_all(&folder)?;
-    let notes = Notes::in_folder(&folder);
-    let plan = Plan { day: generated::days()?, night: options.night, only: options.only.clone() };
+    let notes = NightlyState::in_folder(&folder);
+    let plan =
+        NightlyPlan { day: generated::days()?, night: options.night, only: options.only.clone() };
     let (plan, mut ended) = if options.resume { notes.read()? } else { (plan, Vec::new()) };
     let all = stages(plan.night, plan.day, &plan.only);
     let is_known = |name: &&String| all.iter().any(|stage| stage.name == **name);
@@ -149,7 +150,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
         if !passed {
             show_end(&log)?;
         }
-        ended.push(Ended { name: stage.name.to_owned(), passed, took: began.elapsed() });
+        ended.push(StageResult { name: stage.name.to_owned(), passed, took: began.elapsed() });
         notes.write(&plan, &ended)?;
     }
     println!("{}", table(&ended, &folder));
@@ -167,9 +168,9 @@ fn show_end(log: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn table(ended: &[Ended], logs: &Path) -> String {
+fn table(ended: &[StageResult], logs: &Path) -> String {
     let mut table = format!("{:20} {:8} {:>12}\n", "STAGE", "VERDICT", "TOOK");
-    for Ended { name, passed, took } in ended {
+    for StageResult { name, passed, took } in ended {
         let verdict = if *passed { "passed" } else { "FAILED" };
         writeln!(table, "{name:20} {verdict:8} {:>12}", minutes(*took)).ok();
     }
@@ -188,30 +189,30 @@ impl Night {
     fn run(&self, stage: &Stage) -> anyhow::Result<bool> {
         let xtask = || Ok::<_, std::io::Error>(Command::new(std::env::current_exe()?));
         match stage.work {
-            Work::Build => {
+            StageWork::Build => {
                 let build = |arguments: &[&str]| {
                     self.passes(Command::new(env!("CARGO")).args(arguments).arg("--locked"))
                 };
                 Ok(build(&["build", "--release"])? && build(&["test", "--workspace", "--no-run"])?)
             }
-            Work::Seeds(options, at_a_time) => self.sweep(&[options], at_a_time, stage.time),
-            Work::Scenarios => {
+            StageWork::Seeds(options, at_a_time) => self.sweep(&[options], at_a_time, stage.time),
+            StageWork::Scenarios => {
                 let names = scenarios()?;
                 let options: Vec<_> = names.iter().map(|name| ["--scenario", name]).collect();
                 let options: Vec<&[&str]> = options.iter().map(<[&str; 2]>::as_slice).collect();
                 self.sweep(&options, 2, stage.time)
             }
-            Work::Mutants => self.passes(xtask()?.arg("mutants")),
-            Work::Generated => {
+            StageWork::Mutants => self.passes(xtask()?.arg("mutants")),
+            StageWork::Generated => {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["mutants", "--generated", "--minutes", &minutes]))
             }
-            Work::Chaos if stage.time >= CHAOS => self.passes(xtask()?.arg("chaos")),
-            Work::Chaos => {
+            StageWork::Chaos if stage.time >= CHAOS => self.passes(xtask()?.arg("chaos")),
+            StageWork::Chaos => {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["chaos", "--minutes", &minutes]))
             }
-            Work::Test(test, part) => {
+            StageWork::Test(test, part) => {
                 let mut command = Command::new(env!("CARGO"));
                 command.args(["test", "--locked"]).args(test.arguments).args(["--", "--nocapture"]);
                 command.env("ASHLAR_NIGHTLY", part.to_string()).env("ASHLAR_BIN", release_binary());
@@ -289,16 +290,19 @@ mod test {
         let stages = stages(minutes(10), 0, &["hostile".to_owned()]);
         let last = stages.last().unwrap();
         assert_eq!(last.name, "hostile");
-        assert!(last.time <= minutes(10) && matches!(last.work, Work::Test(_, 2..)), "{last:?}");
+        assert!(
+            last.time <= minutes(10) && matches!(last.work, StageWork::Test(_, 2..)),
+            "{last:?}"
+        );
     }
 
     #[test]
     fn options_are_read_and_others_refused() {
-        let read = Options::parse(&["--hours", "0.5", "--resume", "seeds"]);
+        let read = NightlyOptions::parse(&["--hours", "0.5", "--resume", "seeds"]);
         let only = vec!["seeds".to_owned()];
-        assert_eq!(read, Some(Options { night: minutes(30), resume: true, only }));
+        assert_eq!(read, Some(NightlyOptions { night: minutes(30), resume: true, only }));
         for wrong in [&["--hours"][..], &["--hours", "-1"], &["--hours", "x"], &["--fast"]] {
-            assert_eq!(Options::parse(wrong), None);
+            assert_eq!(NightlyOptions::parse(wrong), None);
         }
     }
 }

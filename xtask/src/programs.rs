@@ -115,13 +115,13 @@ impl Drop for Folder {
 
 /// A started program, which ends when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Program {
+pub(crate) struct ChildProcess {
     name: String,
     folder: PathBuf,
     child: Child,
 }
 
-impl Program {
+impl ChildProcess {
     /// Starts it in `folder`. Its output goes to files there that begin with `name`.
     ///
     /// # Errors
@@ -165,7 +165,7 @@ impl Program {
     }
 }
 
-impl Drop for Program {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         if matches!(self.child.try_wait(), Ok(None))
             && let Ok(pid) = i32::try_from(self.child.id())
@@ -187,14 +187,14 @@ impl Drop for Program {
 /// # Errors
 /// If it cannot be started or fails; see also [`wait`].
 pub(crate) fn run(name: &str, command: &mut Command, folder: &Path) -> anyhow::Result<String> {
-    let mut program = Program::start(name, command, folder)?;
+    let mut program = ChildProcess::start(name, command, folder)?;
     wait(name, RUNS_WITHIN, || Ok(program.has_ended()?.then_some(())))?;
     program.printed()
 }
 
 /// What a program has left that may also fail.
 #[derive(Debug)]
-pub(crate) struct Ended {
+pub(crate) struct ProgramOutput {
     pub(crate) status: ExitStatus,
     /// What it has written to its standard output.
     pub(crate) output: String,
@@ -210,10 +210,10 @@ pub(crate) fn run_to_end(
     name: &str,
     command: &mut Command,
     folder: &Path,
-) -> anyhow::Result<Ended> {
-    let mut program = Program::start(name, command, folder)?;
+) -> anyhow::Result<ProgramOutput> {
+    let mut program = ChildProcess::start(name, command, folder)?;
     let status = wait(name, RUNS_WITHIN, || Ok(program.child.try_wait()?))?;
-    Ok(Ended { status, output: program.said("out")?, error: program.said("err")? })
+    Ok(ProgramOutput { status, output: program.said("out")?, error: program.said("err")? })
 }
 
 /// CPU time so far of running processes, and of all programs that [`run`] has run.

@@ -15,12 +15,12 @@ use tokio::process::Command;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Cost, Load, own_cpu};
+use crate::{Cost, WriteLoad, own_cpu};
 
 /// Bytes that were written to a device.
-type Written = Arc<AtomicUsize>;
+type WrittenBytes = Arc<AtomicUsize>;
 
-pub(crate) fn nbd(load: Load, folder: &Path) -> anyhow::Result<Cost> {
+pub(crate) fn nbd(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     runtime()?.block_on(async {
         let ((device, written), stop) = (device(), CancellationToken::new());
         let (listener, stopped) = (nbd::Listener::unix(&folder.join("nbd.sock"))?, stop.clone());
@@ -36,7 +36,7 @@ pub(crate) fn nbd(load: Load, folder: &Path) -> anyhow::Result<Cost> {
 }
 
 /// Needs the right to mount.
-pub(crate) fn fuse(load: Load, folder: &Path) -> anyhow::Result<Cost> {
+pub(crate) fn fuse(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     runtime()?.block_on(async {
         let (device, written) = device();
         let place = folder.join("mounted");
@@ -56,9 +56,9 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 }
 
 /// A device of 1 GiB that acknowledges everything at once.
-fn device() -> (BlockDevice, Written) {
+fn device() -> (BlockDevice, WrittenBytes) {
     let (queue, mut submissions) = mpsc::channel(SUBMISSIONS_MAX);
-    let written = Written::default();
+    let written = WrittenBytes::default();
     let counted = written.clone();
     spawn_named("device", async move {
         while let Some(Submission { commands, sink }) = submissions.recv().await {
@@ -79,11 +79,11 @@ fn device() -> (BlockDevice, Written) {
 /// Has fio write the load, in this folder and with these options. Its start counts as time without writes.
 async fn fio(
     name: &'static str,
-    load: Load,
+    load: WriteLoad,
     (folder, target): (&Path, &[&str]),
-    written: &Written,
+    written: &WrittenBytes,
 ) -> anyhow::Result<Cost> {
-    let Load { bytes, depth, time } = load;
+    let WriteLoad { bytes, depth, time } = load;
     let options =
         format!("--bs={bytes} --iodepth={depth} --time_based --runtime={}", time.as_secs());
     let mut fio = Command::new("fio");

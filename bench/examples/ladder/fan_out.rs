@@ -12,7 +12,7 @@ use anyhow::{Context, ensure};
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 
-use crate::{Cost, Load, own_cpu};
+use crate::{Cost, WriteLoad, own_cpu};
 
 /// First argument of this program as a node.
 pub(crate) const NODE: &str = "fan-out-node";
@@ -21,12 +21,12 @@ pub(crate) const NODE: &str = "fan-out-node";
 const READ_BYTES: usize = 1 << 20;
 
 /// A node that ends when this is dropped.
-struct Node {
+struct RunningNode {
     process: Child,
     port: String,
 }
 
-impl Node {
+impl RunningNode {
     fn start(bytes: usize, secondaries: &[&str]) -> anyhow::Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args([NODE, &bytes.to_string()]).args(secondaries).stdout(Stdio::piped());
@@ -42,7 +42,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         // It may have ended with its connection.
         self.process.kill().ok();
@@ -50,9 +50,10 @@ impl Drop for Node {
     }
 }
 
-pub(crate) fn measure(load: Load) -> anyhow::Result<Cost> {
-    let (second, third) = (Node::start(load.bytes, &[])?, Node::start(load.bytes, &[])?);
-    let primary = Node::start(load.bytes, &[&second.port, &third.port])?;
+pub(crate) fn measure(load: WriteLoad) -> anyhow::Result<Cost> {
+    let (second, third) =
+        (RunningNode::start(load.bytes, &[])?, RunningNode::start(load.bytes, &[])?);
+    let primary = RunningNode::start(load.bytes, &[&second.port, &third.port])?;
     let cpu = || anyhow::Ok(own_cpu()? + primary.cpu()? + second.cpu()? + third.cpu()?);
     let mut stream = connect(&primary.port)?;
     let (began, before) = (Instant::now(), cpu()?);
@@ -61,7 +62,7 @@ pub(crate) fn measure(load: Load) -> anyhow::Result<Cost> {
 }
 
 /// Keeps the writes of the load in flight. Returns how many were acknowledged, each by one byte.
-fn write(primary: &mut TcpStream, load: Load) -> anyhow::Result<usize> {
+fn write(primary: &mut TcpStream, load: WriteLoad) -> anyhow::Result<usize> {
     let (content, mut acknowledgements) =
         (vec![0x5a; load.bytes * load.depth], vec![0; load.depth]);
     let (began, mut room, mut writes) = (Instant::now(), load.depth, 0);
@@ -122,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_write_is_acknowledged_when_both_secondaries_have_it() {
-        let load = Load { bytes: 1 << 20, depth: 4, time: Duration::from_millis(20) };
+        let load = WriteLoad { bytes: 1 << 20, depth: 4, time: Duration::from_millis(20) };
         let [first, second, third] =
             [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap());
         let to =

@@ -11,13 +11,13 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{Epoch, Lsn};
 use bytes::BytesMut;
 
-use crate::{Cost, Load, chunk};
+use crate::{Cost, WriteLoad, chunk};
 
 /// As much as a node reads at once.
 const READ_BYTES: usize = 128 << 10;
 
 /// What the client does once for each write.
-pub(crate) fn checksum(load: Load) -> Cost {
+pub(crate) fn checksum(load: WriteLoad) -> Cost {
     let (content, began, mut writes) = (load.content(), Instant::now(), 0);
     while writes == 0 || began.elapsed() < load.time {
         for _ in 0..load.depth {
@@ -31,7 +31,7 @@ pub(crate) fn checksum(load: Load) -> Cost {
 
 /// One hop: a write is encoded, and decoded with the verification of its blocks. The copy between the two is not counted,
 /// because it is the kernel's.
-pub(crate) fn framing(load: Load) -> anyhow::Result<Cost> {
+pub(crate) fn framing(load: WriteLoad) -> anyhow::Result<Cost> {
     let (lsn, data) = (Lsn::ZERO, load.content());
     let mirror =
         DataMessage::Mirror { chunk: chunk(0), epoch: Epoch(1), lsn, committed: lsn, data };

@@ -29,7 +29,7 @@ const DEPTH_MAX: usize = 1024;
 
 /// Writes of one size.
 #[derive(Clone, Copy, Debug)]
-struct Load {
+struct WriteLoad {
     bytes: usize,
     /// Writes in flight.
     depth: usize,
@@ -52,7 +52,7 @@ fn main() -> anyhow::Result<()> {
         [fan_out::NODE, bytes, secondaries @ ..] => {
             return fan_out::node(bytes.parse()?, secondaries);
         }
-        [stage, kib, depth, folder] => (*stage, Load::parse(kib, depth)?, Path::new(folder)),
+        [stage, kib, depth, folder] => (*stage, WriteLoad::parse(kib, depth)?, Path::new(folder)),
         _ => bail!(USAGE),
     };
     let costs = match stage {
@@ -72,7 +72,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-impl Load {
+impl WriteLoad {
     fn parse(kib: &str, depth: &str) -> anyhow::Result<Self> {
         let (bytes, depth) = (kib.parse::<usize>()?.saturating_mul(1024), depth.parse()?);
         let is_size = bytes.is_power_of_two() && (BLOCK_SIZE..=IO_BYTES_MAX).contains(&bytes);
@@ -120,16 +120,16 @@ mod tests {
 
     #[test]
     fn loads_that_no_node_takes_are_refused() {
-        assert_eq!(Load::parse("64", "8").unwrap().bytes, 64 << 10);
+        assert_eq!(WriteLoad::parse("64", "8").unwrap().bytes, 64 << 10);
         for (kib, depth) in [("2", "1"), ("12", "1"), ("2048", "1"), ("4", "0"), ("4", "x")] {
-            assert!(Load::parse(kib, depth).is_err(), "{kib} {depth}");
+            assert!(WriteLoad::parse(kib, depth).is_err(), "{kib} {depth}");
         }
     }
 
     #[test]
     fn stages_of_one_process_complete_small_and_large_writes() {
         for bytes in [BLOCK_SIZE, IO_BYTES_MAX] {
-            let load = Load { bytes, depth: 4, time: Duration::ZERO };
+            let load = WriteLoad { bytes, depth: 4, time: Duration::ZERO };
             let store = |folder: &Path| store::measure(load, folder, 8 << 20);
             let mut costs = in_new_folder(&std::env::temp_dir(), store).unwrap();
             costs.extend([frames::checksum(load), frames::framing(load).unwrap()]);

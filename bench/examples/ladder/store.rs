@@ -7,12 +7,12 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node::store::{Events, NoSpace, Owner, Store, StoreEvent, StoreOptions};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, NodeId};
 
-use crate::{Cost, Load, chunk, own_cpu};
+use crate::{Cost, WriteLoad, chunk, own_cpu};
 
 /// Bytes that are overwritten: what one of four nodes has of a volume of 1 GiB.
 pub(crate) const SPAN_BYTES: u64 = 768 << 20;
@@ -20,19 +20,23 @@ pub(crate) const SPAN_BYTES: u64 = 768 << 20;
 const CHUNK_BYTES: u64 = 64 << 20;
 
 /// The journal is all that a store does outside its apply thread. Large writes go to the data file there too.
-pub(crate) fn measure(load: Load, folder: &Path, span_bytes: u64) -> anyhow::Result<Vec<Cost>> {
-    let mut writer = Writer::open(folder)?;
+pub(crate) fn measure(
+    load: WriteLoad,
+    folder: &Path,
+    span_bytes: u64,
+) -> anyhow::Result<Vec<Cost>> {
+    let mut writer = StoreWriter::open(folder)?;
     // First writes take longer.
-    let large = Load { bytes: 1 << 20, ..load }.content();
+    let large = WriteLoad { bytes: 1 << 20, ..load }.content();
     for offset in (0..span_bytes).step_by(large.data.len()) {
         writer.write(&large, [offset])?;
     }
-    let (content, bytes, mut dice) = (load.content(), load.bytes as u64, SeededDice::new(1));
+    let (content, bytes, mut rng) = (load.content(), load.bytes as u64, SeededRng::new(1));
     let mut run = || {
         let (began, mut writes) = (Instant::now(), 0);
         while writes == 0 || began.elapsed() < load.time {
             writer
-                .write(&content, (0..load.depth).map(|_| dice.below(span_bytes / bytes) * bytes))?;
+                .write(&content, (0..load.depth).map(|_| rng.below(span_bytes / bytes) * bytes))?;
             writes += load.depth;
         }
         anyhow::Ok(writes)
@@ -47,19 +51,19 @@ pub(crate) fn measure(load: Load, folder: &Path, span_bytes: u64) -> anyhow::Res
     Ok([("journal", journal), ("apply", apply)].map(cost).into())
 }
 
-struct Writer {
+struct StoreWriter {
     store: Store,
     events: Receiver<StoreEvent>,
     last: JournalSeq,
 }
 
-impl Writer {
+impl StoreWriter {
     fn open(folder: &Path) -> anyhow::Result<Self> {
         let (sender, events) = channel();
         let sink: Events = Arc::new(move |event| drop(sender.send(event)));
         let (owner, options) =
             (Owner { zone: chunk(0).volume.zone, node: NodeId(1) }, StoreOptions::default());
-        let opened = Store::open_folder(folder, options, owner, &mut SeededDice::new(1), sink)?;
+        let opened = Store::open_folder(folder, options, owner, &mut SeededRng::new(1), sink)?;
         Ok(Self { store: opened.store, events, last: JournalSeq(0) })
     }
 

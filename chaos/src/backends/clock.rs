@@ -15,7 +15,7 @@ use ashlar_env::clock::{Clock as _, DRIFT_VARIABLE, SystemClock};
 use nix::unistd::Pid;
 
 use super::command;
-use crate::faults::Jump;
+use crate::faults::ClockJump;
 
 /// The library for programs with threads, in a folder for libraries.
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
@@ -28,12 +28,12 @@ pub(super) const FILE_VARIABLE: &str = "FAKETIME_TIMESTAMP_FILE";
 
 /// Where a process finds its time.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Clock {
+pub struct ClockControl {
     /// The file with the seconds.
     pub file: PathBuf,
 }
 
-impl Clock {
+impl ClockControl {
     /// What this host lacks for it; `None` if nothing.
     #[must_use]
     pub fn missing() -> Option<&'static str> {
@@ -71,7 +71,7 @@ impl Clock {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn set(&self, jump: Jump) -> anyhow::Result<()> {
+    pub fn set(&self, jump: ClockJump) -> anyhow::Result<()> {
         replace(&self.file, &format!("{:+}\n", jump.seconds()))
     }
 
@@ -81,7 +81,7 @@ impl Clock {
     /// If the file cannot be written.
     pub fn reset(&self) -> anyhow::Result<()> {
         fs::remove_file(self.drift_file()).ok();
-        self.set(Jump::default())
+        self.set(ClockJump::default())
     }
 
     /// While this file exists, the process starts with the drift in it (`docker/entry.sh` too).
@@ -112,7 +112,7 @@ pub(super) fn drifts(process: Pid) -> bool {
 }
 
 /// Whether the clock of a process has jumped: a program that is started with the same one tells.
-pub(super) fn has_jumped(process: Pid, jump: Jump) -> anyhow::Result<bool> {
+pub(super) fn has_jumped(process: Pid, jump: ClockJump) -> anyhow::Result<bool> {
     // A library that does not fit the image of a container is left out without an error.
     let loaded =
         fs::read_to_string(format!("/proc/{process}/maps")).context("read its libraries")?;
@@ -142,14 +142,14 @@ mod tests {
 
     #[test]
     fn a_process_has_the_time_that_its_file_names() {
-        if let Some(missing) = Clock::missing() {
+        if let Some(missing) = ClockControl::missing() {
             assert!(std::env::var_os("ASHLAR_CI").is_none(), "no clocks, where they must be");
             eprintln!("SKIP clocks: {missing}");
             return;
         }
         let folder = tempfile::tempdir().unwrap();
-        let clock = Clock { file: folder.path().join("node-1") };
-        clock.set(Jump::default()).unwrap();
+        let clock = ClockControl { file: folder.path().join("node-1") };
+        clock.set(ClockJump::default()).unwrap();
         let mut cat = Command::new("cat");
         let cat = cat.stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = cat.envs(clock.environment()).spawn().unwrap();
@@ -158,17 +158,17 @@ mod tests {
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
         for text in ["+5y", "-5y"] {
-            let jump = Jump::try_from(text.to_owned()).unwrap();
+            let jump = ClockJump::try_from(text.to_owned()).unwrap();
             assert!(!has_jumped(pid, jump).unwrap());
             clock.set(jump).unwrap();
             assert!(has_jumped(pid, jump).unwrap());
-            clock.set(Jump::default()).unwrap();
+            clock.set(ClockJump::default()).unwrap();
         }
         let left = format!("/dev/shm/faketime_shm_{}", child.id());
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(Path::new(&left).exists());
-        Clock::clean_up_after(child.id());
+        ClockControl::clean_up_after(child.id());
         assert!(!Path::new(&left).exists());
     }
 }

@@ -16,8 +16,11 @@ use serde_json::Value;
 use super::delay::Delays;
 use super::disk::DiskFaults;
 use super::port::Port;
-use super::{Backend, Equipment, Kind, Process, Region, Role, clock, command, limits};
-use crate::faults::{Fault, Injury, Jump, Network, Way};
+use super::{
+    Backend, BackendKind, Capabilities, ProcessRole, RegionProcess, RunningRegion, clock, command,
+    limits,
+};
+use crate::faults::{ClockJump, Direction, Fault, FaultNetwork, ProcessFault};
 
 mod equipment;
 mod inside;
@@ -35,7 +38,7 @@ const TOOLS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 
 /// The containers of a project.
 #[derive(Debug, Default)]
-pub struct Compose {
+pub struct ComposeBackend {
     /// Name of the project, with which the names of its networks begin.
     project: String,
     /// Ids of the containers, by service.
@@ -43,7 +46,7 @@ pub struct Compose {
     /// The program that hurts and heals them, with its first arguments.
     docker: Vec<String>,
     /// Where faults of networks began. A container that starts again has other interfaces, without them.
-    ports: Mutex<Vec<(Injury, Port)>>,
+    ports: Mutex<Vec<(ProcessFault, Port)>>,
     delays: Delays,
     disks: DiskFaults,
 }
@@ -53,7 +56,7 @@ pub struct Compose {
 ///
 /// # Errors
 /// If Docker or Compose is missing, does not answer, or finds no compose file.
-pub fn find(undo: PathBuf) -> anyhow::Result<Option<Region>> {
+pub fn find(undo: PathBuf) -> anyhow::Result<Option<RunningRegion>> {
     let works = |tool: &&&[&str]| command::run(&[**tool, &["version"]].concat(), "").is_ok();
     let tool = TOOLS.iter().find(works);
     let tool = tool.context("neither `docker compose` nor `docker-compose` can be run")?;
@@ -67,8 +70,9 @@ pub fn find(undo: PathBuf) -> anyhow::Result<Option<Region>> {
 }
 
 /// The region in the output of `docker inspect`; `None` if no container is a part of one.
-fn region_of(containers: &Value, undo: PathBuf) -> anyhow::Result<Option<Region>> {
-    let mut compose = Compose { docker: vec!["docker".to_owned()], ..Compose::default() };
+fn region_of(containers: &Value, undo: PathBuf) -> anyhow::Result<Option<RunningRegion>> {
+    let mut compose =
+        ComposeBackend { docker: vec!["docker".to_owned()], ..ComposeBackend::default() };
     let mut processes = Vec::new();
     for container in containers.as_array().context("`docker inspect` gives no list")? {
         let label = |name: &str| {
@@ -85,34 +89,39 @@ fn region_of(containers: &Value, undo: PathBuf) -> anyhow::Result<Option<Region>
     if processes.is_empty() {
         return Ok(None);
     }
-    processes.sort_by(|a: &Process, b| a.name.cmp(&b.name));
-    Ok(Some(Region { kind: Kind::Compose, processes, backend: Arc::new(compose), undo }))
+    processes.sort_by(|a: &RegionProcess, b| a.name.cmp(&b.name));
+    Ok(Some(RunningRegion {
+        kind: BackendKind::Compose,
+        processes,
+        backend: Arc::new(compose),
+        undo,
+    }))
 }
 
 /// A node or member, from the name of its service, such as `a-node-1`; `None` for a client.
-fn process_of(container: &Value, service: &str, project: &str) -> Option<Process> {
+fn process_of(container: &Value, service: &str, project: &str) -> Option<RegionProcess> {
     let (zone, rest) = service.split_once('-')?;
     let (noun, number) = rest.split_once('-')?;
-    let address = |network: Network| {
+    let address = |network: FaultNetwork| {
         let networks = container.pointer("/NetworkSettings/Networks")?;
         address_in(networks, &network_name(project, network))
     };
     let role = match noun {
-        "node" => Role::Node(number.parse().ok()?),
+        "node" => ProcessRole::Node(number.parse().ok()?),
         "member" => {
             // One that is away has no address now. It is not asked then.
-            let endpoint = address(Network::Primary)
+            let endpoint = address(FaultNetwork::Primary)
                 .map_or_else(String::new, |address| format!("http://{address}:{MEMBER_PORT}"));
-            Role::Member { id: number.parse().ok()?, endpoint }
+            ProcessRole::Member { id: number.parse().ok()?, endpoint }
         }
         _ => return None,
     };
-    let networks = [Network::Primary, Network::Replication].into_iter();
+    let networks = [FaultNetwork::Primary, FaultNetwork::Replication].into_iter();
     let links = networks.filter_map(|network| Some((network, address(network)?))).collect();
-    Some(Process { name: service.to_owned(), zone: zone.to_owned(), role, links })
+    Some(RegionProcess { name: service.to_owned(), zone: zone.to_owned(), role, links })
 }
 
-fn network_name(project: &str, network: Network) -> String {
+fn network_name(project: &str, network: FaultNetwork) -> String {
     format!("{project}_{}", network.name())
 }
 
@@ -124,7 +133,7 @@ fn address_in(networks: &Value, name: &str) -> Option<IpAddr> {
     texts.filter_map(|text| text.parse().ok()).next()
 }
 
-impl Compose {
+impl ComposeBackend {
     fn id(&self, process: &str) -> anyhow::Result<&str> {
         let id = self.containers.get(process);
         id.map(String::as_str).with_context(|| format!("there is no container for {process}"))
@@ -161,7 +170,7 @@ impl Compose {
         all.pop().context("`docker inspect` shows nothing")
     }
 
-    fn is_on(&self, process: &str, network: Network) -> anyhow::Result<bool> {
+    fn is_on(&self, process: &str, network: FaultNetwork) -> anyhow::Result<bool> {
         let shown = self.look(process)?;
         let networks = shown.pointer("/NetworkSettings/Networks");
         let network = network_name(&self.project, network);
@@ -173,25 +182,25 @@ fn has(container: &Value, state: &str) -> bool {
     container.pointer("/State").and_then(|all| all.get(state)?.as_bool()).unwrap_or(false)
 }
 
-impl Backend for Compose {
+impl Backend for ComposeBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
         let shown = self.look(process)?;
         Ok(has(&shown, "Running") && !has(&shown, "Paused") && !has(&shown, "Restarting"))
     }
 
-    fn complete(&self, injury: Injury) -> anyhow::Result<Injury> {
+    fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
         let before = limits::soft(self.pid(&injury.process)?, resource)?;
-        Ok(Injury { fault: Fault::Limit { resource, before }, ..injury })
+        Ok(ProcessFault { fault: Fault::Limit { resource, before }, ..injury })
     }
 
-    fn inject(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         let id = self.id(&injury.process)?;
         match injury.fault {
             Fault::Kill => self.docker(&["kill", id]),
             Fault::Stop => self.docker(&["stop", id]),
             Fault::Pause => self.docker(&["pause", id]),
-            Fault::Cut { network, way: Way::Both, .. } => {
+            Fault::Cut { network, way: Direction::Both, .. } => {
                 self.docker(&["network", "disconnect", &network_name(&self.project, network), id])
             }
             Fault::Cut { network, .. }
@@ -208,11 +217,11 @@ impl Backend for Compose {
         }
     }
 
-    fn has_struck(&self, injury: &Injury) -> anyhow::Result<bool> {
+    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(!has(&self.look(&injury.process)?, "Running")),
             Fault::Pause => Ok(has(&self.look(&injury.process)?, "Paused")),
-            Fault::Cut { network, way: Way::Both, .. } => {
+            Fault::Cut { network, way: Direction::Both, .. } => {
                 self.is_on(&injury.process, network).map(|on| !on)
             }
             Fault::Cut { network, .. }
@@ -233,14 +242,14 @@ impl Backend for Compose {
         }
     }
 
-    fn heal(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         let id = self.id(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => self.start_ended(&injury.process),
             Fault::Pause if has(&self.look(&injury.process)?, "Paused") => {
                 self.docker(&["unpause", id])
             }
-            Fault::Cut { network, address, way: Way::Both }
+            Fault::Cut { network, address, way: Direction::Both }
                 if !self.is_on(&injury.process, network)? =>
             {
                 let (network, address) =
@@ -249,12 +258,12 @@ impl Backend for Compose {
                 let what = ["network", "connect", "--ip", &address, "--alias", alias];
                 self.docker(&[&what[..], &[network.as_str(), id]].concat())
             }
-            Fault::Pause | Fault::Cut { way: Way::Both, .. } => Ok(()),
+            Fault::Pause | Fault::Cut { way: Direction::Both, .. } => Ok(()),
             Fault::Disk(fault) => self.heal_disk(&injury.process, fault),
             // It may have been created anew, without a clock.
             Fault::Clock(_) => {
                 let clock = self.find_clock(&injury.process)?;
-                clock.map_or(Ok(()), |clock| clock.set(Jump::default()))
+                clock.map_or(Ok(()), |clock| clock.set(ClockJump::default()))
             }
             Fault::Drift(_) | Fault::OtherRelease => {
                 // It may have been created anew, without the equipment.
@@ -272,12 +281,12 @@ impl Backend for Compose {
         }
     }
 
-    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
+    fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()> {
         match equipment {
-            Equipment::Access => {}
-            Equipment::Disks => self.check_disk(process)?,
-            Equipment::Clocks => drop(self.clock(process)?),
-            Equipment::Releases => drop(self.release(process)?),
+            Capabilities::Access => {}
+            Capabilities::Disks => self.check_disk(process)?,
+            Capabilities::Clocks => drop(self.clock(process)?),
+            Capabilities::Releases => drop(self.release(process)?),
         }
         self.check_access(process)
     }
@@ -315,9 +324,9 @@ mod tests {
         let names: Vec<&str> = region.processes.iter().map(|p| p.name.as_str()).collect();
         assert_eq!(names, ["a-member-2", "b-node-3"]);
         assert_eq!(region.endpoints("a"), ["http://10.71.1.102:7100"]);
-        assert_eq!(region.processes[1].role, Role::Node(3));
+        assert_eq!(region.processes[1].role, ProcessRole::Node(3));
         let links = ["10.71.2.3", "10.72.2.3"].map(|text| text.parse::<IpAddr>().unwrap());
-        let wanted = [(Network::Primary, links[0]), (Network::Replication, links[1])];
+        let wanted = [(FaultNetwork::Primary, links[0]), (FaultNetwork::Replication, links[1])];
         assert_eq!(region.processes[1].links, wanted);
     }
 
@@ -325,13 +334,13 @@ mod tests {
     fn a_container_that_is_being_stopped_is_started_after_its_end() {
         let folder = tempfile::tempdir().unwrap();
         let [program, calls] = ["docker.sh", "calls"].map(|name| folder.path().join(name));
-        let compose = Compose {
+        let compose = ComposeBackend {
             project: "mine".to_owned(),
             containers: BTreeMap::from([("a-node-1".to_owned(), "id".to_owned())]),
             docker: vec!["sh".to_owned(), program.display().to_string()],
-            ..Compose::default()
+            ..ComposeBackend::default()
         };
-        let stop = Injury { process: "a-node-1".to_owned(), fault: Fault::Stop };
+        let stop = ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Stop };
         // The second one goes on: the time for its end is over.
         for (waited, wanted) in [(0, "wait start "), (124, "wait inspect ")] {
             // Stands in for Docker.

@@ -15,15 +15,15 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::spawn_thread;
 
 use super::{Interface, namespace};
-use crate::faults::Network;
+use crate::faults::FaultNetwork;
 
 mod queue;
 
-use queue::Queue;
+use queue::NetfilterQueue;
 
 /// Queues have numbers from here on, which nobody else on a test network is likely to use.
 const QUEUE_FIRST: u16 = 50_500;
@@ -42,7 +42,7 @@ pub(super) struct Delay {
 
 /// Packets that a process receives.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Arrivals {
+pub(super) struct InboundPackets {
     /// The namespace of the process.
     namespace: String,
     /// Its interface.
@@ -51,12 +51,12 @@ pub(super) struct Arrivals {
     queue: u16,
 }
 
-impl Arrivals {
+impl InboundPackets {
     /// The packets that a process receives on a network.
-    pub(super) fn new(at: &Interface, network: Network) -> Self {
+    pub(super) fn new(at: &Interface, network: FaultNetwork) -> Self {
         let queue = match network {
-            Network::Primary => QUEUE_FIRST,
-            Network::Replication => QUEUE_FIRST + 1,
+            FaultNetwork::Primary => QUEUE_FIRST,
+            FaultNetwork::Replication => QUEUE_FIRST + 1,
         };
         Self { namespace: at.namespace.clone(), interface: at.name.clone(), queue }
     }
@@ -100,29 +100,29 @@ fn rules_for(queue: u16, shown: &str) -> impl Iterator<Item = &str> {
 /// Injects delays, and ends them when it is dropped.
 #[derive(Debug, Default)]
 pub(super) struct Delays {
-    running: Mutex<BTreeMap<Arrivals, Holder>>,
+    running: Mutex<BTreeMap<InboundPackets, DelayThread>>,
 }
 
 impl Delays {
-    fn running(&self) -> MutexGuard<'_, BTreeMap<Arrivals, Holder>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<InboundPackets, DelayThread>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Delays packets from now on.
-    pub(super) fn begin(&self, arrivals: &Arrivals, delay: Delay) -> anyhow::Result<()> {
-        let queue = namespace::enter(&arrivals.namespace, || Queue::bind(arrivals.queue))?;
-        self.running().insert(arrivals.clone(), Holder::start(queue, delay)?);
+    pub(super) fn begin(&self, arrivals: &InboundPackets, delay: Delay) -> anyhow::Result<()> {
+        let queue = namespace::enter(&arrivals.namespace, || NetfilterQueue::bind(arrivals.queue))?;
+        self.running().insert(arrivals.clone(), DelayThread::start(queue, delay)?);
         arrivals.redirect()
     }
 
     /// Whether a packet was late; if only some are, whether another one has overtaken it.
-    pub(super) fn has_struck(&self, arrivals: &Arrivals) -> bool {
+    pub(super) fn has_struck(&self, arrivals: &InboundPackets) -> bool {
         let running = self.running();
         running.get(arrivals).is_some_and(|holder| holder.has_struck.load(Ordering::Relaxed))
     }
 
     /// Lets all packets pass at once.
-    pub(super) fn end(&self, arrivals: &Arrivals) -> anyhow::Result<()> {
+    pub(super) fn end(&self, arrivals: &InboundPackets) -> anyhow::Result<()> {
         // First, so that no packet comes for which the thread is gone.
         let restored = arrivals.restore();
         drop(self.running().remove(arrivals));
@@ -132,19 +132,19 @@ impl Delays {
 
 /// A thread that holds packets back until this value is dropped.
 #[derive(Debug)]
-struct Holder {
+struct DelayThread {
     is_over: Arc<AtomicBool>,
     has_struck: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Holder {
-    fn start(queue: Queue, delay: Delay) -> anyhow::Result<Self> {
+impl DelayThread {
+    fn start(queue: NetfilterQueue, delay: Delay) -> anyhow::Result<Self> {
         let [is_over, has_struck]: [Arc<AtomicBool>; 2] = Default::default();
-        let held = Held {
+        let held = HeldPackets {
             queue,
             delay,
-            dice: SeededDice::system(),
+            rng: SeededRng::system(),
             waiting: VecDeque::new(),
             has_struck: has_struck.clone(),
         };
@@ -159,7 +159,7 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for DelayThread {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
@@ -170,16 +170,16 @@ impl Drop for Holder {
 }
 
 /// Packets that are held back.
-struct Held {
-    queue: Queue,
+struct HeldPackets {
+    queue: NetfilterQueue,
     delay: Delay,
-    dice: SeededDice,
+    rng: SeededRng,
     /// When each is to pass, and its id; in this order, as all wait equally long.
     waiting: VecDeque<(Instant, u32)>,
     has_struck: Arc<AtomicBool>,
 }
 
-impl Held {
+impl HeldPackets {
     fn answer_until(mut self, is_over: &AtomicBool) -> io::Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             let now = Instant::now();
@@ -201,7 +201,7 @@ impl Held {
 
     /// Holds a packet back that has come, or lets it overtake others.
     fn judge(&mut self, id: u32, now: Instant) -> io::Result<()> {
-        if self.dice.chance(self.delay.percent.into(), 100) {
+        if self.rng.chance(self.delay.percent.into(), 100) {
             let due = now + Duration::from_millis(self.delay.millis.into());
             self.waiting.push_back((due, id));
             return Ok(());
@@ -262,9 +262,9 @@ mod tests {
             Some(Self { name, socket: socket.unwrap() })
         }
 
-        fn arrivals(&self) -> Arrivals {
+        fn arrivals(&self) -> InboundPackets {
             let at = Interface { namespace: self.name.clone(), name: "lo".to_owned() };
-            Arrivals::new(&at, Network::Primary)
+            InboundPackets::new(&at, FaultNetwork::Primary)
         }
 
         /// The next packet, if it comes within this time.

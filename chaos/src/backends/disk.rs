@@ -37,7 +37,7 @@ const STORE: &str = "store";
 
 /// A file system in a file, with the folder where it is mounted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Disk {
+pub struct FaultyDisk {
     /// The sparse file.
     pub image: PathBuf,
     /// The folder.
@@ -46,7 +46,7 @@ pub struct Disk {
     pub server: Vec<String>,
 }
 
-impl Disk {
+impl FaultyDisk {
     /// The disk that is mounted at this folder, and served by this program. Its image is beside the folder.
     #[must_use]
     pub fn at(folder: PathBuf) -> Self {
@@ -199,15 +199,15 @@ mod tests {
         assert!(!mounted.disk.has_power());
     }
 
-    fn disk_in(folder: &Path) -> Disk {
+    fn disk_in(folder: &Path) -> FaultyDisk {
         let program = std::env::current_exe().unwrap().display().to_string();
         let server = [&program, "--exact", SERVER].map(str::to_owned).to_vec();
-        Disk { image: folder.join("disk.img"), folder: folder.join("disk"), server }
+        FaultyDisk { image: folder.join("disk.img"), folder: folder.join("disk"), server }
     }
 
     /// A mounted disk; unmounted when it is dropped.
     pub(super) struct Mounted {
-        pub(super) disk: Disk,
+        pub(super) disk: FaultyDisk,
         _folder: tempfile::TempDir,
     }
 
@@ -264,7 +264,7 @@ mod tests {
         assert!(disk.open().unwrap_err().to_string().starts_with("no disk is mounted at"));
         let Some(mounted) = Mounted::new() else { return };
         mounted.disk.open().unwrap();
-        let other = Disk { folder: mounted.disk.folder.clone(), ..disk };
+        let other = FaultyDisk { folder: mounted.disk.folder.clone(), ..disk };
         assert!(other.open().is_err(), "another disk is mounted there");
     }
 }

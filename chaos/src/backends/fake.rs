@@ -6,25 +6,30 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::{Backend, Equipment};
-use crate::faults::Injury;
-use crate::record::Shared;
+use super::{Backend, Capabilities};
+use crate::faults::ProcessFault;
+use crate::record::SharedRecord;
 
 /// Processes of any name, which run unless they are hurt.
 #[derive(Debug)]
-pub(crate) struct Fake {
+pub(crate) struct FakeBackend {
     refuses: bool,
     /// How long each fault takes to begin.
     pause: Duration,
     /// A load that has paused, and goes on while a fault strikes.
-    pub(crate) load: Shared,
+    pub(crate) load: SharedRecord,
     hurt: Mutex<BTreeSet<String>>,
 }
 
-impl Fake {
+impl FakeBackend {
     /// With `refuses`, every fault fails when it is half done.
     pub(crate) fn new(refuses: bool) -> Self {
-        Self { refuses, pause: Duration::ZERO, load: Shared::default(), hurt: Mutex::default() }
+        Self {
+            refuses,
+            pause: Duration::ZERO,
+            load: SharedRecord::default(),
+            hurt: Mutex::default(),
+        }
     }
 
     /// With faults that take this long to begin.
@@ -42,28 +47,28 @@ impl Fake {
     }
 }
 
-impl Backend for Fake {
+impl Backend for FakeBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
         Ok(!self.hurt().contains(process))
     }
 
-    fn inject(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         std::thread::sleep(self.pause);
         self.load.begin(0, 0, 1, true);
         self.hurt().insert(injury.process.clone());
         if self.refuses { bail!("half done") } else { Ok(()) }
     }
 
-    fn has_struck(&self, injury: &Injury) -> anyhow::Result<bool> {
+    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         self.runs(&injury.process).map(|runs| !runs)
     }
 
-    fn heal(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         self.hurt().remove(&injury.process);
         Ok(())
     }
 
-    fn check(&self, _process: &str, _equipment: Equipment) -> anyhow::Result<()> {
+    fn check(&self, _process: &str, _equipment: Capabilities) -> anyhow::Result<()> {
         Ok(())
     }
 }

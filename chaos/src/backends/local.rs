@@ -15,13 +15,13 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 
-use super::cable::{Cable, Interface};
 use super::delay::Delays;
-use super::disk::{Disk, DiskFaults};
+use super::disk::{DiskFaults, FaultyDisk};
 use super::port::Port;
-use super::start::Start;
-use super::{Backend, Clock, Equipment, Release, clock, limits};
-use crate::faults::{DiskFault, Fault, Injury, Jump, Network};
+use super::start::StartOptions;
+use super::veth::{Interface, VethPair};
+use super::{Backend, Capabilities, ClockControl, Release, clock, limits};
+use crate::faults::{ClockJump, DiskFault, Fault, FaultNetwork, ProcessFault};
 
 /// Content of the hold files of faults. Those of `ashlar dev kill` are empty, and stay.
 const HELD_BY_FAULT: &str = "ashlar chaos\n";
@@ -31,7 +31,7 @@ const SUSPENDED: char = 'T';
 
 /// Files of a supervised process.
 #[derive(Clone, Debug)]
-pub struct Supervised {
+pub struct ProcessFiles {
     /// Locked by `ashlar dev` while that runs. Its processes end with it.
     pub lock: PathBuf,
     /// Holds its process id while it runs.
@@ -43,47 +43,47 @@ pub struct Supervised {
     /// Name of its network namespace, if it has one.
     pub namespace: Option<String>,
     /// Where the cables from there end in the switch, by network.
-    pub plugs: Vec<(Network, Interface)>,
+    pub plugs: Vec<(FaultNetwork, Interface)>,
     /// Its disk, if it has one of its own.
-    pub disk: Option<Disk>,
+    pub disk: Option<FaultyDisk>,
     /// Its clock, if it has one of its own.
-    pub clock: Option<Clock>,
+    pub clock: Option<ClockControl>,
     /// Another release that it can run, if there is one.
     pub release: Option<Release>,
 }
 
 /// The supervised processes of a region, by name.
 #[derive(Debug)]
-pub struct Local {
-    processes: BTreeMap<String, Supervised>,
+pub struct LocalBackend {
+    processes: BTreeMap<String, ProcessFiles>,
     delays: Delays,
     disks: DiskFaults,
 }
 
-impl Local {
+impl LocalBackend {
     /// The region with these processes.
     #[must_use]
-    pub fn new(processes: BTreeMap<String, Supervised>) -> Self {
+    pub fn new(processes: BTreeMap<String, ProcessFiles>) -> Self {
         Self { processes, delays: Delays::default(), disks: DiskFaults::default() }
     }
 
-    fn find(&self, name: &str) -> anyhow::Result<&Supervised> {
+    fn find(&self, name: &str) -> anyhow::Result<&ProcessFiles> {
         self.processes.get(name).with_context(|| format!("there is no process {name}"))
     }
 }
 
-impl Backend for Local {
+impl Backend for LocalBackend {
     fn runs(&self, process: &str) -> anyhow::Result<bool> {
         Ok(matches!(self.find(process)?.state(), Some((_, state)) if state != SUSPENDED))
     }
 
-    fn complete(&self, injury: Injury) -> anyhow::Result<Injury> {
+    fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         let Fault::Limit { resource, .. } = injury.fault else { return Ok(injury) };
         let before = limits::soft(self.find(&injury.process)?.pid()?, resource)?;
-        Ok(Injury { fault: Fault::Limit { resource, before }, ..injury })
+        Ok(ProcessFault { fault: Fault::Limit { resource, before }, ..injury })
     }
 
-    fn inject(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         let process = self.find(&injury.process)?;
         match injury.fault {
             Fault::Kill => process.end(Signal::SIGKILL),
@@ -111,7 +111,7 @@ impl Backend for Local {
         }
     }
 
-    fn has_struck(&self, injury: &Injury) -> anyhow::Result<bool> {
+    fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool> {
         let process = self.find(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => Ok(process.state().is_none()),
@@ -135,7 +135,7 @@ impl Backend for Local {
         }
     }
 
-    fn heal(&self, injury: &Injury) -> anyhow::Result<()> {
+    fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()> {
         let process = self.find(&injury.process)?;
         match injury.fault {
             Fault::Kill | Fault::Stop => process.release(),
@@ -166,7 +166,9 @@ impl Backend for Local {
                 limits::give_back(|| Ok(process.pid().ok()), resource, before)
             }
             // A later `dev` may have begun without clocks.
-            Fault::Clock(_) => process.clock().map_or(Ok(()), |clock| clock.set(Jump::default())),
+            Fault::Clock(_) => {
+                process.clock().map_or(Ok(()), |clock| clock.set(ClockJump::default()))
+            }
             Fault::Drift(_) | Fault::OtherRelease => {
                 let Ok(start) = process.start(injury.fault) else { return Ok(()) };
                 if start.end(|| Ok(process.pid().ok()))? {
@@ -178,26 +180,26 @@ impl Backend for Local {
         }
     }
 
-    fn check(&self, process: &str, equipment: Equipment) -> anyhow::Result<()> {
+    fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()> {
         let found = self.find(process)?;
         match equipment {
-            Equipment::Disks => {
+            Capabilities::Disks => {
                 found.disk().with_context(|| process.to_owned())?;
                 ensure!(geteuid().is_root(), "only root can hurt disks");
             }
-            Equipment::Clocks => {
+            Capabilities::Clocks => {
                 found.clock().with_context(|| process.to_owned())?;
             }
-            Equipment::Releases => {
+            Capabilities::Releases => {
                 found.start(Fault::OtherRelease).with_context(|| process.to_owned())?;
             }
-            Equipment::Access => {}
+            Capabilities::Access => {}
         }
         Ok(())
     }
 }
 
-impl Supervised {
+impl ProcessFiles {
     /// Whether its `dev` runs.
     fn is_supervised(&self) -> bool {
         // Shared, so that two who look do not take each other for `dev`.
@@ -273,25 +275,25 @@ impl Supervised {
         }
     }
 
-    fn disk(&self) -> anyhow::Result<&Disk> {
+    fn disk(&self) -> anyhow::Result<&FaultyDisk> {
         self.disk.as_ref().context("it has no disk of its own: use `ashlar dev --disks`")
     }
 
-    fn clock(&self) -> anyhow::Result<&Clock> {
+    fn clock(&self) -> anyhow::Result<&ClockControl> {
         self.clock.as_ref().context("it has no clock of its own: use `ashlar dev --clocks`")
     }
 
     /// How it starts with a drift, or else as the other release.
-    fn start(&self, fault: Fault) -> anyhow::Result<Start> {
+    fn start(&self, fault: Fault) -> anyhow::Result<StartOptions> {
         if let Fault::Drift(percent) = fault {
-            return Ok(Start::Drift(self.clock()?.clone(), percent));
+            return Ok(StartOptions::Drift(self.clock()?.clone(), percent));
         }
-        let release = self.release.clone().map(Start::Release);
+        let release = self.release.clone().map(StartOptions::Release);
         release.context("it has no other release: use `ashlar dev --other-release`")
     }
 
     /// Where it meets a network.
-    fn port(&self, network: Network) -> anyhow::Result<Port> {
+    fn port(&self, network: FaultNetwork) -> anyhow::Result<Port> {
         let namespace = self.namespace.clone();
         let namespace =
             namespace.context("it has no network of its own: use `ashlar dev --netns`")?;
@@ -299,7 +301,7 @@ impl Supervised {
         let plug = self.plugs.iter().find(|(of, _)| *of == network);
         let (_, far) = plug.with_context(|| format!("it has no {name} network"))?;
         let own = Interface { namespace, name };
-        Ok(Port { network, cable: Cable { own, far: far.clone(), name: far.name.clone() } })
+        Ok(Port { network, cable: VethPair { own, far: far.clone(), name: far.name.clone() } })
     }
 }
 
@@ -325,23 +327,23 @@ mod tests {
     }
 
     /// A process with nothing of its own.
-    fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> Supervised {
+    fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> ProcessFiles {
         let (namespace, plugs, disk, clock) = (None, Vec::new(), None, None);
         let signalled = hold.with_extension("signalled");
-        Supervised { lock, pid, hold, signalled, namespace, plugs, disk, clock, release: None }
+        ProcessFiles { lock, pid, hold, signalled, namespace, plugs, disk, clock, release: None }
     }
 
     /// A region whose node 1 has the id of `child`.
-    fn local(folder: &Path, child: &Child) -> Local {
+    fn local(folder: &Path, child: &Child) -> LocalBackend {
         let [lock, pid, hold] = ["lock", "pid", "hold"].map(|name| folder.join(name));
         fs::write(&lock, "").unwrap();
         fs::write(&pid, child.id().to_string()).unwrap();
         let files = supervised(lock, pid, hold);
-        Local::new(BTreeMap::from([("node-1".to_owned(), files)]))
+        LocalBackend::new(BTreeMap::from([("node-1".to_owned(), files)]))
     }
 
-    fn injury(fault: Fault) -> Injury {
-        Injury { process: "node-1".to_owned(), fault }
+    fn injury(fault: Fault) -> ProcessFault {
+        ProcessFault { process: "node-1".to_owned(), fault }
     }
 
     /// Waits until the kernel reports this change of a child, whose state stays as it is.

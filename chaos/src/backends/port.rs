@@ -1,26 +1,26 @@
 //! Where a process with a network namespace of its own meets one network, and the faults there.
 //!
-//! A cut switches its interface off, or filters one direction. `cable.rs` makes the way lossy and slow, and `delay.rs`
+//! A cut switches its interface off, or filters one direction. `veth.rs` makes the way lossy and slow, and `delay.rs`
 //! makes packets late.
 
 use anyhow::bail;
 
-use super::cable::Cable;
-use super::delay::{Arrivals, Delay, Delays};
+use super::delay::{Delay, Delays, InboundPackets};
 use super::namespace;
-use crate::faults::{Fault, Network, Way};
+use super::veth::VethPair;
+use crate::faults::{Direction, Fault, FaultNetwork};
 
 /// See the module.
 #[derive(Clone, Debug)]
 pub(super) struct Port {
-    pub(super) network: Network,
-    pub(super) cable: Cable,
+    pub(super) network: FaultNetwork,
+    pub(super) cable: VethPair,
 }
 
 impl Port {
     pub(super) fn inject(&self, fault: Fault, delays: &Delays) -> anyhow::Result<()> {
         match fault {
-            Fault::Cut { way: Way::Both, .. } => self.link(&["set", "down"]).map(drop),
+            Fault::Cut { way: Direction::Both, .. } => self.link(&["set", "down"]).map(drop),
             Fault::Cut { way, .. } => self.filter(way),
             Fault::Loss { way, percent, only, .. } => self.cable.lose(way, percent, only),
             Fault::Rate { way, mbit, .. } => self.cable.slow_down(way, mbit),
@@ -33,7 +33,7 @@ impl Port {
 
     pub(super) fn has_struck(&self, fault: Fault, delays: &Delays) -> anyhow::Result<bool> {
         match fault {
-            Fault::Cut { way: Way::Both, .. } => Ok(!is_up(&self.link(&["show"])?)),
+            Fault::Cut { way: Direction::Both, .. } => Ok(!is_up(&self.link(&["show"])?)),
             Fault::Cut { way, .. } => {
                 let tables = self.cable.own.filter(&["list", "tables"], "")?;
                 Ok(tables.split_whitespace().any(|word| word == self.table(way)))
@@ -48,7 +48,7 @@ impl Port {
     pub(super) fn heal(&self, fault: Fault, delays: &Delays) -> anyhow::Result<()> {
         match fault {
             Fault::Cut { .. } if self.cable.own.is_gone() => Ok(()),
-            Fault::Cut { way: Way::Both, .. } => self.link(&["set", "up"]).map(drop),
+            Fault::Cut { way: Direction::Both, .. } => self.link(&["set", "up"]).map(drop),
             Fault::Cut { way, .. } => self.cable.own.delete_table("inet", &self.table(way)),
             Fault::Loss { way, .. } => self.cable.lose_nothing(way),
             Fault::Rate { way, .. } => self.cable.speed_up(way),
@@ -57,8 +57,8 @@ impl Port {
         }
     }
 
-    fn arrivals(&self) -> Arrivals {
-        Arrivals::new(&self.cable.own, self.network)
+    fn arrivals(&self) -> InboundPackets {
+        InboundPackets::new(&self.cable.own, self.network)
     }
 
     /// Shows or changes the interface of the process.
@@ -72,16 +72,16 @@ impl Port {
     }
 
     /// Table of the rule that cuts one direction.
-    fn table(&self, way: Way) -> String {
-        let way = if way == Way::In { "in" } else { "out" };
+    fn table(&self, way: Direction) -> String {
+        let way = if way == Direction::In { "in" } else { "out" };
         format!("ashlar_chaos_{}_{way}", self.network.name())
     }
 
     /// Cuts one direction.
-    fn filter(&self, way: Way) -> anyhow::Result<()> {
+    fn filter(&self, way: Direction) -> anyhow::Result<()> {
         let (table, name) = (self.table(way), &self.cable.own.name);
         let (hook, interface) =
-            if way == Way::In { ("input", "iifname") } else { ("output", "oifname") };
+            if way == Direction::In { ("input", "iifname") } else { ("output", "oifname") };
         let rules = format!(
             "table inet {table} {{ chain cut {{ type filter hook {hook} priority 0; {interface} \
              \"{name}\" drop; }}; }}"

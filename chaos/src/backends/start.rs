@@ -9,18 +9,18 @@ use std::path::PathBuf;
 use anyhow::Context;
 use nix::unistd::Pid;
 
-use super::{Clock, Release, clock};
+use super::{ClockControl, Release, clock};
 
 /// How a process is to start.
 #[derive(Debug)]
-pub(super) enum Start {
+pub(super) enum StartOptions {
     /// As another release.
     Release(Release),
     /// With a clock that is so many percent fast; slow, if that is below 0.
-    Drift(Clock, i8),
+    Drift(ClockControl, i8),
 }
 
-impl Start {
+impl StartOptions {
     fn file(&self) -> PathBuf {
         match self {
             Self::Release(release) => release.mark.clone(),
@@ -71,7 +71,7 @@ mod tests {
     fn a_process_that_still_runs_the_other_release_starts_again_also_if_the_mark_is_gone() {
         let folder = tempfile::tempdir().unwrap();
         let release = Release { mark: folder.path().join("node-1") };
-        let (start, this) = (Start::Release(release.clone()), || Ok(Some(Pid::this())));
+        let (start, this) = (StartOptions::Release(release.clone()), || Ok(Some(Pid::this())));
         assert!(!start.end(this).unwrap(), "there is no fault");
         start.begin().unwrap();
         assert!(release.mark.exists() && !start.is_that_of(Pid::this()));

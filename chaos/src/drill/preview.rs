@@ -6,13 +6,13 @@ use std::time::Duration;
 use ashlar_proto::v1;
 use serde::Serialize;
 
+use super::inventory::{ReadOffsets, VolumeInventory, WatchedVolume, to_look_at};
 use super::rules::Rules;
 use super::scope::{Scope, is_member, is_node};
-use super::survey::{Places, Survey, WatchedVolume, to_look_at};
 use super::{DrillError, DrillOptions};
-use crate::backends::{Kind, Region};
+use crate::backends::{BackendKind, RunningRegion};
 use crate::faults::blocking;
-use crate::run::{Options, RunError, reach, volume_name, zone_of};
+use crate::run::{ChaosError, RunOptions, reach, volume_name, zone_of};
 use crate::scenario::Scenario;
 use crate::verdict::seconds;
 
@@ -24,7 +24,7 @@ pub struct Preview {
     /// What it does.
     pub about: String,
     /// Kind of the region.
-    pub backend: Kind,
+    pub backend: BackendKind,
     /// The zone that is hit.
     pub zone: String,
     /// Names of the processes that may be struck.
@@ -46,7 +46,7 @@ pub struct Preview {
     #[serde(skip)]
     pub(super) rules: Rules,
     #[serde(skip)]
-    pub(super) places: Vec<Places>,
+    pub(super) places: Vec<ReadOffsets>,
 }
 
 /// A fault that a drill will inject.
@@ -69,11 +69,11 @@ pub struct PlannedFault {
 /// # Errors
 /// Why it may not begin.
 pub async fn preview(
-    region: &Region,
+    region: &RunningRegion,
     scenario: &Scenario,
     options: &DrillOptions,
 ) -> Result<Preview, DrillError> {
-    let run = Options { zone: options.zone.clone(), ..Options::default() };
+    let run = RunOptions { zone: options.zone.clone(), ..RunOptions::default() };
     let zone = zone_of(region, scenario, &run)?;
     let scope = Scope::new(region, &zone, options)?;
     let too_much = |why| DrillError::TooMuch { scenario: scenario.name.clone(), why };
@@ -87,7 +87,7 @@ pub async fn preview(
     check_time(scenario, options.lasts_max).map_err(too_much)?;
     let up = region.clone();
     if !blocking(move || up.is_up()).await? {
-        return Err(RunError::NotUp.into());
+        return Err(ChaosError::NotUp.into());
     }
     // One that is silent before would end the drill at once.
     for other in region.zones().iter().filter(|other| **other != zone) {
@@ -108,7 +108,7 @@ pub async fn preview(
     };
     let known = api.holders_of_each(to_look_at(&status, &rules)).await?;
     let away = scope.away_at_once(scenario, is_node);
-    let survey = Survey::new(&status, &known, &rules, away).map_err(too_much)?;
+    let survey = VolumeInventory::new(&status, &known, &rules, away).map_err(too_much)?;
     Ok(Preview {
         scenario: scenario.name.clone(),
         about: scenario.about.clone(),

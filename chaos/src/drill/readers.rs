@@ -10,8 +10,8 @@ use ashlar_env::task::{Task, spawn_named};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::rules::{Limit, PassedLimit};
-use super::survey::Places;
+use super::inventory::ReadOffsets;
+use super::rules::{AbortLimit, PassedLimit};
 use crate::verdict::seconds;
 
 /// Pause between two reads of the same place.
@@ -38,12 +38,12 @@ impl Readers {
     /// If a volume cannot be read.
     pub(crate) async fn start(
         endpoints: &[String],
-        volumes: &[Places],
+        volumes: &[ReadOffsets],
         stall_max: Duration,
         alarms: &mpsc::Sender<PassedLimit>,
     ) -> anyhow::Result<Self> {
         let (longest, mut tasks) = (Longest::default(), Vec::new());
-        for Places { id, name, offsets } in volumes {
+        for ReadOffsets { id, name, offsets } in volumes {
             let options = VolumeOptions {
                 client_name: "ashlar chaos drill".to_owned(),
                 reader: true,
@@ -100,7 +100,7 @@ where
             Ok(Err(error)) => format!("a read of volume {name} failed: {error}"),
             Err(_) => format!("a read of volume {name} waits for {}", seconds(stall_max)),
         };
-        return PassedLimit::new(Limit::Stall, found);
+        return PassedLimit::new(AbortLimit::Stall, found);
     }
 }
 
@@ -118,7 +118,10 @@ mod tests {
             Ok::<(), String>(())
         };
         let passed = read_on("demo", Duration::from_secs(5), &longest, read).await;
-        assert_eq!(passed, PassedLimit::new(Limit::Stall, "a read of volume demo waits for 5.0 s"));
+        assert_eq!(
+            passed,
+            PassedLimit::new(AbortLimit::Stall, "a read of volume demo waits for 5.0 s")
+        );
         assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
         let longest = longest.lock().unwrap().clone();
         assert!(longest["demo"] >= Duration::from_secs(5), "{longest:?}");

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::{Abort, DrillError, Preview};
-use crate::report::{Report, escape, mark, page};
-use crate::run::RunError;
+use crate::report::{RunReport, escape, mark, page};
+use crate::run::ChaosError;
 
 /// Result of a drill.
 #[derive(Clone, Debug, Serialize)]
@@ -24,7 +24,7 @@ pub struct DrillReport {
     /// What has happened, in order.
     pub log: Vec<String>,
     /// The verdict on the drill's own volume; `None` if it was aborted before.
-    pub verdict: Option<Report>,
+    pub verdict: Option<RunReport>,
 }
 
 impl DrillReport {
@@ -63,14 +63,14 @@ impl DrillReport {
 /// The verdict of a drill, which has none if it was aborted. By now every fault is healed, or said to
 /// stay.
 pub(super) fn concluded(
-    outcome: Result<Report, RunError>,
+    outcome: Result<RunReport, ChaosError>,
     aborted: &mut Option<Abort>,
     now_seconds: f64,
-) -> Result<Option<Report>, DrillError> {
+) -> Result<Option<RunReport>, DrillError> {
     let (verdict, left) = match outcome {
         Ok(report) => (Some(report), None),
-        Err(RunError::Stopped) if aborted.is_some() => (None, None),
-        Err(RunError::Left(error)) if aborted.is_some() => (None, Some(format!("{error:#}"))),
+        Err(ChaosError::Stopped) if aborted.is_some() => (None, None),
+        Err(ChaosError::Left(error)) if aborted.is_some() => (None, Some(format!("{error:#}"))),
         Err(error) => return Err(error.into()),
     };
     if let Some(abort) = aborted {
@@ -84,22 +84,22 @@ pub(super) fn concluded(
 
 #[cfg(test)]
 mod tests {
-    use super::super::Limit;
+    use super::super::AbortLimit;
     use super::super::rules::Rules;
     use super::super::scope::Scope;
     use super::*;
-    use crate::backends::Kind;
+    use crate::backends::BackendKind;
     use crate::report::tests::report;
 
     fn abort(healed_seconds: Option<f64>) -> Option<Abort> {
-        let (limit, found) = (Limit::Stopped, "<it> was stopped".to_owned());
+        let (limit, found) = (AbortLimit::Stopped, "<it> was stopped".to_owned());
         Some(Abort { limit, found, noticed_seconds: 5.0, healed_seconds, left: None })
     }
 
     #[test]
     fn the_end_of_an_aborted_drill_says_what_is_healed() {
         let mut stopped = abort(Some(5.25));
-        assert!(concluded(Err(RunError::Stopped), &mut stopped, 9.0).unwrap().is_none());
+        assert!(concluded(Err(ChaosError::Stopped), &mut stopped, 9.0).unwrap().is_none());
         let stopped = stopped.unwrap();
         assert!(stopped.is_in_time());
         let text = "aborted after 5.0 s (stopped): <it> was stopped; every fault was healed 250 ms \
@@ -107,12 +107,12 @@ mod tests {
         assert_eq!(stopped.to_string(), text);
         // The second try has healed it.
         let mut late = abort(None);
-        concluded(Err(RunError::Stopped), &mut late, 9.0).unwrap();
+        concluded(Err(ChaosError::Stopped), &mut late, 9.0).unwrap();
         let late = late.unwrap();
         assert_eq!((late.healed_seconds, late.is_in_time()), (Some(9.0), false));
         let mut left = abort(None);
         let why = anyhow::anyhow!("node-1 does not start");
-        concluded(Err(RunError::Left(why)), &mut left, 9.0).unwrap();
+        concluded(Err(ChaosError::Left(why)), &mut left, 9.0).unwrap();
         let left = left.unwrap();
         assert!(!left.is_in_time() && left.healed_seconds.is_none());
         assert!(left.to_string().ends_with("; not everything is undone: node-1 does not start"));
@@ -121,8 +121,8 @@ mod tests {
     #[test]
     fn a_drill_that_passed_no_limit_ends_as_any_run() {
         assert!(concluded(Ok(report()), &mut None, 9.0).unwrap().is_some());
-        let busy = concluded(Err(RunError::Busy), &mut None, 9.0).unwrap_err();
-        assert!(matches!(busy, DrillError::Run(RunError::Busy)), "{busy}");
+        let busy = concluded(Err(ChaosError::Busy), &mut None, 9.0).unwrap_err();
+        assert!(matches!(busy, DrillError::Run(ChaosError::Busy)), "{busy}");
     }
 
     #[test]
@@ -130,7 +130,7 @@ mod tests {
         let preview = Preview {
             scenario: "kill-primary".to_owned(),
             about: String::new(),
-            backend: Kind::Processes,
+            backend: BackendKind::Processes,
             zone: "a".to_owned(),
             may_strike: vec!["node-1".to_owned()],
             faults: Vec::new(),

@@ -16,7 +16,7 @@ const FAIL_OVER_MAX: Duration = Duration::from_secs(4);
 /// What ends a drill early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Limit {
+pub enum AbortLimit {
     /// The time that the operator gave it.
     Time,
     /// The operator, by Ctrl-C.
@@ -35,7 +35,7 @@ pub enum Limit {
     OtherZone,
 }
 
-impl fmt::Display for Limit {
+impl fmt::Display for AbortLimit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Time => "time",
@@ -53,13 +53,13 @@ impl fmt::Display for Limit {
 /// A limit that was passed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PassedLimit {
-    pub(crate) limit: Limit,
+    pub(crate) limit: AbortLimit,
     /// What was seen.
     pub(crate) found: String,
 }
 
 impl PassedLimit {
-    pub(crate) fn new(limit: Limit, found: impl Into<String>) -> Self {
+    pub(crate) fn new(limit: AbortLimit, found: impl Into<String>) -> Self {
         Self { limit, found: found.into() }
     }
 }
@@ -94,7 +94,7 @@ impl Rules {
         let mut others = status.nodes.iter().filter(|node| !self.nodes.contains(&node.id));
         let node = others.find(is_dead)?;
         let found = format!("node-{}, which the drill may not strike, is dead", node.id);
-        Some(PassedLimit::new(Limit::OtherNode, found))
+        Some(PassedLimit::new(AbortLimit::OtherNode, found))
     }
 
     fn judge_apart(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
@@ -109,8 +109,12 @@ impl Rules {
         Some(PassedLimit::new(self.limit_of(&volume.id), found))
     }
 
-    fn limit_of(&self, volume: &str) -> Limit {
-        if self.watched.contains(volume) { Limit::WatchedVolume } else { Limit::OtherVolume }
+    fn limit_of(&self, volume: &str) -> AbortLimit {
+        if self.watched.contains(volume) {
+            AbortLimit::WatchedVolume
+        } else {
+            AbortLimit::OtherVolume
+        }
     }
 
     fn judge_stuck(
@@ -201,8 +205,8 @@ pub(crate) mod tests {
         assert_eq!((passed("vol-a-1", 4_000), passed("vol-a-2", 4_000)), (None, None));
         let demo = passed("vol-a-1", 4_100).unwrap();
         let found = "chunk 7 of volume demo is stuck for 4.1 s: one replica left";
-        assert_eq!((demo.limit, demo.found.as_str()), (Limit::WatchedVolume, found));
-        assert_eq!(passed("vol-a-2", 4_100).unwrap().limit, Limit::OtherVolume);
+        assert_eq!((demo.limit, demo.found.as_str()), (AbortLimit::WatchedVolume, found));
+        assert_eq!(passed("vol-a-2", 4_100).unwrap().limit, AbortLimit::OtherVolume);
         assert_eq!(passed("vol-a-3", 60_000), None, "the drill's own");
         let strict = Rules { stall_max: Duration::from_secs(1), ..rules() };
         assert!(strict.judge(&stuck("vol-a-1", 1_100)).is_some());
@@ -224,7 +228,7 @@ pub(crate) mod tests {
         assert_eq!(lacking(0, 0), None, "the faults explain it");
         assert_eq!(lacking(1, 1 << 30), None);
         let db = lacking(1, 0).unwrap();
-        assert_eq!(db.limit, Limit::OtherVolume);
+        assert_eq!(db.limit, AbortLimit::OtherVolume);
         assert!(db.found.starts_with("volume db lacks replicas"), "{}", db.found);
     }
 
@@ -238,7 +242,7 @@ pub(crate) mod tests {
         assert_eq!(with(0, v1::NodeState::Dead), None);
         assert_eq!(with(2, v1::NodeState::Unknown), None);
         let passed = with(2, v1::NodeState::Dead).unwrap();
-        assert_eq!(passed.limit, Limit::OtherNode);
+        assert_eq!(passed.limit, AbortLimit::OtherNode);
         assert!(passed.found.starts_with("node-3, "), "{}", passed.found);
     }
 }

@@ -7,22 +7,22 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{DrillError, DrillOptions};
-use crate::backends::{Process, Region, Role};
-use crate::scenario::{Scenario, Step, Target, Verb};
+use crate::backends::{ProcessRole, RegionProcess, RunningRegion};
+use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Scenario};
 
 /// The processes of a zone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
     /// Those that may be struck.
-    pub(crate) named: Vec<Process>,
+    pub(crate) named: Vec<RegionProcess>,
     /// All others.
-    others: Vec<Process>,
+    others: Vec<RegionProcess>,
 }
 
 impl Scope {
     /// The processes that the operator has named.
     pub(crate) fn new(
-        region: &Region,
+        region: &RunningRegion,
         zone: &str,
         options: &DrillOptions,
     ) -> Result<Self, DrillError> {
@@ -48,15 +48,15 @@ impl Scope {
 
     /// Numbers of the nodes that may be struck.
     pub(crate) fn nodes(&self) -> BTreeSet<u32> {
-        let number = |process: &Process| match process.role {
-            Role::Node(id) => Some(id),
-            Role::Member { .. } => None,
+        let number = |process: &RegionProcess| match process.role {
+            ProcessRole::Node(id) => Some(id),
+            ProcessRole::Member { .. } => None,
         };
         self.named.iter().filter_map(number).collect()
     }
 
     /// Names of the processes that a target may mean.
-    pub(crate) fn candidates(&self, target: Target) -> Vec<String> {
+    pub(crate) fn candidates(&self, target: FaultTarget) -> Vec<String> {
         names(self.named.iter().filter(|process| may_be(target, &process.role)))
     }
 
@@ -73,7 +73,7 @@ impl Scope {
         Ok(())
     }
 
-    fn check_step(&self, step: &Step) -> Result<(), String> {
+    fn check_step(&self, step: &FaultStep) -> Result<(), String> {
         let (fault, target) = (step.fault, step.of);
         if !is_undone(fault) {
             return Err(format!("uses {fault}: healing may not undo all that it does"));
@@ -93,7 +93,11 @@ impl Scope {
 
     /// Most processes of a kind that are away at the same time. One whose fault has ended counts for as long as other
     /// faults last: only then are its replicas waited for (`storm.rs`).
-    pub(crate) fn away_at_once(&self, scenario: &Scenario, is_kind: fn(&Role) -> bool) -> usize {
+    pub(crate) fn away_at_once(
+        &self,
+        scenario: &Scenario,
+        is_kind: fn(&ProcessRole) -> bool,
+    ) -> usize {
         let named = self.named.iter().filter(|process| is_kind(&process.role));
         let (mut known, mut roles) = (BTreeSet::new(), Vec::new());
         let (mut most, mut until) = (0, Duration::ZERO);
@@ -119,117 +123,124 @@ impl Scope {
 
 /// Fewest nodes that the scenario needs: those that it strikes at the same time in different roles.
 fn nodes_needed(scenario: &Scenario) -> usize {
-    let roles = [Target::Primary, Target::Secondary, Target::OtherSecondary];
+    let roles = [FaultTarget::Primary, FaultTarget::Secondary, FaultTarget::OtherSecondary];
     let struck = |moment: Duration| {
         let lasting = scenario.steps.iter().filter(|step| lasts_at(step, moment));
-        let is_struck =
-            |role: Target| lasting.clone().any(|step| step.of == role || step.with == Some(role));
+        let is_struck = |role: FaultTarget| {
+            lasting.clone().any(|step| step.of == role || step.with == Some(role))
+        };
         roles.into_iter().filter(|role| is_struck(*role)).count()
     };
     scenario.steps.iter().map(|step| struck(step.at)).max().unwrap_or_default()
 }
 
 /// Whether the region is as before once the fault is healed.
-fn is_undone(fault: Verb) -> bool {
+fn is_undone(fault: FaultVerb) -> bool {
     matches!(
         fault,
-        Verb::Kill
-            | Verb::Stop
-            | Verb::Pause
-            | Verb::Restart
-            | Verb::Cut
-            | Verb::Loss
-            | Verb::Rate
-            | Verb::Delay
-            | Verb::NoDescriptors
-            | Verb::NoMemory
-            | Verb::DiskStall
-            | Verb::DiskFull
-            | Verb::DiskError
-            | Verb::PowerCut
+        FaultVerb::Kill
+            | FaultVerb::Stop
+            | FaultVerb::Pause
+            | FaultVerb::Restart
+            | FaultVerb::Cut
+            | FaultVerb::Loss
+            | FaultVerb::Rate
+            | FaultVerb::Delay
+            | FaultVerb::NoDescriptors
+            | FaultVerb::NoMemory
+            | FaultVerb::DiskStall
+            | FaultVerb::DiskFull
+            | FaultVerb::DiskError
+            | FaultVerb::PowerCut
     )
 }
 
 /// Whether the process is a storage node.
-pub(crate) fn is_node(role: &Role) -> bool {
-    matches!(role, Role::Node(_))
+pub(crate) fn is_node(role: &ProcessRole) -> bool {
+    matches!(role, ProcessRole::Node(_))
 }
 
 /// Whether the process is a member of the control plane.
-pub(crate) fn is_member(role: &Role) -> bool {
-    matches!(role, Role::Member { .. })
+pub(crate) fn is_member(role: &ProcessRole) -> bool {
+    matches!(role, ProcessRole::Member { .. })
 }
 
 /// Whether one of the strikes of a step may last at this moment.
-fn lasts_at(step: &Step, moment: Duration) -> bool {
+fn lasts_at(step: &FaultStep, moment: Duration) -> bool {
     let last = step.every.saturating_mul(step.times.saturating_sub(1));
     let end = step.at.saturating_add(last).saturating_add(step.lasts);
     (step.at..=end).contains(&moment)
 }
 
 /// Whether the target is known only when the fault strikes.
-fn is_role(target: Target) -> bool {
-    matches!(target, Target::Primary | Target::Secondary | Target::OtherSecondary | Target::Leader)
+fn is_role(target: FaultTarget) -> bool {
+    matches!(
+        target,
+        FaultTarget::Primary
+            | FaultTarget::Secondary
+            | FaultTarget::OtherSecondary
+            | FaultTarget::Leader
+    )
 }
 
 /// Whether a target can be a process with this role.
-fn may_be(target: Target, role: &Role) -> bool {
+fn may_be(target: FaultTarget, role: &ProcessRole) -> bool {
     match (target, role) {
-        (Target::Node(number), Role::Node(id)) => number == *id,
-        (Target::Member(number), Role::Member { id, .. }) => number == *id,
+        (FaultTarget::Node(number), ProcessRole::Node(id)) => number == *id,
+        (FaultTarget::Member(number), ProcessRole::Member { id, .. }) => number == *id,
         (
-            Target::Primary
-            | Target::Secondary
-            | Target::OtherSecondary
-            | Target::Nodes
-            | Target::SomeNodes(_),
-            Role::Node(_),
+            FaultTarget::Primary
+            | FaultTarget::Secondary
+            | FaultTarget::OtherSecondary
+            | FaultTarget::Nodes
+            | FaultTarget::SomeNodes(_),
+            ProcessRole::Node(_),
         )
-        | (Target::Leader | Target::Members, Role::Member { .. }) => true,
+        | (FaultTarget::Leader | FaultTarget::Members, ProcessRole::Member { .. }) => true,
         _ => false,
     }
 }
 
 /// Whether a user means this process: by its name, with or without the zone, or by its number.
-fn is_called(process: &Process, noun: &str, word: &str) -> bool {
+fn is_called(process: &RegionProcess, noun: &str, word: &str) -> bool {
     let number = match &process.role {
-        Role::Node(id) if noun == "node" => u64::from(*id),
-        Role::Member { id, .. } if noun == "member" => *id,
-        Role::Node(_) | Role::Member { .. } => return false,
+        ProcessRole::Node(id) if noun == "node" => u64::from(*id),
+        ProcessRole::Member { id, .. } if noun == "member" => *id,
+        ProcessRole::Node(_) | ProcessRole::Member { .. } => return false,
     };
     let word = word.strip_prefix(&format!("{}-", process.zone)).unwrap_or(word);
     let word = word.strip_prefix(&format!("{noun}-")).unwrap_or(word);
     word.parse() == Ok(number)
 }
 
-fn names<'a>(processes: impl Iterator<Item = &'a Process>) -> Vec<String> {
+fn names<'a>(processes: impl Iterator<Item = &'a RegionProcess>) -> Vec<String> {
     processes.map(|process| process.name.clone()).collect()
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::backends::Kind;
-    use crate::backends::fake::Fake;
+    use crate::backends::BackendKind;
+    use crate::backends::fake::FakeBackend;
     use std::path::PathBuf;
     use std::sync::Arc;
 
     /// A region with zone a, which has four nodes and three members, and a node in zone b.
-    pub(crate) fn region() -> Region {
-        let process = |zone: &str, noun: &str, role| Process {
+    pub(crate) fn region() -> RunningRegion {
+        let process = |zone: &str, noun: &str, role| RegionProcess {
             name: format!("{zone}-{noun}"),
             zone: zone.to_owned(),
             role,
             links: Vec::new(),
         };
-        let nodes = (1..=4).map(|id| process("a", &format!("node-{id}"), Role::Node(id)));
-        let member = |id| Role::Member { id, endpoint: String::new() };
+        let nodes = (1..=4).map(|id| process("a", &format!("node-{id}"), ProcessRole::Node(id)));
+        let member = |id| ProcessRole::Member { id, endpoint: String::new() };
         let members = (1..=3).map(|id| process("a", &format!("member-{id}"), member(id)));
-        let other = process("b", "node-5", Role::Node(5));
-        Region {
-            kind: Kind::Netns,
+        let other = process("b", "node-5", ProcessRole::Node(5));
+        RunningRegion {
+            kind: BackendKind::Netns,
             processes: nodes.chain(members).chain([other]).collect(),
-            backend: Arc::new(Fake::new(false)),
+            backend: Arc::new(FakeBackend::new(false)),
             undo: PathBuf::from("/nonexistent/chaos"),
         }
     }
@@ -300,7 +311,7 @@ pub(crate) mod tests {
 
     #[test]
     fn processes_that_are_away_together_are_counted() {
-        let away = |name: &str, is_kind: fn(&Role) -> bool| {
+        let away = |name: &str, is_kind: fn(&ProcessRole) -> bool| {
             let scenario = Scenario::named(name).unwrap();
             scope("1 2 3 4", "1 2 3").unwrap().away_at_once(&scenario, is_kind)
         };

@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::rules::{Limit, PassedLimit, Rules};
+use super::rules::{AbortLimit, PassedLimit, Rules};
 use crate::faults::{Faults, blocking};
 use crate::verdict::seconds;
 
@@ -28,7 +28,7 @@ pub const HEALED_WITHIN: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, Serialize)]
 pub struct Abort {
     /// Which limit was passed.
-    pub limit: Limit,
+    pub limit: AbortLimit,
     /// What was seen.
     pub found: String,
     /// When it was noticed, in seconds since the drill began.
@@ -83,10 +83,10 @@ pub(crate) async fn first_passed(
     stop: impl Future<Output = ()>,
 ) -> PassedLimit {
     tokio::select! {
-        () = stop => PassedLimit::new(Limit::Stopped, "it was stopped"),
+        () = stop => PassedLimit::new(AbortLimit::Stopped, "it was stopped"),
         () = sleep(rules.lasts_max) => {
             let found = format!("it was not over after {}", seconds(rules.lasts_max));
-            PassedLimit::new(Limit::Time, found)
+            PassedLimit::new(AbortLimit::Time, found)
         }
         passed = watch_zone(rules, look) => passed,
         passed = watch_others(call_others) => passed,
@@ -110,7 +110,7 @@ async fn watch_zone(
             Err(error) if heard.elapsed() >= SILENT_MAX => {
                 let silent = seconds(heard.elapsed());
                 let found = format!("the control plane is silent for {silent}: {error:#}");
-                return PassedLimit::new(Limit::ControlPlane, found);
+                return PassedLimit::new(AbortLimit::ControlPlane, found);
             }
             // An election, most likely.
             Err(error) => tracing::debug!("{error:#}"),
@@ -122,7 +122,7 @@ async fn watch_zone(
 async fn watch_others(mut call: impl AsyncFnMut() -> anyhow::Result<()>) -> PassedLimit {
     loop {
         if let Err(error) = call().await {
-            return PassedLimit::new(Limit::OtherZone, format!("{error:#}"));
+            return PassedLimit::new(AbortLimit::OtherZone, format!("{error:#}"));
         }
         sleep(LOOK_INTERVAL).await;
     }
@@ -132,8 +132,8 @@ async fn watch_others(mut call: impl AsyncFnMut() -> anyhow::Result<()>) -> Pass
 mod tests {
     use super::super::rules::tests::{rules, stuck, zone};
     use super::*;
-    use crate::backends::fake::Fake;
-    use crate::faults::{Fault, Injury};
+    use crate::backends::fake::FakeBackend;
+    use crate::faults::{Fault, ProcessFault};
     use crate::undo::UndoFile;
     use anyhow::bail;
     use std::collections::BTreeMap;
@@ -150,9 +150,9 @@ mod tests {
     ) -> Abort {
         let folder = tempfile::tempdir().unwrap();
         let (undo, _) = UndoFile::open(&folder.path().join("undo")).unwrap().unwrap();
-        let fake = Arc::new(Fake::new(false));
+        let fake = Arc::new(FakeBackend::new(false));
         let faults = Faults::new(fake.clone(), undo, BTreeMap::new());
-        let kill = Injury { process: "node-1".to_owned(), fault: Fault::Kill };
+        let kill = ProcessFault { process: "node-1".to_owned(), fault: Fault::Kill };
         let injected = faults.inject(kill.clone()).unwrap();
         let (began, (_alarm, mut alarms)) = (Instant::now(), mpsc::channel(1));
         let look = async || says(began.elapsed());
@@ -171,7 +171,7 @@ mod tests {
     }
 
     /// Whether a drill ended for this reason, soon after this second.
-    fn ended(abort: &Abort, limit: Limit, second: f64) -> bool {
+    fn ended(abort: &Abort, limit: AbortLimit, second: f64) -> bool {
         let late = abort.noticed_seconds - second;
         abort.limit == limit && (0.0..1.0).contains(&late)
     }
@@ -185,16 +185,16 @@ mod tests {
             _ => Ok(stuck("vol-a-1", 5_000)),
         };
         let abort = aborted(says, FINE, pending()).await;
-        assert!(ended(&abort, Limit::WatchedVolume, 60.0), "{abort:?}");
+        assert!(ended(&abort, AbortLimit::WatchedVolume, 60.0), "{abort:?}");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_drill_ends_when_its_time_is_used_up_or_the_operator_stops_it() {
         let abort = aborted(|_| Ok(zone()), FINE, pending()).await;
-        assert!(ended(&abort, Limit::Time, 300.0), "{abort:?}");
+        assert!(ended(&abort, AbortLimit::Time, 300.0), "{abort:?}");
         assert_eq!(abort.found, "it was not over after 300.0 s");
         let abort = aborted(|_| Ok(zone()), FINE, ready(())).await;
-        assert!(ended(&abort, Limit::Stopped, 0.0), "{abort:?}");
+        assert!(ended(&abort, AbortLimit::Stopped, 0.0), "{abort:?}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -204,7 +204,7 @@ mod tests {
             _ => Ok(zone()),
         };
         let abort = aborted(says, FINE, pending()).await;
-        assert!(ended(&abort, Limit::ControlPlane, 49.5), "{abort:?}");
+        assert!(ended(&abort, AbortLimit::ControlPlane, 49.5), "{abort:?}");
         assert!(abort.found.ends_with(": no leader"), "{}", abort.found);
     }
 
@@ -215,6 +215,6 @@ mod tests {
             Ok(())
         };
         let abort = aborted(|_| Ok(zone()), others, pending()).await;
-        assert!(ended(&abort, Limit::OtherZone, 30.0), "{abort:?}");
+        assert!(ended(&abort, AbortLimit::OtherZone, 30.0), "{abort:?}");
     }
 }

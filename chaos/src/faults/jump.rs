@@ -14,9 +14,9 @@ const SECONDS_MAX: i64 = 50 * 365 * 86_400;
 /// How far a clock is ahead of the right time; behind it, if this is below 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Jump(i64);
+pub struct ClockJump(i64);
 
-impl Jump {
+impl ClockJump {
     /// In seconds.
     #[must_use]
     pub fn seconds(self) -> i64 {
@@ -24,7 +24,7 @@ impl Jump {
     }
 }
 
-impl TryFrom<String> for Jump {
+impl TryFrom<String> for ClockJump {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
@@ -41,13 +41,13 @@ impl TryFrom<String> for Jump {
     }
 }
 
-impl From<Jump> for String {
-    fn from(jump: Jump) -> Self {
+impl From<ClockJump> for String {
+    fn from(jump: ClockJump) -> Self {
         jump.to_string()
     }
 }
 
-impl fmt::Display for Jump {
+impl fmt::Display for ClockJump {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let longest = UNITS.iter().find(|(_, each)| self.0 % each == 0);
         let (unit, each) = longest.copied().unwrap_or(('s', 1));
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn jumps_are_read_and_shown_as_people_write_them() {
-        let read = |text: &str| Jump::try_from(text.to_owned());
+        let read = |text: &str| ClockJump::try_from(text.to_owned());
         for (text, seconds) in
             [("+5y", 157_680_000), ("-30m", -1_800), ("+10s", 10), ("-1d", -86_400)]
         {

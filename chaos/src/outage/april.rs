@@ -11,7 +11,7 @@ use crate::verdict::seconds;
 
 /// A moment of April 2011, and what this run shows of it.
 #[derive(Clone, Debug, Serialize)]
-pub struct Moment {
+pub struct AprilMilestone {
     /// Day of the outage and local time.
     pub when: &'static str,
     /// What happened then.
@@ -46,7 +46,7 @@ pub(super) fn beside(
     report: &OutageReport,
     whole_after: Option<Duration>,
     lost_nothing: bool,
-) -> Vec<Moment> {
+) -> Vec<AprilMilestone> {
     let (struck, nodes) = (report.struck.len(), report.nodes);
     let most = report.work.iter().map(|work| work.searches).max().unwrap_or_default();
     let now = [
@@ -75,7 +75,7 @@ pub(super) fn beside(
         if lost_nothing { "no acknowledged write is lost" } else { "writes are lost" }.to_owned(),
     ];
     let moments = THEN.into_iter().zip(now);
-    moments.map(|((when, then), now)| Moment { when, then, now }).collect()
+    moments.map(|((when, then), now)| AprilMilestone { when, then, now }).collect()
 }
 
 fn of_neighbour(other: &NeighbourReport) -> String {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use super::fill::CHUNK_BLOCKS;
-use crate::api::Holders;
-use crate::history::Event;
+use crate::api::NodesByRole;
+use crate::history::HistoryEvent;
 use crate::stamp::BLOCK_BYTES;
 
 /// What was written into a chunk, each block counted once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Content {
+pub(super) struct ChunkContent {
     /// In all.
     pub(super) all_bytes: u64,
     /// While nodes were struck.
@@ -18,20 +18,20 @@ pub(super) struct Content {
 }
 
 /// What is written into a chunk that is full, and that nobody uses.
-pub(super) const FULL: Content =
-    Content { all_bytes: CHUNK_BLOCKS * BLOCK_BYTES as u64, since_bytes: 0 };
+pub(super) const FULL: ChunkContent =
+    ChunkContent { all_bytes: CHUNK_BLOCKS * BLOCK_BYTES as u64, since_bytes: 0 };
 
 /// A volume with the number of copies of each of its chunks: on struck nodes, and on others.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Copies {
+pub(super) struct CopyCounts {
     pub(super) id: String,
     chunks: Vec<(usize, usize)>,
 }
 
-impl Copies {
+impl CopyCounts {
     /// The copies of a volume, when these nodes are struck.
-    pub(super) fn new(id: &str, chunks: &[Holders], struck: &BTreeSet<u32>) -> Self {
-        let count = |chunk: &Holders| {
+    pub(super) fn new(id: &str, chunks: &[NodesByRole], struck: &BTreeSet<u32>) -> Self {
+        let count = |chunk: &NodesByRole| {
             let lost = chunk.nodes().filter(|node| struck.contains(node)).count();
             (lost, chunk.nodes().count() - lost)
         };
@@ -45,9 +45,9 @@ impl Copies {
 
     /// Bytes that have to be copied: to each copy on a struck node what was written meanwhile, and to a new place all of
     /// a chunk that has a single copy left.
-    pub(super) fn lacking_bytes(&self, content: impl Fn(usize) -> Content) -> u64 {
+    pub(super) fn lacking_bytes(&self, content: impl Fn(usize) -> ChunkContent) -> u64 {
         let lacking = |(chunk, (lost, left)): (usize, &(usize, usize))| {
-            let Content { all_bytes, since_bytes } = content(chunk);
+            let ChunkContent { all_bytes, since_bytes } = content(chunk);
             let new_place = if *lost > 0 && *left == 1 { all_bytes } else { 0 };
             since_bytes * *lost as u64 + new_place
         };
@@ -57,10 +57,10 @@ impl Copies {
 
 /// What was written into the chunks in use, by the task that writes each of them.
 pub(super) fn written(
-    events: &[Event],
+    events: &[HistoryEvent],
     struck: Instant,
     healed: Instant,
-) -> BTreeMap<u64, Content> {
+) -> BTreeMap<u64, ChunkContent> {
     let mut all: BTreeMap<u64, (BTreeSet<u64>, BTreeSet<u64>)> = BTreeMap::new();
     for event in events.iter().filter(|event| event.write) {
         let (blocks, since) = all.entry(event.block / CHUNK_BLOCKS).or_default();
@@ -70,8 +70,9 @@ pub(super) fn written(
         }
     }
     let bytes = |blocks: BTreeSet<u64>| blocks.len() as u64 * BLOCK_BYTES as u64;
-    let content =
-        |(task, (all, since))| (task, Content { all_bytes: bytes(all), since_bytes: bytes(since) });
+    let content = |(task, (all, since))| {
+        (task, ChunkContent { all_bytes: bytes(all), since_bytes: bytes(since) })
+    };
     all.into_iter().map(content).collect()
 }
 
@@ -80,17 +81,18 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    fn holders(primary: u32, secondaries: [u32; 2]) -> Holders {
-        Holders { primary, secondaries: secondaries.to_vec(), copies_min: 2 }
+    fn holders(primary: u32, secondaries: [u32; 2]) -> NodesByRole {
+        NodesByRole { primary, secondaries: secondaries.to_vec(), copies_min: 2 }
     }
 
     #[test]
     fn a_single_copy_has_to_be_copied_and_others_get_what_they_missed() {
         let chunks = [holders(1, [2, 3]), holders(1, [4, 5]), holders(4, [5, 6])];
         let copies =
-            |struck: &[u32]| Copies::new("mine", &chunks, &struck.iter().copied().collect());
-        let lacking =
-            |copies: &Copies| copies.lacking_bytes(|_| Content { all_bytes: 100, since_bytes: 10 });
+            |struck: &[u32]| CopyCounts::new("mine", &chunks, &struck.iter().copied().collect());
+        let lacking = |copies: &CopyCounts| {
+            copies.lacking_bytes(|_| ChunkContent { all_bytes: 100, since_bytes: 10 })
+        };
         let none = copies(&[7]);
         assert_eq!((none.has_one_left(), lacking(&none)), (true, 0));
         let two = copies(&[1, 2]);
@@ -103,7 +105,7 @@ mod tests {
     fn a_block_that_is_written_twice_counts_once() {
         let now = Instant::now();
         let at = |seconds| now + Duration::from_secs(seconds);
-        let event = |block, seconds| Event {
+        let event = |block, seconds| HistoryEvent {
             block,
             version: 1,
             write: true,
@@ -112,8 +114,10 @@ mod tests {
         };
         let events = [event(0, 1), event(1, 5), event(1, 6), event(CHUNK_BLOCKS, 9)];
         let written = written(&events, at(4), at(8));
-        let content =
-            |all: u64, since: u64| Content { all_bytes: all * 4_096, since_bytes: since * 4_096 };
+        let content = |all: u64, since: u64| ChunkContent {
+            all_bytes: all * 4_096,
+            since_bytes: since * 4_096,
+        };
         assert_eq!(written, BTreeMap::from([(0, content(2, 1)), (1, content(1, 0))]));
     }
 }

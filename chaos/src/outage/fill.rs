@@ -8,8 +8,8 @@ use ashlar_proto::v1;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::at_once::at_once;
-use crate::api::{Api, client};
+use super::concurrent::at_once;
+use crate::api::{ZoneApi, client};
 use crate::faults::Faults;
 use crate::stamp::{self, BLOCK_BYTES};
 
@@ -36,7 +36,7 @@ const DONE_WITHIN: Duration = Duration::from_secs(60);
 
 /// A volume that is to be made.
 #[derive(Clone, Debug)]
-pub(super) struct Wanted {
+pub(super) struct VolumeSpec {
     pub(super) name: String,
     pub(super) zone: String,
     /// Addresses of the zone's control plane.
@@ -46,7 +46,7 @@ pub(super) struct Wanted {
 
 /// A volume of one chunk that is full, and that nobody uses.
 #[derive(Clone, Debug)]
-pub(super) struct Idle {
+pub(super) struct IdleVolume {
     pub(super) id: String,
     /// Addresses of the zone's control plane.
     pub(super) endpoints: Vec<String>,
@@ -90,9 +90,9 @@ pub(super) fn missing(
 /// If what is to be undone cannot be recorded.
 pub(super) async fn make(
     faults: &Faults,
-    wanted: Vec<Wanted>,
+    wanted: Vec<VolumeSpec>,
 ) -> anyhow::Result<Vec<anyhow::Result<String>>> {
-    let numbered: Vec<(usize, Wanted)> = wanted.into_iter().enumerate().collect();
+    let numbered: Vec<(usize, VolumeSpec)> = wanted.into_iter().enumerate().collect();
     let mut made = at_once(numbered, |(number, wanted)| make_one(faults, number, wanted)).await?;
     made.sort_by_key(|(number, _)| *number);
     Ok(made.into_iter().map(|(_, made)| made).collect())
@@ -102,11 +102,11 @@ pub(super) async fn make(
 async fn make_one(
     faults: &Faults,
     number: usize,
-    wanted: Wanted,
+    wanted: VolumeSpec,
 ) -> anyhow::Result<(usize, anyhow::Result<String>)> {
-    let Wanted { name, zone, endpoints, chunks } = wanted;
+    let VolumeSpec { name, zone, endpoints, chunks } = wanted;
     faults.record(|undo| undo.volume(&name))?;
-    let mut api = Api::new(&zone, endpoints)?;
+    let mut api = ZoneApi::new(&zone, endpoints)?;
     let made = api.create_volume(&name, chunks * CHUNK_BYTES, CHUNK_BYTES).await;
     let id = match made.with_context(|| format!("create the volume {name}")) {
         Ok(id) => id,
@@ -121,11 +121,11 @@ async fn make_one(
 ///
 /// # Errors
 /// If a volume cannot be written.
-pub(super) async fn write_all(idle: &[Idle]) -> anyhow::Result<()> {
+pub(super) async fn write_all(idle: &[IdleVolume]) -> anyhow::Result<()> {
     at_once(idle.to_vec(), write).await.map(drop)
 }
 
-async fn write(one: Idle) -> anyhow::Result<()> {
+async fn write(one: IdleVolume) -> anyhow::Result<()> {
     let volume = attach(&one, false).await?;
     for first in (0..CHUNK_BLOCKS).step_by(REQUEST_BLOCKS) {
         let written = volume.write(first * BLOCK_BYTES as u64, content(first, one.version));
@@ -138,11 +138,11 @@ async fn write(one: Idle) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If this process stops.
-pub(super) async fn read_all(idle: &[Idle]) -> anyhow::Result<Vec<String>> {
+pub(super) async fn read_all(idle: &[IdleVolume]) -> anyhow::Result<Vec<String>> {
     Ok(at_once(idle.to_vec(), check).await?.into_iter().flatten().collect())
 }
 
-async fn check(one: Idle) -> anyhow::Result<Option<String>> {
+async fn check(one: IdleVolume) -> anyhow::Result<Option<String>> {
     let problem = match timeout(DONE_WITHIN, read(&one)).await {
         Ok(Ok(problem)) => problem,
         Ok(Err(error)) => Some(format!("{error:#}")),
@@ -152,7 +152,7 @@ async fn check(one: Idle) -> anyhow::Result<Option<String>> {
 }
 
 /// What is wrong with the content of a volume; none: nothing.
-async fn read(one: &Idle) -> anyhow::Result<Option<String>> {
+async fn read(one: &IdleVolume) -> anyhow::Result<Option<String>> {
     let volume = attach(one, true).await?;
     let length = u32::try_from(REQUEST_BLOCKS * BLOCK_BYTES)?;
     for first in (0..CHUNK_BLOCKS).step_by(REQUEST_BLOCKS) {
@@ -168,7 +168,7 @@ async fn read(one: &Idle) -> anyhow::Result<Option<String>> {
     Ok(None)
 }
 
-async fn attach(one: &Idle, reader: bool) -> anyhow::Result<Volume> {
+async fn attach(one: &IdleVolume, reader: bool) -> anyhow::Result<Volume> {
     let volume = Volume::attach(&one.endpoints, &one.id, client(reader)).await;
     volume.with_context(|| format!("attach the volume {}", one.id))
 }

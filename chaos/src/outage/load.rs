@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::fill::{CHUNK_BLOCKS, CHUNK_BYTES, CHUNKS_IN_USE};
 use crate::api::client;
-use crate::history::Event;
-use crate::record::{Record, Shared};
+use crate::history::HistoryEvent;
+use crate::record::{RunRecord, SharedRecord};
 use crate::stamp::{self, BLOCK_BYTES};
 
 /// One write in so many is read back at once.
@@ -43,13 +43,13 @@ pub(super) fn volume_of_task(task: u64) -> usize {
 
 /// A chunk in use.
 #[derive(Clone, Debug)]
-struct Used {
+struct ActiveChunk {
     volume: Arc<Volume>,
     /// Number of its task.
     task: u64,
 }
 
-impl Used {
+impl ActiveChunk {
     /// Number of a block in the record.
     fn block(&self, row: u64) -> u64 {
         self.task * CHUNK_BLOCKS + row
@@ -63,24 +63,24 @@ impl Used {
 
 /// Running writers.
 #[derive(Debug)]
-pub(super) struct Load {
-    chunks: Vec<Used>,
-    shared: Shared,
+pub(super) struct OutageLoad {
+    chunks: Vec<ActiveChunk>,
+    shared: SharedRecord,
     tasks: Vec<Task<()>>,
 }
 
 /// What they saw.
 #[derive(Debug)]
-pub(super) struct Outcome {
+pub(super) struct LoadOutcome {
     /// All requests that have ended, and writes that may yet take effect.
-    pub(super) events: Vec<Event>,
+    pub(super) events: Vec<HistoryEvent>,
     /// Requests that failed, and damaged blocks.
     pub(super) errors: Vec<String>,
     /// Version of each block at the end.
     pub(super) last: BTreeMap<u64, u64>,
 }
 
-impl Load {
+impl OutageLoad {
     /// Attaches volumes, and begins to use them once all are there. Each task rests for `pace` after a request.
     ///
     /// # Errors
@@ -95,11 +95,11 @@ impl Load {
             let volume = Volume::attach(endpoints, id, client(false)).await;
             let volume = Arc::new(volume.with_context(|| format!("attach the volume {id}"))?);
             for _ in 0..CHUNKS_IN_USE {
-                chunks.push(Used { volume: volume.clone(), task: chunks.len() as u64 });
+                chunks.push(ActiveChunk { volume: volume.clone(), task: chunks.len() as u64 });
             }
         }
-        let shared = Shared::default();
-        let begin = |used: &Used| {
+        let shared = SharedRecord::default();
+        let begin = |used: &ActiveChunk| {
             let writer = write_and_read(used.clone(), shared.clone(), pace);
             spawn_named("chaos-writer", writer).abort_on_drop()
         };
@@ -108,7 +108,7 @@ impl Load {
     }
 
     /// The record, which grows.
-    pub(super) fn shared(&self) -> Shared {
+    pub(super) fn shared(&self) -> SharedRecord {
         self.shared.clone()
     }
 
@@ -130,7 +130,7 @@ impl Load {
     }
 
     /// Reads everything that was written once more, and returns what was seen.
-    pub(super) async fn finish(self) -> Outcome {
+    pub(super) async fn finish(self) -> LoadOutcome {
         for used in &self.chunks {
             // Replicas are compared next: none may have a write on its way.
             drop(timeout(READ_WITHIN, used.volume.flush()).await);
@@ -149,13 +149,13 @@ impl Load {
         }
         let mut record = std::mem::take(&mut *self.shared.lock());
         record.close();
-        let Record { events, errors, .. } = record;
-        Outcome { events, errors, last }
+        let RunRecord { events, errors, .. } = record;
+        LoadOutcome { events, errors, last }
     }
 }
 
 /// How many blocks of each chunk were written, from its first one on.
-fn rows_written(events: &[Event]) -> BTreeMap<u64, u64> {
+fn rows_written(events: &[HistoryEvent]) -> BTreeMap<u64, u64> {
     let mut rows: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events.iter().filter(|event| event.write) {
         let written = rows.entry(event.block / CHUNK_BLOCKS).or_default();
@@ -171,7 +171,7 @@ fn content(block: u64, version: u64) -> Bytes {
 }
 
 /// Writes the blocks of a chunk one after another, again and again.
-async fn write_and_read(used: Used, shared: Shared, pace: Duration) {
+async fn write_and_read(used: ActiveChunk, shared: SharedRecord, pace: Duration) {
     for count in 0_u64.. {
         let row = count % CHUNK_BLOCKS;
         if shared.lock().stopped {
@@ -189,7 +189,7 @@ async fn write_and_read(used: Used, shared: Shared, pace: Duration) {
 }
 
 /// Writes a block and records it; `false` if that failed.
-async fn write(used: &Used, shared: &Shared, row: u64, version: u64) -> bool {
+async fn write(used: &ActiveChunk, shared: &SharedRecord, row: u64, version: u64) -> bool {
     let block = used.block(row);
     let event = shared.begin(used.task, block, version, true);
     if let Err(error) = used.volume.write(used.offset(row), content(block, version)).await {
@@ -197,12 +197,18 @@ async fn write(used: &Used, shared: &Shared, row: u64, version: u64) -> bool {
         shared.fail(used.task, format!("a write of block {block} failed: {error}"));
         return false;
     }
-    shared.end(used.task, Event { ended: Instant::now(), ..event });
+    shared.end(used.task, HistoryEvent { ended: Instant::now(), ..event });
     true
 }
 
 /// Reads blocks that lie side by side, and records them. Returns the versions of those that could be read.
-async fn read(used: &Used, shared: &Shared, task: u64, first: u64, count: u64) -> Vec<(u64, u64)> {
+async fn read(
+    used: &ActiveChunk,
+    shared: &SharedRecord,
+    task: u64,
+    first: u64,
+    count: u64,
+) -> Vec<(u64, u64)> {
     let event = shared.begin(task, used.block(first), 0, false);
     let length = u32::try_from(count * BLOCK_BYTES as u64).unwrap_or(u32::MAX);
     let bytes = match used.volume.read(used.offset(first), length).await {
@@ -230,7 +236,8 @@ mod tests {
     #[test]
     fn what_was_written_is_known_by_chunk() {
         let now = Instant::now();
-        let event = |block, write| Event { block, version: 1, write, began: now, ended: now };
+        let event =
+            |block, write| HistoryEvent { block, version: 1, write, began: now, ended: now };
         let events = [event(0, true), event(6, true), event(CHUNK_BLOCKS, true), event(90, false)];
         assert_eq!(rows_written(&events), BTreeMap::from([(0, 7), (1, 1)]));
     }

@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 
-use super::april::{Moment, mib};
-use super::compared::Compared;
+use super::april::{AprilMilestone, mib};
+use super::latency::P99Comparison;
 use crate::plot;
-use crate::report::{Strike, escape};
+use crate::report::{Injection, escape};
 
 /// What an outage did.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -23,7 +23,7 @@ pub struct OutageReport {
     /// When the last one was healed.
     pub healed_seconds: f64,
     /// Stuck volumes over time.
-    pub stuck: Vec<Stuck>,
+    pub stuck: Vec<StuckSample>,
     /// Largest part of the volumes that was stuck at once, in percent.
     pub stuck_most_percent: f64,
     /// The same since the zone has had its time to settle.
@@ -41,12 +41,12 @@ pub struct OutageReport {
     pub neighbour: Option<NeighbourReport>,
     /// The outage of April 2011 beside this one; empty if the scenario does not ask for that.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub april: Vec<Moment>,
+    pub april: Vec<AprilMilestone>,
 }
 
 /// The volumes of a zone at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Stuck {
+pub struct StuckSample {
     /// Since the load began.
     pub seconds: f64,
     /// Volumes whose writes cannot proceed, in percent.
@@ -72,19 +72,19 @@ pub struct NeighbourReport {
     /// Its name.
     pub zone: String,
     /// Calls to its control plane.
-    pub calls: Compared,
+    pub calls: P99Comparison,
     /// Writes to its volumes.
-    pub writes: Compared,
+    pub writes: P99Comparison,
     /// The host itself, which both zones share: a wake-up and a synced write.
-    pub host: Compared,
+    pub host: P99Comparison,
     /// Calls and requests that failed.
     pub errors: usize,
 }
 
 impl OutageReport {
     /// Its part of the page: the curve of stuck volumes, and April 2011 beside it.
-    pub(crate) fn content(&self, faults: &[Strike]) -> String {
-        let curve = |value: fn(&Stuck) -> f64| {
+    pub(crate) fn content(&self, faults: &[Injection]) -> String {
+        let curve = |value: fn(&StuckSample) -> f64| {
             self.stuck.iter().map(|at| (at.seconds, value(at))).collect::<Vec<_>>()
         };
         let (stuck, degraded) = (curve(|at| at.stuck_percent), curve(|at| at.degraded_percent));
@@ -104,7 +104,7 @@ impl OutageReport {
         if !self.april.is_empty() {
             page.push_str("<h2>April 2011 and this run</h2>\n");
             page.push_str("<table><tr><th>April 2011<th>What happened<th>This run</tr>\n");
-            for Moment { when, then, now } in &self.april {
+            for AprilMilestone { when, then, now } in &self.april {
                 page.push_str(&format!("<tr><td>{when}<td>{then}<td>{}</tr>\n", escape(now)));
             }
             page.push_str("</table>\n");

@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use super::april::mib;
-use super::compared::{Compared, Took, compare};
-use super::copies::Copies;
-use super::looks::{Seen, Work, longest_stuck, restarted, searches, work};
-use super::report::{NeighbourReport, NodeWork, OutageReport, Stuck};
+use super::copies::CopyCounts;
+use super::latency::{LatencySample, P99Comparison, compare};
+use super::poller::{RebuildWork, ZoneSample, longest_stuck, restarted, searches, work};
+use super::report::{NeighbourReport, NodeWork, OutageReport, StuckSample};
 use crate::scenario::Outage;
-use crate::verdict::{Check, check, seconds};
+use crate::verdict::{CheckResult, check, seconds};
 
 /// So much may be copied beyond what copies lacked, whatever the limit says: requests that were on their way.
 const COPIED_ANYWAY_BYTES: u64 = 2 << 20;
@@ -18,7 +18,7 @@ const PROMISED_LESS: f64 = 5.0;
 
 /// What an outage is judged by.
 #[derive(Debug)]
-pub(super) struct Facts {
+pub(super) struct OutageEvidence {
     pub(super) limits: Outage,
     /// When the load began.
     pub(super) began: Instant,
@@ -32,34 +32,34 @@ pub(super) struct Facts {
     pub(super) nodes: usize,
     pub(super) promised_percent: f64,
     /// All looks at the zone.
-    pub(super) seen: Vec<Seen>,
+    pub(super) seen: Vec<ZoneSample>,
     /// The volumes of the run there.
-    pub(super) volumes: Vec<Copies>,
+    pub(super) volumes: Vec<CopyCounts>,
     /// Bytes that copies lacked because of the faults.
     pub(super) lacking_bytes: u64,
-    pub(super) neighbour: Option<Beside>,
+    pub(super) neighbour: Option<NeighbourEvidence>,
 }
 
 /// What was seen of the neighbour.
 #[derive(Debug)]
-pub(super) struct Beside {
+pub(super) struct NeighbourEvidence {
     pub(super) zone: String,
-    pub(super) calls: Vec<Took>,
-    pub(super) writes: Vec<Took>,
-    pub(super) host: Vec<Took>,
+    pub(super) calls: Vec<LatencySample>,
+    pub(super) writes: Vec<LatencySample>,
+    pub(super) host: Vec<LatencySample>,
     /// Calls and requests that failed.
     pub(super) errors: Vec<String>,
 }
 
-impl Facts {
+impl OutageEvidence {
     /// The looks since the first fault, and the last one before.
-    fn since_struck(&self) -> &[Seen] {
+    fn since_struck(&self) -> &[ZoneSample] {
         let first = self.seen.partition_point(|look| look.at < self.struck).saturating_sub(1);
         self.seen.get(first..).unwrap_or_default()
     }
 
     /// Those since the zone has had its time to settle.
-    fn settled(&self) -> &[Seen] {
+    fn settled(&self) -> &[ZoneSample] {
         let from = self.healed + self.limits.settled_after;
         let first = self.seen.partition_point(|look| look.at < from);
         self.seen.get(first..).unwrap_or_default()
@@ -68,13 +68,13 @@ impl Facts {
     /// What the report says, but for the outage of 2011.
     pub(super) fn report(&self) -> OutageReport {
         let work = work(self.since_struck());
-        let node = |(node, work): (&u32, &Work)| NodeWork {
+        let node = |(node, work): (&u32, &RebuildWork)| NodeWork {
             node: *node,
             searches: work.searches,
             copied_bytes: work.copied_bytes,
         };
         let at = |moment: Instant| moment.saturating_duration_since(self.began).as_secs_f64();
-        let point = |look: &Seen| Stuck {
+        let point = |look: &ZoneSample| StuckSample {
             seconds: at(look.at),
             stuck_percent: percent(look.stuck.len(), look.volumes),
             degraded_percent: percent(look.degraded, look.volumes),
@@ -99,7 +99,7 @@ impl Facts {
     }
 
     /// One check for each limit.
-    pub(super) fn judge(&self, report: &OutageReport) -> Vec<Check> {
+    pub(super) fn judge(&self, report: &OutageReport) -> Vec<CheckResult> {
         let mut checks = vec![
             self.full(),
             self.served_again(),
@@ -113,9 +113,9 @@ impl Facts {
         checks
     }
 
-    fn full(&self) -> Check {
+    fn full(&self) -> CheckResult {
         let wanted = f64::from(self.limits.promised_percent);
-        Check {
+        CheckResult {
             name: "zone-full",
             promise: format!("{wanted} % of the zone is promised to volumes, and written"),
             passed: self.promised_percent >= wanted - PROMISED_LESS,
@@ -123,7 +123,7 @@ impl Facts {
         }
     }
 
-    fn served_again(&self) -> Check {
+    fn served_again(&self) -> CheckResult {
         let (max, left) = (self.limits.stuck_max, self.volumes.iter().filter(|v| v.has_one_left()));
         let spared: Vec<&str> = left.map(|volume| volume.id.as_str()).collect();
         let longest = longest_stuck(self.since_struck(), |id| spared.contains(&id));
@@ -136,7 +136,7 @@ impl Facts {
             0 => String::new(),
             without => format!("; {without} volumes had no copy left for a while"),
         };
-        Check {
+        CheckResult {
             name: "served-again",
             promise: format!(
                 "no volume with a copy left is stuck for longer than {}",
@@ -147,10 +147,10 @@ impl Facts {
         }
     }
 
-    fn settles(&self, report: &OutageReport) -> Check {
+    fn settles(&self, report: &OutageReport) -> CheckResult {
         let Outage { settled_after, settled_stuck_percent: max, .. } = self.limits;
         let (after, looks) = (seconds(settled_after), self.settled().len());
-        Check {
+        CheckResult {
             name: "settled",
             promise: format!(
                 "at most {max} % of the volumes are stuck {after} after healing, and later"
@@ -163,11 +163,11 @@ impl Facts {
         }
     }
 
-    fn copies(&self, report: &OutageReport) -> Check {
+    fn copies(&self, report: &OutageReport) -> CheckResult {
         let max = self.limits.copied_max_percent;
         let allowed = self.lacking_bytes / 100 * u64::from(max) + COPIED_ANYWAY_BYTES;
         let (copied, lacking) = (mib(report.copied_bytes), mib(self.lacking_bytes));
-        Check {
+        CheckResult {
             name: "copied",
             promise: format!("at most {max} % of what copies lack is copied"),
             passed: report.copied_bytes <= allowed,
@@ -176,7 +176,7 @@ impl Facts {
     }
 
     /// In 2011, nodes crashed when they closed many requests at once.
-    fn keeps_running(&self) -> Check {
+    fn keeps_running(&self) -> CheckResult {
         let was_ended = |node: &u32| {
             let name = format!("node-{node}");
             self.kills && self.struck_nodes.iter().any(|struck| struck.ends_with(&name))
@@ -187,7 +187,7 @@ impl Facts {
     }
 }
 
-impl Beside {
+impl NeighbourEvidence {
     fn report(&self, struck: Instant) -> NeighbourReport {
         NeighbourReport {
             zone: self.zone.clone(),
@@ -200,7 +200,7 @@ impl Beside {
 }
 
 /// Whether the neighbour has noticed nothing.
-fn isolated(errors: &[String], found: &NeighbourReport) -> Check {
+fn isolated(errors: &[String], found: &NeighbourReport) -> CheckResult {
     let NeighbourReport { zone, calls, writes, host, .. } = found;
     let mut problems = errors.to_vec();
     for (what, times) in [("calls", calls), ("writes", writes)] {
@@ -217,12 +217,12 @@ fn isolated(errors: &[String], found: &NeighbourReport) -> Check {
     check("isolation", promise, &problems, good)
 }
 
-fn slow(times: &Compared) -> String {
+fn slow(times: &P99Comparison) -> String {
     format!("{:.0} ms, {:.0} ms before", times.since_millis, times.before_millis)
 }
 
 /// Largest part of the volumes that was stuck at one of these moments.
-fn most_stuck(seen: &[Seen]) -> f64 {
+fn most_stuck(seen: &[ZoneSample]) -> f64 {
     seen.iter().map(|look| percent(look.stuck.len(), look.volumes)).fold(0.0, f64::max)
 }
 
@@ -232,9 +232,9 @@ fn percent(part: usize, all: usize) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use super::super::looks::tests::look;
+    use super::super::poller::tests::look;
     use super::*;
-    use crate::api::Holders;
+    use crate::api::NodesByRole;
     use crate::scenario::Scenario;
     use std::time::Duration;
 
@@ -243,7 +243,7 @@ mod tests {
         began: Instant,
         stuck: fn(u64) -> &'static str,
         node: fn(u64) -> (u64, u64),
-    ) -> Vec<Seen> {
+    ) -> Vec<ZoneSample> {
         let at = |second| {
             let stuck = Some(stuck(second)).filter(|id| !id.is_empty());
             look(began, second, stuck.as_slice(), node(second))
@@ -252,16 +252,16 @@ mod tests {
     }
 
     /// A zone that stood an outage from second 10 to second 70, in which `b` had no copy left.
-    fn good() -> Facts {
+    fn good() -> OutageEvidence {
         let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);
-        let holders = Holders { primary: 1, secondaries: vec![2, 3], copies_min: 2 };
+        let holders = NodesByRole { primary: 1, secondaries: vec![2, 3], copies_min: 2 };
         let volume = |id: &str, struck: &[u32]| {
-            Copies::new(id, std::slice::from_ref(&holders), &struck.iter().copied().collect())
+            CopyCounts::new(id, std::slice::from_ref(&holders), &struck.iter().copied().collect())
         };
         let times =
             || vec![(at(5), Duration::from_millis(10)), (at(20), Duration::from_millis(11))];
-        Facts {
+        OutageEvidence {
             limits: Scenario::named("april-2011").unwrap().outage.unwrap(),
             began,
             struck: at(10),
@@ -273,7 +273,7 @@ mod tests {
             seen: seen(began, |second| if second == 12 { "a" } else { "" }, |_| (1, 0)),
             volumes: vec![volume("a", &[1]), volume("b", &[1, 2, 3])],
             lacking_bytes: 10 << 20,
-            neighbour: Some(Beside {
+            neighbour: Some(NeighbourEvidence {
                 zone: "b".to_owned(),
                 calls: times(),
                 writes: times(),
@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    fn failed(facts: &Facts) -> Vec<&'static str> {
+    fn failed(facts: &OutageEvidence) -> Vec<&'static str> {
         let checks = facts.judge(&facts.report()).into_iter();
         checks.filter(|check| !check.passed).map(|check| check.name).collect()
     }
@@ -297,14 +297,14 @@ mod tests {
         assert_eq!((report.stuck_most_percent, report.settled_stuck_percent), (50.0, 0.0));
         let waits = |second: u64| if (11..69).contains(&second) { "b" } else { "" };
         let seen = seen(facts.began, waits, |_| (1, 0));
-        assert_eq!(failed(&Facts { seen, ..facts }), Vec::<&str>::new());
+        assert_eq!(failed(&OutageEvidence { seen, ..facts }), Vec::<&str>::new());
     }
 
     #[test]
     fn each_limit_has_its_check() {
         let with = |stuck: fn(u64) -> &'static str, node: fn(u64) -> (u64, u64)| {
             let facts = good();
-            Facts { seen: seen(facts.began, stuck, node), ..facts }
+            OutageEvidence { seen: seen(facts.began, stuck, node), ..facts }
         };
         let long = with(|second| if (11..40).contains(&second) { "a" } else { "" }, |_| (1, 0));
         assert_eq!(failed(&long), ["served-again"]);
@@ -313,10 +313,10 @@ mod tests {
         assert_eq!(failed(&with(|_| "", |second| (1, second * 3))), ["searches"]);
         let restarted = with(|_| "", |second| (1 + second / 50, 0));
         assert_eq!(failed(&restarted), ["no-crash"]);
-        assert_eq!(failed(&Facts { kills: true, ..restarted }), Vec::<&str>::new());
+        assert_eq!(failed(&OutageEvidence { kills: true, ..restarted }), Vec::<&str>::new());
         let copied = with(|_| "", |second| (1, if second > 20 { 2 << 20 } else { 0 }));
         assert_eq!(failed(&copied), ["searches", "copied"]);
-        assert_eq!(failed(&Facts { promised_percent: 70.0, ..good() }), ["zone-full"]);
+        assert_eq!(failed(&OutageEvidence { promised_percent: 70.0, ..good() }), ["zone-full"]);
         let mut slow = good();
         let beside = slow.neighbour.as_mut().unwrap();
         beside.calls.last_mut().unwrap().1 = Duration::from_millis(60);

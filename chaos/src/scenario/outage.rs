@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 
 use super::step::span;
-use super::{Step, Target};
+use super::{FaultStep, FaultTarget};
 
 /// The fullest that a zone can get: new volumes leave some room to lost copies.
 const PROMISED_PERCENT_MAX: u8 = 88;
@@ -41,8 +41,10 @@ pub struct Outage {
 
 impl Outage {
     /// What is wrong with it, or with the steps.
-    pub(super) fn check(&self, steps: &[Step]) -> Result<(), String> {
-        let is_known = |of| matches!(of, Target::SomeNodes(_) | Target::Node(_) | Target::Nodes);
+    pub(super) fn check(&self, steps: &[FaultStep]) -> Result<(), String> {
+        let is_known = |of| {
+            matches!(of, FaultTarget::SomeNodes(_) | FaultTarget::Node(_) | FaultTarget::Nodes)
+        };
         if let Some(step) = steps.iter().find(|step| !is_known(step.of)) {
             return Err(format!(
                 "it strikes nodes that are known before, such as nodes:1/3, and no {}",

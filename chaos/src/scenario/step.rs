@@ -7,9 +7,9 @@ use ashlar_env::clock::DRIFT_MAX;
 use ashlar_env::span::parse_span;
 use serde::{Deserialize, Deserializer};
 
-use super::Target;
-use crate::backends::{Equipment, Kind};
-use crate::faults::{DiskFault, Jump, Network, Way};
+use super::FaultTarget;
+use crate::backends::{BackendKind, Capabilities};
+use crate::faults::{ClockJump, Direction, DiskFault, FaultNetwork};
 
 /// Most repetitions of a step: enough for an hour of one per second.
 const TIMES_MAX: u32 = 3_600;
@@ -29,22 +29,22 @@ const DISK_STALL_MAX: Duration = Duration::from_secs(60);
 /// A fault with its target and time.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-pub struct Step {
+pub struct FaultStep {
     /// Time since the beginning of the scenario.
     #[serde(deserialize_with = "span", default)]
     pub at: Duration,
     /// What is done.
-    pub fault: Verb,
+    pub fault: FaultVerb,
     /// To which processes.
-    pub of: Target,
+    pub of: FaultTarget,
     /// Which network is hurt; only with faults of networks.
-    pub network: Option<Networks>,
+    pub network: Option<StepNetworks>,
     /// Which direction is hurt; only with `cut`, `loss` and `rate`.
-    pub way: Option<Way>,
+    pub way: Option<Direction>,
     /// How many of a hundred packets are lost or late; only with `loss` and `delay`.
     pub percent: Option<u8>,
     /// Only packets from and to this process are lost; only with `loss`.
-    pub with: Option<Target>,
+    pub with: Option<FaultTarget>,
     /// Only packets of more bytes are lost; only with `loss`.
     pub above: Option<u16>,
     /// Most that passes in each direction, in Mbit/s; only with `rate`.
@@ -52,7 +52,7 @@ pub struct Step {
     /// By how much packets arrive late, in milliseconds; only with `delay`.
     pub millis: Option<u32>,
     /// How far the clock jumps; only with `clock-jump`.
-    pub by: Option<Jump>,
+    pub by: Option<ClockJump>,
     /// How many percent the clock is fast, or slow below 0; only with `clock-drift`.
     pub drift: Option<i8>,
     /// How long the fault lasts; not with `restart`.
@@ -75,7 +75,7 @@ pub struct Step {
 /// What is done to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Verb {
+pub enum FaultVerb {
     /// SIGKILL; it stays away until the fault ends.
     Kill,
     /// An orderly stop; it stays away until the fault ends.
@@ -118,7 +118,7 @@ pub enum Verb {
     OtherRelease,
 }
 
-impl Verb {
+impl FaultVerb {
     /// Whether it hurts a network.
     fn is_of_network(self) -> bool {
         matches!(self, Self::Cut | Self::Loss | Self::Rate | Self::Delay)
@@ -150,7 +150,7 @@ impl Verb {
     }
 }
 
-impl fmt::Display for Verb {
+impl fmt::Display for FaultVerb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Kill => "kill",
@@ -180,7 +180,7 @@ impl fmt::Display for Verb {
 /// Networks of a host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Networks {
+pub enum StepNetworks {
     /// The primary network.
     Primary,
     /// The replication network.
@@ -189,72 +189,75 @@ pub enum Networks {
     Both,
 }
 
-impl Networks {
+impl StepNetworks {
     /// Whether this network is among them.
     #[must_use]
-    pub fn include(self, network: Network) -> bool {
+    pub fn include(self, network: FaultNetwork) -> bool {
         match self {
-            Self::Primary => network == Network::Primary,
-            Self::Replication => network == Network::Replication,
+            Self::Primary => network == FaultNetwork::Primary,
+            Self::Replication => network == FaultNetwork::Replication,
             Self::Both => true,
         }
     }
 }
 
-impl Step {
+impl FaultStep {
     /// Whether regions of this kind have its fault.
-    pub(super) fn runs_on(&self, kind: Kind) -> bool {
-        kind != Kind::Processes || !self.fault.is_of_network()
+    pub(super) fn runs_on(&self, kind: BackendKind) -> bool {
+        kind != BackendKind::Processes || !self.fault.is_of_network()
     }
 
     /// What the processes must have for it.
-    pub(super) fn needs(&self) -> Option<Equipment> {
+    pub(super) fn needs(&self) -> Option<Capabilities> {
         match self.fault {
-            Verb::Kill | Verb::Stop | Verb::Pause | Verb::Restart => None,
-            Verb::Cut if self.way.unwrap_or_default() == Way::Both => None,
-            Verb::Cut
-            | Verb::Loss
-            | Verb::Rate
-            | Verb::Delay
-            | Verb::NoDescriptors
-            | Verb::NoMemory => Some(Equipment::Access),
-            Verb::DiskStall
-            | Verb::DiskFull
-            | Verb::DiskError
-            | Verb::PowerCut
-            | Verb::FlipBits
-            | Verb::DiskReplace
-            | Verb::DiskSwap => Some(Equipment::Disks),
-            Verb::ClockJump | Verb::ClockDrift => Some(Equipment::Clocks),
-            Verb::OtherRelease => Some(Equipment::Releases),
+            FaultVerb::Kill | FaultVerb::Stop | FaultVerb::Pause | FaultVerb::Restart => None,
+            FaultVerb::Cut if self.way.unwrap_or_default() == Direction::Both => None,
+            FaultVerb::Cut
+            | FaultVerb::Loss
+            | FaultVerb::Rate
+            | FaultVerb::Delay
+            | FaultVerb::NoDescriptors
+            | FaultVerb::NoMemory => Some(Capabilities::Access),
+            FaultVerb::DiskStall
+            | FaultVerb::DiskFull
+            | FaultVerb::DiskError
+            | FaultVerb::PowerCut
+            | FaultVerb::FlipBits
+            | FaultVerb::DiskReplace
+            | FaultVerb::DiskSwap => Some(Capabilities::Disks),
+            FaultVerb::ClockJump | FaultVerb::ClockDrift => Some(Capabilities::Clocks),
+            FaultVerb::OtherRelease => Some(Capabilities::Releases),
         }
     }
 
     /// What is wrong with it, if anything is.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_network()?;
-        if self.by.is_some() != (self.fault == Verb::ClockJump) {
+        if self.by.is_some() != (self.fault == FaultVerb::ClockJump) {
             return Err("`by` belongs to `clock-jump`, which needs it");
         }
-        if self.drift.is_some() != (self.fault == Verb::ClockDrift) {
+        if self.drift.is_some() != (self.fault == FaultVerb::ClockDrift) {
             return Err("`drift` belongs to `clock-drift`, which needs it");
         }
         if self.drift.is_some_and(|drift| !(1..=DRIFT_MAX).contains(&drift.unsigned_abs())) {
             return Err("`drift` is 1 to 50 percent, or -1 to -50");
         }
-        let is_member = matches!(self.of, Target::Leader | Target::Members | Target::Member(_));
-        if matches!(self.fault, Verb::FlipBits | Verb::DiskReplace | Verb::DiskSwap) && is_member {
+        let is_member =
+            matches!(self.of, FaultTarget::Leader | FaultTarget::Members | FaultTarget::Member(_));
+        if matches!(self.fault, FaultVerb::FlipBits | FaultVerb::DiskReplace | FaultVerb::DiskSwap)
+            && is_member
+        {
             return Err(
                 "only nodes recover from this: a member with a wrong log needs an operator",
             );
         }
-        if self.fault == Verb::DiskStall && self.lasts > DISK_STALL_MAX {
+        if self.fault == FaultVerb::DiskStall && self.lasts > DISK_STALL_MAX {
             return Err("`disk-stall` lasts 60s at most: sync(2) waits for it on the whole host");
         }
-        if self.fault == Verb::Restart && !self.lasts.is_zero() {
+        if self.fault == FaultVerb::Restart && !self.lasts.is_zero() {
             return Err("`restart` starts the process again at once; use `stop` with `for`");
         }
-        if self.fault != Verb::Restart && self.lasts.is_zero() {
+        if self.fault != FaultVerb::Restart && self.lasts.is_zero() {
             return Err("`for` is missing: how long the fault lasts");
         }
         if self.fault.restarts_with_it() && self.lasts < RESTARTED_MIN {
@@ -278,38 +281,41 @@ impl Step {
         if !of_network && self.network.is_some() {
             return Err("`network` belongs to `cut`, `loss`, `rate` and `delay`");
         }
-        if self.way.is_some() && (!of_network || self.fault == Verb::Delay) {
+        if self.way.is_some() && (!of_network || self.fault == FaultVerb::Delay) {
             return Err("`way` belongs to `cut`, `loss` and `rate`");
         }
         if of_network && self.network.is_none() {
             return Err("a fault of a network needs `network`: primary, replication or both");
         }
         let is_partial = self.with.is_some() || self.above.is_some();
-        if is_partial && self.fault != Verb::Loss {
+        if is_partial && self.fault != FaultVerb::Loss {
             return Err("`with` and `above` belong to `loss`");
         }
-        if matches!(self.with, Some(Target::Nodes | Target::SomeNodes(_) | Target::Members)) {
+        if matches!(
+            self.with,
+            Some(FaultTarget::Nodes | FaultTarget::SomeNodes(_) | FaultTarget::Members)
+        ) {
             return Err("`with` is one process");
         }
         if self.with == Some(self.of) {
             return Err("`with` is another process than `of`");
         }
         match (self.fault, self.percent) {
-            (Verb::Loss, Some(100)) if is_partial => {}
-            (Verb::Loss, None) => return Err("`loss` needs `percent`"),
-            (_, None) | (Verb::Loss | Verb::Delay, Some(1..=99)) => {}
-            (Verb::Loss | Verb::Delay, Some(_)) => {
+            (FaultVerb::Loss, Some(100)) if is_partial => {}
+            (FaultVerb::Loss, None) => return Err("`loss` needs `percent`"),
+            (_, None) | (FaultVerb::Loss | FaultVerb::Delay, Some(1..=99)) => {}
+            (FaultVerb::Loss | FaultVerb::Delay, Some(_)) => {
                 return Err("`percent` is at least 1 and at most 99; 100 needs `with` or `above`");
             }
             (_, Some(_)) => return Err("`percent` belongs to `loss` and `delay`"),
         }
-        if self.mbit.is_some() != (self.fault == Verb::Rate) {
+        if self.mbit.is_some() != (self.fault == FaultVerb::Rate) {
             return Err("`mbit` belongs to `rate`, which needs it");
         }
         if self.mbit.is_some_and(|mbit| !(1..=MBIT_MAX).contains(&mbit)) {
             return Err("`mbit` is at least 1 and at most 10000");
         }
-        if self.millis.is_some() != (self.fault == Verb::Delay) {
+        if self.millis.is_some() != (self.fault == FaultVerb::Delay) {
             return Err("`millis` belongs to `delay`, which needs it");
         }
         if self.millis.is_some_and(|millis| !(1..=MILLIS_MAX).contains(&millis)) {

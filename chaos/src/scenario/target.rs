@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 /// A role, looked up when a fault strikes. Those of nodes are about the first chunk of the run's
 /// volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
+pub enum FaultTarget {
     /// The node that takes the requests.
     Primary,
     /// The first other node with an up-to-date replica.
@@ -22,7 +22,7 @@ pub enum Target {
     /// Every node.
     Nodes,
     /// Some of the nodes, drawn from the seed of the run: the same ones in all its steps.
-    SomeNodes(Part),
+    SomeNodes(NodeFraction),
     /// The node with this number.
     Node(u32),
     /// The member with this number.
@@ -31,14 +31,14 @@ pub enum Target {
 
 /// How many of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum NodeFraction {
     /// So many.
     Count(u32),
     /// One in so many, and one at least.
     OneIn(u32),
 }
 
-impl Part {
+impl NodeFraction {
     /// Their number in a zone with so many nodes.
     pub(crate) fn of(self, nodes: usize) -> usize {
         let number = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
@@ -57,7 +57,7 @@ impl Part {
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for NodeFraction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Count(count) => write!(f, "{count}"),
@@ -66,7 +66,7 @@ impl fmt::Display for Part {
     }
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for FaultTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Primary => f.write_str("primary"),
@@ -82,7 +82,7 @@ impl fmt::Display for Target {
     }
 }
 
-impl FromStr for Target {
+impl FromStr for FaultTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -98,7 +98,7 @@ impl FromStr for Target {
         let numbered = || match text.split_once(':')? {
             ("node", id) => id.parse().ok().map(Self::Node),
             ("member", id) => id.parse().ok().map(Self::Member),
-            ("nodes", part) => Part::read(part).map(Self::SomeNodes),
+            ("nodes", part) => NodeFraction::read(part).map(Self::SomeNodes),
             _ => None,
         };
         role.or_else(numbered).ok_or_else(|| {
@@ -110,7 +110,7 @@ impl FromStr for Target {
     }
 }
 
-impl<'de> Deserialize<'de> for Target {
+impl<'de> Deserialize<'de> for FaultTarget {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         String::deserialize(from)?.parse().map_err(serde::de::Error::custom)
     }
@@ -125,13 +125,13 @@ mod tests {
         for (text, of_ten) in
             [("nodes:3", 3), ("nodes:1/3", 3), ("nodes:12", 10), ("nodes:1/11", 1)]
         {
-            let target: Target = text.parse().unwrap();
-            let Target::SomeNodes(part) = target else { panic!("{text}: {target:?}") };
+            let target: FaultTarget = text.parse().unwrap();
+            let FaultTarget::SomeNodes(part) = target else { panic!("{text}: {target:?}") };
             assert_eq!((target.to_string().as_str(), part.of(10)), (text, of_ten));
             assert_eq!(part.of(0), 0);
         }
         for wrong in ["nodes:", "nodes:0", "nodes:1/0", "nodes:2/3"] {
-            assert!(wrong.parse::<Target>().is_err(), "{wrong}");
+            assert!(wrong.parse::<FaultTarget>().is_err(), "{wrong}");
         }
     }
 }

@@ -4,11 +4,11 @@
 use anyhow::{Context, bail};
 use ashlar_client::Volume;
 use ashlar_client::device::{ChannelSink, Command, Io, Submission};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::{Progress, compare};
+use super::{SideLoadProgress, compare};
 use crate::api::client;
 use crate::run::END_WITHIN;
 use crate::workload::{CHUNK_BYTES, PACE};
@@ -56,23 +56,23 @@ pub(super) struct Batches {
 #[derive(Debug)]
 struct Model {
     shape: Shape,
-    dice: SeededDice,
+    rng: SeededRng,
     bytes: Vec<u8>,
 }
 
 impl Model {
-    fn new(shape: Shape, dice: SeededDice) -> Self {
-        Self { shape, dice, bytes: vec![0; shape.units * shape.unit] }
+    fn new(shape: Shape, rng: SeededRng) -> Self {
+        Self { shape, rng, bytes: vec![0; shape.units * shape.unit] }
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.dice.below(bound as u64)).unwrap_or_default()
+        usize::try_from(self.rng.below(bound as u64)).unwrap_or_default()
     }
 
     /// Draws a request, and carries it out here.
     fn draw(&mut self) -> Io {
         let Shape { offset, unit, units, write_max, trim_max, .. } = self.shape;
-        let is_trim = trim_max > 0 && self.dice.chance(3, 4);
+        let is_trim = trim_max > 0 && self.rng.chance(3, 4);
         let count = 1 + self.below(if is_trim { trim_max } else { write_max });
         let (first, len) = (self.below(units - count + 1) * unit, count * unit);
         let byte = if is_trim { 0 } else { u8::try_from(1 + self.below(255)).unwrap_or(1) };
@@ -103,14 +103,14 @@ impl Batches {
         endpoints: &[String],
         id: String,
         shape: Shape,
-        dice: SeededDice,
+        rng: SeededRng,
     ) -> anyhow::Result<Self> {
         let volume = Volume::attach(endpoints, &id, client(false)).await?;
-        Ok(Self { endpoints: endpoints.to_vec(), volume, model: Model::new(shape, dice) })
+        Ok(Self { endpoints: endpoints.to_vec(), volume, model: Model::new(shape, rng) })
     }
 
     /// One batch after the other; returns their number.
-    pub(super) async fn run(mut self, progress: Progress) -> anyhow::Result<u64> {
+    pub(super) async fn run(mut self, progress: SideLoadProgress) -> anyhow::Result<u64> {
         let mut rounds = 0;
         while !progress.is_ending() {
             rounds += 1;
@@ -122,7 +122,7 @@ impl Batches {
         Ok(rounds)
     }
 
-    async fn round(&mut self, progress: &Progress) -> anyhow::Result<()> {
+    async fn round(&mut self, progress: &SideLoadProgress) -> anyhow::Result<()> {
         let Shape { requests, offset, .. } = self.model.shape;
         let commands = (0..requests as u64).map(|tag| Command { tag, io: self.model.draw() });
         let (sink, mut completions) = ChannelSink::new(requests);
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn requests_that_take_effect_in_another_order_are_noticed() {
         for shape in [ONE_BLOCK, OVERLAPS, TRIMS] {
-            let mut model = Model::new(shape, SeededDice::new(1));
+            let mut model = Model::new(shape, SeededRng::new(1));
             let mut batch: Vec<Io> = (0..shape.requests).map(|_| model.draw()).collect();
             let carry_out = |batch: &[Io]| {
                 let mut volume = vec![0; model.bytes.len()];

@@ -5,9 +5,9 @@
 
 use ashlar_env::task::spawn_named;
 
-use super::Progress;
-use crate::api::Api;
-use crate::run::Place;
+use super::SideLoadProgress;
+use crate::api::ZoneApi;
+use crate::run::RunTarget;
 
 /// Callers, each with connections of its own.
 const CALLERS: usize = 64;
@@ -16,17 +16,17 @@ const CALLERS: usize = 64;
 const VOLUME_BYTES: u64 = 64 << 40;
 
 /// Callers for the zone of a run.
-pub(super) fn callers(place: &Place<'_>) -> anyhow::Result<Vec<Api>> {
+pub(super) fn callers(place: &RunTarget<'_>) -> anyhow::Result<Vec<ZoneApi>> {
     let other = place.region.zones().into_iter().find(|zone| zone != place.zone);
     let endpoints = place.region.endpoints(other.as_deref().unwrap_or(place.zone));
-    (0..CALLERS).map(|_| Api::new(place.zone, endpoints.clone())).collect()
+    (0..CALLERS).map(|_| ZoneApi::new(place.zone, endpoints.clone())).collect()
 }
 
 /// One call after the other; returns how many were refused.
 pub(super) async fn run(
-    callers: Vec<Api>,
+    callers: Vec<ZoneApi>,
     name: String,
-    progress: Progress,
+    progress: SideLoadProgress,
 ) -> anyhow::Result<u64> {
     let start = |api| spawn_named("chaos-caller", call(api, name.clone(), progress.clone()));
     let tasks: Vec<_> = callers.into_iter().map(|api| start(api).abort_on_drop()).collect();
@@ -37,7 +37,7 @@ pub(super) async fn run(
     Ok(refused)
 }
 
-async fn call(mut api: Api, name: String, progress: Progress) -> anyhow::Result<u64> {
+async fn call(mut api: ZoneApi, name: String, progress: SideLoadProgress) -> anyhow::Result<u64> {
     let mut refused = 0;
     while !progress.is_ending() {
         if api.ask_for_too_much(&name, VOLUME_BYTES).await? {

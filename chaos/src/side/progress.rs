@@ -7,23 +7,26 @@ use tokio::time::Instant;
 
 /// Shared by the tasks of one side load, and the run.
 #[derive(Clone, Debug)]
-pub(super) struct Progress(Arc<Mutex<State>>);
+pub(super) struct SideLoadProgress(Arc<Mutex<SideLoadState>>);
 
 #[derive(Debug)]
-struct State {
+struct SideLoadState {
     last_answer: Instant,
     longest_wait: Duration,
     is_ending: bool,
 }
 
-impl Progress {
+impl SideLoadProgress {
     pub(super) fn new() -> Self {
-        let state =
-            State { last_answer: Instant::now(), longest_wait: Duration::ZERO, is_ending: false };
+        let state = SideLoadState {
+            last_answer: Instant::now(),
+            longest_wait: Duration::ZERO,
+            is_ending: false,
+        };
         Self(Arc::new(Mutex::new(state)))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SideLoadState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -10,8 +10,8 @@ use ashlar_client::device::IoError;
 use ashlar_client::{Volume, VolumeOptions};
 use tokio::time::sleep;
 
-use super::{Progress, compare};
-use crate::api::{Api, client};
+use super::{SideLoadProgress, compare};
+use crate::api::{ZoneApi, client};
 use crate::run::END_WITHIN;
 use crate::stamp::{self, BLOCK_BYTES};
 use crate::workload::{CHUNK_BYTES, content};
@@ -29,7 +29,11 @@ const LAST_BYTES: u64 = 32 * CHUNK_BYTES;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// One client after the other; returns their number.
-pub(super) async fn run(mut api: Api, id: String, progress: Progress) -> anyhow::Result<u64> {
+pub(super) async fn run(
+    mut api: ZoneApi,
+    id: String,
+    progress: SideLoadProgress,
+) -> anyhow::Result<u64> {
     let (mut former, mut rounds) = (None, 0);
     while !progress.is_ending() {
         rounds += 1;
@@ -56,7 +60,7 @@ fn place(round: u64) -> u64 {
 }
 
 async fn take(
-    api: &mut Api,
+    api: &mut ZoneApi,
     id: &str,
     mut former: Option<Volume>,
     round: u64,

@@ -3,25 +3,25 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ashlar_chaos::Notice;
+use ashlar_chaos::RunNotice;
 use ashlar_chaos::drill::{
     Abort, DrillError, DrillOptions, DrillReport, HEALED_WITHIN, PlannedFault, Preview,
     WatchedVolume,
 };
 use serde::Serialize;
 
-use super::guardian::Guardian;
+use super::cleanup_process::CleanupProcess;
 use super::notices::Notices;
-use super::rounds::Progress;
-use super::{Place, check_file, conclude, load_text, report_table, verdict, write_report};
-use crate::failure::{Failure, Kind};
+use super::rounds::RoundsProgress;
+use super::{RegionArgs, check_file, conclude, load_text, report_table, verdict, write_report};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::render::{Output, Show, columns};
+use crate::render::{Renderer, Show, columns};
 use crate::{completion, connect, logging, process};
 
 /// Options of `ashlar chaos drill`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Drill {
+pub(crate) struct DrillArgs {
     /// Scenario, as in `ashlar chaos list`.
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     name: Option<String>,
@@ -48,7 +48,7 @@ pub(crate) struct Drill {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    place: Place,
+    place: RegionArgs,
     /// Zone to hit (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -57,7 +57,7 @@ pub(crate) struct Drill {
     report: Option<PathBuf>,
 }
 
-impl Drill {
+impl DrillArgs {
     fn options(&self) -> DrillOptions {
         DrillOptions {
             zone: self.zone.clone(),
@@ -72,10 +72,10 @@ impl Drill {
     fn explain(&self, what: &str, error: DrillError) -> Failure {
         let failed = |kind| Failure::new(kind, what).because(&error);
         match error {
-            DrillError::Unknown { .. } => failed(Kind::NotFound).try_next("ashlar status"),
-            DrillError::TooMuch { .. } => failed(Kind::Usage),
+            DrillError::Unknown { .. } => failed(FailureKind::NotFound).try_next("ashlar status"),
+            DrillError::TooMuch { .. } => failed(FailureKind::Usage),
             DrillError::NotHealthy { .. } => {
-                failed(Kind::Conflict).try_next("`ashlar health` shows what is wrong")
+                failed(FailureKind::Conflict).try_next("`ashlar health` shows what is wrong")
             }
             DrillError::Run(error) => self.place.explain(what, error),
         }
@@ -86,7 +86,7 @@ impl Drill {
 ///
 /// # Errors
 /// If the drill may not begin, is aborted, or the region does not cope.
-pub(super) fn run(arguments: &Drill, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failure> {
     // A log goes to the terminal too, which may stand still. The report says what went wrong.
     logging::start("error");
     let scenario = super::scenario(arguments.file.as_deref(), arguments.name.as_deref())?;
@@ -102,18 +102,19 @@ pub(super) fn run(arguments: &Drill, output: &Output) -> Result<(), Failure> {
     if arguments.dry_run {
         return output.show(&preview);
     }
-    let progress = Progress::new(output.format());
+    let progress = RoundsProgress::new(output.format());
     progress.say(&preview.table());
     let notices = Notices::start(move |notice| match notice {
-        Some(Notice::Event(line)) => progress.say(&line),
-        Some(Notice::Load(load)) => progress.change(&load_text(load)),
+        Some(RunNotice::Event(line)) => progress.say(&line),
+        Some(RunNotice::Load(load)) => progress.change(&load_text(load)),
         // Only several runs have them.
-        Some(Notice::Round { .. }) => {}
+        Some(RunNotice::Round { .. }) => {}
         None => progress.end(),
     });
-    let notices = notices.map_err(|error| Failure::new(Kind::Error, &what).because(error))?;
+    let notices =
+        notices.map_err(|error| Failure::new(FailureKind::Error, &what).because(error))?;
     let notice = |notice| notices.tell(notice);
-    let guardian = Guardian::start(&arguments.place)?;
+    let guardian = CleanupProcess::start(&arguments.place)?;
     let report = runtime.block_on(async {
         let mut signals = StopSignals::new()?;
         // Nobody would watch the region meanwhile.
@@ -134,12 +135,12 @@ pub(super) fn run(arguments: &Drill, output: &Output) -> Result<(), Failure> {
 }
 
 /// An aborted drill and a failed verdict are failures of the command.
-fn judge(report: &DrillReport, place: &Place) -> Result<(), Failure> {
+fn judge(report: &DrillReport, place: &RegionArgs) -> Result<(), Failure> {
     let Some(abort) = &report.aborted else {
         return report.verdict.as_ref().map_or(Ok(()), verdict);
     };
     let what = format!("the drill {} was aborted", report.preview.scenario);
-    let failure = Failure::new(Kind::Error, what).because(abort);
+    let failure = Failure::new(FailureKind::Error, what).because(abort);
     Err(match abort {
         Abort { left: Some(_), .. } => {
             failure.try_next(format!("ashlar chaos clean --dir {}", place.dir.display()))

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
 
-use ashlar_chaos::Notice;
+use ashlar_chaos::RunNotice;
 use ashlar_env::task::spawn_thread;
 
 /// Most notices that wait to be shown. More are left out: the report has them.
@@ -16,7 +16,7 @@ const WAITING_MAX: usize = 1_024;
 /// The running thread.
 #[derive(Debug)]
 pub(super) struct Notices {
-    queue: SyncSender<Notice>,
+    queue: SyncSender<RunNotice>,
     thread: JoinHandle<()>,
 }
 
@@ -25,7 +25,7 @@ impl Notices {
     ///
     /// # Errors
     /// If the host refuses another thread.
-    pub(super) fn start(show: impl FnMut(Option<Notice>) + Send + 'static) -> io::Result<Self> {
+    pub(super) fn start(show: impl FnMut(Option<RunNotice>) + Send + 'static) -> io::Result<Self> {
         let (queue, waiting) = sync_channel(WAITING_MAX);
         let thread = spawn_thread("drill-notices", move || {
             waiting.into_iter().map(Some).chain([None]).for_each(show);
@@ -34,7 +34,7 @@ impl Notices {
     }
 
     /// Shows a notice soon. Never waits.
-    pub(super) fn tell(&self, notice: Notice) {
+    pub(super) fn tell(&self, notice: RunNotice) {
         self.queue.try_send(notice).ok();
     }
 
@@ -62,7 +62,7 @@ mod tests {
         });
         let notices = notices.unwrap();
         for _ in 0..10 * WAITING_MAX {
-            notices.tell(Notice::Event("kill node-1".to_owned()));
+            notices.tell(RunNotice::Event("kill node-1".to_owned()));
         }
         drop(goes_on);
         notices.end();

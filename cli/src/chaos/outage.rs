@@ -1,6 +1,6 @@
 //! The part of a result that is about a whole zone: its stuck volumes over time, what its nodes did, and April 2011.
 
-use ashlar_chaos::{Moment, NodeWork, OutageReport, Stuck};
+use ashlar_chaos::{AprilMilestone, NodeWork, OutageReport, StuckSample};
 
 use crate::render::columns;
 use crate::size;
@@ -10,9 +10,9 @@ const ROW_SECONDS: f64 = 10.0;
 
 /// The tables.
 pub(super) fn tables(outage: &OutageReport) -> String {
-    let row_of = |at: &Stuck| (at.seconds / ROW_SECONDS).floor();
+    let row_of = |at: &StuckSample| (at.seconds / ROW_SECONDS).floor();
     let rows = outage.stuck.chunk_by(|one, next| row_of(one) == row_of(next)).map(|row| {
-        let most = |value: fn(&Stuck) -> f64| row.iter().map(value).fold(0.0, f64::max);
+        let most = |value: fn(&StuckSample) -> f64| row.iter().map(value).fold(0.0, f64::max);
         [
             format!("{:.0} s", row.first().map_or(0.0, row_of) * ROW_SECONDS),
             format!("{:.1} %", most(|at| at.stuck_percent)),
@@ -29,7 +29,7 @@ pub(super) fn tables(outage: &OutageReport) -> String {
         return whole;
     }
     // One below the other: beside each other they are wider than a terminal.
-    let both = |moment: &Moment| {
+    let both = |moment: &AprilMilestone| {
         let then = [moment.when.to_owned(), moment.then.to_owned()];
         [then, [String::new(), format!("now: {}", moment.now)]]
     };
@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn a_row_has_the_most_of_its_ten_seconds() {
-        let at = |seconds, stuck_percent| Stuck { seconds, stuck_percent, degraded_percent: 1.0 };
+        let at =
+            |seconds, stuck_percent| StuckSample { seconds, stuck_percent, degraded_percent: 1.0 };
         let stuck = vec![at(0.4, 0.0), at(9.9, 12.0), at(10.0, 3.0), at(31.0, 0.0)];
         let shown = tables(&OutageReport { stuck, ..OutageReport::default() });
         let lines: Vec<String> = shown
@@ -56,7 +57,8 @@ mod tests {
 
     #[test]
     fn each_moment_of_2011_has_this_run_below_it() {
-        let moment = Moment { when: "12:04", then: "13 % are stuck", now: "none is".to_owned() };
+        let moment =
+            AprilMilestone { when: "12:04", then: "13 % are stuck", now: "none is".to_owned() };
         let shown = tables(&OutageReport { april: vec![moment], ..OutageReport::default() });
         let last: Vec<&str> = shown.lines().rev().take(2).map(str::trim).collect();
         assert_eq!(last, ["now: none is", "12:04       13 % are stuck"]);

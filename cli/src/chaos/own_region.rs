@@ -18,9 +18,9 @@ use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
-use super::{Backend, Place};
+use super::{BackendArg, RegionArgs};
 use crate::dev;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::PARENT_VARIABLE;
 
 /// File in the folder with all that `dev` says.
@@ -52,10 +52,10 @@ pub(super) struct OwnRegion {
 /// If the region in the folder cannot be read.
 pub(super) fn wanted<'a>(
     scenario: &'a Scenario,
-    place: &Place,
+    place: &RegionArgs,
 ) -> Result<Option<&'a str>, Failure> {
     let Some(outage) = &scenario.outage else { return Ok(None) };
-    if place.backend == Backend::Compose {
+    if place.backend == BackendArg::Compose {
         return Ok(None);
     }
     let found = dev::region(&place.dir)?;
@@ -75,13 +75,14 @@ impl OwnRegion {
     ) -> Result<Self, Failure> {
         let what = format!("start a region in {}", folder.display());
         if folder.exists() && !folder.join(SAID).exists() {
-            return Err(Failure::new(Kind::Conflict, what)
+            return Err(Failure::new(FailureKind::Conflict, what)
                 .because("the folder exists, and was not made by such a run")
                 .try_next("move it away, or name another folder with --dir"));
         }
         dev::delete(&folder)?;
         let dev = spawn(&folder, arguments);
-        let dev = dev.map_err(|error| Failure::new(Kind::Error, what.clone()).because(error))?;
+        let dev =
+            dev.map_err(|error| Failure::new(FailureKind::Error, what.clone()).because(error))?;
         let mut region = Self { dev, folder };
         let ready = tokio::select! {
             ready = region.ready() => ready,
@@ -89,14 +90,14 @@ impl OwnRegion {
         };
         let failed = |why: String| {
             let next = format!("`ashlar dev {arguments} --dir FOLDER`, and the same --dir here");
-            Failure::new(Kind::Error, what).because(why).try_next(next)
+            Failure::new(FailureKind::Error, what).because(why).try_next(next)
         };
         ready.map(|()| region).map_err(failed)
     }
 
     /// Where commands find it.
-    pub(super) fn place(&self) -> Place {
-        Place { backend: Backend::Processes, dir: self.folder.clone() }
+    pub(super) fn place(&self) -> RegionArgs {
+        RegionArgs { backend: BackendArg::Processes, dir: self.folder.clone() }
     }
 
     async fn ready(&mut self) -> Result<(), String> {
@@ -192,20 +193,20 @@ mod tests {
         fs::write(&file, "of somebody").unwrap();
         let stop = std::future::pending();
         let started = OwnRegion::start(folder.path().to_owned(), "", stop).await;
-        assert_eq!(started.unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(started.unwrap_err().kind(), FailureKind::Conflict);
         assert!(file.exists());
     }
 
     #[test]
     fn only_a_full_zone_needs_a_region_of_its_own_and_only_if_none_runs() {
         let folder = tempfile::tempdir().unwrap();
-        let place = |backend| Place { backend, dir: folder.path().join("none") };
+        let place = |backend| RegionArgs { backend, dir: folder.path().join("none") };
         let wanted = |name: &str, backend| {
             let scenario = Scenario::named(name).unwrap();
             wanted(&scenario, &place(backend)).unwrap().map(str::to_owned)
         };
-        assert!(wanted("april-2011", Backend::Processes).unwrap().contains("--netns"));
-        assert_eq!(wanted("april-2011", Backend::Compose), None);
-        assert_eq!(wanted("kill-primary", Backend::Processes), None);
+        assert!(wanted("april-2011", BackendArg::Processes).unwrap().contains("--netns"));
+        assert_eq!(wanted("april-2011", BackendArg::Compose), None);
+        assert_eq!(wanted("kill-primary", BackendArg::Processes), None);
     }
 }

@@ -3,19 +3,19 @@
 use std::fs;
 use std::path::PathBuf;
 
-use ashlar_chaos::{ReplayReport, Replayed, Rerun, read_report};
+use ashlar_chaos::{ReplayReport, ReplayResult, Rerun, read_report};
 use serde::Serialize;
 
-use super::rounds::{Progress, result_text, verdict_text};
-use super::{Backend, Place, verdict};
-use crate::failure::{Failure, Kind};
+use super::rounds::{RoundsProgress, result_text, verdict_text};
+use super::{BackendArg, RegionArgs, verdict};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::render::{Output, Show, columns};
+use crate::render::{Renderer, Show, columns};
 use crate::{connect, dev, logging};
 
 /// Options of `ashlar chaos replay`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Replay {
+pub(crate) struct ChaosReplayArgs {
     /// What `run` or `soak` printed with -o json, or wrote with --report FILE.json.
     #[arg(value_name = "REPORT.json")]
     report: PathBuf,
@@ -24,16 +24,17 @@ pub(crate) struct Replay {
     round: Option<u32>,
     /// Kind of region (default: that of the report).
     #[arg(long, value_enum)]
-    backend: Option<Backend>,
+    backend: Option<BackendArg>,
     /// Folder of the region of `ashlar dev`.
     #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
     dir: PathBuf,
 }
 
-impl Replay {
+impl ChaosReplayArgs {
     /// The runs that are meant.
     fn reruns(&self) -> Result<Vec<Rerun>, Failure> {
-        let refused = || Failure::new(Kind::Usage, format!("replay {}", self.report.display()));
+        let refused =
+            || Failure::new(FailureKind::Usage, format!("replay {}", self.report.display()));
         let text = fs::read_to_string(&self.report).map_err(|error| refused().because(error))?;
         let mut reruns = read_report(&text).map_err(|error| {
             refused().because(error).try_next("a report of `ashlar chaos run NAME -o json`")
@@ -53,14 +54,14 @@ impl Replay {
 ///
 /// # Errors
 /// If the report lacks something, there is no region, a run fails, or the user stops it.
-pub(super) fn run(arguments: &Replay, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(arguments: &ChaosReplayArgs, output: &Renderer) -> Result<(), Failure> {
     logging::start("warn");
     let reruns = arguments.reruns()?;
-    let before = reruns.first().map(|rerun| Backend::from(rerun.before.backend));
-    let backend = arguments.backend.or(before).unwrap_or(Backend::Processes);
-    let place = Place { backend, dir: arguments.dir.clone() };
+    let before = reruns.first().map(|rerun| BackendArg::from(rerun.before.backend));
+    let backend = arguments.backend.or(before).unwrap_or(BackendArg::Processes);
+    let place = RegionArgs { backend, dir: arguments.dir.clone() };
     let region = place.region()?;
-    let progress = Progress::new(output.format());
+    let progress = RoundsProgress::new(output.format());
     let notice = |notice| progress.show(notice);
     let (report, ended) = connect::runtime()?.block_on(async {
         let mut signals = StopSignals::new()?;
@@ -72,7 +73,7 @@ pub(super) fn run(arguments: &Replay, output: &Output) -> Result<(), Failure> {
     if report.rounds.is_empty() {
         return ended;
     }
-    let view = ReplayView(report);
+    let view = ChaosReplayView(report);
     output.show(&view)?;
     ended?;
     view.0.rounds.iter().try_for_each(|round| verdict(&round.now.report))
@@ -81,9 +82,9 @@ pub(super) fn run(arguments: &Replay, output: &Output) -> Result<(), Failure> {
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct ReplayView(ReplayReport);
+struct ChaosReplayView(ReplayReport);
 
-impl Show for ReplayView {
+impl Show for ChaosReplayView {
     fn table(&self) -> String {
         match self.0.rounds.as_slice() {
             [round] => checks(round),
@@ -99,7 +100,7 @@ impl Show for ReplayView {
 }
 
 /// Each check of a single run.
-fn checks(round: &Replayed) -> String {
+fn checks(round: &ReplayResult) -> String {
     let text = |passed, found: &str| format!("{}: {found}", result_text(passed));
     let rows = round.now.report.checks.iter().map(|check| {
         let before = round.before.checks.iter().find(|before| before.name == check.name);
@@ -117,7 +118,7 @@ fn checks(round: &Replayed) -> String {
 }
 
 /// The earlier verdict and the new one.
-fn verdicts(round: &Replayed) -> [String; 2] {
+fn verdicts(round: &ReplayResult) -> [String; 2] {
     let before = round.before.checks.iter().map(|check| (check.name.as_str(), check.passed));
     let now = round.now.report.checks.iter().map(|check| (check.name, check.passed));
     [verdict_text(before), verdict_text(now)]

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::io::{self, Write};
 use std::time::Instant;
 
-use ashlar_chaos::Notice;
+use ashlar_chaos::RunNotice;
 use indicatif::ProgressBar;
 
 use super::load_text;
@@ -12,7 +12,7 @@ use crate::render::Format;
 
 /// Progress of several runs.
 #[derive(Debug)]
-pub(super) struct Progress {
+pub(super) struct RoundsProgress {
     bar: ProgressBar,
     format: Format,
     began: Instant,
@@ -20,7 +20,7 @@ pub(super) struct Progress {
     round: RefCell<String>,
 }
 
-impl Progress {
+impl RoundsProgress {
     /// Begins to show it, if the output is for people.
     pub(super) fn new(format: Format) -> Self {
         let (bar, began) = (super::progress(format), Instant::now());
@@ -38,21 +38,21 @@ impl Progress {
     }
 
     /// Shows what has happened.
-    pub(super) fn show(&self, notice: Notice) {
+    pub(super) fn show(&self, notice: RunNotice) {
         let hours = self.began.elapsed().as_secs_f64() / 3_600.0;
         let change = |what: &str| {
             self.bar.set_message(format!("{hours:.2} h, {}: {what}", self.round.borrow()));
         };
         match notice {
-            Notice::Round { number, scenario, passed: None } => {
+            RunNotice::Round { number, scenario, passed: None } => {
                 *self.round.borrow_mut() = format!("round {number}, {scenario}");
             }
-            Notice::Round { number, scenario, passed: Some(passed) } => {
+            RunNotice::Round { number, scenario, passed: Some(passed) } => {
                 let result = result_text(passed);
                 self.say(&format!("{hours:.2} h  round {number}, {scenario}: {result}"));
             }
-            Notice::Event(what) => change(&what),
-            Notice::Load(load) => change(&load_text(load)),
+            RunNotice::Event(what) => change(&what),
+            RunNotice::Load(load) => change(&load_text(load)),
         }
     }
 

@@ -3,14 +3,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ashlar_chaos::{Options, Round, SoakReport, new_seed};
+use ashlar_chaos::{Round, RunOptions, SoakReport, new_seed};
 use serde::Serialize;
 
-use super::rounds::{Progress, verdict_text};
-use super::{Place, check_file, conclude, is_data, verdict, write_report};
-use crate::failure::{Failure, Kind};
+use super::rounds::{RoundsProgress, verdict_text};
+use super::{RegionArgs, check_file, conclude, is_data, verdict, write_report};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
-use crate::render::{Output, Show, columns};
+use crate::render::{Renderer, Show, columns};
 use crate::{completion, connect, logging};
 
 /// Hours of a soak: from about a second to a week.
@@ -18,7 +18,7 @@ const HOURS: std::ops::RangeInclusive<f64> = 0.0003..=168.0;
 
 /// Options of `ashlar chaos soak`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Soak {
+pub(crate) struct SoakArgs {
     /// How long to go on, as in 8 or 0.5. A round that has begun is finished.
     #[arg(long, value_parser = hours)]
     hours: Duration,
@@ -26,7 +26,7 @@ pub(crate) struct Soak {
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
-    place: Place,
+    place: RegionArgs,
     /// Zone to hit (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
@@ -48,19 +48,19 @@ fn hours(text: &str) -> Result<Duration, String> {
 ///
 /// # Errors
 /// If there is no region, a round fails, or the user stops it.
-pub(super) fn run(arguments: &Soak, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure> {
     logging::start("warn");
     if let Some(file) = &arguments.report {
         check_file(file)?;
     }
     let region = arguments.place.region()?;
     let seed = arguments.seed.unwrap_or_else(new_seed);
-    let options = Options {
+    let options = RunOptions {
         zone: arguments.zone.clone(),
         stall_max: arguments.stall_max.map(Duration::from_secs),
-        ..Options::default()
+        ..RunOptions::default()
     };
-    let progress = Progress::new(output.format());
+    let progress = RoundsProgress::new(output.format());
     progress.say(&format!("seed {seed}"));
     let notice = |notice| progress.show(notice);
     let (report, ended) = connect::runtime()?.block_on(async {
@@ -72,7 +72,7 @@ pub(super) fn run(arguments: &Soak, output: &Output) -> Result<(), Failure> {
     progress.end();
     let ended = ended.map_err(|error| arguments.place.explain("soak the region", error));
     if report.rounds.is_empty() {
-        let none = Failure::new(Kind::Conflict, "draw a scenario")
+        let none = Failure::new(FailureKind::Conflict, "draw a scenario")
             .because("the zone lacks the processes that each of them needs");
         return ended.and(Err(none));
     }

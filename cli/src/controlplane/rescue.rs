@@ -6,19 +6,19 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use ashlar_controlplane::member::{RescueRequest, Rescued};
+use ashlar_controlplane::member::{RescueRequest, RescueResult};
 use ashlar_types::{NodeId, StoreId};
 use serde::Serialize;
 
 use crate::connect::unix_millis;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process;
-use crate::render::{Output, Show};
+use crate::render::{Renderer, Show};
 use crate::volume::node_number;
 
 /// Options of `ashlar controlplane rescue`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct RescueArgs {
     /// Configuration file (TOML) of the remaining member; its process must be stopped.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
@@ -44,10 +44,10 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If the member's folder cannot be used, or not all other members are stated to be lost.
-pub(super) fn run(arguments: Arguments, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(arguments: RescueArgs, output: &Renderer) -> Result<(), Failure> {
     let what = || format!("rescue the control plane with {}", arguments.config.display());
-    let config = ashlar_controlplane::Config::load(&arguments.config)
-        .map_err(|error| Failure::new(Kind::Usage, what()).because(error))?;
+    let config = ashlar_controlplane::MemberSettings::load(&arguments.config)
+        .map_err(|error| Failure::new(FailureKind::Usage, what()).because(error))?;
     let request = RescueRequest {
         lost: arguments.lost.iter().copied().collect(),
         fenced_nodes: arguments.fenced.iter().copied().map(NodeId).collect(),
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: Arguments, output: &Output) -> Result<(), Failure> 
         at_millis: unix_millis(),
     };
     let rescued = ashlar_controlplane::rescue(&config, &request, arguments.dry_run)
-        .map_err(|error| Failure::new(Kind::Error, what()).because(error))?;
+        .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     output.show(&RescueView::new(&rescued, arguments.dry_run, request.at_millis))
 }
 
@@ -89,7 +89,7 @@ struct RevokedStore {
 }
 
 impl RescueView {
-    fn new(rescued: &Rescued, dry_run: bool, now_millis: u64) -> Self {
+    fn new(rescued: &RescueResult, dry_run: bool, now_millis: u64) -> Self {
         let removed = rescued.removed.iter();
         let revoked = rescued.revoked.iter();
         Self {
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn a_dry_run_says_how_old_the_knowledge_is_and_who_would_go() {
-        let rescued = Rescued {
+        let rescued = RescueResult {
             zone: "a".parse().unwrap(),
             member: 1,
             removed: [(2, "127.0.0.2:7".to_owned())].into(),

@@ -7,28 +7,29 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::ErrorKind;
 
-use ashlar_chaos::backends::Clock;
+use ashlar_chaos::backends::ClockControl;
 
-use super::layout::{Cluster, Layout};
-use crate::failure::{Failure, Kind};
+use super::layout::{ClusterSpec, Layout};
+use crate::failure::{Failure, FailureKind};
 
 /// The clock of a process, if it has one of its own.
-pub(super) fn clock_of(layout: &Layout, process: &str) -> Option<Clock> {
+pub(super) fn clock_of(layout: &Layout, process: &str) -> Option<ClockControl> {
     Some(place(layout, process)).filter(|clock| clock.file.exists())
 }
 
-fn place(layout: &Layout, process: &str) -> Clock {
-    Clock { file: layout.clocks().join(process) }
+fn place(layout: &Layout, process: &str) -> ClockControl {
+    ClockControl { file: layout.clocks().join(process) }
 }
 
 /// Gives every process a clock of its own if that is `wanted`, and takes those of earlier runs away.
 ///
 /// # Errors
 /// If this host lacks what it takes, or a file cannot be written.
-pub(super) fn prepare(layout: &Layout, cluster: &Cluster, wanted: bool) -> Result<(), Failure> {
+pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> Result<(), Failure> {
     match fs::remove_dir_all(layout.clocks()) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            Err(Failure::new(Kind::Error, "delete the clocks of the last run").because(error))
+            Err(Failure::new(FailureKind::Error, "delete the clocks of the last run")
+                .because(error))
         }
         _ if wanted => cluster.processes().try_for_each(|process| give(layout, &process).map(drop)),
         _ => Ok(()),
@@ -39,15 +40,15 @@ pub(super) fn prepare(layout: &Layout, cluster: &Cluster, wanted: bool) -> Resul
 ///
 /// # Errors
 /// If this host lacks what it takes, or a file cannot be written.
-pub(super) fn give(layout: &Layout, process: &str) -> Result<Clock, Failure> {
+pub(super) fn give(layout: &Layout, process: &str) -> Result<ClockControl, Failure> {
     let what = "give each process a clock of its own";
-    if let Some(missing) = Clock::missing() {
-        return Err(Failure::new(Kind::Usage, what)
+    if let Some(missing) = ClockControl::missing() {
+        return Err(Failure::new(FailureKind::Usage, what)
             .because(missing)
             .try_next("`apt install libfaketime` on Debian, or run it without --clocks"));
     }
     let (clock, folder) = (place(layout, process), fs::create_dir_all(layout.clocks()));
-    folder.map_err(|error| Failure::new(Kind::Error, what).because(error))?;
+    folder.map_err(|error| Failure::new(FailureKind::Error, what).because(error))?;
     clock.reset().map_err(|error| Failure::caused_by(what, &error))?;
     Ok(clock)
 }
@@ -61,7 +62,7 @@ pub(super) fn environment(layout: &Layout, process: &str) -> Vec<(&'static str, 
 pub(super) fn clean_up_after(layout: &Layout, process: &str) {
     let pid = fs::read_to_string(layout.pid(process)).ok();
     if let Some(pid) = pid.and_then(|text| text.trim().parse().ok()) {
-        Clock::clean_up_after(pid);
+        ClockControl::clean_up_after(pid);
     }
 }
 
@@ -80,7 +81,7 @@ mod tests {
                 assert!(!environment(&layout, "node-1").is_empty());
                 assert!(environment(&layout, "demo").is_empty());
             }
-            Err(refused) => assert_eq!(refused.kind(), Kind::Usage),
+            Err(refused) => assert_eq!(refused.kind(), FailureKind::Usage),
         }
         prepare(&layout, &cluster, false).unwrap();
         assert!(clock_of(&layout, "node-1").is_none());

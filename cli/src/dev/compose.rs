@@ -8,9 +8,9 @@ use std::io::Write as _;
 use std::path::PathBuf;
 
 use super::counts::NodeCounts;
-use super::equipment::Equipment;
+use super::equipment::ContainerOptions;
 use super::layout::{Layout, MEMBERS_DEFAULT, NODES_DEFAULT, ZONE_NAMES, ZONES_DEFAULT};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process;
 use crate::render::quoted;
 
@@ -26,7 +26,7 @@ const MEMBER_FIRST: u8 = 100;
 
 /// Options of `ashlar dev compose`.
 #[derive(Debug, clap::Args)]
-pub(super) struct Compose {
+pub(super) struct ComposeArgs {
     /// Number of zones, 1 to 3.
     #[arg(long, default_value_t = ZONES_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=3))]
     zones: u8,
@@ -37,7 +37,7 @@ pub(super) struct Compose {
     #[arg(long, default_value_t = MEMBERS_DEFAULT)]
     members: u8,
     #[command(flatten)]
-    equipment: Equipment,
+    equipment: ContainerOptions,
     /// Write it to this file.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
@@ -47,7 +47,7 @@ pub(super) struct Compose {
 ///
 /// # Errors
 /// If a control plane cannot have so many members, the host cannot give disks or clocks, or the file cannot be written.
-pub(super) fn run(wanted: &Compose, layout: &Layout) -> Result<(), Failure> {
+pub(super) fn run(wanted: &ComposeArgs, layout: &Layout) -> Result<(), Failure> {
     super::check_members(Some(wanted.members))?;
     if let Some(other) = &wanted.equipment.other_release {
         super::releases::prepare(layout, Some(other))?;
@@ -57,17 +57,17 @@ pub(super) fn run(wanted: &Compose, layout: &Layout) -> Result<(), Failure> {
         process::end_on_broken_pipe();
         return std::io::stdout()
             .write_all(text.as_bytes())
-            .map_err(|error| Failure::new(Kind::Error, "print the file").because(error));
+            .map_err(|error| Failure::new(FailureKind::Error, "print the file").because(error));
     };
     std::fs::write(path, text).map_err(|error| {
-        Failure::new(Kind::Error, format!("write {}", path.display())).because(error)
+        Failure::new(FailureKind::Error, format!("write {}", path.display())).because(error)
     })?;
     let file = quoted(&path.to_string_lossy());
     super::say(&format!("`docker-compose -f {file} up -d` starts the region"));
     Ok(())
 }
 
-impl Compose {
+impl ComposeArgs {
     /// The whole file.
     fn text(&self, layout: &Layout) -> Result<String, Failure> {
         let definition = DEFINITION.lines().skip_while(|line| line.starts_with('#'));
@@ -161,7 +161,13 @@ mod tests {
     use super::*;
 
     fn file(zones: u8, nodes: NodeCounts, members: u8) -> String {
-        let plain = Compose { zones, nodes, members, equipment: Equipment::default(), file: None };
+        let plain = ComposeArgs {
+            zones,
+            nodes,
+            members,
+            equipment: ContainerOptions::default(),
+            file: None,
+        };
         plain.text(&Layout::new("/nonexistent".as_ref())).unwrap()
     }
 

@@ -11,7 +11,7 @@ use anyhow::Context;
 use serde::Serialize;
 
 use super::disks::disk_of;
-use super::layout::{Cluster, Layout, MemberEntry, NodeEntry, ZoneEntry};
+use super::layout::{ClusterSpec, Layout, MemberEntry, NodeEntry, ZoneEntry};
 
 /// Size of a node's journal in bytes: small, so that nodes start quickly and wrap around often.
 const JOURNAL_BYTES: u64 = 32 << 20;
@@ -32,7 +32,7 @@ const READOPT_WINDOW_SECONDS: u64 = 30;
 /// How often a node reads all blocks whose disk `ashlar chaos` may damage: a run waits for the repair.
 const SCRUB_CYCLE_SECONDS: u64 = 20;
 
-/// Written for `ashlar_controlplane::Config`.
+/// Written for `ashlar_controlplane::MemberSettings`.
 #[derive(Debug, Serialize)]
 struct MemberConfig<'a> {
     zone: &'a str,
@@ -48,7 +48,7 @@ struct MemberConfig<'a> {
     zones: BTreeMap<String, Vec<String>>,
 }
 
-/// Written for `ashlar_node::Config`.
+/// Written for `ashlar_node::NodeSettings`.
 #[derive(Debug, Serialize)]
 struct NodeConfig<'a> {
     zone: &'a str,
@@ -72,7 +72,7 @@ struct NodeConfig<'a> {
 /// If a file cannot be written.
 pub(crate) fn write_all(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     stores: u8,
     small: bool,
 ) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::layout::Layout;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 
 /// Sends `signal` to processes, and prevents their restart.
 ///
@@ -20,13 +20,14 @@ use crate::failure::{Failure, Kind};
 pub(crate) fn stop(root: &Path, names: &[String], signal: Signal) -> Result<(), Failure> {
     let layout = Layout::new(root);
     if !layout.is_held() {
-        return Err(Failure::new(Kind::Unavailable, format!("stop {}", names.join(", ")))
+        return Err(Failure::new(FailureKind::Unavailable, format!("stop {}", names.join(", ")))
             .because(format!("no `ashlar dev` is running in {}", root.display()))
             .try_next("start it, or set its folder with --dir"));
     }
     for name in &full_names(&layout, names)? {
-        fs::write(layout.hold(name), "")
-            .map_err(|error| Failure::new(Kind::Error, format!("hold {name}")).because(error))?;
+        fs::write(layout.hold(name), "").map_err(|error| {
+            Failure::new(FailureKind::Error, format!("hold {name}")).because(error)
+        })?;
         let pid = fs::read_to_string(layout.pid(name)).ok();
         let pid = pid.and_then(|text| text.trim().parse().ok());
         // Zero or less would address a whole process group.
@@ -50,7 +51,9 @@ pub(crate) fn start(root: &Path, names: &[String]) -> Result<(), Failure> {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => {
-                return Err(Failure::new(Kind::Error, format!("release {name}")).because(error));
+                return Err(
+                    Failure::new(FailureKind::Error, format!("release {name}")).because(error)
+                );
             }
         }
     }
@@ -74,12 +77,12 @@ fn full_name(known: &[String], name: &str, root: &Path) -> Result<String, Failur
     let meant: Vec<&String> = known.iter().filter(is_meant).collect();
     match meant.as_slice() {
         [one] => Ok((*one).clone()),
-        [] => Err(Failure::new(Kind::NotFound, format!("find process {name}"))
+        [] => Err(Failure::new(FailureKind::NotFound, format!("find process {name}"))
             .because(format!("there is no process with that name in {}", root.display()))
             .try_next(format!("one of {}", known.join(", ")))),
         several => {
             let several: Vec<&str> = several.iter().map(|name| name.as_str()).collect();
-            Err(Failure::new(Kind::Usage, format!("find process {name}"))
+            Err(Failure::new(FailureKind::Usage, format!("find process {name}"))
                 .because("several zones have a process with that name")
                 .try_next(format!("one of {}", several.join(", "))))
         }
@@ -90,7 +93,7 @@ fn full_name(known: &[String], name: &str, root: &Path) -> Result<String, Failur
 mod tests {
     use super::*;
 
-    fn find(known: &[&str], name: &str) -> Result<String, Kind> {
+    fn find(known: &[&str], name: &str) -> Result<String, FailureKind> {
         let known: Vec<String> = known.iter().map(ToString::to_string).collect();
         full_name(&known, name, Path::new("here")).map_err(|failure| failure.kind())
     }
@@ -100,10 +103,10 @@ mod tests {
         let region = ["a-node-1", "b-node-1", "b-node-2", "attach-demo"];
         assert_eq!(find(&region, "b-node-1").as_deref(), Ok("b-node-1"));
         assert_eq!(find(&region, "node-2").as_deref(), Ok("b-node-2"));
-        assert_eq!(find(&region, "node-1"), Err(Kind::Usage));
-        assert_eq!(find(&region, "node-9"), Err(Kind::NotFound));
-        assert_eq!(find(&region, "demo"), Err(Kind::NotFound));
+        assert_eq!(find(&region, "node-1"), Err(FailureKind::Usage));
+        assert_eq!(find(&region, "node-9"), Err(FailureKind::NotFound));
+        assert_eq!(find(&region, "demo"), Err(FailureKind::NotFound));
         assert_eq!(find(&["node-1", "member-1"], "node-1").as_deref(), Ok("node-1"));
-        assert_eq!(find(&["node-1", "member-1"], "1"), Err(Kind::NotFound));
+        assert_eq!(find(&["node-1", "member-1"], "1"), Err(FailureKind::NotFound));
     }
 }

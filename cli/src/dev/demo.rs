@@ -17,9 +17,9 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use nix::mount::{MntFlags, umount2};
 use tokio::process::Command;
 
-use super::layout::{Cluster, Layout};
-use crate::connect::{Zone, client_token};
-use crate::failure::{Failure, Kind};
+use super::layout::{ClusterSpec, Layout};
+use crate::connect::{ZoneClient, client_token};
+use crate::failure::{Failure, FailureKind};
 
 /// Name of the volume.
 const VOLUME: &str = "demo";
@@ -55,10 +55,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// If the control plane refuses.
 pub(crate) async fn ensure_volume(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     small: bool,
 ) -> Result<(), Failure> {
-    let zone = Zone::of(cluster.endpoints());
+    let zone = ZoneClient::of(cluster.endpoints());
     let first = cluster.zones.first().map(|zone| zone.name.clone()).unwrap_or_default();
     let found = zone
         .call("look for the demo volume", CALL_WITHIN, |channel| async move {
@@ -68,7 +68,7 @@ pub(crate) async fn ensure_volume(
         .await;
     match found {
         Ok(_) => return Ok(()),
-        Err(failure) if failure.kind() == Kind::NotFound => {}
+        Err(failure) if failure.kind() == FailureKind::NotFound => {}
         // Another zone also has a volume with this name. The saved attachment refers to ours by id.
         Err(failure) if failure.has_reason(Reason::VolumeNameAmbiguous) => return Ok(()),
         Err(failure) => return Err(failure),
@@ -76,9 +76,11 @@ pub(crate) async fn ensure_volume(
     // The record of a deleted volume does not apply to a new one.
     match fs::remove_file(formatted(layout)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
-            return Err(
-                Failure::new(Kind::Error, "remove the record of the deleted volume").because(error)
-            );
+            return Err(Failure::new(
+                FailureKind::Error,
+                "remove the record of the deleted volume",
+            )
+            .because(error));
         }
         Ok(()) | Err(_) => {}
     }
@@ -103,7 +105,7 @@ pub(crate) async fn ensure_volume(
 }
 
 /// Command line of the volume's attach daemon.
-pub(crate) fn attach_arguments(layout: &Layout, cluster: &Cluster) -> Vec<String> {
+pub(crate) fn attach_arguments(layout: &Layout, cluster: &ClusterSpec) -> Vec<String> {
     let attachments = layout.attachments().display().to_string();
     let socket = layout.socket(VOLUME).display().to_string();
     let endpoints = cluster.endpoints().join(",");
@@ -138,7 +140,7 @@ pub(crate) fn clean_up(layout: &Layout) {
 /// If the volume is not served in time, or a mount that should work fails.
 pub(crate) async fn show(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     wanted: bool,
 ) -> Result<String, Failure> {
     wait_served(layout).await?;
@@ -152,7 +154,7 @@ pub(crate) async fn show(
     match mount_volume(layout, cluster).await {
         Ok(()) => {}
         // The volume is in use without a file system.
-        Err(failure) if failure.kind() == Kind::Conflict => {
+        Err(failure) if failure.kind() == FailureKind::Conflict => {
             let why = failure.why_in_one_line();
             return Ok(format!("volume {VOLUME} is attached, but not mounted: {why}\n  {socket}"));
         }
@@ -170,7 +172,7 @@ async fn wait_served(layout: &Layout) -> Result<(), Failure> {
         }
     });
     served.await.map_err(|_elapsed| {
-        Failure::new(Kind::Timeout, "attach the demo volume")
+        Failure::new(FailureKind::Timeout, "attach the demo volume")
             .because("its attach daemon does not answer")
             .try_next(format!("see {}", layout.log(PROCESS).display()))
     })
@@ -182,7 +184,7 @@ fn formatted(layout: &Layout) -> PathBuf {
 }
 
 /// Mounts the volume, and formats it the first time.
-async fn mount_volume(layout: &Layout, cluster: &Cluster) -> Result<(), Failure> {
+async fn mount_volume(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Failure> {
     let place = layout.mount_point(VOLUME).display().to_string();
     let attachments = layout.attachments().display().to_string();
     let plain = ["mount", VOLUME, &place, "--state", &attachments];
@@ -192,7 +194,7 @@ async fn mount_volume(layout: &Layout, cluster: &Cluster) -> Result<(), Failure>
     }
     run(layout, cluster, &[&plain[..], &["--mkfs", FILE_SYSTEM]].concat()).await?;
     fs::write(&formatted, "")
-        .map_err(|error| Failure::new(Kind::Error, "record the first mount").because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, "record the first mount").because(error))
 }
 
 /// Unmounts the volume, if it is mounted, before its daemon is stopped.
@@ -200,7 +202,7 @@ async fn mount_volume(layout: &Layout, cluster: &Cluster) -> Result<(), Failure>
 /// # Errors
 /// The error of `ashlar umount`: the mount is in use, or the last writes failed. The mount is
 /// removed nevertheless.
-pub(crate) async fn unmount(layout: &Layout, cluster: &Cluster) -> Result<(), Failure> {
+pub(crate) async fn unmount(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Failure> {
     let place = layout.mount_point(VOLUME);
     if !is_mounted(&place) {
         return Ok(());
@@ -216,9 +218,10 @@ pub(crate) async fn unmount(layout: &Layout, cluster: &Cluster) -> Result<(), Fa
 }
 
 /// Runs a command of this binary. Its standard error becomes the cause of the failure.
-async fn run(layout: &Layout, cluster: &Cluster, arguments: &[&str]) -> Result<(), Failure> {
+async fn run(layout: &Layout, cluster: &ClusterSpec, arguments: &[&str]) -> Result<(), Failure> {
     let what = format!("ashlar {}", arguments.join(" "));
-    let failed = |error: std::io::Error| Failure::new(Kind::Error, what.clone()).because(error);
+    let failed =
+        |error: std::io::Error| Failure::new(FailureKind::Error, what.clone()).because(error);
     let output = Command::new(std::env::current_exe().map_err(failed)?)
         .args(arguments)
         .args(["--endpoint", &cluster.endpoints().join(",")])
@@ -234,7 +237,7 @@ async fn run(layout: &Layout, cluster: &Cluster, arguments: &[&str]) -> Result<(
         return Ok(());
     }
     let code = output.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
-    let mut failure = Failure::new(Kind::from_exit_code(code), what);
+    let mut failure = Failure::new(FailureKind::from_exit_code(code), what);
     for line in String::from_utf8_lossy(&output.stderr).lines() {
         failure = failure.because(line.trim().trim_start_matches("why: "));
     }

@@ -9,12 +9,12 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use ashlar_chaos::backends::Disk;
+use ashlar_chaos::backends::FaultyDisk;
 use nix::unistd::geteuid;
 
 use super::config::CAPACITY_BYTES;
-use super::layout::{Cluster, Layout, ZoneEntry};
-use crate::failure::{Failure, Kind};
+use super::layout::{ClusterSpec, Layout, ZoneEntry};
+use crate::failure::{Failure, FailureKind};
 
 /// Size of a disk: what a store needs for its capacity, and some more (docs/disk.md).
 const DISK_BYTES: u64 = CAPACITY_BYTES + CAPACITY_BYTES / 8;
@@ -27,7 +27,7 @@ const FUSE: &str = "/dev/fuse";
 
 /// Mounted disks; unmounted when they are dropped.
 #[derive(Debug)]
-pub(super) struct Disks(Vec<Disk>);
+pub(super) struct Disks(Vec<FaultyDisk>);
 
 impl Disks {
     /// Lets every disk go on that `ashlar chaos` has stalled. Until then its process cannot end, not
@@ -52,12 +52,12 @@ impl Drop for Disks {
 }
 
 /// The disk of a process, if it has one.
-pub(super) fn disk_of(layout: &Layout, process: &str) -> Option<Disk> {
+pub(super) fn disk_of(layout: &Layout, process: &str) -> Option<FaultyDisk> {
     Some(place(layout, process)).filter(|disk| disk.image.exists())
 }
 
-fn place(layout: &Layout, process: &str) -> Disk {
-    Disk::at(layout.disks().join(process))
+fn place(layout: &Layout, process: &str) -> FaultyDisk {
+    FaultyDisk::at(layout.disks().join(process))
 }
 
 /// Mounts the disks of all processes that have one. `wanted`: every process gets one.
@@ -66,7 +66,7 @@ fn place(layout: &Layout, process: &str) -> Disk {
 /// If this host cannot mount them, or a process has data without a disk of its own.
 pub(super) fn mount_all(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     wanted: bool,
 ) -> Result<Disks, Failure> {
     let mut disks = Disks(Vec::new());
@@ -78,7 +78,7 @@ pub(super) fn mount_all(
         let what = format!("give {process} a disk of its own");
         check_host(&what)?;
         if fs::symlink_metadata(layout.root().join(&link)).is_ok_and(|there| !there.is_symlink()) {
-            return Err(Failure::new(Kind::Conflict, what)
+            return Err(Failure::new(FailureKind::Conflict, what)
                 .because("it was created without one, and has data")
                 .try_next("run it without --disks, or use --dir for a new cluster"));
         }
@@ -103,7 +103,7 @@ fn within(layout: &Layout, path: &Path) -> PathBuf {
 }
 
 /// Makes a disk if there is none, and mounts it anew.
-fn prepare(disk: &Disk) -> anyhow::Result<()> {
+fn prepare(disk: &FaultyDisk) -> anyhow::Result<()> {
     let what = || format!("create {}", disk.store().display());
     fs::create_dir_all(disk.folder.parent().unwrap_or(&disk.folder)).with_context(what)?;
     disk.make(DISK_BYTES)?;
@@ -111,7 +111,7 @@ fn prepare(disk: &Disk) -> anyhow::Result<()> {
     fs::create_dir_all(disk.store()).with_context(what)
 }
 
-fn make_link(layout: &Layout, link: &Path, disk: &Disk) -> anyhow::Result<()> {
+fn make_link(layout: &Layout, link: &Path, disk: &FaultyDisk) -> anyhow::Result<()> {
     let path = layout.root().join(link);
     if path.is_symlink() {
         return Ok(());
@@ -127,7 +127,7 @@ fn make_link(layout: &Layout, link: &Path, disk: &Disk) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If this host cannot mount it.
-pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<Disk, Failure> {
+pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<FaultyDisk, Failure> {
     let (disk, what) = (place(layout, process), format!("give {process} a disk of its own"));
     check_host(&what)?;
     if !disk.works() || !disk.store().exists() {
@@ -141,21 +141,21 @@ pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<Disk
 /// # Errors
 /// If one stays mounted; the others do not.
 pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
-    let of_containers = Disk::all_in(&layout.of_containers().disks()).into_iter();
-    let (in_use, mut all): (Vec<Disk>, Vec<Disk>) =
-        of_containers.partition(Disk::is_in_a_container);
+    let of_containers = FaultyDisk::all_in(&layout.of_containers().disks()).into_iter();
+    let (in_use, mut all): (Vec<FaultyDisk>, Vec<FaultyDisk>) =
+        of_containers.partition(FaultyDisk::is_in_a_container);
     if !layout.is_held() {
-        all.extend(Disk::all_in(&layout.disks()));
+        all.extend(FaultyDisk::all_in(&layout.disks()));
     }
     let mounted = all.iter().filter(|disk| disk.is_mounted()).count();
-    let outcomes: Vec<anyhow::Result<()>> = all.iter().map(Disk::unmount).collect();
+    let outcomes: Vec<anyhow::Result<()>> = all.iter().map(FaultyDisk::unmount).collect();
     let outcome: anyhow::Result<()> = outcomes.into_iter().collect();
     outcome.map_err(|error| Failure::caused_by("unmount a disk", &error))?;
     super::say(&format!("{mounted} disks in {} are unmounted", layout.root().display()));
     if in_use.is_empty() {
         return Ok(());
     }
-    Err(Failure::new(Kind::Conflict, format!("unmount {} more", in_use.len()))
+    Err(Failure::new(FailureKind::Conflict, format!("unmount {} more", in_use.len()))
         .because("their containers run")
         .try_next("`docker-compose down` first"))
 }
@@ -168,7 +168,7 @@ fn check_host(what: &str) -> Result<(), Failure> {
         (false, _) => "mounting it requires root",
         (true, false) => "this host has no loop devices (/dev/loop-control)",
     };
-    Err(Failure::new(Kind::Usage, what).because(missing).try_next(
+    Err(Failure::new(FailureKind::Usage, what).because(missing).try_next(
         "run it as root on a host with loop devices and FUSE, or use --dir for a new cluster",
     ))
 }
@@ -186,7 +186,8 @@ mod tests {
         assert!(mount_all(&layout, &cluster, false).unwrap().0.is_empty());
         assert!(disk_of(&layout, "node-1").is_none());
         let refused = mount_all(&layout, &cluster, true).unwrap_err();
-        let wanted = if check_host("").is_ok() { Kind::Conflict } else { Kind::Usage };
+        let wanted =
+            if check_host("").is_ok() { FailureKind::Conflict } else { FailureKind::Usage };
         assert_eq!(refused.kind(), wanted);
     }
 }

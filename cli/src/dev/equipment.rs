@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use ashlar_chaos::backends::{Clock, compose::DISK, release::MARK_VARIABLE};
+use ashlar_chaos::backends::{ClockControl, compose::DISK, release::MARK_VARIABLE};
 use serde_json::Value;
 
 use super::layout::Layout;
@@ -14,7 +14,7 @@ const DATA: &str = "\"data:/var/lib/ashlar\"";
 
 /// What containers get.
 #[derive(Clone, Debug, Default, clap::Args)]
-pub(super) struct Equipment {
+pub(super) struct ContainerOptions {
     /// Give each member and node a disk of its own, which `ashlar chaos` can hurt. The disks are in --dir, and stay
     /// mounted until `ashlar dev unmount` (needs root, loop devices and FUSE).
     #[arg(long)]
@@ -27,7 +27,7 @@ pub(super) struct Equipment {
     pub(super) other_release: Option<PathBuf>,
 }
 
-impl Equipment {
+impl ContainerOptions {
     /// Its options, each behind a blank.
     pub(super) fn options(&self) -> String {
         let release = (self.other_release.is_some(), " --other-release PROGRAM");
@@ -48,7 +48,7 @@ impl Equipment {
                 let name = if name == "LD_PRELOAD" { "ASHLAR_PRELOAD" } else { name };
                 lines.push(format!("      {name}: {}", text(Path::new(&value))));
             }
-            let shared = Clock::library().into_iter().chain([layout.clocks()]);
+            let shared = ClockControl::library().into_iter().chain([layout.clocks()]);
             mounts.extend(shared.map(|path| bind(&path, &path, true)));
         }
         let release = releases::release_of(layout, service);

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <dir>/lock            held by a running `dev`: one at a time
-//!       cluster.toml    addresses and sizes, chosen once (`Cluster` in this file)
+//!       cluster.toml    addresses and sizes, chosen once (`ClusterSpec` in this file)
 //!       config/*.toml   configuration of each process; rewritten at each start
 //!       data/<process>/ data of each member and node
 //!       disks/<node>.img disk of a node's first store, mounted beside it (`disks.rs`)
@@ -35,8 +35,8 @@ use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
 use super::counts::NodeCounts;
-use super::networks::Networks;
-use crate::failure::{Failure, Kind};
+use super::networks::DevNetworks;
+use crate::failure::{Failure, FailureKind};
 
 /// Version of `cluster.toml`; newer ones are refused. Version 1 had a single zone, and version 2 no
 /// networks of its own.
@@ -124,11 +124,11 @@ impl ZoneEntry {
 /// Properties that are fixed when a cluster is created.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterSpec {
     version: u32,
     /// The cluster's own networks; `None` if it uses loopback.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) networks: Option<Networks>,
+    pub(crate) networks: Option<DevNetworks>,
     /// The zones; never empty.
     pub(crate) zones: Vec<ZoneEntry>,
 }
@@ -146,8 +146,8 @@ pub(crate) struct Sizes {
     pub(crate) netns: bool,
 }
 
-impl Cluster {
-    fn of(networks: Option<Networks>, zones: Vec<ZoneEntry>) -> Self {
+impl ClusterSpec {
+    fn of(networks: Option<DevNetworks>, zones: Vec<ZoneEntry>) -> Self {
         let mut cluster = Self { version: CLUSTER_VERSION, networks, zones };
         if cluster.zones.len() > 1 {
             for zone in &mut cluster.zones {
@@ -208,7 +208,7 @@ impl Cluster {
 
 /// Just the version of the file.
 #[derive(Debug, Deserialize)]
-struct Versioned {
+struct SpecVersion {
     version: u32,
 }
 
@@ -249,14 +249,15 @@ impl Layout {
         let what = format!("use {} for a cluster", self.root.display());
         let longest = self.attachments().join("demo").join("control.sock");
         if longest.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-            return Err(Failure::new(Kind::Usage, what)
+            return Err(Failure::new(FailureKind::Usage, what)
                 .because(format!(
                     "the paths of its sockets would be too long (limit: {} bytes)",
                     SOCKET_PATH_BYTES_MAX
                 ))
                 .try_next("choose a folder with a shorter path with --dir"));
         }
-        let failed = |error: std::io::Error| Failure::new(Kind::Error, what.clone()).because(error);
+        let failed =
+            |error: std::io::Error| Failure::new(FailureKind::Error, what.clone()).because(error);
         for folder in ["config", "data", "log", "run", "hold"] {
             fs::create_dir_all(self.root.join(folder)).map_err(failed)?;
         }
@@ -270,7 +271,7 @@ impl Layout {
         match take_lock(&file, || thread::sleep(LOCK_RETRY)) {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::new(Kind::Conflict, what)
+                return Err(Failure::new(FailureKind::Conflict, what)
                     .because("another `ashlar dev` is running in this folder")
                     .try_next("stop it with Ctrl-C, or use another folder with --dir"));
             }
@@ -292,19 +293,19 @@ impl Layout {
     ///
     /// # Errors
     /// A conflict if the existing cluster has another size.
-    pub(crate) fn open_cluster(&self, sizes: Sizes) -> Result<Cluster, Failure> {
+    pub(crate) fn open_cluster(&self, sizes: Sizes) -> Result<ClusterSpec, Failure> {
         let what = || format!("open the cluster in {}", self.root.display());
         if let Some(cluster) =
             self.read_cluster().map_err(|error| Failure::caused_by(what(), &error))?
         {
             if !cluster.has(sizes) {
                 let (zones, each) = (cluster.zones.len(), cluster.members_and_nodes());
-                return Err(Failure::new(Kind::Conflict, what())
+                return Err(Failure::new(FailureKind::Conflict, what())
                     .because(format!("it has {zones} zones with {each}"))
                     .try_next("omit the sizes to run it, or use --dir for a new cluster"));
             }
             if sizes.netns && cluster.networks.is_none() {
-                return Err(Failure::new(Kind::Conflict, what())
+                return Err(Failure::new(FailureKind::Conflict, what())
                     .because("it was created on loopback, without its own networks")
                     .try_next("run it without --netns, or use --dir for a new cluster"));
             }
@@ -319,7 +320,7 @@ impl Layout {
     ///
     /// # Errors
     /// If the file cannot be read, is damaged, or has a newer version.
-    pub(crate) fn read_cluster(&self) -> anyhow::Result<Option<Cluster>> {
+    pub(crate) fn read_cluster(&self) -> anyhow::Result<Option<ClusterSpec>> {
         let path = self.root.join("cluster.toml");
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
@@ -327,7 +328,7 @@ impl Layout {
             Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
         };
         let parsed = || format!("parse {}", path.display());
-        let Versioned { version } = toml::from_str(&text).with_context(parsed)?;
+        let SpecVersion { version } = toml::from_str(&text).with_context(parsed)?;
         let (networks, zones) = match version {
             1 => {
                 let OneZone { zone, members, nodes, .. } =
@@ -335,7 +336,7 @@ impl Layout {
                 (None, vec![ZoneEntry { name: zone, members, nodes, prefix: String::new() }])
             }
             2 | CLUSTER_VERSION => {
-                let kept: Cluster = toml::from_str(&text).with_context(parsed)?;
+                let kept: ClusterSpec = toml::from_str(&text).with_context(parsed)?;
                 (kept.networks, kept.zones)
             }
             newer => {
@@ -348,10 +349,10 @@ impl Layout {
         if zones.is_empty() {
             bail!("{} has no zone", path.display());
         }
-        Ok(Some(Cluster::of(networks, zones)))
+        Ok(Some(ClusterSpec::of(networks, zones)))
     }
 
-    fn write_cluster(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    fn write_cluster(&self, cluster: &ClusterSpec) -> anyhow::Result<()> {
         let text = toml::to_string(cluster).context("render cluster.toml")?;
         // Write to a temporary file and rename it, so that a crash leaves either no cluster or a
         // complete one.
@@ -480,9 +481,9 @@ fn take_lock(file: &File, mut pause: impl FnMut()) -> Result<(), TryLockError> {
     }
 }
 
-fn new_cluster(sizes: Sizes) -> anyhow::Result<Cluster> {
+fn new_cluster(sizes: Sizes) -> anyhow::Result<ClusterSpec> {
     let mut ports = Ports::from_process();
-    let networks = sizes.netns.then(Networks::choose).transpose()?;
+    let networks = sizes.netns.then(DevNetworks::choose).transpose()?;
     let mut zones = Vec::new();
     let count = usize::from(sizes.zones.unwrap_or(ZONES_DEFAULT));
     for (zone, name) in (1..).zip(ZONE_NAMES).take(count) {
@@ -509,7 +510,7 @@ fn new_cluster(sizes: Sizes) -> anyhow::Result<Cluster> {
         }
         zones.push(entry);
     }
-    Ok(Cluster::of(networks, zones))
+    Ok(ClusterSpec::of(networks, zones))
 }
 
 /// 127.role.zone.number; zones are numbered from 1.
@@ -563,10 +564,10 @@ mod tests {
         let b = &first.zones[1];
         assert_eq!((b.member_name(&b.members[0]), b.node_name(&b.nodes[3])), names("b-"));
         let other = Sizes { members: Some(1), ..NO_SIZES };
-        assert_eq!(layout.open_cluster(other).unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(layout.open_cluster(other).unwrap_err().kind(), FailureKind::Conflict);
         let nodes = |text: &str| Sizes { nodes: Some(text.parse().unwrap()), ..NO_SIZES };
         assert!(layout.open_cluster(nodes("4")).is_ok());
-        assert_eq!(layout.open_cluster(nodes("4,3")).unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(layout.open_cluster(nodes("4,3")).unwrap_err().kind(), FailureKind::Conflict);
         drop(lock);
         fs::remove_dir_all(root).unwrap();
     }
@@ -611,7 +612,7 @@ mod tests {
     fn a_folder_too_deep_for_sockets_is_refused_before_anything_is_made() {
         let of_length = |bytes: usize| folder(&"d".repeat(bytes - folder("").as_os_str().len()));
         let (longest, beyond) = (of_length(82), of_length(83));
-        assert_eq!(Layout::new(&beyond).lock().unwrap_err().kind(), Kind::Usage);
+        assert_eq!(Layout::new(&beyond).lock().unwrap_err().kind(), FailureKind::Usage);
         assert!(!beyond.exists());
         drop(Layout::new(&longest).lock().unwrap());
         fs::remove_dir_all(longest).unwrap();
@@ -622,7 +623,7 @@ mod tests {
         let root = folder("held");
         let layout = Layout::new(&root);
         let lock = layout.lock().unwrap();
-        assert_eq!(layout.lock().unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(layout.lock().unwrap_err().kind(), FailureKind::Conflict);
         assert!(layout.is_held());
         drop(lock);
         let looking = File::open(root.join("lock")).unwrap();

@@ -13,10 +13,10 @@ use clap::Subcommand;
 use nix::sys::signal::Signal;
 
 use crate::connect;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
 use crate::render::quoted;
-use crate::{Global, completion, logging, process};
+use crate::{GlobalArgs, completion, logging, process};
 
 mod clocks;
 mod compose;
@@ -34,7 +34,7 @@ mod releases;
 mod supervisor;
 
 use counts::NodeCounts;
-use layout::{Cluster, Layout, Sizes};
+use layout::{ClusterSpec, Layout, Sizes};
 pub(crate) use region::{CHAOS_FILE, region};
 use supervisor::Supervisor;
 
@@ -54,7 +54,7 @@ Ctrl-C stops everything; the next run finds the same data";
 /// Options of `ashlar dev`.
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
-pub(crate) struct Arguments {
+pub(crate) struct DevArgs {
     /// Number of zones, 1 to 3 (default: unchanged, or 3 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     zones: Option<u8>,
@@ -95,12 +95,12 @@ pub(crate) struct Arguments {
     #[arg(long, global = true, env = FOLDER_VARIABLE, default_value = FOLDER)]
     dir: PathBuf,
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<DevCommand>,
 }
 
 /// Commands for a running cluster, and for one in containers.
 #[derive(Debug, Subcommand)]
-enum Command {
+enum DevCommand {
     /// Stop processes and do not restart them (names as in the log folder: a-node-1, b-member-2).
     ///
     /// `node-1` is enough if only one zone has such a process.
@@ -122,7 +122,7 @@ enum Command {
         names: Vec<String>,
     },
     /// Print a file for Docker Compose with a region of another size, or with disks and clocks for `ashlar chaos`.
-    Compose(compose::Compose),
+    Compose(compose::ComposeArgs),
     /// Unmount the disks of containers that are down, and those that a killed `dev` has left.
     Unmount,
 }
@@ -131,26 +131,26 @@ enum Command {
 ///
 /// # Errors
 /// If the folder is in use or contains another cluster, or a process cannot be started.
-pub(crate) fn run(arguments: &Arguments) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &DevArgs) -> Result<(), Failure> {
     let layout = || absolute(&arguments.dir).map(|root| Layout::new(&root));
     match &arguments.command {
-        Some(Command::Stop { names }) => control::stop(&arguments.dir, names, Signal::SIGTERM),
-        Some(Command::Kill { names }) => control::stop(&arguments.dir, names, Signal::SIGKILL),
-        Some(Command::Start { names }) => control::start(&arguments.dir, names),
-        Some(Command::Compose(wanted)) => compose::run(wanted, &layout()?.of_containers()),
-        Some(Command::Unmount) => disks::unmount_all(&layout()?),
+        Some(DevCommand::Stop { names }) => control::stop(&arguments.dir, names, Signal::SIGTERM),
+        Some(DevCommand::Kill { names }) => control::stop(&arguments.dir, names, Signal::SIGKILL),
+        Some(DevCommand::Start { names }) => control::start(&arguments.dir, names),
+        Some(DevCommand::Compose(wanted)) => compose::run(wanted, &layout()?.of_containers()),
+        Some(DevCommand::Unmount) => disks::unmount_all(&layout()?),
         None => run_cluster(arguments),
     }
 }
 
-fn run_cluster(arguments: &Arguments) -> Result<(), Failure> {
+fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     check_members(arguments.members)?;
     process::die_with_parent();
     logging::start("warn");
     let began = Instant::now();
     let layout = Layout::new(&absolute(&arguments.dir)?);
     let _lock = layout.lock()?;
-    let Arguments { zones, members, nodes, netns, .. } = *arguments;
+    let DevArgs { zones, members, nodes, netns, .. } = *arguments;
     if netns {
         networks::check_rights()?;
     }
@@ -186,9 +186,9 @@ fn run_cluster(arguments: &Arguments) -> Result<(), Failure> {
 /// processes in any case.
 async fn serve(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     supervisor: &mut Supervisor,
-    arguments: &Arguments,
+    arguments: &DevArgs,
     began: Instant,
     mut stop: StopSignals,
 ) -> Result<(), Failure> {
@@ -200,7 +200,7 @@ async fn serve(
         None => return Ok(()),
     }
     fs::write(layout.formed(), "").map_err(|error| {
-        Failure::new(Kind::Error, "record that the cluster is up").because(error)
+        Failure::new(FailureKind::Error, "record that the cluster is up").because(error)
     })?;
     say(&welcome(layout, cluster, began));
     let volume = demo::ensure_volume(layout, cluster, arguments.small);
@@ -225,7 +225,7 @@ async fn serve(
     demo::unmount(layout, cluster).await
 }
 
-async fn all_ready(layout: &Layout, cluster: &Cluster) -> Result<(), Failure> {
+async fn all_ready(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Failure> {
     let zones = cluster.zones.iter().map(|zone| {
         let is_held = |name: String| layout.hold(&name).exists();
         let held = zone.nodes.iter().filter(|node| is_held(zone.node_name(node))).count();
@@ -235,7 +235,7 @@ async fn all_ready(layout: &Layout, cluster: &Cluster) -> Result<(), Failure> {
 }
 
 /// Summary of what is running, with addresses.
-fn welcome(layout: &Layout, cluster: &Cluster, began: Instant) -> String {
+fn welcome(layout: &Layout, cluster: &ClusterSpec, began: Instant) -> String {
     let zones = cluster.zones.len();
     let mut text = format!(
         "{zones} {} ready after {:.1} s, with {}, in {}",
@@ -259,7 +259,7 @@ fn welcome(layout: &Layout, cluster: &Cluster, began: Instant) -> String {
 
 fn start_processes(
     layout: &Layout,
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
     supervisor: &mut Supervisor,
 ) -> anyhow::Result<()> {
     let mut start = |name: String, noun: &str| {
@@ -302,14 +302,14 @@ pub(crate) fn endpoints(folder: &Path) -> Option<Vec<String>> {
 }
 
 /// Folder with the attachments of the `dev` cluster, if commands refer to it.
-pub(crate) fn attach_folder(global: &Global) -> Option<PathBuf> {
+pub(crate) fn attach_folder(global: &GlobalArgs) -> Option<PathBuf> {
     let folder = folder();
     let is_meant = global.endpoint.is_none() && endpoints(&folder).is_some();
     is_meant.then(|| Layout::new(&folder).attachments())
 }
 
 /// Configuration files of the `dev` cluster, if commands refer to it.
-pub(crate) fn config_files(global: &Global) -> Vec<PathBuf> {
+pub(crate) fn config_files(global: &GlobalArgs) -> Vec<PathBuf> {
     let folder = folder();
     if global.endpoint.is_some() || endpoints(&folder).is_none() {
         return Vec::new();
@@ -320,7 +320,7 @@ pub(crate) fn config_files(global: &Global) -> Vec<PathBuf> {
 }
 
 /// Whether commands refer to a `dev` cluster whose processes have networks of their own.
-pub(crate) fn has_networks(global: &Global) -> bool {
+pub(crate) fn has_networks(global: &GlobalArgs) -> bool {
     let cluster = Layout::new(&folder()).read_cluster().ok().flatten();
     global.endpoint.is_none() && cluster.is_some_and(|cluster| cluster.networks.is_some())
 }
@@ -343,7 +343,9 @@ pub(crate) fn delete(folder: &Path) -> Result<(), Failure> {
     let folder = &absolute(folder)?;
     let (layout, what) = (Layout::new(folder), format!("delete {}", folder.display()));
     if layout.is_held() {
-        return Err(Failure::new(Kind::Conflict, what).because("an `ashlar dev` is running there"));
+        return Err(
+            Failure::new(FailureKind::Conflict, what).because("an `ashlar dev` is running there")
+        );
     }
     if !folder.exists() {
         return Ok(());
@@ -356,7 +358,8 @@ pub(crate) fn delete(folder: &Path) -> Result<(), Failure> {
     if let Some(networks) = cluster.and_then(|cluster| cluster.networks) {
         networks.remove();
     }
-    fs::remove_dir_all(folder).map_err(|error| Failure::new(Kind::Error, what).because(error))
+    fs::remove_dir_all(folder)
+        .map_err(|error| Failure::new(FailureKind::Error, what).because(error))
 }
 
 /// Process ids of the running processes of the cluster in `folder`.
@@ -385,7 +388,7 @@ fn say(line: &str) {
 
 fn check_members(members: Option<u8>) -> Result<(), Failure> {
     if let Some(members) = members.filter(|members| !matches!(members, 1 | 3 | 5)) {
-        return Err(Failure::new(Kind::Usage, format!("run {members} members"))
+        return Err(Failure::new(FailureKind::Usage, format!("run {members} members"))
             .because("a control plane must have 1, 3 or 5 members")
             .try_next("ashlar dev --members 3"));
     }
@@ -395,8 +398,9 @@ fn check_members(members: Option<u8>) -> Result<(), Failure> {
 /// Child processes run in the same folder, but the paths of sockets and mounts are shown to the
 /// user, so make them absolute.
 fn absolute(path: &Path) -> Result<PathBuf, Failure> {
-    std::path::absolute(path)
-        .map_err(|error| Failure::new(Kind::Usage, "find the cluster's folder").because(error))
+    std::path::absolute(path).map_err(|error| {
+        Failure::new(FailureKind::Usage, "find the cluster's folder").because(error)
+    })
 }
 
 #[cfg(test)]
@@ -406,7 +410,7 @@ mod tests {
     use clap::Parser;
 
     /// A new cluster with one zone, one member and one node. Its folder is locked until the lock is dropped.
-    pub(super) fn smallest_cluster(folder: &Path) -> (Layout, FolderLock, Cluster) {
+    pub(super) fn smallest_cluster(folder: &Path) -> (Layout, FolderLock, ClusterSpec) {
         let layout = Layout::new(&folder.join("cluster"));
         let lock = layout.lock().unwrap();
         let sizes = Sizes {
@@ -434,7 +438,7 @@ mod tests {
     fn a_region_has_3_zones_of_5_members_and_64_nodes_with_8_stores() {
         let is_taken = |sizes: &str| {
             let line = format!("ashlar dev {sizes}");
-            crate::Arguments::try_parse_from(line.split(' ')).is_ok()
+            crate::Cli::try_parse_from(line.split(' ')).is_ok()
         };
         assert!(is_taken("--zones 3 --members 5 --nodes 64 --stores 8"));
         assert!(is_taken("--zones 2 --nodes 12,4 --small"));

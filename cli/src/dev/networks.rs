@@ -22,8 +22,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, bail};
 use serde::{Deserialize, Serialize};
 
-use super::layout::Cluster;
-use crate::failure::{Failure, Kind};
+use super::layout::ClusterSpec;
+use crate::failure::{Failure, FailureKind};
 
 /// Candidates for N in the address ranges 10.N.0.0/16 and 10.N+1.0.0/16.
 const RANGES: std::ops::Range<u8> = 64..128;
@@ -37,7 +37,7 @@ const PORT: u16 = 7_000;
 /// The networks of a cluster; fixed when the cluster is created.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Networks {
+pub(crate) struct DevNetworks {
     /// Distinguishes the namespaces of several clusters on one host.
     tag: String,
     /// The primary network is 10.N.0.0/16, the replication network 10.N+1.0.0/16.
@@ -46,15 +46,15 @@ pub(crate) struct Networks {
 
 /// Networks that exist; removed when they are dropped. The processes have ended by then, or lose them.
 #[derive(Debug)]
-pub(crate) struct Created<'a>(&'a Networks);
+pub(crate) struct NetworkGuard<'a>(&'a DevNetworks);
 
-impl Drop for Created<'_> {
+impl Drop for NetworkGuard<'_> {
     fn drop(&mut self) {
         self.0.remove();
     }
 }
 
-impl Networks {
+impl DevNetworks {
     /// Chooses ranges that this host does not use.
     ///
     /// # Errors
@@ -98,17 +98,17 @@ impl Networks {
     ///
     /// # Errors
     /// If `ip` is missing or fails, or another cluster uses the same addresses. Nothing is left then.
-    pub(crate) fn create(&self, cluster: &Cluster) -> Result<Created<'_>, Failure> {
+    pub(crate) fn create(&self, cluster: &ClusterSpec) -> Result<NetworkGuard<'_>, Failure> {
         let what = "create the cluster's networks";
         self.remove();
         let own = IpAddr::V4(ip(self.range, 0, 1));
         // Both were created while the other one did not run. Commands for one would reach the other.
         if way_to(own) == Some(own) {
-            return Err(Failure::new(Kind::Conflict, what)
+            return Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("another cluster or network gives this host {own} already"))
                 .try_next("stop the other cluster, or use --dir for a new one"));
         }
-        let created = Created(self);
+        let created = NetworkGuard(self);
         self.create_all(cluster).map_err(|error| {
             Failure::caused_by(what, &error).try_next(
                 "run it as root with iproute2 installed, or without --netns to use loopback",
@@ -117,7 +117,7 @@ impl Networks {
         Ok(created)
     }
 
-    fn create_all(&self, cluster: &Cluster) -> anyhow::Result<()> {
+    fn create_all(&self, cluster: &ClusterSpec) -> anyhow::Result<()> {
         let switch = self.switch();
         let own = self.own_interface();
         let mut made = format!("netns add {switch}\n");
@@ -185,7 +185,7 @@ pub(crate) fn plug(network: &str, process: &str) -> String {
 
 /// All processes that get a namespace, with their addresses by network.
 fn processes(
-    cluster: &Cluster,
+    cluster: &ClusterSpec,
 ) -> impl Iterator<Item = (String, Vec<(&'static str, SocketAddr)>)> + '_ {
     cluster.zones.iter().flat_map(|zone| {
         let members = zone
@@ -255,7 +255,7 @@ pub(crate) fn check_rights() -> Result<(), Failure> {
     if nix::unistd::geteuid().is_root() {
         return Ok(());
     }
-    Err(Failure::new(Kind::Usage, "create networks for the cluster")
+    Err(Failure::new(FailureKind::Usage, "create networks for the cluster")
         .because("creating network namespaces requires root")
         .try_next("run it as root, or without --netns to use loopback"))
 }

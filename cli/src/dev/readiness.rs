@@ -7,8 +7,8 @@ use std::time::Duration;
 use ashlar_proto::v1;
 
 use super::layout::ZoneEntry;
-use crate::connect::{self, Zone};
-use crate::failure::{Failure, Kind};
+use crate::connect::{self, ZoneClient};
+use crate::failure::{Failure, FailureKind};
 
 /// Time limit for a cluster to start. It takes less than 5 s on two idle cores; a loaded host may
 /// need more.
@@ -25,7 +25,7 @@ const QUESTION_WITHIN: Duration = Duration::from_secs(2);
 /// # Errors
 /// If that takes longer than a minute; the text says what is missing.
 pub(crate) async fn wait(entry: &ZoneEntry, held: usize) -> Result<(), Failure> {
-    let zone = &Zone::of(entry.endpoints());
+    let zone = &ZoneClient::of(entry.endpoints());
     let wanted = entry.nodes.len().saturating_sub(held);
     let mut seen = "no member of the control plane answered".to_owned();
     let outcome = tokio::time::timeout(READY_WITHIN, async {
@@ -45,13 +45,13 @@ pub(crate) async fn wait(entry: &ZoneEntry, held: usize) -> Result<(), Failure> 
     })
     .await;
     outcome.map_err(|_elapsed| {
-        Failure::new(Kind::Timeout, format!("wait for zone {}", entry.name))
+        Failure::new(FailureKind::Timeout, format!("wait for zone {}", entry.name))
             .because(seen)
             .try_next("see the logs in the cluster's folder")
     })
 }
 
-async fn status(zone: &Zone) -> Result<v1::GetStatusResponse, Failure> {
+async fn status(zone: &ZoneClient) -> Result<v1::GetStatusResponse, Failure> {
     zone.call("get the status of the cluster", QUESTION_WITHIN, |channel| {
         connect::status(channel, v1::GetStatusRequest::default())
     })

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use ashlar_chaos::backends::local::{Local, Supervised};
-use ashlar_chaos::backends::{Interface, Kind, Process, Region, Role};
-use ashlar_chaos::faults::Network;
+use ashlar_chaos::backends::local::{LocalBackend, ProcessFiles};
+use ashlar_chaos::backends::{BackendKind, Interface, ProcessRole, RegionProcess, RunningRegion};
+use ashlar_chaos::faults::FaultNetwork;
 
 use super::clocks::clock_of;
 use super::disks::disk_of;
-use super::layout::{Cluster, Layout};
+use super::layout::{ClusterSpec, Layout};
 use super::networks::plug;
 use super::releases::release_of;
 use crate::failure::Failure;
@@ -24,16 +24,16 @@ pub(crate) const CHAOS_FILE: &str = "chaos.jsonl";
 ///
 /// # Errors
 /// If its file cannot be read.
-pub(crate) fn region(root: &Path) -> Result<Option<Region>, Failure> {
+pub(crate) fn region(root: &Path) -> Result<Option<RunningRegion>, Failure> {
     let layout = Layout::new(root);
     let read = layout.read_cluster();
     let cluster = read.map_err(|error| Failure::caused_by("read the cluster", &error))?;
     Ok(cluster.map(|cluster| region_of(&layout, &cluster)))
 }
 
-fn region_of(layout: &Layout, cluster: &Cluster) -> Region {
+fn region_of(layout: &Layout, cluster: &ClusterSpec) -> RunningRegion {
     let processes = processes(cluster);
-    let files = |process: &Process| {
+    let files = |process: &RegionProcess| {
         let name = process.name.clone();
         let namespace = cluster.networks.as_ref().map(|networks| networks.namespace(&name));
         let plugs = process.links.iter().filter_map(|(network, _)| {
@@ -44,18 +44,18 @@ fn region_of(layout: &Layout, cluster: &Cluster) -> Region {
         let (lock, pid, hold) = (layout.root().join("lock"), layout.pid(&name), layout.hold(&name));
         let (disk, clock) = (disk_of(layout, &name), clock_of(layout, &name));
         let (release, signalled) = (release_of(layout, &name), layout.signalled(&name));
-        (name, Supervised { lock, pid, hold, signalled, namespace, plugs, disk, clock, release })
+        (name, ProcessFiles { lock, pid, hold, signalled, namespace, plugs, disk, clock, release })
     };
-    let files: BTreeMap<String, Supervised> = processes.iter().map(files).collect();
-    Region {
-        kind: if cluster.networks.is_some() { Kind::Netns } else { Kind::Processes },
+    let files: BTreeMap<String, ProcessFiles> = processes.iter().map(files).collect();
+    RunningRegion {
+        kind: if cluster.networks.is_some() { BackendKind::Netns } else { BackendKind::Processes },
         processes,
-        backend: Arc::new(Local::new(files)),
+        backend: Arc::new(LocalBackend::new(files)),
         undo: layout.root().join(CHAOS_FILE),
     }
 }
 
-fn processes(cluster: &Cluster) -> Vec<Process> {
+fn processes(cluster: &ClusterSpec) -> Vec<RegionProcess> {
     // On loopback, no network can be cut.
     let link = |network, address: SocketAddr| {
         cluster.networks.as_ref().map(|_networks| (network, address.ip()))
@@ -64,20 +64,20 @@ fn processes(cluster: &Cluster) -> Vec<Process> {
     for zone in &cluster.zones {
         processes.extend(zone.members.iter().map(|member| {
             let endpoint = format!("http://{}", member.address);
-            Process {
+            RegionProcess {
                 name: zone.member_name(member),
                 zone: zone.name.clone(),
-                role: Role::Member { id: u64::from(member.id), endpoint },
-                links: link(Network::Primary, member.address).into_iter().collect(),
+                role: ProcessRole::Member { id: u64::from(member.id), endpoint },
+                links: link(FaultNetwork::Primary, member.address).into_iter().collect(),
             }
         }));
         processes.extend(zone.nodes.iter().map(|node| {
-            let primary = link(Network::Primary, node.primary);
-            let replication = link(Network::Replication, node.replication);
-            Process {
+            let primary = link(FaultNetwork::Primary, node.primary);
+            let replication = link(FaultNetwork::Replication, node.replication);
+            RegionProcess {
                 name: zone.node_name(node),
                 zone: zone.name.clone(),
-                role: Role::Node(u32::from(node.id)),
+                role: ProcessRole::Node(u32::from(node.id)),
                 links: primary.into_iter().chain(replication).collect(),
             }
         }));
@@ -100,7 +100,7 @@ mod tests {
         let region = region(folder.path()).unwrap().unwrap();
         let names: Vec<&str> = region.processes.iter().map(|p| p.name.as_str()).collect();
         assert_eq!(names, ["member-1", "node-2"]);
-        assert_eq!((region.kind, region.endpoints("a").len()), (Kind::Processes, 1));
+        assert_eq!((region.kind, region.endpoints("a").len()), (BackendKind::Processes, 1));
         assert!(region.processes.iter().all(|process| process.links.is_empty()));
         assert!(!region.is_up().unwrap());
     }

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use ashlar_chaos::backends::Release;
 
 use super::layout::Layout;
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 
 /// The other release of a process, if there is one.
 pub(super) fn release_of(layout: &Layout, process: &str) -> Option<Release> {
@@ -40,11 +40,12 @@ pub(super) fn program(layout: &Layout, process: &str) -> anyhow::Result<PathBuf>
 pub(super) fn prepare(layout: &Layout, other: Option<&Path>) -> Result<(), Failure> {
     if let Some(other) = other {
         let what = format!("use {} as the other release", other.display());
-        check(other)
-            .map_err(|error| Failure::new(Kind::Usage, what).because(format!("{error:#}")))?;
+        check(other).map_err(|error| {
+            Failure::new(FailureKind::Usage, what).because(format!("{error:#}"))
+        })?;
     }
     let kept = keep(layout, other);
-    kept.map_err(|error| Failure::new(Kind::Error, "keep the other release").because(error))
+    kept.map_err(|error| Failure::new(FailureKind::Error, "keep the other release").because(error))
 }
 
 /// The folder stays, because containers may have it mounted. `other` may be the copy of the last run.
@@ -90,7 +91,10 @@ mod tests {
         assert_eq!(program(&layout, "node-1").unwrap(), left.program());
         assert_ne!(program(&layout, "node-2").unwrap(), left.program());
         for wrong in ["/bin/true", "/nonexistent", "/"] {
-            assert_eq!(prepare(&layout, Some(Path::new(wrong))).unwrap_err().kind(), Kind::Usage);
+            assert_eq!(
+                prepare(&layout, Some(Path::new(wrong))).unwrap_err().kind(),
+                FailureKind::Usage
+            );
         }
         keep(&layout, Some(&left.program())).unwrap();
         assert!(left.program().exists() && !left.mark.exists());

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 
 use super::layout::Layout;
 use super::{clocks, releases};
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::PARENT_VARIABLE;
 
 /// Interval between checks of the processes: a tenth of the shortest pause that tests measure.
@@ -43,7 +43,7 @@ const LOG_LINES: usize = 3;
 
 /// One supervised process.
 #[derive(Debug)]
-struct Process {
+struct SupervisedProcess {
     name: String,
     arguments: Vec<String>,
     /// Network namespace to run in; `None` for that of this process.
@@ -60,7 +60,7 @@ struct Process {
 #[derive(Debug)]
 pub(crate) struct Supervisor {
     layout: Layout,
-    processes: Vec<Process>,
+    processes: Vec<SupervisedProcess>,
 }
 
 impl Supervisor {
@@ -80,7 +80,7 @@ impl Supervisor {
         namespace: Option<String>,
         arguments: Vec<String>,
     ) -> anyhow::Result<()> {
-        let mut process = Process {
+        let mut process = SupervisedProcess {
             name: name.to_owned(),
             arguments,
             namespace,
@@ -104,7 +104,8 @@ impl Supervisor {
     pub(crate) async fn watch(&mut self, starting: bool) -> Failure {
         loop {
             self.check(Instant::now());
-            let start_failure = |process: &&Process| process.failures >= FAILURES_AT_START_MAX;
+            let start_failure =
+                |process: &&SupervisedProcess| process.failures >= FAILURES_AT_START_MAX;
             if starting && let Some(process) = self.processes.iter().find(start_failure) {
                 return process.start_failure(&self.layout);
             }
@@ -122,7 +123,7 @@ impl Supervisor {
     /// time.
     pub(crate) fn stop_all(&mut self) {
         while let Some(kind) = self.processes.last().map(|process| process.kind().to_owned()) {
-            let (mut ending, staying): (Vec<Process>, Vec<Process>) =
+            let (mut ending, staying): (Vec<SupervisedProcess>, Vec<SupervisedProcess>) =
                 self.processes.drain(..).partition(|process| process.kind() == kind);
             self.processes = staying;
             for process in &mut ending {
@@ -136,7 +137,7 @@ impl Supervisor {
     }
 }
 
-impl Process {
+impl SupervisedProcess {
     /// The command that it runs, which is the same for all nodes of all zones.
     fn kind(&self) -> &str {
         self.arguments.first().map_or("", String::as_str)
@@ -241,7 +242,7 @@ impl Process {
         let text = fs::read_to_string(&log).unwrap_or_default();
         let mut last: Vec<&str> = text.lines().rev().take(LOG_LINES).collect();
         last.reverse();
-        Failure::new(Kind::Error, format!("start {}", self.name))
+        Failure::new(FailureKind::Error, format!("start {}", self.name))
             .because(format!("it ended {} times in a row; last lines of its log:", self.failures))
             .because(last.join("\n       "))
             .try_next(format!("see {}", log.display()))

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use ashlar_client::daemon::{self, DaemonError, DaemonStatus};
 
-use super::Check;
+use super::DoctorCheck;
 use crate::render::counted;
-use crate::{Global, attach, stuck};
+use crate::{GlobalArgs, attach, stuck};
 
 /// How long a daemon may take to answer that has just been started, or is started again.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
@@ -21,10 +21,10 @@ const MEMORY_GROUPS: &str = "/sys/fs/cgroup/memory";
 const UNLIMITED_BYTES: u64 = 1 << 60;
 
 /// Runs all checks of attachments.
-pub(super) fn checks(global: &Global) -> Vec<Check> {
+pub(super) fn checks(global: &GlobalArgs) -> Vec<DoctorCheck> {
     let kept = attach::kept(global);
     if kept.is_empty() {
-        return vec![Check::skipped("ATTACHED_DAEMON", "host", "no volume is attached here")];
+        return vec![DoctorCheck::skipped("ATTACHED_DAEMON", "host", "no volume is attached here")];
     }
     let mut checks = Vec::new();
     for (folder, volume, name) in kept {
@@ -43,7 +43,7 @@ pub(super) fn checks(global: &Global) -> Vec<Check> {
                     fs::read_to_string(Path::new(MEMORY_GROUPS).join(file)).ok()
                 }));
             }
-            Err(error) => checks.push(Check::failure(
+            Err(error) => checks.push(DoctorCheck::failure(
                 "ATTACHED_DAEMON",
                 &about,
                 attach::unserved(&folder, &error),
@@ -68,9 +68,9 @@ fn status_of(folder: &Path) -> Result<DaemonStatus, DaemonError> {
     }
 }
 
-fn of_daemon(about: &str, status: &DaemonStatus, memory: &str) -> Vec<Check> {
+fn of_daemon(about: &str, status: &DaemonStatus, memory: &str) -> Vec<DoctorCheck> {
     vec![
-        Check::ok("ATTACHED_DAEMON", about, format!("served by process {}", status.pid)),
+        DoctorCheck::ok("ATTACHED_DAEMON", about, format!("served by process {}", status.pid)),
         fenced(about, status),
         connected(about, status),
         stuck(about, status),
@@ -80,22 +80,22 @@ fn of_daemon(about: &str, status: &DaemonStatus, memory: &str) -> Vec<Check> {
 }
 
 /// Which process keeps its FUSE connection if the daemon dies.
-fn held(about: &str, status: &DaemonStatus) -> Check {
+fn held(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let code = "ATTACHED_HOLDER";
     match (&status.fuse_file, status.held_by) {
-        (None, _) => Check::skipped(code, about, "attached without a FUSE file"),
-        (Some(_), Some(by)) if by.after_crash => Check::ok(
+        (None, _) => DoctorCheck::skipped(code, about, "attached without a FUSE file"),
+        (Some(_), Some(by)) if by.after_crash => DoctorCheck::ok(
             code,
             about,
             format!("process {} keeps the FUSE connection if the daemon dies", by.pid),
         ),
-        (Some(_), Some(_)) => Check::warning(
+        (Some(_), Some(_)) => DoctorCheck::warning(
             code,
             about,
             "mounts survive an upgrade of the daemon, but not a crash",
             "use Linux 6.9 or newer, which resends lost requests",
         ),
-        (Some(_), None) => Check::warning(
+        (Some(_), None) => DoctorCheck::warning(
             code,
             about,
             "no process keeps the FUSE connection: mounts are lost if the daemon ends",
@@ -104,11 +104,11 @@ fn held(about: &str, status: &DaemonStatus) -> Check {
     }
 }
 
-fn fenced(about: &str, status: &DaemonStatus) -> Check {
+fn fenced(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let code = "ATTACHED_RIGHT";
     match &status.fenced {
-        None => Check::ok(code, about, attach::right(status)),
-        Some(why) => Check::failure(
+        None => DoctorCheck::ok(code, about, attach::right(status)),
+        Some(why) => DoctorCheck::failure(
             code,
             about,
             format!("the attachment was fenced: {why}"),
@@ -117,43 +117,43 @@ fn fenced(about: &str, status: &DaemonStatus) -> Check {
     }
 }
 
-fn connected(about: &str, status: &DaemonStatus) -> Check {
+fn connected(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let code = "ATTACHED_CONNECTIONS";
     if status.nodes_down.is_empty() {
         let found = format!("connected to {}", counted(status.nodes_up.len(), "node", "nodes"));
-        return Check::ok(code, about, found);
+        return DoctorCheck::ok(code, about, found);
     }
     let down: Vec<String> = status.nodes_down.iter().map(|node| format!("node-{node}")).collect();
     let remedy =
         "start the nodes, or restore access to the primary network; other nodes serve meanwhile";
-    Check::warning(code, about, format!("no connection to {}", down.join(", ")), remedy)
+    DoctorCheck::warning(code, about, format!("no connection to {}", down.join(", ")), remedy)
 }
 
 /// A fail-over blocks requests for about a second, and nobody has to do anything.
-fn stuck(about: &str, status: &DaemonStatus) -> Check {
+fn stuck(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let code = "ATTACHED_STUCK";
     let requests = counted(status.requests, "request in progress", "requests in progress");
     if status.stuck_chunks.is_empty() || status.waiting_millis < stuck::AFTER_MILLIS {
-        return Check::ok(code, about, requests);
+        return DoctorCheck::ok(code, about, requests);
     }
     let chunks = status.stuck_chunks.iter().map(|chunk| format!("chunk {chunk}"));
     let chunks = chunks.collect::<Vec<_>>().join(", ");
     let found = format!("{requests}; no primary found for {chunks}");
     let remedy = "run `ashlar status` to see what the chunks wait for";
-    Check::failure(code, about, found, remedy)
+    DoctorCheck::failure(code, about, found, remedy)
 }
 
 /// Parses `VmLck:     12 kB` in the daemon's `/proc/PID/status`.
-fn locked(about: &str, memory: &str) -> Check {
+fn locked(about: &str, memory: &str) -> DoctorCheck {
     let code = "ATTACHED_MEMORY_LOCKED";
     let line = memory.lines().find_map(|line| line.strip_prefix("VmLck:"));
     let Some(kibibytes) = line.and_then(|line| line.trim().strip_suffix(" kB")) else {
-        return Check::skipped(code, about, "cannot read the status of the process");
+        return DoctorCheck::skipped(code, about, "cannot read the status of the process");
     };
     if kibibytes.trim() != "0" {
-        return Check::ok(code, about, format!("{kibibytes} KiB are locked"));
+        return DoctorCheck::ok(code, about, format!("{kibibytes} KiB are locked"));
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         about,
         "its memory is not locked: the host can deadlock when it runs out of memory",
@@ -162,18 +162,18 @@ fn locked(about: &str, memory: &str) -> Check {
 }
 
 /// Parses the ninth field of the daemon's `/proc/PID/stat`: its flags.
-fn flusher(about: &str, stat: &str) -> Check {
+fn flusher(about: &str, stat: &str) -> DoctorCheck {
     /// Linux's `PF_MEMALLOC_NOIO`, which `PR_SET_IO_FLUSHER` sets.
     const NEVER_WAITS_FOR_IO: u64 = 0x0008_0000;
     let code = "ATTACHED_IO_FLUSHER";
     // The second field is a name in parentheses, which may contain any character.
     let flags = stat.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(6));
     match flags.and_then(|flags| flags.parse::<u64>().ok()) {
-        None => Check::skipped(code, about, "cannot read the status of the process"),
+        None => DoctorCheck::skipped(code, about, "cannot read the status of the process"),
         Some(flags) if flags & NEVER_WAITS_FOR_IO != 0 => {
-            Check::ok(code, about, "it is marked as an I/O flusher")
+            DoctorCheck::ok(code, about, "it is marked as an I/O flusher")
         }
-        Some(_) => Check::warning(
+        Some(_) => DoctorCheck::warning(
             code,
             about,
             "it is not marked as an I/O flusher: it can deadlock with its own writes when memory \
@@ -188,11 +188,15 @@ fn flusher(about: &str, stat: &str) -> Check {
 /// only the daemon can write; the daemon then cannot even open a connection. cgroup v2 makes such
 /// programs wait earlier. `groups` are those of the process; `read` returns a file of a cgroup v1
 /// memory group.
-fn limited(about: &str, groups: &str, read: impl Fn(&Path) -> Option<String>) -> Check {
+fn limited(about: &str, groups: &str, read: impl Fn(&Path) -> Option<String>) -> DoctorCheck {
     let code = "ATTACHED_MEMORY_LIMIT";
     let group = groups.lines().find_map(|line| line.split_once(":memory:")).map(|(_, path)| path);
     let Some(group) = group else {
-        return Check::ok(code, about, "cgroup v2 throttles writers under the same memory limit");
+        return DoctorCheck::ok(
+            code,
+            about,
+            "cgroup v2 throttles writers under the same memory limit",
+        );
     };
     // In a container the path is that of the host, and the container's own group is the root.
     let folders = [group.trim_start_matches('/'), ""];
@@ -201,9 +205,9 @@ fn limited(about: &str, groups: &str, read: impl Fn(&Path) -> Option<String>) ->
         text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "))?.parse().ok()
     });
     match limit {
-        None => Check::skipped(code, about, "its memory limit cannot be read"),
-        Some(UNLIMITED_BYTES..) => Check::ok(code, about, "it has no memory limit"),
-        Some(limit) => Check::warning(
+        None => DoctorCheck::skipped(code, about, "its memory limit cannot be read"),
+        Some(UNLIMITED_BYTES..) => DoctorCheck::ok(code, about, "it has no memory limit"),
+        Some(limit) => DoctorCheck::warning(
             code,
             about,
             format!(
@@ -219,7 +223,7 @@ fn limited(about: &str, groups: &str, read: impl Fn(&Path) -> Option<String>) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome::{Failure, Ok as Fine, Skipped, Warning};
+    use super::super::CheckOutcome::{Failure, Ok as Fine, Skipped, Warning};
     use super::*;
     use ashlar_client::daemon::HeldBy;
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use ashlar_types::limit::spare_bytes;
 use nix::sys::statfs::{self, FsType, statfs};
 
-use super::Check;
+use super::DoctorCheck;
 use super::files::{Configs, judge};
 use crate::size;
 
@@ -40,7 +40,7 @@ struct FileSystemUse {
 
 /// A store of a node.
 #[derive(Debug)]
-struct Store<'a> {
+struct CheckedStore<'a> {
     node: &'a str,
     folder: &'a Path,
     /// Largest space that it may use, in bytes.
@@ -49,7 +49,7 @@ struct Store<'a> {
 }
 
 /// Runs all checks of the stores' folders.
-pub(super) fn checks(configs: &Configs) -> Vec<Check> {
+pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
     if configs.nodes.is_empty() {
         return Vec::new();
     }
@@ -64,7 +64,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<Check> {
                     // The map needs 8 KiB for each MiB.
                     let beside = (taken / 128).saturating_add(node.config.journal_bytes);
                     let capacity = taken.saturating_add(beside);
-                    stores.push(Store { node: &node.name, folder, capacity, place });
+                    stores.push(CheckedStore { node: &node.name, folder, capacity, place });
                 }
                 Err(error) => missing.push(format!("{}: {}: {error}", node.name, folder.display())),
             }
@@ -76,7 +76,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<Check> {
             &missing,
             format!("all {} store folders are accessible", stores.len()),
             "create the folder, mount its disk, or run this as the node's user",
-            Check::failure,
+            DoctorCheck::failure,
         ),
         file_systems(&stores),
         disks_apart(&stores),
@@ -105,7 +105,7 @@ fn file_system_of(folder: &Path) -> io::Result<FileSystemUse> {
     })
 }
 
-fn file_systems(stores: &[Store<'_>]) -> Check {
+fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let doubtful = |kind: FsType| match kind {
         statfs::TMPFS_MAGIC => Some("is in memory (tmpfs): data is lost at a power cut"),
         statfs::NFS_SUPER_MAGIC | statfs::SMB_SUPER_MAGIC => {
@@ -124,11 +124,11 @@ fn file_systems(stores: &[Store<'_>]) -> Check {
         .collect();
     let remedy = "use ext4 or xfs on a local disk";
     let fine = "all stores are on local disks".to_owned();
-    judge("DISK_FILE_SYSTEM", &doubts, fine, remedy, Check::warning)
+    judge("DISK_FILE_SYSTEM", &doubts, fine, remedy, DoctorCheck::warning)
 }
 
 /// Each store should have its own disk: two on one disk fail together, but count as two.
-fn disks_apart(stores: &[Store<'_>]) -> Check {
+fn disks_apart(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut shared: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     for store in stores {
         *shared.entry((store.node, store.place.device)).or_default() += 1;
@@ -140,11 +140,11 @@ fn disks_apart(stores: &[Store<'_>]) -> Check {
         .collect();
     let remedy = "use one store per disk: several on one disk are not faster, and fail together";
     let fine = "every store of a node has its own file system".to_owned();
-    judge("DISK_STORES_APART", &shared, fine, remedy, Check::warning)
+    judge("DISK_STORES_APART", &shared, fine, remedy, DoctorCheck::warning)
 }
 
 /// Compares, for each file system, its size with what its stores may use together.
-fn room(stores: &[Store<'_>]) -> Check {
+fn room(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut offered: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     for store in stores {
         let entry = offered.entry(store.place.device).or_insert((0, store.place.total));
@@ -164,12 +164,12 @@ fn room(stores: &[Store<'_>]) -> Check {
     let remedy = "lower capacity_bytes: chunks are placed by the configured capacity, and writes \
                   would wait for space that does not exist";
     let fine = "file systems are large enough for their stores".to_owned();
-    judge("DISK_ROOM", &over, fine, remedy, Check::warning)
+    judge("DISK_ROOM", &over, fine, remedy, DoctorCheck::warning)
 }
 
-fn free(stores: &[Store<'_>]) -> Check {
+fn free(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut full: BTreeMap<u64, String> = BTreeMap::new();
-    for Store { place, folder, .. } in stores {
+    for CheckedStore { place, folder, .. } in stores {
         if place.available.saturating_mul(100) < place.total.saturating_mul(FREE_MIN_PERCENT) {
             let left = size::show(place.available);
             full.entry(place.device).or_insert(format!("{left} free at {}", folder.display()));
@@ -178,11 +178,14 @@ fn free(stores: &[Store<'_>]) -> Check {
     let full: Vec<String> = full.into_values().collect();
     let remedy = "free space on the file system; a store that cannot write stops";
     let fine = format!("at least {FREE_MIN_PERCENT} % is free everywhere");
-    judge("DISK_FREE", &full, fine, remedy, Check::failure)
+    judge("DISK_FREE", &full, fine, remedy, DoctorCheck::failure)
 }
 
 /// Measures, for each file system, the median time of a synced write.
-fn synced(stores: &[Store<'_>], time: impl Fn(&Path) -> io::Result<Duration>) -> Check {
+fn synced(
+    stores: &[CheckedStore<'_>],
+    time: impl Fn(&Path) -> io::Result<Duration>,
+) -> DoctorCheck {
     let code = "DISK_SYNC";
     let mut timed = BTreeMap::new();
     for store in stores.iter().filter(|store| store.place.kind != statfs::TMPFS_MAGIC) {
@@ -206,7 +209,7 @@ fn synced(stores: &[Store<'_>], time: impl Fn(&Path) -> io::Result<Duration>) ->
     }
     if faults.is_empty() && fine.is_empty() {
         let why = "this user cannot write to any store on a disk";
-        return Check::skipped(code, "configuration", why);
+        return DoctorCheck::skipped(code, "configuration", why);
     }
     let remedy =
         "use a disk with power-loss protection, and make sure that no layer below ignores flushes";
@@ -215,7 +218,7 @@ fn synced(stores: &[Store<'_>], time: impl Fn(&Path) -> io::Result<Duration>) ->
         &faults,
         format!("time of a synced write: {}", fine.join(", ")),
         remedy,
-        Check::warning,
+        DoctorCheck::warning,
     )
 }
 
@@ -239,15 +242,15 @@ fn sync_time(folder: &Path) -> io::Result<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome::{Failure, Ok as Fine, Skipped, Warning};
+    use super::super::CheckOutcome::{Failure, Ok as Fine, Skipped, Warning};
     use super::*;
 
     fn place(device: u64, kind: FsType, total: u64, available: u64) -> FileSystemUse {
         FileSystemUse { device, kind, total, available }
     }
 
-    fn store(node: &'static str, capacity: u64, place: FileSystemUse) -> Store<'static> {
-        Store { node, folder: Path::new("/d"), capacity, place }
+    fn store(node: &'static str, capacity: u64, place: FileSystemUse) -> CheckedStore<'static> {
+        CheckedStore { node, folder: Path::new("/d"), capacity, place }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use super::Check;
+use super::DoctorCheck;
 use crate::render::counted;
 
 const FILES: &str = "configuration";
@@ -16,8 +16,8 @@ const FILES: &str = "configuration";
 /// The parsed configuration files.
 #[derive(Debug, Default)]
 pub(super) struct Configs {
-    pub(super) nodes: Vec<NamedConfig<ashlar_node::Config>>,
-    pub(super) members: Vec<NamedConfig<ashlar_controlplane::Config>>,
+    pub(super) nodes: Vec<NamedConfig<ashlar_node::NodeSettings>>,
+    pub(super) members: Vec<NamedConfig<ashlar_controlplane::MemberSettings>>,
 }
 
 /// A configuration with the name of its file.
@@ -47,10 +47,10 @@ impl Configs {
 }
 
 /// Reads the files; adds a check that lists unusable ones.
-pub(super) fn read(paths: &[PathBuf], checks: &mut Vec<Check>) -> Configs {
+pub(super) fn read(paths: &[PathBuf], checks: &mut Vec<DoctorCheck>) -> Configs {
     let code = "CONFIG_FILES";
     if paths.is_empty() {
-        checks.push(Check::skipped(code, FILES, "no --config given"));
+        checks.push(DoctorCheck::skipped(code, FILES, "no --config given"));
         return Configs::default();
     }
     let mut configs = Configs::default();
@@ -65,7 +65,7 @@ pub(super) fn read(paths: &[PathBuf], checks: &mut Vec<Check>) -> Configs {
         &wrong,
         format!("{} files are valid", paths.len()),
         "correct the files; only the first error of each is shown",
-        Check::failure,
+        DoctorCheck::failure,
     ));
     configs
 }
@@ -77,10 +77,11 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
     // Another letter case is refused by the reader of the file, with the right one.
     let has = |wanted: &str| table.keys().any(|key| key.eq_ignore_ascii_case(wanted));
     if has("node") {
-        let config = ashlar_node::Config::load(path).map_err(|error| error.to_string())?;
+        let config = ashlar_node::NodeSettings::load(path).map_err(|error| error.to_string())?;
         configs.nodes.push(NamedConfig { name, config });
     } else if has("member") {
-        let config = ashlar_controlplane::Config::load(path).map_err(|error| error.to_string())?;
+        let config =
+            ashlar_controlplane::MemberSettings::load(path).map_err(|error| error.to_string())?;
         configs.members.push(NamedConfig { name, config });
     } else {
         return Err("it has neither `node` nor `member`, so it configures neither".to_owned());
@@ -88,7 +89,7 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
     Ok(())
 }
 
-type BadCheck = fn(&'static str, &str, String, String) -> Check;
+type BadCheck = fn(&'static str, &str, String, String) -> DoctorCheck;
 
 /// A check that is ok without faults, and otherwise lists them with the outcome of `bad`.
 pub(super) fn judge(
@@ -97,15 +98,15 @@ pub(super) fn judge(
     fine: String,
     remedy: &str,
     bad: BadCheck,
-) -> Check {
+) -> DoctorCheck {
     if faults.is_empty() {
-        return Check::ok(code, FILES, fine);
+        return DoctorCheck::ok(code, FILES, fine);
     }
     bad(code, FILES, faults.join("; "), remedy.to_owned())
 }
 
 /// Runs all checks that need only the files.
-pub(super) fn checks(configs: &Configs) -> Vec<Check> {
+pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
     if configs.is_empty() {
         return Vec::new();
     }
@@ -119,16 +120,16 @@ fn is_private(ip: IpAddr) -> bool {
     }
 }
 
-fn private(configs: &Configs) -> Check {
+fn private(configs: &Configs) -> DoctorCheck {
     let public = configs.addresses().into_iter().filter(|(_, address)| !is_private(address.ip()));
     let public: Vec<String> =
         public.map(|(name, address)| format!("{name} listens on {address}")).collect();
     let remedy = "listen on private addresses: connections are neither encrypted nor authenticated";
     let fine = "all addresses are loopback or private".to_owned();
-    judge("CONFIG_ADDRESSES_PRIVATE", &public, fine, remedy, Check::warning)
+    judge("CONFIG_ADDRESSES_PRIVATE", &public, fine, remedy, DoctorCheck::warning)
 }
 
-fn apart(configs: &Configs) -> Check {
+fn apart(configs: &Configs) -> DoctorCheck {
     let same = configs
         .nodes
         .iter()
@@ -141,10 +142,10 @@ fn apart(configs: &Configs) -> Check {
     let remedy = "give the replication network its own addresses, preferably on its own interface: \
                   then overload of one network does not delay heartbeats on the other";
     let fine = "primary and replication network use different addresses".to_owned();
-    judge("CONFIG_NETWORKS_DIFFER", &same, fine, remedy, Check::warning)
+    judge("CONFIG_NETWORKS_DIFFER", &same, fine, remedy, DoctorCheck::warning)
 }
 
-fn unique(configs: &Configs) -> Check {
+fn unique(configs: &Configs) -> DoctorCheck {
     let mut owners: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for (name, address) in configs.addresses().into_iter().filter(|(_, a)| a.port() != 0) {
         owners.entry(format!("address {address}")).or_default().push(name);
@@ -169,10 +170,10 @@ fn unique(configs: &Configs) -> Check {
         .collect();
     let remedy = "give each process its own number, addresses and folders";
     let fine = "numbers, addresses and folders are unique".to_owned();
-    judge("CONFIG_CLAIMED_ONCE", &shared, fine, remedy, Check::failure)
+    judge("CONFIG_CLAIMED_ONCE", &shared, fine, remedy, DoctorCheck::failure)
 }
 
-fn zone_map(configs: &Configs) -> Check {
+fn zone_map(configs: &Configs) -> DoctorCheck {
     let mut maps: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for member in &configs.members {
         let zones: Vec<String> = member
@@ -197,12 +198,12 @@ fn zone_map(configs: &Configs) -> Check {
     let remedy = "use the same `zones` table in the configuration of every member";
     let members = counted(configs.members.len(), "member", "members");
     let fine = format!("{members} with the same map of zones");
-    judge("CONFIG_ZONE_MAP", &differ, fine, remedy, Check::failure)
+    judge("CONFIG_ZONE_MAP", &differ, fine, remedy, DoctorCheck::failure)
 }
 
 /// Members of a zone must start with the same list of peers, and nodes must name at least one of
 /// them.
-fn members(configs: &Configs) -> Check {
+fn members(configs: &Configs) -> DoctorCheck {
     let mut faults = Vec::new();
     let mut lists: BTreeMap<&str, (&str, &BTreeMap<String, String>)> = BTreeMap::new();
     for member in configs.members.iter().filter(|member| !member.config.peers.is_empty()) {
@@ -228,14 +229,14 @@ fn members(configs: &Configs) -> Check {
     let remedy =
         "use the same `peers` for all members of a zone, and list them in `control` of its nodes";
     let fine = "members have the same peers, and nodes know them".to_owned();
-    judge("CONFIG_MEMBERS", &faults, fine, remedy, Check::failure)
+    judge("CONFIG_MEMBERS", &faults, fine, remedy, DoctorCheck::failure)
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
 
-    use super::super::Outcome::{Failure, Ok as Fine, Skipped, Warning};
+    use super::super::CheckOutcome::{Failure, Ok as Fine, Skipped, Warning};
     use super::*;
 
     fn node(number: u32, addresses: [&str; 2], more: &str) -> String {
@@ -256,7 +257,7 @@ mod tests {
         )
     }
 
-    fn read_all(texts: &[String]) -> (Configs, Vec<Check>) {
+    fn read_all(texts: &[String]) -> (Configs, Vec<DoctorCheck>) {
         let folder = tempfile::tempdir().unwrap();
         let paths: Vec<PathBuf> = (1..)
             .zip(texts)

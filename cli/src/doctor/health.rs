@@ -8,11 +8,11 @@ use ashlar_proto::v1;
 use serde::Serialize;
 
 use super::files::Configs;
-use super::{Check, Outcome, region, zone};
-use crate::connect::Zone;
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
-use crate::{Global, completion, process};
+use super::{CheckOutcome, DoctorCheck, region, zone};
+use crate::connect::ZoneClient;
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
+use crate::{GlobalArgs, completion, process};
 
 /// This check is about the host, not the zone.
 const OF_THIS_HOST: &str = "ZONE_REACHED_FROM_HERE";
@@ -47,7 +47,7 @@ pub(crate) const fn knows_nodes(answer: &v1::GetStatusResponse) -> bool {
 }
 
 /// The checks that this answer of a zone allows.
-fn checks_of(answer: &v1::GetStatusResponse) -> Vec<Check> {
+fn checks_of(answer: &v1::GetStatusResponse) -> Vec<DoctorCheck> {
     let mut checks = zone::of_answer(answer);
     checks.retain(|check| knows_nodes(answer) || !OF_NODES.contains(&check.code));
     checks
@@ -55,7 +55,8 @@ fn checks_of(answer: &v1::GetStatusResponse) -> Vec<Check> {
 
 /// The checks of a zone that fail.
 pub(crate) fn failures(answer: &v1::GetStatusResponse) -> Vec<&'static str> {
-    let failed = checks_of(answer).into_iter().filter(|check| check.outcome == Outcome::Failure);
+    let failed =
+        checks_of(answer).into_iter().filter(|check| check.outcome == CheckOutcome::Failure);
     failed.map(|check| check.code).collect()
 }
 
@@ -63,13 +64,17 @@ pub(crate) fn failures(answer: &v1::GetStatusResponse) -> Vec<&'static str> {
 /// checks that `ashlar health` and `ashlar doctor` make. `impaired` says that writes are blocked now.
 pub(crate) fn of_zone(answer: &v1::GetStatusResponse) -> (&'static str, Vec<&'static str>) {
     let checks = checks_of(answer);
-    let is_risk =
-        |check: &Check| check.outcome == Outcome::Warning && OF_RISKS.contains(&check.code);
-    let bad = checks.iter().filter(|c| matches!(c.outcome, Outcome::Warning | Outcome::Failure));
-    let (risks, faults): (Vec<&Check>, Vec<&Check>) = bad.partition(|check| is_risk(check));
+    let is_risk = |check: &DoctorCheck| {
+        check.outcome == CheckOutcome::Warning && OF_RISKS.contains(&check.code)
+    };
+    let bad = checks
+        .iter()
+        .filter(|c| matches!(c.outcome, CheckOutcome::Warning | CheckOutcome::Failure));
+    let (risks, faults): (Vec<&DoctorCheck>, Vec<&DoctorCheck>) =
+        bad.partition(|check| is_risk(check));
     let is_blocked = faults
         .iter()
-        .any(|check| check.code == "ZONE_CHUNKS_STUCK" && check.outcome == Outcome::Failure);
+        .any(|check| check.code == "ZONE_CHUNKS_STUCK" && check.outcome == CheckOutcome::Failure);
     let word = match (is_blocked, faults.is_empty()) {
         (true, _) => "impaired",
         (false, true) => "ok",
@@ -80,43 +85,45 @@ pub(crate) fn of_zone(answer: &v1::GetStatusResponse) -> (&'static str, Vec<&'st
 
 /// Options of `ashlar health`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct HealthArgs {
     /// Check only this zone.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
-struct Health {
+struct HealthView {
     /// The worst outcome of all checks.
-    health: Outcome,
+    health: CheckOutcome,
     /// Checks with a warning or failure.
-    checks: Vec<Check>,
+    checks: Vec<DoctorCheck>,
 }
 
-impl Health {
-    fn of(checks: Vec<Check>) -> Self {
-        let is_bad = |check: &Check| matches!(check.outcome, Outcome::Warning | Outcome::Failure);
+impl HealthView {
+    fn of(checks: Vec<DoctorCheck>) -> Self {
+        let is_bad = |check: &DoctorCheck| {
+            matches!(check.outcome, CheckOutcome::Warning | CheckOutcome::Failure)
+        };
         let checks = checks.into_iter().filter(|check| check.code != OF_THIS_HOST);
-        let checks: Vec<Check> = checks.filter(is_bad).collect();
-        let health = if checks.iter().any(|check| check.outcome == Outcome::Failure) {
-            Outcome::Failure
+        let checks: Vec<DoctorCheck> = checks.filter(is_bad).collect();
+        let health = if checks.iter().any(|check| check.outcome == CheckOutcome::Failure) {
+            CheckOutcome::Failure
         } else if checks.is_empty() {
-            Outcome::Ok
+            CheckOutcome::Ok
         } else {
-            Outcome::Warning
+            CheckOutcome::Warning
         };
         Self { health, checks }
     }
 }
 
-impl Show for Health {
+impl Show for HealthView {
     fn table(&self) -> String {
         if self.checks.is_empty() {
             return self.health.word().to_owned();
         }
-        let mut checks: Vec<&Check> = self.checks.iter().collect();
-        checks.sort_by_key(|check| check.outcome != Outcome::Failure);
+        let mut checks: Vec<&DoctorCheck> = self.checks.iter().collect();
+        checks.sort_by_key(|check| check.outcome != CheckOutcome::Failure);
         let rows = checks.into_iter().map(|check| {
             let outcome = check.outcome.word().to_owned();
             [outcome, check.code.to_owned(), check.about.clone(), check.found.clone()]
@@ -130,16 +137,20 @@ impl Show for Health {
 ///
 /// # Errors
 /// If a check failed, or the control plane cannot be reached.
-pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: &HealthArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
-    let control = Zone::find(global)?;
+    let control = ZoneClient::find(global)?;
     let answers = region::ask(&control, arguments.zone.as_deref(), global);
     let mut checks = region::checks(&answers);
     checks.extend(zone::checks(&answers, &Configs::default()));
-    let health = Health::of(checks);
+    let health = HealthView::of(checks);
     output.show(&health)?;
-    if health.health == Outcome::Failure {
-        return Err(Failure::new(Kind::Error, "the region has problems")
+    if health.health == CheckOutcome::Failure {
+        return Err(Failure::new(FailureKind::Error, "the region has problems")
             .try_next("ashlar doctor for remedies"));
     }
     Ok(())
@@ -151,14 +162,15 @@ mod tests {
 
     #[test]
     fn health_is_that_of_the_worst_check_and_shows_only_what_is_not_ok() {
-        let fine = Check::ok("A", "zone a", "fine");
-        let odd = Check::warning("B", "zone a", "odd", "straighten it");
-        let gone = Check::failure("C", "zone a", "gone", "bring it back");
-        let here = Check::failure(OF_THIS_HOST, "zone a", "refused", "open the way");
-        let of = |checks: &[&Check]| Health::of(checks.iter().map(|c| (*c).clone()).collect());
+        let fine = DoctorCheck::ok("A", "zone a", "fine");
+        let odd = DoctorCheck::warning("B", "zone a", "odd", "straighten it");
+        let gone = DoctorCheck::failure("C", "zone a", "gone", "bring it back");
+        let here = DoctorCheck::failure(OF_THIS_HOST, "zone a", "refused", "open the way");
+        let of =
+            |checks: &[&DoctorCheck]| HealthView::of(checks.iter().map(|c| (*c).clone()).collect());
         assert_eq!(of(&[&fine, &here]).table(), "ok");
         let warning = of(&[&fine, &odd]);
-        assert_eq!((warning.health, warning.checks.len()), (Outcome::Warning, 1));
+        assert_eq!((warning.health, warning.checks.len()), (CheckOutcome::Warning, 1));
         assert!(of(&[&odd, &gone]).table().starts_with("failure\nOUTCOME"));
     }
 }

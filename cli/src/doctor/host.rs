@@ -10,7 +10,7 @@ use ashlar_client::daemon::may_lock_memory;
 use ashlar_env::disk::{EngineChoice, IoEngine};
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 
-use super::Check;
+use super::DoctorCheck;
 use crate::process::{self, ClockState};
 use crate::size;
 
@@ -33,7 +33,7 @@ const PRESSURE_MAX_PERCENT: f64 = 40.0;
 const CONNTRACK_MAX_PERCENT: u64 = 80;
 
 /// Runs all checks of the host.
-pub(super) fn checks() -> Vec<Check> {
+pub(super) fn checks() -> Vec<DoctorCheck> {
     let is_root = nix::unistd::geteuid().is_root();
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let limit = |resource| getrlimit(resource).map_or(0, |(soft, _)| soft);
@@ -72,31 +72,31 @@ fn in_path(tool: &str) -> bool {
     std::env::split_paths(&path).chain(more).any(|folder| folder.join(tool).exists())
 }
 
-fn kernel(release: &str) -> Check {
+fn kernel(release: &str) -> DoctorCheck {
     let code = "HOST_KERNEL";
     let mut numbers = release.split(['.', '-']).map(str::parse::<u32>);
     let (Some(Ok(major)), Some(Ok(minor))) = (numbers.next(), numbers.next()) else {
-        return Check::skipped(code, HOST, format!("`{release}` is not a Linux version"));
+        return DoctorCheck::skipped(code, HOST, format!("`{release}` is not a Linux version"));
     };
     if (major, minor) >= KERNEL_TRIED {
-        return Check::ok(code, HOST, format!("Linux {release}"));
+        return DoctorCheck::ok(code, HOST, format!("Linux {release}"));
     }
     let (major, minor) = KERNEL_TRIED;
     let remedy = format!("use Linux {major}.{minor} or newer; older versions are untested");
-    Check::warning(code, HOST, format!("Linux {release}"), remedy)
+    DoctorCheck::warning(code, HOST, format!("Linux {release}"), remedy)
 }
 
-fn engine(started: Result<&'static str, impl std::fmt::Display>) -> Check {
+fn engine(started: Result<&'static str, impl std::fmt::Display>) -> DoctorCheck {
     let code = "HOST_IO_ENGINE";
     match started {
-        Ok("uring") => Check::ok(code, HOST, "io_uring is available"),
-        Ok(other) => Check::warning(
+        Ok("uring") => DoctorCheck::ok(code, HOST, "io_uring is available"),
+        Ok(other) => DoctorCheck::warning(
             code,
             HOST,
             format!("io_uring is not available; nodes use {other}, which needs more CPU per write"),
             "sysctl kernel.io_uring_disabled=0, and allow it where a container forbids it",
         ),
-        Err(error) => Check::failure(
+        Err(error) => DoctorCheck::failure(
             code,
             HOST,
             format!("cannot start disk I/O: {error}"),
@@ -105,17 +105,17 @@ fn engine(started: Result<&'static str, impl std::fmt::Display>) -> Check {
     }
 }
 
-fn fuse(opens: bool, is_root: bool, has_helper: bool) -> Check {
+fn fuse(opens: bool, is_root: bool, has_helper: bool) -> DoctorCheck {
     let code = "HOST_FUSE";
     match (opens, is_root || has_helper) {
-        (true, true) => Check::ok(code, HOST, "/dev/fuse is accessible"),
-        (true, false) => Check::warning(
+        (true, true) => DoctorCheck::ok(code, HOST, "/dev/fuse is accessible"),
+        (true, false) => DoctorCheck::warning(
             code,
             HOST,
             "/dev/fuse is accessible, but users other than root need fusermount3",
             "install fuse3; without it volumes can only be attached with NBD",
         ),
-        (false, _) => Check::warning(
+        (false, _) => DoctorCheck::warning(
             code,
             HOST,
             "/dev/fuse is not accessible: volumes can only be attached with NBD, not mounted",
@@ -124,12 +124,12 @@ fn fuse(opens: bool, is_root: bool, has_helper: bool) -> Check {
     }
 }
 
-fn loop_devices(is_root: bool, opens: bool) -> Check {
+fn loop_devices(is_root: bool, opens: bool) -> DoctorCheck {
     let code = "HOST_LOOP";
     match (is_root, opens) {
-        (_, true) => Check::ok(code, HOST, "/dev/loop-control is accessible"),
-        (false, false) => Check::skipped(code, HOST, "mounting requires root"),
-        (true, false) => Check::warning(
+        (_, true) => DoctorCheck::ok(code, HOST, "/dev/loop-control is accessible"),
+        (false, false) => DoctorCheck::skipped(code, HOST, "mounting requires root"),
+        (true, false) => DoctorCheck::warning(
             code,
             HOST,
             "/dev/loop-control is not accessible: `ashlar mount` does not work on this host",
@@ -138,24 +138,24 @@ fn loop_devices(is_root: bool, opens: bool) -> Check {
     }
 }
 
-fn nbd(loaded: bool) -> Check {
+fn nbd(loaded: bool) -> DoctorCheck {
     let code = "HOST_NBD";
     if loaded {
-        return Check::ok(code, HOST, "the kernel module nbd is loaded");
+        return DoctorCheck::ok(code, HOST, "the kernel module nbd is loaded");
     }
     let why = "the kernel module nbd is not loaded; only `nbd-client` on this host needs it \
                (modprobe nbd)";
-    Check::skipped(code, HOST, why)
+    DoctorCheck::skipped(code, HOST, why)
 }
 
-fn mount_tools(tools: &[(&str, bool)]) -> Check {
+fn mount_tools(tools: &[(&str, bool)]) -> DoctorCheck {
     let code = "HOST_MOUNT_TOOLS";
     let missing: Vec<&str> =
         tools.iter().filter(|(_, there)| !there).map(|(tool, _)| *tool).collect();
     if missing.is_empty() {
-        return Check::ok(code, HOST, "tools to create and mount file systems are installed");
+        return DoctorCheck::ok(code, HOST, "tools to create and mount file systems are installed");
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         HOST,
         format!("not found: {}", missing.join(", ")),
@@ -163,12 +163,12 @@ fn mount_tools(tools: &[(&str, bool)]) -> Check {
     )
 }
 
-fn memory_lock(limit: u64, has_right: bool) -> Check {
+fn memory_lock(limit: u64, has_right: bool) -> DoctorCheck {
     let code = "HOST_MEMORY_LOCK";
     if limit == RLIM_INFINITY || has_right {
-        return Check::ok(code, HOST, "attach daemons can lock their memory");
+        return DoctorCheck::ok(code, HOST, "attach daemons can lock their memory");
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         HOST,
         format!(
@@ -180,12 +180,12 @@ fn memory_lock(limit: u64, has_right: bool) -> Check {
     )
 }
 
-fn open_files(limit: u64) -> Check {
+fn open_files(limit: u64) -> DoctorCheck {
     let code = "HOST_OPEN_FILES";
     if limit >= OPEN_FILES_WANTED {
-        return Check::ok(code, HOST, format!("the limit of open files is {limit}"));
+        return DoctorCheck::ok(code, HOST, format!("the limit of open files is {limit}"));
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         HOST,
         format!(
@@ -195,30 +195,30 @@ fn open_files(limit: u64) -> Check {
     )
 }
 
-fn memory(meminfo: &str) -> Check {
+fn memory(meminfo: &str) -> DoctorCheck {
     let code = "HOST_MEMORY";
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let kibibytes = line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok());
     let Some(available) = kibibytes.map(|count| count << 10) else {
-        return Check::skipped(code, HOST, "/proc/meminfo has no such value");
+        return DoctorCheck::skipped(code, HOST, "/proc/meminfo has no such value");
     };
     let found = format!("{} available", size::show(available));
     if available >= MEMORY_WANTED_BYTES {
-        return Check::ok(code, HOST, found);
+        return DoctorCheck::ok(code, HOST, found);
     }
     let remedy =
         format!("free some memory: {} should be available", size::show(MEMORY_WANTED_BYTES));
-    Check::warning(code, HOST, found, remedy)
+    DoctorCheck::warning(code, HOST, found, remedy)
 }
 
-fn swap(swaps: &str) -> Check {
+fn swap(swaps: &str) -> DoctorCheck {
     let code = "HOST_SWAP";
     let places: Vec<&str> =
         swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next()).collect();
     if places.is_empty() {
-        return Check::ok(code, HOST, "no swap");
+        return DoctorCheck::ok(code, HOST, "no swap");
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         HOST,
         format!("swap on {}: a node that is swapped out misses heartbeats", places.join(", ")),
@@ -226,49 +226,51 @@ fn swap(swaps: &str) -> Check {
     )
 }
 
-fn clock(state: Result<ClockState, impl std::fmt::Display>) -> Check {
+fn clock(state: Result<ClockState, impl std::fmt::Display>) -> DoctorCheck {
     let code = "HOST_CLOCK_SYNC";
     match state {
-        Ok(ClockState { synchronised: true, error_micros }) => {
-            Check::ok(code, HOST, format!("synchronised to within {} ms", error_micros / 1000))
-        }
-        Ok(ClockState { synchronised: false, .. }) => Check::warning(
+        Ok(ClockState { synchronised: true, error_micros }) => DoctorCheck::ok(
+            code,
+            HOST,
+            format!("synchronised to within {} ms", error_micros / 1000),
+        ),
+        Ok(ClockState { synchronised: false, .. }) => DoctorCheck::warning(
             code,
             HOST,
             "the clock is not synchronised; tokens and recorded times depend on it",
             "run chrony or systemd-timesyncd (timedatectl set-ntp true)",
         ),
-        Err(error) => Check::skipped(code, HOST, format!("cannot query the kernel: {error}")),
+        Err(error) => DoctorCheck::skipped(code, HOST, format!("cannot query the kernel: {error}")),
     }
 }
 
-fn clock_source(name: &str) -> Check {
+fn clock_source(name: &str) -> DoctorCheck {
     let code = "HOST_CLOCK_SOURCE";
     match name.trim() {
-        "" => Check::skipped(code, HOST, "the kernel does not report it"),
-        slow @ ("hpet" | "acpi_pm" | "jiffies" | "refined-jiffies") => Check::warning(
+        "" => DoctorCheck::skipped(code, HOST, "the kernel does not report it"),
+        slow @ ("hpet" | "acpi_pm" | "jiffies" | "refined-jiffies") => DoctorCheck::warning(
             code,
             HOST,
             format!("{slow}: reading the time is slow, or too coarse for leases"),
             "boot with a stable TSC (or kvm-clock in a guest)",
         ),
-        fast => Check::ok(code, HOST, fast),
+        fast => DoctorCheck::ok(code, HOST, fast),
     }
 }
 
 /// Parses `some avg10=0.00 avg60=1.50 ...`.
-fn pressure(code: &'static str, of: &str, text: &str) -> Check {
+fn pressure(code: &'static str, of: &str, text: &str) -> DoctorCheck {
     let some = text.lines().find(|line| line.starts_with("some"));
     let average =
         some.and_then(|line| line.split(' ').find_map(|word| word.strip_prefix("avg60=")));
     let Some(percent) = average.and_then(|text| text.parse::<f64>().ok()) else {
-        return Check::skipped(code, HOST, "the kernel does not report pressure");
+        return DoctorCheck::skipped(code, HOST, "the kernel does not report pressure");
     };
     let found = format!("tasks waited for {of} {percent:.0} % of the last minute");
     if percent <= PRESSURE_MAX_PERCENT {
-        return Check::ok(code, HOST, found);
+        return DoctorCheck::ok(code, HOST, found);
     }
-    Check::warning(
+    DoctorCheck::warning(
         code,
         HOST,
         found,
@@ -276,22 +278,22 @@ fn pressure(code: &'static str, of: &str, text: &str) -> Check {
     )
 }
 
-fn tracked_connections(count: &str, most: &str) -> Check {
+fn tracked_connections(count: &str, most: &str) -> DoctorCheck {
     let code = "HOST_CONNTRACK";
     let (Ok(count), Ok(most)) = (count.trim().parse::<u64>(), most.trim().parse::<u64>()) else {
-        return Check::ok(code, HOST, "connections are not tracked");
+        return DoctorCheck::ok(code, HOST, "connections are not tracked");
     };
     let found = format!("{count} of {most} connections tracked");
     if count.saturating_mul(100) <= most.saturating_mul(CONNTRACK_MAX_PERCENT) {
-        return Check::ok(code, HOST, found);
+        return DoctorCheck::ok(code, HOST, found);
     }
     let remedy = "raise net.netfilter.nf_conntrack_max, or exclude the zone's ports from tracking";
-    Check::warning(code, HOST, found, remedy)
+    DoctorCheck::warning(code, HOST, found, remedy)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome::{self, Failure, Ok as Fine, Skipped, Warning};
+    use super::super::CheckOutcome::{self, Failure, Ok as Fine, Skipped, Warning};
     use super::*;
 
     #[test]
@@ -351,7 +353,7 @@ mod tests {
 
     #[test]
     fn pressure_and_tracked_connections_have_a_limit() {
-        let of = |text: &str| -> Outcome { pressure("X", "disks", text).outcome() };
+        let of = |text: &str| -> CheckOutcome { pressure("X", "disks", text).outcome() };
         assert_eq!(of("some avg10=90.00 avg60=3.10 avg300=1.00 total=1\nfull avg60=99.0"), Fine);
         assert_eq!(of("some avg10=1.00 avg60=73.10 avg300=1.00 total=1"), Warning);
         assert_eq!(of(""), Skipped);

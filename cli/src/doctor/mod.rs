@@ -9,10 +9,10 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use crate::connect::Zone;
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns, counted};
-use crate::{Global, completion, dev, process};
+use crate::connect::ZoneClient;
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns, counted};
+use crate::{GlobalArgs, completion, dev, process};
 
 mod attachments;
 mod disks;
@@ -25,7 +25,7 @@ mod zone;
 
 /// Options of `ashlar doctor`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DoctorArgs {
     /// Configuration file of a node or member on this host; repeatable (default: those of the `dev`
     /// cluster, if commands refer to it).
     #[arg(long = "config", value_name = "FILE")]
@@ -41,7 +41,7 @@ pub(crate) struct Arguments {
 /// Outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Outcome {
+pub(crate) enum CheckOutcome {
     Ok,
     Warning,
     Failure,
@@ -49,25 +49,25 @@ pub(crate) enum Outcome {
     Skipped,
 }
 
-impl Outcome {
+impl CheckOutcome {
     fn word(self) -> &'static str {
         match self {
-            Outcome::Ok => "ok",
-            Outcome::Warning => "warning",
-            Outcome::Failure => "failure",
-            Outcome::Skipped => "skipped",
+            CheckOutcome::Ok => "ok",
+            CheckOutcome::Warning => "warning",
+            CheckOutcome::Failure => "failure",
+            CheckOutcome::Skipped => "skipped",
         }
     }
 }
 
 /// The result of a check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct Check {
+pub(crate) struct DoctorCheck {
     /// Stable name of the check.
     code: &'static str,
     /// What was checked: the host, the configuration, a zone, a volume.
     about: String,
-    outcome: Outcome,
+    outcome: CheckOutcome,
     /// The finding, or why the check was skipped.
     found: String,
     /// What to do; absent if nothing needs to be done.
@@ -75,17 +75,22 @@ pub(crate) struct Check {
     remedy: Option<String>,
 }
 
-impl Check {
-    fn new(code: &'static str, about: &str, outcome: Outcome, found: impl Into<String>) -> Self {
+impl DoctorCheck {
+    fn new(
+        code: &'static str,
+        about: &str,
+        outcome: CheckOutcome,
+        found: impl Into<String>,
+    ) -> Self {
         Self { code, about: about.to_owned(), outcome, found: found.into(), remedy: None }
     }
 
     pub(crate) fn ok(code: &'static str, about: &str, found: impl Into<String>) -> Self {
-        Self::new(code, about, Outcome::Ok, found)
+        Self::new(code, about, CheckOutcome::Ok, found)
     }
 
     pub(crate) fn skipped(code: &'static str, about: &str, why: impl Into<String>) -> Self {
-        Self::new(code, about, Outcome::Skipped, why)
+        Self::new(code, about, CheckOutcome::Skipped, why)
     }
 
     pub(crate) fn warning(
@@ -95,7 +100,7 @@ impl Check {
         remedy: impl Into<String>,
     ) -> Self {
         let remedy = Some(remedy.into());
-        Self { remedy, ..Self::new(code, about, Outcome::Warning, found) }
+        Self { remedy, ..Self::new(code, about, CheckOutcome::Warning, found) }
     }
 
     pub(crate) fn failure(
@@ -105,48 +110,49 @@ impl Check {
         remedy: impl Into<String>,
     ) -> Self {
         let remedy = Some(remedy.into());
-        Self { remedy, ..Self::new(code, about, Outcome::Failure, found) }
+        Self { remedy, ..Self::new(code, about, CheckOutcome::Failure, found) }
     }
 
     #[cfg(test)]
-    pub(crate) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> CheckOutcome {
         self.outcome
     }
 }
 
 /// All results.
 #[derive(Debug, Serialize)]
-struct Report {
+struct DoctorReport {
     ok: usize,
     warnings: usize,
     failures: usize,
     skipped: usize,
-    checks: Vec<Check>,
+    checks: Vec<DoctorCheck>,
     /// Whether the table has the checks that are ok.
     #[serde(skip)]
     all: bool,
 }
 
-impl Report {
-    fn of(checks: Vec<Check>, all: bool) -> Self {
+impl DoctorReport {
+    fn of(checks: Vec<DoctorCheck>, all: bool) -> Self {
         let count = |outcome| checks.iter().filter(|check| check.outcome == outcome).count();
         Self {
-            ok: count(Outcome::Ok),
-            warnings: count(Outcome::Warning),
-            failures: count(Outcome::Failure),
-            skipped: count(Outcome::Skipped),
+            ok: count(CheckOutcome::Ok),
+            warnings: count(CheckOutcome::Warning),
+            failures: count(CheckOutcome::Failure),
+            skipped: count(CheckOutcome::Skipped),
             checks,
             all,
         }
     }
 }
 
-impl Show for Report {
+impl Show for DoctorReport {
     fn table(&self) -> String {
         // Problems first, the worst of them on top.
-        let order = [Outcome::Failure, Outcome::Warning, Outcome::Skipped, Outcome::Ok];
-        let order = order.into_iter().filter(|outcome| self.all || *outcome != Outcome::Ok);
-        let shown: Vec<&Check> = order
+        let order =
+            [CheckOutcome::Failure, CheckOutcome::Warning, CheckOutcome::Skipped, CheckOutcome::Ok];
+        let order = order.into_iter().filter(|outcome| self.all || *outcome != CheckOutcome::Ok);
+        let shown: Vec<&DoctorCheck> = order
             .flat_map(|outcome| self.checks.iter().filter(move |check| check.outcome == outcome))
             .collect();
         let rows = shown.iter().map(|check| {
@@ -182,7 +188,11 @@ impl Show for Report {
 ///
 /// # Errors
 /// If a check failed.
-pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: &DoctorArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     process::end_on_broken_pipe();
     let mut checks = host::checks();
     let found = match arguments.configs.as_slice() {
@@ -193,30 +203,34 @@ pub(crate) fn run(arguments: &Arguments, global: &Global, output: &Output) -> Re
     checks.extend(files::checks(&configs));
     if arguments.configs.is_empty() && dev::has_networks(global) {
         let why = "the processes of `ashlar dev --netns` have networks of their own";
-        checks.push(Check::skipped("CONFIG_ADDRESSES_HERE", "configuration", why));
+        checks.push(DoctorCheck::skipped("CONFIG_ADDRESSES_HERE", "configuration", why));
     } else {
         checks.extend(networks::checks(&configs));
     }
     checks.extend(disks::checks(&configs));
-    match Zone::find(global) {
+    match ZoneClient::find(global) {
         Ok(control) => {
             let answers = region::ask(&control, arguments.zone.as_deref(), global);
             checks.extend(region::checks(&answers));
             checks.extend(zone::checks(&answers, &configs));
         }
         Err(failure) => {
-            checks.push(Check::skipped("REGION_ANSWERS", "region", failure.why_in_one_line()));
+            checks.push(DoctorCheck::skipped(
+                "REGION_ANSWERS",
+                "region",
+                failure.why_in_one_line(),
+            ));
         }
     }
     checks.extend(attachments::checks(global));
-    let report = Report::of(checks, arguments.all);
+    let report = DoctorReport::of(checks, arguments.all);
     output.show(&report)?;
     if report.failures == 0 {
         return Ok(());
     }
-    let failed = report.checks.iter().filter(|check| check.outcome == Outcome::Failure);
+    let failed = report.checks.iter().filter(|check| check.outcome == CheckOutcome::Failure);
     let failed = failed.map(|check| format!("{} of {}", check.code, check.about));
-    Err(Failure::new(Kind::Error, counted(report.failures, "check failed", "checks failed"))
+    Err(Failure::new(FailureKind::Error, counted(report.failures, "check failed", "checks failed"))
         .because(failed.collect::<Vec<_>>().join(", "))
         .try_next("the remedies listed above"))
 }
@@ -228,12 +242,12 @@ mod tests {
     #[test]
     fn the_report_counts_and_names_remedies_below() {
         let checks = vec![
-            Check::ok("A", "host", "fine"),
-            Check::warning("B", "host", "odd", "straighten it"),
-            Check::failure("C", "zone a", "gone", "bring it back"),
-            Check::skipped("D", "zone a", "nobody to ask"),
+            DoctorCheck::ok("A", "host", "fine"),
+            DoctorCheck::warning("B", "host", "odd", "straighten it"),
+            DoctorCheck::failure("C", "zone a", "gone", "bring it back"),
+            DoctorCheck::skipped("D", "zone a", "nobody to ask"),
         ];
-        let mut report = Report::of(checks, false);
+        let mut report = DoctorReport::of(checks, false);
         let counts = [report.ok, report.warnings, report.failures, report.skipped];
         assert_eq!(counts, [1, 1, 1, 1]);
         let table = report.table();
@@ -248,7 +262,7 @@ mod tests {
         assert_eq!(outcomes(&table)[..4], ["OUTCOME", "failure", "warning", "skipped"]);
         report.all = true;
         assert_eq!(outcomes(&report.table())[4], "ok");
-        let fine = Report::of(vec![Check::ok("A", "host", "fine")], false).table();
+        let fine = DoctorReport::of(vec![DoctorCheck::ok("A", "host", "fine")], false).table();
         assert_eq!(fine, "1 check: 1 ok, 0 warnings, 0 failures, 0 skipped");
     }
 }

@@ -7,7 +7,7 @@ use std::net::{IpAddr, TcpListener};
 
 use nix::ifaddrs::getifaddrs;
 
-use super::Check;
+use super::DoctorCheck;
 use super::files::{Configs, judge};
 
 const FILES: &str = "configuration";
@@ -17,7 +17,7 @@ const FILES: &str = "configuration";
 const MTU_MIN: u32 = 1500;
 
 /// Runs all checks of addresses.
-pub(super) fn checks(configs: &Configs) -> Vec<Check> {
+pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
     if configs.addresses().is_empty() {
         return Vec::new();
     }
@@ -52,7 +52,7 @@ fn interfaces() -> BTreeMap<IpAddr, String> {
 }
 
 /// Whether a process on this host could listen on the addresses; binds to any free port.
-fn here(configs: &Configs) -> Check {
+fn here(configs: &Configs) -> DoctorCheck {
     let mut away = Vec::new();
     for (name, address) in configs.addresses() {
         if let Err(error) = TcpListener::bind((address.ip(), 0)) {
@@ -62,10 +62,10 @@ fn here(configs: &Configs) -> Check {
     let remedy = "use addresses of this host, or bring up the interface; check the files of other \
                   hosts on those hosts";
     let fine = "this host has all addresses".to_owned();
-    judge("CONFIG_ADDRESSES_HERE", &away, fine, remedy, Check::failure)
+    judge("CONFIG_ADDRESSES_HERE", &away, fine, remedy, DoctorCheck::failure)
 }
 
-fn interfaces_differ(configs: &Configs, interfaces: &BTreeMap<IpAddr, String>) -> Check {
+fn interfaces_differ(configs: &Configs, interfaces: &BTreeMap<IpAddr, String>) -> DoctorCheck {
     let code = "CONFIG_INTERFACES_DIFFER";
     let mut shared = Vec::new();
     let mut judged = 0;
@@ -83,19 +83,19 @@ fn interfaces_differ(configs: &Configs, interfaces: &BTreeMap<IpAddr, String>) -
         }
     }
     if judged == 0 {
-        return Check::skipped(code, FILES, "all nodes listen on loopback");
+        return DoctorCheck::skipped(code, FILES, "all nodes listen on loopback");
     }
     let remedy = "put the two networks on different interfaces, so that one cable or one full \
                   queue does not affect both";
     let fine = "the two networks use different interfaces".to_owned();
-    judge(code, &shared, fine, remedy, Check::warning)
+    judge(code, &shared, fine, remedy, DoctorCheck::warning)
 }
 
 fn frames(
     configs: &Configs,
     interfaces: &BTreeMap<IpAddr, String>,
     mtu_of: impl Fn(&str) -> Option<u32>,
-) -> Check {
+) -> DoctorCheck {
     let used: BTreeSet<&String> = configs
         .addresses()
         .iter()
@@ -106,7 +106,7 @@ fn frames(
     let known: Vec<(&String, u32)> =
         used.into_iter().filter_map(|name| Some((name, mtu_of(name)?))).collect();
     if known.is_empty() {
-        return Check::skipped(code, FILES, "all addresses are loopback");
+        return DoctorCheck::skipped(code, FILES, "all addresses are loopback");
     }
     let small: Vec<String> = known
         .iter()
@@ -116,15 +116,15 @@ fn frames(
     let all: Vec<String> = known.iter().map(|(name, mtu)| format!("{name} {mtu}")).collect();
     let remedy = "use the same MTU on all hosts of a network, 1500 or 9000, and test it with ping \
                   -M do -s SIZE";
-    judge(code, &small, all.join(", "), remedy, Check::warning)
+    judge(code, &small, all.join(", "), remedy, DoctorCheck::warning)
 }
 
 /// An outgoing connection may take a port from this range while its daemon restarts.
-fn ports(configs: &Configs, range: &str) -> Check {
+fn ports(configs: &Configs, range: &str) -> DoctorCheck {
     let code = "CONFIG_PORTS";
     let mut numbers = range.split_whitespace().map(str::parse::<u16>);
     let (Some(Ok(first)), Some(Ok(last))) = (numbers.next(), numbers.next()) else {
-        return Check::skipped(
+        return DoctorCheck::skipped(
             code,
             FILES,
             "the range of ports for outgoing connections is unknown",
@@ -141,12 +141,12 @@ fn ports(configs: &Configs, range: &str) -> Check {
          connection may take one while its daemon restarts"
     );
     let fine = format!("no port is in the range for outgoing connections, {first} to {last}");
-    judge(code, &at_risk, fine, &remedy, Check::warning)
+    judge(code, &at_risk, fine, &remedy, DoctorCheck::warning)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome::{Failure, Ok as Fine, Skipped, Warning};
+    use super::super::CheckOutcome::{Failure, Ok as Fine, Skipped, Warning};
     use super::super::files::NamedConfig;
     use super::*;
 

@@ -11,10 +11,10 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::region_service_client::RegionServiceClient;
 use futures::future::join_all;
 
-use super::Check;
-use crate::Global;
-use crate::connect::{self, Zone, unix_millis};
-use crate::failure::{Failure, Kind};
+use super::DoctorCheck;
+use crate::GlobalArgs;
+use crate::connect::{self, ZoneClient, unix_millis};
+use crate::failure::{Failure, FailureKind};
 use crate::render::counted;
 
 const REGION: &str = "region";
@@ -30,7 +30,7 @@ const CLOCKS_APART_MAX_MILLIS: u64 = 1_000;
 
 /// All answers.
 #[derive(Debug, Default)]
-pub(super) struct Answers {
+pub(super) struct ZoneReplies {
     /// The answer of each member, by address.
     members: BTreeMap<String, Result<MemberReport, String>>,
     /// The status of each zone, by name.
@@ -48,9 +48,9 @@ struct MemberReport {
 }
 
 /// Calls all members, and all zones, or only `only` if it is given.
-pub(super) fn ask(control: &Zone, only: Option<&str>, global: &Global) -> Answers {
+pub(super) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs) -> ZoneReplies {
     let within = Duration::from_secs(global.timeout).min(ZONE_WITHIN);
-    let Ok(runtime) = connect::runtime() else { return Answers::default() };
+    let Ok(runtime) = connect::runtime() else { return ZoneReplies::default() };
     runtime.block_on(async {
         let mut members = ask_members(control.endpoints().to_vec()).await;
         // Also call members that are known only to other members.
@@ -74,7 +74,7 @@ pub(super) fn ask(control: &Zone, only: Option<&str>, global: &Global) -> Answer
             (zone.clone(), answer.map_err(|failure| why_unanswered(zone, &failure, &members)))
         });
         let zones = answers.collect();
-        Answers { members, zones }
+        ZoneReplies { members, zones }
     })
 }
 
@@ -85,7 +85,8 @@ fn why_unanswered(
     members: &BTreeMap<String, Result<MemberReport, String>>,
 ) -> String {
     let answering = members.values().flatten().filter(|report| report.answer.zone == zone).count();
-    if answering == 0 || !matches!(failure.kind(), Kind::Timeout | Kind::Unavailable) {
+    if answering == 0 || !matches!(failure.kind(), FailureKind::Timeout | FailureKind::Unavailable)
+    {
         return failure.why_in_one_line();
     }
     format!("no leader answers, although {}", counted(answering, "member does", "members do"))
@@ -97,7 +98,7 @@ async fn ask_members(addresses: Vec<String>) -> BTreeMap<String, Result<MemberRe
 }
 
 async fn ask_member(address: &str) -> Result<MemberReport, String> {
-    let alone = Zone::of(vec![address.to_owned()]);
+    let alone = ZoneClient::of(vec![address.to_owned()]);
     let began = Instant::now();
     let before = unix_millis();
     let answer = alone
@@ -114,7 +115,7 @@ async fn ask_member(address: &str) -> Result<MemberReport, String> {
 }
 
 async fn status_of(
-    control: &Zone,
+    control: &ZoneClient,
     zone: &str,
     within: Duration,
 ) -> Result<v1::GetStatusResponse, Failure> {
@@ -127,7 +128,7 @@ async fn status_of(
 }
 
 /// Runs all checks that compare members.
-pub(super) fn checks(answers: &Answers) -> Vec<Check> {
+pub(super) fn checks(answers: &ZoneReplies) -> Vec<DoctorCheck> {
     let reports: BTreeMap<&str, &MemberReport> = answers
         .members
         .iter()
@@ -144,14 +145,14 @@ fn bare(address: &str) -> &str {
     address.strip_prefix("http://").unwrap_or(address)
 }
 
-fn judge(code: &'static str, faults: &[String], fine: String, remedy: &str) -> Check {
+fn judge(code: &'static str, faults: &[String], fine: String, remedy: &str) -> DoctorCheck {
     if faults.is_empty() {
-        return Check::ok(code, REGION, fine);
+        return DoctorCheck::ok(code, REGION, fine);
     }
-    Check::warning(code, REGION, faults.join("; "), remedy)
+    DoctorCheck::warning(code, REGION, faults.join("; "), remedy)
 }
 
-fn members_answer(answers: &Answers) -> Check {
+fn members_answer(answers: &ZoneReplies) -> DoctorCheck {
     let code = "REGION_MEMBERS_ANSWER";
     let silent = answers.members.iter().filter_map(|(address, report)| {
         report.as_ref().err().map(|why| format!("{}: {why}", bare(address)))
@@ -159,14 +160,14 @@ fn members_answer(answers: &Answers) -> Check {
     let silent: Vec<String> = silent.collect();
     let remedy = "start the members that do not answer, or allow this host to connect to them";
     if !silent.is_empty() && silent.len() == answers.members.len() {
-        return Check::failure(code, REGION, silent.join("; "), remedy);
+        return DoctorCheck::failure(code, REGION, silent.join("; "), remedy);
     }
     let fine = counted(answers.members.len(), "member answers", "members answer");
     judge(code, &silent, fine, remedy)
 }
 
 /// Whether members reach the other zones.
-fn reach(reports: &BTreeMap<&str, &MemberReport>) -> Check {
+fn reach(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let mut faults = Vec::new();
     for (address, report) in reports {
         for zone in report.answer.zones.iter().filter(|zone| !zone.reachable) {
@@ -181,7 +182,7 @@ fn reach(reports: &BTreeMap<&str, &MemberReport>) -> Check {
 }
 
 /// The map is configured per member, so one file may be outdated and lead calls nowhere.
-fn zone_map(reports: &BTreeMap<&str, &MemberReport>) -> Check {
+fn zone_map(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let mut faults = Vec::new();
     let names = |report: &MemberReport| -> Vec<String> {
         report.answer.zones.iter().map(|zone| zone.name.clone()).collect()
@@ -217,7 +218,7 @@ fn zone_map(reports: &BTreeMap<&str, &MemberReport>) -> Check {
 }
 
 /// Compares all clocks, including this host's, and reports the largest difference.
-fn clocks(reports: &BTreeMap<&str, &MemberReport>) -> Check {
+fn clocks(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let code = "REGION_CLOCKS";
     let known = reports.iter().filter(|(_, report)| report.answer.now_unix_millis > 0);
     let here = [("this host", 0, 0)];
@@ -228,18 +229,18 @@ fn clocks(reports: &BTreeMap<&str, &MemberReport>) -> Check {
     let first = all.iter().min_by_key(|(_, ahead, _)| *ahead);
     let last = all.iter().max_by_key(|(_, ahead, _)| *ahead);
     let (Some(first), Some(last), true) = (first, last, all.len() > 1) else {
-        return Check::skipped(code, REGION, "no member reported its clock");
+        return DoctorCheck::skipped(code, REGION, "no member reported its clock");
     };
     let apart = last.1.abs_diff(first.1);
     let found = format!("{} is {apart} ms ahead of {}", last.0, first.0);
     let unsure = (first.2 + last.2) / 2;
     if apart <= CLOCKS_APART_MAX_MILLIS + unsure {
-        return Check::ok(code, REGION, format!("at most {apart} ms apart"));
+        return DoctorCheck::ok(code, REGION, format!("at most {apart} ms apart"));
     }
-    Check::warning(code, REGION, found, "run chrony or systemd-timesyncd on every host")
+    DoctorCheck::warning(code, REGION, found, "run chrony or systemd-timesyncd on every host")
 }
 
-fn releases(reports: &BTreeMap<&str, &MemberReport>) -> Check {
+fn releases(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let mut releases: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     releases.entry(env!("CARGO_PKG_VERSION")).or_default().push("this command");
     for (address, report) in reports {
@@ -263,7 +264,7 @@ fn releases(reports: &BTreeMap<&str, &MemberReport>) -> Check {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Outcome::{Failure, Ok as Fine, Warning};
+    use super::super::CheckOutcome::{Failure, Ok as Fine, Warning};
     use super::*;
 
     fn report(zone: &str, zones: &[(&str, &str)]) -> MemberReport {
@@ -304,7 +305,7 @@ mod tests {
 
     #[test]
     fn a_silent_member_is_named_and_silence_of_all_is_a_failure() {
-        let mut answers = Answers::default();
+        let mut answers = ZoneReplies::default();
         answers.members.insert("http://a2".to_owned(), Err("refused".to_owned()));
         assert_eq!(members_answer(&answers).outcome(), Failure);
         answers.members.insert("http://a1".to_owned(), Ok(MemberReport::default()));
@@ -344,7 +345,8 @@ mod tests {
         let answer = v1::ListZonesResponse { zone: "a".to_owned(), ..Default::default() };
         let report = MemberReport { answer, ..Default::default() };
         let members = BTreeMap::from([("one".to_owned(), Ok(report))]);
-        let failure = crate::failure::Failure::new(Kind::Timeout, "ask").because("nobody answered");
+        let failure =
+            crate::failure::Failure::new(FailureKind::Timeout, "ask").because("nobody answered");
         let why = |zone| why_unanswered(zone, &failure, &members);
         assert_eq!(why("a"), "no leader answers, although 1 member does");
         assert_eq!(why("b"), "nobody answered");

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ashlar_proto::v1;
 
-use super::Check;
+use super::DoctorCheck;
 use super::files::{Configs, NamedConfig};
-use super::region::Answers;
+use super::region::ZoneReplies;
 use crate::connect::unix_millis;
 use crate::node::away::AwayNode;
-use crate::node::networks::PoorNetwork;
+use crate::node::networks::PoorNetworkView;
 use crate::node::room::{self, FullStores};
 use crate::remirror::limit::LimitView;
 use crate::render::counted;
@@ -34,10 +34,10 @@ const ERASING_STALLED_MAX_MILLIS: u64 = 5 * 60_000;
 const STUCK_NAMED_MAX: usize = 5;
 
 /// Runs all checks of all zones.
-pub(super) fn checks(answers: &Answers, configs: &Configs) -> Vec<Check> {
+pub(super) fn checks(answers: &ZoneReplies, configs: &Configs) -> Vec<DoctorCheck> {
     let mut checks = Vec::new();
     for (name, answer) in &answers.zones {
-        let zone = Zone { about: format!("zone {name}") };
+        let zone = CheckedZone { about: format!("zone {name}") };
         match answer {
             Ok(status) => checks.extend(zone.all(status, configs)),
             Err(why) => checks.push(zone.unanswered(why)),
@@ -47,12 +47,12 @@ pub(super) fn checks(answers: &Answers, configs: &Configs) -> Vec<Check> {
 }
 
 /// Runs the checks that need only the zone's own answer.
-pub(super) fn of_answer(status: &v1::GetStatusResponse) -> Vec<Check> {
-    Zone { about: format!("zone {}", status.zone) }.of_answer(status, &Configs::default())
+pub(super) fn of_answer(status: &v1::GetStatusResponse) -> Vec<DoctorCheck> {
+    CheckedZone { about: format!("zone {}", status.zone) }.of_answer(status, &Configs::default())
 }
 
 /// The zone being checked.
-struct Zone {
+struct CheckedZone {
     about: String,
 }
 
@@ -69,8 +69,8 @@ fn silent(status: &v1::GetStatusResponse) -> usize {
     status.nodes.iter().filter(|node| node.state() == v1::NodeState::Unknown).count()
 }
 
-impl Zone {
-    fn all(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<Check> {
+impl CheckedZone {
+    fn all(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<DoctorCheck> {
         let mut checks = self.of_answer(status, configs);
         checks.push(self.reached(status, |address| {
             TcpStream::connect_timeout(&address, CONNECT_WITHIN).map(drop)
@@ -78,19 +78,19 @@ impl Zone {
         checks
     }
 
-    fn unanswered(&self, why: &str) -> Check {
+    fn unanswered(&self, why: &str) -> DoctorCheck {
         let remedy = "start a majority of its members; volumes stay available meanwhile, but changes are not \
                       possible";
-        Check::failure("ZONE_ANSWERS", &self.about, why, remedy)
+        DoctorCheck::failure("ZONE_ANSWERS", &self.about, why, remedy)
     }
 
-    fn of_answer(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<Check> {
+    fn of_answer(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Vec<DoctorCheck> {
         let found = format!("member-{} is the leader in term {}", status.leader, status.term);
         let now = unix_millis();
         vec![
             match status.leader {
                 0 => self.unanswered("no leader is known"),
-                _ => Check::ok("ZONE_ANSWERS", &self.about, found),
+                _ => DoctorCheck::ok("ZONE_ANSWERS", &self.about, found),
             },
             self.quorum(status),
             self.members_well(status),
@@ -114,15 +114,21 @@ impl Zone {
     }
 
     /// A check that is ok without faults, and a warning otherwise.
-    fn judge(&self, code: &'static str, faults: &[String], fine: &str, remedy: &str) -> Check {
+    fn judge(
+        &self,
+        code: &'static str,
+        faults: &[String],
+        fine: &str,
+        remedy: &str,
+    ) -> DoctorCheck {
         if faults.is_empty() {
-            return Check::ok(code, &self.about, fine);
+            return DoctorCheck::ok(code, &self.about, fine);
         }
-        Check::warning(code, &self.about, faults.join("; "), remedy)
+        DoctorCheck::warning(code, &self.about, faults.join("; "), remedy)
     }
 
     /// How many more members may fail.
-    fn quorum(&self, status: &v1::GetStatusResponse) -> Check {
+    fn quorum(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_QUORUM";
         let votes = |member: &&v1::Member| member.role() != v1::MemberRole::Learner;
         let voters = status.members.iter().filter(votes).count();
@@ -138,17 +144,17 @@ impl Zone {
             } else {
                 "add members with `ashlar controlplane add`: three tolerate the failure of one"
             };
-            return Check::warning(code, &self.about, found, remedy);
+            return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if voters % 2 == 0 {
             let remedy = "add or remove a member: an even number tolerates no more failures than \
                           one member less";
-            return Check::warning(code, &self.about, found, remedy);
+            return DoctorCheck::warning(code, &self.about, found, remedy);
         }
-        Check::ok(code, &self.about, found)
+        DoctorCheck::ok(code, &self.about, found)
     }
 
-    fn members_well(&self, status: &v1::GetStatusResponse) -> Check {
+    fn members_well(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_MEMBERS";
         let mut faults = Vec::new();
         let mut remedies = Vec::new();
@@ -164,7 +170,7 @@ impl Zone {
         self.judge(code, &faults, "all members are healthy", &remedies.join("; "))
     }
 
-    fn members_level(&self, status: &v1::GetStatusResponse) -> Check {
+    fn members_level(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let newest = status.members.iter().map(|member| member.matched_index).max().unwrap_or(0);
         let behind = |member: &v1::Member| newest.saturating_sub(member.matched_index);
         let faults: Vec<String> = status
@@ -177,7 +183,7 @@ impl Zone {
         self.judge("ZONE_MEMBERS_LEVEL", &faults, "all members are up to date", remedy)
     }
 
-    fn nodes_up(&self, status: &v1::GetStatusResponse) -> Check {
+    fn nodes_up(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let away = AwayNode::in_short(&AwayNode::all(&status.nodes));
         let found: Vec<String> = away.iter().map(|one| one.found.clone()).collect();
         let next: BTreeSet<&str> = away.iter().map(|one| one.next.as_str()).collect();
@@ -193,7 +199,7 @@ impl Zone {
 
     /// Whether the nodes that are configured on this host are those that run under their numbers. A node with copied
     /// folders is refused and ends; this says why to whoever looks at its host.
-    fn nodes_here(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Check {
+    fn nodes_here(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
         let mut elsewhere = Vec::new();
         for NamedConfig { name, config } in &configs.nodes {
             let runs = |node: &&v1::Node| {
@@ -217,7 +223,7 @@ impl Zone {
         self.judge("ZONE_NODES_HERE", &elsewhere, fine, remedy)
     }
 
-    fn heartbeats(&self, status: &v1::GetStatusResponse) -> Check {
+    fn heartbeats(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let late: Vec<String> = status
             .nodes
             .iter()
@@ -229,7 +235,7 @@ impl Zone {
     }
 
     /// A lost replica can only be rebuilt if there is one more node than a volume has replicas.
-    fn spare_node(&self, status: &v1::GetStatusResponse) -> Check {
+    fn spare_node(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_SPARE_NODE";
         let up = status.nodes.iter().filter(|node| is_up(node)).count();
         let wanted = status.volumes.iter().map(|volume| volume.copies_wanted).max();
@@ -241,25 +247,25 @@ impl Zone {
         );
         if up < wanted && status.volumes.is_empty() {
             let remedy = "add nodes before you create volumes with that many replicas";
-            return Check::warning(code, &self.about, found, remedy);
+            return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up + silent(status) >= wanted && up < wanted {
             let remedy = "ask again: within seconds each silent node is heard or declared dead";
-            return Check::warning(code, &self.about, found, remedy);
+            return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up < wanted {
             let remedy = "start or add nodes: there are not enough for all replicas";
-            return Check::failure(code, &self.about, found, remedy);
+            return DoctorCheck::failure(code, &self.about, found, remedy);
         }
         if up == wanted {
             let remedy = "add a node: otherwise a lost replica cannot be rebuilt";
-            return Check::warning(code, &self.about, found, remedy);
+            return DoctorCheck::warning(code, &self.about, found, remedy);
         }
-        Check::ok(code, &self.about, found)
+        DoctorCheck::ok(code, &self.about, found)
     }
 
     /// Nodes report their working stores; the configuration says how many there should be.
-    fn stores(&self, status: &v1::GetStatusResponse, configs: &Configs) -> Check {
+    fn stores(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
         let mut lost = Vec::new();
         for node in status.nodes.iter().filter(|node| is_up(node)) {
             let configured = configs.nodes.iter().find(|named| {
@@ -277,22 +283,22 @@ impl Zone {
         self.judge("ZONE_STORES", &lost, "all stores are working", remedy)
     }
 
-    fn room(&self, status: &v1::GetStatusResponse) -> Check {
+    fn room(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_ROOM";
         match FullStores::of(&status.nodes) {
             Some(full) if full.is_urgent() => {
-                Check::failure(code, &self.about, full.found(), room::REMEDY)
+                DoctorCheck::failure(code, &self.about, full.found(), room::REMEDY)
             }
-            Some(full) => Check::warning(code, &self.about, full.found(), room::REMEDY),
+            Some(full) => DoctorCheck::warning(code, &self.about, full.found(), room::REMEDY),
             None => {
                 let fine = format!("no store is more than {} % full", room::WARNING_PERCENT);
-                Check::ok(code, &self.about, fine)
+                DoctorCheck::ok(code, &self.about, fine)
             }
         }
     }
 
     /// Whether the other nodes have space for all replicas of the fullest node.
-    fn headroom(&self, status: &v1::GetStatusResponse) -> Check {
+    fn headroom(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_HEADROOM";
         let up: Vec<&v1::Node> = status.nodes.iter().filter(|node| is_up(node)).collect();
         // As for a new replica: each counts at its full size, however little is written. What new volumes
@@ -300,7 +306,7 @@ impl Zone {
         let taken = |node: &v1::Node| node.used_bytes.max(node.promised_bytes);
         let free = |node: &v1::Node| node.capacity_bytes.saturating_sub(taken(node));
         let Some(fullest) = up.iter().max_by_key(|node| taken(node)) else {
-            return Check::skipped(code, &self.about, "no node is up");
+            return DoctorCheck::skipped(code, &self.about, "no node is up");
         };
         let others: u64 =
             up.iter().filter(|node| node.id != fullest.id).map(|node| free(node)).sum();
@@ -311,13 +317,13 @@ impl Zone {
             size::show(others)
         );
         if others >= taken(fullest) {
-            return Check::ok(code, &self.about, found);
+            return DoctorCheck::ok(code, &self.about, found);
         }
         let remedy = "add nodes: if this one is lost, its replicas cannot be rebuilt";
-        Check::warning(code, &self.about, found, remedy)
+        DoctorCheck::warning(code, &self.about, found, remedy)
     }
 
-    fn networks(&self, status: &v1::GetStatusResponse) -> Check {
+    fn networks(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let ip = |text: &str| text.parse::<SocketAddr>().ok().map(|address| address.ip());
         let same: Vec<String> = status
             .nodes
@@ -332,12 +338,12 @@ impl Zone {
         self.judge("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", remedy)
     }
 
-    fn networks_well(&self, status: &v1::GetStatusResponse) -> Check {
-        let poor = PoorNetwork::all(status);
-        let next: BTreeSet<&str> = poor.iter().map(PoorNetwork::next_action).collect();
+    fn networks_well(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
+        let poor = PoorNetworkView::all(status);
+        let next: BTreeSet<&str> = poor.iter().map(PoorNetworkView::next_action).collect();
         let next: Vec<&str> = next.into_iter().collect();
         let fine = "no network is known to be slow or lossy";
-        self.judge("ZONE_NETWORKS", &PoorNetwork::findings(&poor), fine, &next.join("; "))
+        self.judge("ZONE_NETWORKS", &PoorNetworkView::findings(&poor), fine, &next.join("; "))
     }
 
     /// Clients on this host need the primary network; only nodes need the replication network.
@@ -345,7 +351,7 @@ impl Zone {
         &self,
         status: &v1::GetStatusResponse,
         connect: impl Fn(SocketAddr) -> std::io::Result<()>,
-    ) -> Check {
+    ) -> DoctorCheck {
         let mut faults = Vec::new();
         for node in status.nodes.iter().filter(|node| is_up(node)) {
             let outcome = node
@@ -360,14 +366,14 @@ impl Zone {
         }
         let code = "ZONE_REACHED_FROM_HERE";
         if faults.is_empty() {
-            return Check::ok(code, &self.about, "this host reaches all nodes that are up");
+            return DoctorCheck::ok(code, &self.about, "this host reaches all nodes that are up");
         }
         let remedy =
             "allow this host to connect to the primary network, or attach volumes on another host";
-        Check::failure(code, &self.about, faults.join("; "), remedy)
+        DoctorCheck::failure(code, &self.about, faults.join("; "), remedy)
     }
 
-    fn degraded(&self, status: &v1::GetStatusResponse) -> Check {
+    fn degraded(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let counts = status.chunks.unwrap_or_default();
         let all = counted(counts.total, "chunk", "chunks");
         let faults: Vec<String> = (counts.degraded > 0)
@@ -380,11 +386,11 @@ impl Zone {
         self.judge("ZONE_CHUNKS_WHOLE", &faults, &fine, remedy)
     }
 
-    fn stuck(&self, status: &v1::GetStatusResponse, now_millis: u64) -> Check {
+    fn stuck(&self, status: &v1::GetStatusResponse, now_millis: u64) -> DoctorCheck {
         let code = "ZONE_CHUNKS_STUCK";
         let stuck = StuckChunks::of(status, now_millis);
         if stuck.count == 0 {
-            return Check::ok(code, &self.about, "no writes are blocked");
+            return DoctorCheck::ok(code, &self.about, "no writes are blocked");
         }
         let named = stuck.groups.iter().take(STUCK_NAMED_MAX).map(StuckGroup::with_nodes);
         let named = named.collect::<Vec<_>>().join("; ");
@@ -395,17 +401,17 @@ impl Zone {
         let next: BTreeSet<&str> = next.filter(|text| !text.is_empty()).collect();
         let next: Vec<&str> = next.into_iter().collect();
         let remedy = if next.is_empty() { vec!["ashlar status"] } else { next }.join("; ");
-        Check::failure(code, &self.about, found, remedy)
+        DoctorCheck::failure(code, &self.about, found, remedy)
     }
 
-    fn interruption(&self, status: &v1::GetStatusResponse) -> Check {
+    fn interruption(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_INTERRUPTION";
         if let Some(limit) = LimitView::of(status) {
             // It is easily forgotten once the emergency is over.
-            return Check::warning(code, &self.about, limit.words(), LimitView::REMEDY);
+            return DoctorCheck::warning(code, &self.about, limit.words(), LimitView::REMEDY);
         }
         match &status.interruption {
-            Some(now) if now.on && now.lost > 0 => Check::warning(
+            Some(now) if now.on && now.lost > 0 => DoctorCheck::warning(
                 code,
                 &self.about,
                 format!(
@@ -417,17 +423,17 @@ impl Zone {
             // Nothing is left to be done.
             Some(_) => {
                 let found = "a large interruption is over; searches for space are still limited";
-                Check::ok(code, &self.about, found)
+                DoctorCheck::ok(code, &self.about, found)
             }
-            None => Check::ok(code, &self.about, "no large interruption"),
+            None => DoctorCheck::ok(code, &self.about, "no large interruption"),
         }
     }
 
     /// Nodes erase within seconds what was deleted. One that is away does so when it returns.
-    fn erasing(&self, status: &v1::GetStatusResponse) -> Check {
+    fn erasing(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_ERASED";
         let found = match status.erasing_replicas {
-            0 => return Check::ok(code, &self.about, "all deleted volumes are erased"),
+            0 => return DoctorCheck::ok(code, &self.about, "all deleted volumes are erased"),
             waiting => {
                 let replicas = counted(waiting, "replica", "replicas");
                 format!("{replicas}, moved or of deleted volumes, not erased yet")
@@ -438,22 +444,22 @@ impl Zone {
                           space is not free until it is erased";
             return match status.erasing_stalled_millis {
                 Some(millis) if millis < ERASING_STALLED_MAX_MILLIS => {
-                    Check::ok(code, &self.about, found)
+                    DoctorCheck::ok(code, &self.about, found)
                 }
                 Some(millis) => {
                     let found = format!("{found}, and none was for {} min", millis / 60_000);
-                    Check::warning(code, &self.about, found, remedy)
+                    DoctorCheck::warning(code, &self.about, found, remedy)
                 }
                 // A leader of an earlier release does not say whether it goes on.
-                None => Check::warning(code, &self.about, found, remedy),
+                None => DoctorCheck::warning(code, &self.about, found, remedy),
             };
         }
         let remedy = "restart the nodes that hold them: their space is not free until they are erased; or \
                       remove them for good (`ashlar node remove`)";
-        Check::warning(code, &self.about, found, remedy)
+        DoctorCheck::warning(code, &self.about, found, remedy)
     }
 
-    fn creating(&self, status: &v1::GetStatusResponse, now_millis: u64) -> Check {
+    fn creating(&self, status: &v1::GetStatusResponse, now_millis: u64) -> DoctorCheck {
         let slow: Vec<String> = status
             .volumes
             .iter()
@@ -468,7 +474,7 @@ impl Zone {
         self.judge("ZONE_VOLUMES_MADE", &slow, "no volume is stuck in creation", remedy)
     }
 
-    fn scrub(&self, status: &v1::GetStatusResponse) -> Check {
+    fn scrub(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let off: Vec<String> = status
             .nodes
             .iter()

@@ -9,15 +9,15 @@ use serde::Serialize;
 
 use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
-use crate::connect::{Zone, client_token};
+use crate::connect::{ZoneClient, client_token};
 use crate::consistency::ReadOptions;
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, bar, counted};
-use crate::{Global, size};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, bar, counted};
+use crate::{GlobalArgs, size};
 
 /// Options of `ashlar node drain`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct DrainArgs {
     #[command(flatten)]
     which: NodeSelector,
     /// Wait until the node is empty, however long that takes. If you interrupt the command, the
@@ -39,8 +39,12 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
-    let Arguments { which, wait, cancel, dry_run, client_token: token } = arguments;
+pub(super) fn run(
+    arguments: DrainArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let DrainArgs { which, wait, cancel, dry_run, client_token: token } = arguments;
     let known = which.find("drain", ReadOptions::default(), global)?;
     let request = v1::DrainNodeRequest {
         node: known.number,
@@ -50,18 +54,18 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
         zone: known.zone.clone(),
     };
     let what = if cancel { "cancel the drain of" } else { "drain" };
-    let answer = Zone::find(global)?.ask(&format!("{what} {}", known.id), |channel| {
+    let answer = ZoneClient::find(global)?.ask(&format!("{what} {}", known.id), |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).drain_node(request).await }
     })?;
     let node = NodeView::from(&answer.node.unwrap_or_default());
     let node = if wait { wait_drained(node, global)? } else { node };
     let (copies, bytes, dry_run) = (answer.copies, answer.bytes, answer.dry_run);
-    output.show(&Drained { node, cancel, copies, bytes, dry_run })
+    output.show(&DrainResultView { node, cancel, copies, bytes, dry_run })
 }
 
 /// Waits until the node is drained; returns its final state.
-fn wait_drained(node: NodeView, global: &Global) -> Result<NodeView, Failure> {
+fn wait_drained(node: NodeView, global: &GlobalArgs) -> Result<NodeView, Failure> {
     let all = u64::from(node.replicas);
     with_progress(node, global, |node| {
         let moved = bar(all.saturating_sub(node.replicas.into()), all);
@@ -72,7 +76,7 @@ fn wait_drained(node: NodeView, global: &Global) -> Result<NodeView, Failure> {
 /// Whether the drain has ended well.
 fn is_over(node: &NodeView) -> Result<bool, Failure> {
     node.drain.as_ref().map(DrainView::is_done).ok_or_else(|| {
-        Failure::new(Kind::Conflict, format!("drain {}", node.id))
+        Failure::new(FailureKind::Conflict, format!("drain {}", node.id))
             .because("the drain was cancelled meanwhile")
             .try_next("the same command again")
     })
@@ -154,7 +158,7 @@ impl DrainView {
 
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Drained {
+struct DrainResultView {
     node: NodeView,
     cancel: bool,
     /// Number of replicas to be moved.
@@ -163,7 +167,7 @@ struct Drained {
     dry_run: bool,
 }
 
-impl Show for Drained {
+impl Show for DrainResultView {
     fn table(&self) -> String {
         let id = &self.node.id;
         let (copies, bytes) = (self.copies, size::show(self.bytes));
@@ -211,6 +215,6 @@ mod tests {
         let drain = |replicas| Some(v1::Drain { replicas, erasing: 2, ..Default::default() });
         assert!(!is_over(&dead(drain(1))).unwrap() && is_over(&dead(drain(0))).unwrap());
         assert!(dead(drain(0)).drain_sentences()[0].contains("is drained and off: remove it"));
-        assert_eq!(is_over(&dead(None)).unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(is_over(&dead(None)).unwrap_err().kind(), FailureKind::Conflict);
     }
 }

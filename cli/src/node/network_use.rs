@@ -8,21 +8,21 @@ use crate::size;
 
 /// Data that a node sends over one network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-struct NetworkUse {
+struct NetworkUseView {
     /// In the last whole second.
     bytes_per_second: u64,
     /// Most bytes in a second.
     ceiling_bytes_per_second: u64,
 }
 
-impl From<v1::NetworkUse> for NetworkUse {
+impl From<v1::NetworkUse> for NetworkUseView {
     fn from(used: v1::NetworkUse) -> Self {
         let v1::NetworkUse { bytes_per_second, ceiling_bytes_per_second } = used;
         Self { bytes_per_second, ceiling_bytes_per_second }
     }
 }
 
-impl NetworkUse {
+impl NetworkUseView {
     fn percent(&self) -> u64 {
         let part = self.bytes_per_second.saturating_mul(100);
         part.checked_div(self.ceiling_bytes_per_second).unwrap_or(0)
@@ -32,21 +32,21 @@ impl NetworkUse {
 /// Both networks of a node, as far as it knows what they carry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(super) struct NetworkUses {
-    primary: Option<NetworkUse>,
-    replication: Option<NetworkUse>,
+    primary: Option<NetworkUseView>,
+    replication: Option<NetworkUseView>,
 }
 
 impl NetworkUses {
     /// None if it knows nothing.
     pub(super) fn of(node: &v1::Node) -> Option<Self> {
-        let primary = node.primary_use.map(NetworkUse::from);
-        let replication = node.replication_use.map(NetworkUse::from);
+        let primary = node.primary_use.map(NetworkUseView::from);
+        let replication = node.replication_use.map(NetworkUseView::from);
         (primary.is_some() || replication.is_some()).then_some(Self { primary, replication })
     }
 
     /// A row for each network.
     pub(super) fn table(&self) -> String {
-        let row = |(name, used): (&str, Option<NetworkUse>)| {
+        let row = |(name, used): (&str, Option<NetworkUseView>)| {
             let used = used?;
             Some([
                 name.to_owned(),
@@ -63,7 +63,7 @@ impl NetworkUses {
 /// Of each network, the node that uses most of its ceiling.
 pub(crate) fn busiest(nodes: &[v1::Node]) -> Vec<String> {
     let most = |network: &str, of: fn(&v1::Node) -> Option<v1::NetworkUse>| {
-        let all = nodes.iter().filter_map(|node| Some((NetworkUse::from(of(node)?), node.id)));
+        let all = nodes.iter().filter_map(|node| Some((NetworkUseView::from(of(node)?), node.id)));
         let (used, node) = all.max_by_key(|(used, node)| (used.percent(), *node))?;
         Some(format!(
             "most data over the {network} network: node-{node} sends {}/s, {} % of its ceiling",

@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 5;
 
 /// A network that is up, but slow or lossy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(crate) struct PoorNetwork {
+pub(crate) struct PoorNetworkView {
     /// `primary` or `replication`.
     network: &'static str,
     /// Where; `None`: at all nodes.
@@ -26,7 +26,7 @@ pub(crate) struct PoorNetwork {
     next_action: &'static str,
 }
 
-impl From<&v1::PoorNetwork> for PoorNetwork {
+impl From<&v1::PoorNetwork> for PoorNetworkView {
     fn from(poor: &v1::PoorNetwork) -> Self {
         let node = (poor.node != 0).then(|| format!("node-{}", poor.node));
         let (network, next_action) = match (poor.network(), node.is_some()) {
@@ -57,7 +57,7 @@ impl From<&v1::PoorNetwork> for PoorNetwork {
     }
 }
 
-impl PoorNetwork {
+impl PoorNetworkView {
     /// All that this answer of a zone names.
     pub(crate) fn all(status: &v1::GetStatusResponse) -> Vec<Self> {
         status.poor_networks.iter().map(Self::from).collect()
@@ -104,7 +104,7 @@ impl PoorNetwork {
     }
 }
 
-fn lines(all: &[PoorNetwork], line: impl Fn(&PoorNetwork) -> String) -> Vec<String> {
+fn lines(all: &[PoorNetworkView], line: impl Fn(&PoorNetworkView) -> String) -> Vec<String> {
     let mut lines: Vec<String> = all.iter().take(NAMED_MAX).map(line).collect();
     if all.len() > NAMED_MAX {
         // A node may have two of them.
@@ -119,7 +119,7 @@ mod tests {
 
     fn sentences(poor: &[v1::PoorNetwork]) -> Vec<String> {
         let status = v1::GetStatusResponse { poor_networks: poor.to_vec(), ..Default::default() };
-        PoorNetwork::sentences(&PoorNetwork::all(&status))
+        PoorNetworkView::sentences(&PoorNetworkView::all(&status))
     }
 
     #[test]

@@ -5,15 +5,15 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::NodeSelector;
-use crate::Global;
-use crate::connect::{Zone, client_token};
+use crate::GlobalArgs;
+use crate::connect::{ZoneClient, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::Failure;
-use crate::render::{Output, Show};
+use crate::render::{Renderer, Show};
 
 /// Options of `ashlar node remove`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct RemoveArgs {
     #[command(flatten)]
     which: NodeSelector,
     /// Validate, but change nothing.
@@ -25,8 +25,12 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
-    let Arguments { which, dry_run } = arguments;
+pub(super) fn run(
+    arguments: RemoveArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let RemoveArgs { which, dry_run } = arguments;
     let known = which.find("remove", ReadOptions::default(), global)?;
     let request = v1::RemoveNodeRequest {
         node: known.number,
@@ -34,22 +38,22 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
         dry_run,
         zone: known.zone.clone(),
     };
-    let answer = Zone::find(global)?.ask(&format!("remove {}", known.id), |channel| {
+    let answer = ZoneClient::find(global)?.ask(&format!("remove {}", known.id), |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).remove_node(request).await }
     })?;
-    output.show(&Removed { zone: known.zone, node: known.id, dry_run: answer.dry_run })
+    output.show(&RemoveView { zone: known.zone, node: known.id, dry_run: answer.dry_run })
 }
 
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Removed {
+struct RemoveView {
     zone: String,
     node: String,
     dry_run: bool,
 }
 
-impl Show for Removed {
+impl Show for RemoveView {
     fn table(&self) -> String {
         let Self { zone, node, dry_run } = self;
         if *dry_run {

@@ -8,14 +8,14 @@ use serde::Serialize;
 
 use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
-use crate::Global;
+use crate::GlobalArgs;
 use crate::consistency::ReadOptions;
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, bar, counted};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, bar, counted};
 
 /// Options of `ashlar node reuse`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ReuseArgs {
     #[command(flatten)]
     which: NodeSelector,
     /// Wait until nothing holds the node back, however long that takes.
@@ -27,7 +27,11 @@ pub(crate) struct Arguments {
 ///
 /// # Errors
 /// If chunks hold the node back, or that is not known.
-pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(
+    arguments: ReuseArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let node = arguments.which.find("reuse", ReadOptions::default(), global)?;
     let mut most = 0;
     let node = with_progress(node, global, |node| {
@@ -40,7 +44,7 @@ pub(super) fn run(arguments: Arguments, global: &Global, output: &Output) -> Res
         Ok(Some(format!("{} {left} of {most} chunks left", bar((most - left).into(), most.into()))))
     })?;
     let NodeView { zone, id, state, .. } = node;
-    output.show(&Free { zone, node: id, state })
+    output.show(&ReuseView { zone, node: id, state })
 }
 
 /// Whether it has replicas that no wait takes away, or may get some at any moment.
@@ -56,18 +60,18 @@ fn refusal(node: &NodeView) -> Option<Failure> {
             "`ashlar remirror list` for what they wait for, or `ashlar node reuse {} --wait`",
             node.id
         );
-        return Some(failure(Kind::Conflict).because(quarantine.cause()).try_next(next));
+        return Some(failure(FailureKind::Conflict).because(quarantine.cause()).try_next(next));
     }
     if node.replicas == 0 && node.state != "dead" && node.drain.is_none() {
         let next = format!("`ashlar node drain {} --wait` keeps them away", node.id);
         let cause = "it is empty, but may get replicas at any moment";
-        return Some(failure(Kind::Conflict).because(cause).try_next(next));
+        return Some(failure(FailureKind::Conflict).because(cause).try_next(next));
     }
     // Also what a control plane of an earlier release says of a dead node.
     (node.replicas > 0).then(|| {
         let cause = format!("it has {}", counted(node.replicas, "replica", "replicas"));
         let next = format!("`ashlar node drain {} --wait` moves them away", node.id);
-        failure(Kind::Conflict).because(cause).try_next(next)
+        failure(FailureKind::Conflict).because(cause).try_next(next)
     })
 }
 
@@ -107,13 +111,13 @@ impl QuarantineView {
 
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Free {
+struct ReuseView {
     zone: String,
     node: String,
     state: &'static str,
 }
 
-impl Show for Free {
+impl Show for ReuseView {
     fn table(&self) -> String {
         format!("nothing holds {} back: it has no replica, and its disks can be emptied", self.node)
     }

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use super::NodeView;
-use crate::Global;
+use crate::GlobalArgs;
 use crate::consistency::ReadOptions;
 use crate::failure::Failure;
 
@@ -17,7 +17,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Those of `progress`, or if the control plane does not answer.
 pub(super) fn with_progress(
     mut node: NodeView,
-    global: &Global,
+    global: &GlobalArgs,
     mut progress: impl FnMut(&NodeView) -> Result<Option<String>, Failure>,
 ) -> Result<NodeView, Failure> {
     let mut shown = String::new();

@@ -1,16 +1,16 @@
 //! `ashlar node list --watch`.
 
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use tonic::{Response, Status, Streaming};
 
 use super::NodeView;
-use crate::Global;
-use crate::connect::Zone;
+use crate::GlobalArgs;
+use crate::connect::ZoneClient;
 use crate::failure::Failure;
-use crate::render::Output;
+use crate::render::Renderer;
 use crate::watch::{self, Style, WatchUpdate, Watched};
 
 impl Watched for NodeView {
@@ -29,8 +29,12 @@ impl Watched for NodeView {
 ///
 /// # Errors
 /// See [`watch::run`].
-pub(super) fn list(named: Option<String>, global: &Global, output: &Output) -> Result<(), Failure> {
-    let control = Zone::find(global)?;
+pub(super) fn list(
+    named: Option<String>,
+    global: &GlobalArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let control = ZoneClient::find(global)?;
     let zones = watch::zones(&control, named)?;
     watch::run(&control, &zones, (output, Style::Rows), open, read)
 }

@@ -115,10 +115,10 @@ mod tests {
 
     #[test]
     fn every_key_is_on_the_page() {
-        let mut member = keys::<ashlar_controlplane::Config>("");
+        let mut member = keys::<ashlar_controlplane::MemberSettings>("");
         for table in ["timing", "placement"] {
             assert!(member.remove(table), "{table}");
-            member.extend(keys::<ashlar_controlplane::Config>(table));
+            member.extend(keys::<ashlar_controlplane::MemberSettings>(table));
         }
         assert_eq!(listed(ashlar_controlplane::config::SETTINGS), member);
         assert_eq!(listed(settings::SETTINGS), keys::<Settings>(""));
@@ -132,12 +132,12 @@ mod tests {
 
     #[test]
     fn defaults_are_what_holds_without_the_key() {
-        let node: ashlar_node::Config = NODE.parse().unwrap();
+        let node: ashlar_node::NodeSettings = NODE.parse().unwrap();
         let explicit = with_defaults(NODE, ashlar_node::config::SETTINGS);
-        assert_eq!(explicit.parse::<ashlar_node::Config>().unwrap(), node, "{explicit}");
-        let member: ashlar_controlplane::Config = toml::from_str(MEMBER).unwrap();
+        assert_eq!(explicit.parse::<ashlar_node::NodeSettings>().unwrap(), node, "{explicit}");
+        let member: ashlar_controlplane::MemberSettings = toml::from_str(MEMBER).unwrap();
         let explicit = with_defaults(MEMBER, ashlar_controlplane::config::SETTINGS);
-        let explicit: ashlar_controlplane::Config = toml::from_str(&explicit).unwrap();
+        let explicit: ashlar_controlplane::MemberSettings = toml::from_str(&explicit).unwrap();
         assert_eq!(explicit, member);
     }
 }

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::EACH_ZONE_WITHIN;
 use super::limit::LimitView;
-use crate::connect::{self, Zone};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
+use crate::connect::{self, ZoneClient};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::{duration, watch};
 
@@ -18,7 +18,11 @@ use crate::{duration, watch};
 ///
 /// # Errors
 /// If the control plane refuses the call, or the only zone does not answer.
-pub(super) fn run(control: &Zone, zone: Option<String>, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(
+    control: &ZoneClient,
+    zone: Option<String>,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let zones = watch::zones(control, zone)?;
     let within = control.within();
     let within = if zones.len() > 1 { within.min(EACH_ZONE_WITHIN) } else { within };
@@ -33,7 +37,7 @@ pub(super) fn run(control: &Zone, zone: Option<String>, output: &Output) -> Resu
     output.show(&list)
 }
 
-fn ask(control: &Zone, zone: &str, within: Duration) -> Result<v1::RemirrorBudget, Failure> {
+fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::RemirrorBudget, Failure> {
     // The answer has it beside the chunks, of which one is enough here.
     let request =
         v1::ListRemirrorsRequest { zone: zone.to_owned(), page_size: 1, ..Default::default() };
@@ -43,7 +47,7 @@ fn ask(control: &Zone, zone: &str, within: Duration) -> Result<v1::RemirrorBudge
         async move { ClusterServiceClient::new(channel).list_remirrors(request).await }
     });
     connect::runtime()?.block_on(asked)?.budget.ok_or_else(|| {
-        Failure::new(Kind::Error, what).because("its control plane is of an earlier release")
+        Failure::new(FailureKind::Error, what).because("its control plane is of an earlier release")
     })
 }
 

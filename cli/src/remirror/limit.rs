@@ -4,9 +4,9 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
-use crate::connect::{Zone, client_token};
+use crate::connect::{ZoneClient, client_token};
 use crate::failure::Failure;
-use crate::render::{Output, Show, counted};
+use crate::render::{Renderer, Show, counted};
 use crate::{completion, size};
 
 /// Closed nodes that a sentence names.
@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 5;
 /// Options of `ashlar remirror limit`.
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
-pub(crate) struct Arguments {
+pub(crate) struct LimitArgs {
     /// Searches for space that each node may start per second. With 0 no missing replica goes to another node, even
     /// if writes wait.
     #[arg(long, group = "what", value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
@@ -25,7 +25,7 @@ pub(crate) struct Arguments {
     copy_rate: Option<u64>,
     /// Nodes that get no new replicas, separated by commas. With `all`, only nodes get any that are added later.
     #[arg(long, group = "what", value_name = "NODE,...", value_delimiter = ',', value_parser = closed)]
-    close: Vec<Closed>,
+    close: Vec<CloseArg>,
     /// Remove all limits.
     #[arg(long, group = "what", conflicts_with_all = ["searches", "copy_rate", "close"])]
     clear: bool,
@@ -43,18 +43,18 @@ pub(crate) struct Arguments {
 
 /// What `--close` names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Closed {
+enum CloseArg {
     All,
     Node(u32),
 }
 
-fn closed(text: &str) -> Result<Closed, String> {
+fn closed(text: &str) -> Result<CloseArg, String> {
     match text.trim() {
-        "all" => Ok(Closed::All),
+        "all" => Ok(CloseArg::All),
         name => {
             let number = name.strip_prefix("node-").unwrap_or(name).parse();
             number
-                .map(Closed::Node)
+                .map(CloseArg::Node)
                 .map_err(|_| format!("`{name}` is no node; use node-2, 2 or all"))
         }
     }
@@ -74,14 +74,18 @@ fn rate(text: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(super) fn run(control: &Zone, arguments: Arguments, output: &Output) -> Result<(), Failure> {
-    let Arguments { searches, copy_rate, close, zone, force, dry_run, clear: _ } = arguments;
+pub(super) fn run(
+    control: &ZoneClient,
+    arguments: LimitArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
+    let LimitArgs { searches, copy_rate, close, zone, force, dry_run, clear: _ } = arguments;
     let zone = zone.unwrap_or_default();
     let mut closed_nodes = Vec::new();
     for named in close {
         match named {
-            Closed::Node(node) => closed_nodes.push(node),
-            Closed::All => closed_nodes.extend(all_nodes(control, &zone)?),
+            CloseArg::Node(node) => closed_nodes.push(node),
+            CloseArg::All => closed_nodes.extend(all_nodes(control, &zone)?),
         }
     }
     let limit = Some(v1::RemirrorLimit {
@@ -95,10 +99,10 @@ pub(super) fn run(control: &Zone, arguments: Arguments, output: &Output) -> Resu
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
     })?;
-    output.show(&Limited { limit: answer.limit.as_ref().map(LimitView::from), dry_run })
+    output.show(&LimitResultView { limit: answer.limit.as_ref().map(LimitView::from), dry_run })
 }
 
-fn all_nodes(control: &Zone, zone: &str) -> Result<Vec<u32>, Failure> {
+fn all_nodes(control: &ZoneClient, zone: &str) -> Result<Vec<u32>, Failure> {
     let request = v1::ListNodesRequest { zone: zone.to_owned(), ..Default::default() };
     let answer = control.ask("list nodes", |channel| {
         let request = request.clone();
@@ -162,12 +166,12 @@ impl LimitView {
 
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Limited {
+struct LimitResultView {
     limit: Option<LimitView>,
     dry_run: bool,
 }
 
-impl Show for Limited {
+impl Show for LimitResultView {
     fn table(&self) -> String {
         let none = || "no operator limits how replicas are made again".to_owned();
         let text = self.limit.as_ref().map_or_else(none, LimitView::sentence);
@@ -183,7 +187,7 @@ mod tests {
     fn nodes_and_rates_are_read_as_people_write_them() {
         assert_eq!(
             ["node-2", " 3", "all"].map(closed),
-            [Closed::Node(2), Closed::Node(3), Closed::All].map(Ok)
+            [CloseArg::Node(2), CloseArg::Node(3), CloseArg::All].map(Ok)
         );
         assert!(closed("node-x").unwrap_err().contains("is no node"));
         assert_eq!([rate("200MiB/s"), rate("1MiB")], [Ok(200 << 20), Ok(1 << 20)]);

@@ -13,17 +13,17 @@ use ashlar_sim::{April, AprilReport, Protections, Sample, replay_april};
 use serde::Serialize;
 
 use super::curves::{self, Curve};
-use super::kept::Kept;
+use super::run_cache::RunCache;
 use super::{compare, sweep};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
 
 /// Seconds between two rows of the timeline.
 const ROW_EVERY: u64 = 10;
 
 /// Options of `ashlar sim april-2011`.
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct AprilArgs {
     /// Seed of the run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -79,7 +79,7 @@ enum Protection {
     All,
 }
 
-impl Arguments {
+impl AprilArgs {
     fn april(&self) -> April {
         let is_on = |protection| {
             !self.without.iter().any(|off| [protection, Protection::All].contains(off))
@@ -101,10 +101,10 @@ impl Arguments {
 ///
 /// # Errors
 /// If a rule was broken, such as an acknowledged write that was lost, or the drawing cannot be written.
-pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(arguments: &AprilArgs, output: &Renderer) -> Result<(), Failure> {
     arguments.plot.as_deref().map_or(Ok(()), try_file)?;
     sweep::name_case_on_panic();
-    let (april, kept) = (arguments.april(), Kept::open(arguments.keep.as_deref())?);
+    let (april, kept) = (arguments.april(), RunCache::open(arguments.keep.as_deref())?);
     let drawn = |curves: &[Curve], report: Option<&AprilReport>| {
         let (Some(file), Some(report)) = (&arguments.plot, report) else { return Ok(()) };
         write(file, &curves::svg(curves, &moments(report)))
@@ -118,7 +118,7 @@ pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure>
         return verdict(&runs);
     }
     let report = kept.run(arguments.seed, april);
-    let view = ReplayView { figures: Figures::of(&[&report]), report };
+    let view = AprilView { figures: Figures::of(&[&report]), report };
     output.show(&view)?;
     drawn(&[curve_of(&[&view.report])], Some(&view.report))?;
     verdict(&[view.report])
@@ -128,10 +128,10 @@ pub(crate) fn run(arguments: &Arguments, output: &Output) -> Result<(), Failure>
 ///
 /// # Errors
 /// If a rule was broken, or a promise not kept.
-pub(super) fn run_large(seed: u64, output: &Output) -> Result<(), Failure> {
+pub(super) fn run_large(seed: u64, output: &Renderer) -> Result<(), Failure> {
     sweep::name_case_on_panic();
     let report = begin(seed, April::LARGE);
-    let view = ReplayView { figures: Figures::of(&[&report]), report };
+    let view = AprilView { figures: Figures::of(&[&report]), report };
     output.show(&view)?;
     verdict(&[view.report])
 }
@@ -188,7 +188,7 @@ pub(super) const fn on_or_off(on: bool) -> &'static str {
 fn verdict(runs: &[AprilReport]) -> Result<(), Failure> {
     let rules = |run: &AprilReport| [run.broken.clone(), run.missed()].concat();
     let broken = runs.iter().flat_map(|run| rules(run).into_iter().map(|rule| (run.seed, rule)));
-    let failure = Failure::new(Kind::Error, "a replay of April 2011 violates an invariant");
+    let failure = Failure::new(FailureKind::Error, "a replay of April 2011 violates an invariant");
     match broken.min() {
         Some((seed, rule)) => Err(failure.because(format!("seed {seed}: {rule}"))),
         None => Ok(()),
@@ -206,7 +206,7 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
 }
 
 fn not_written(file: &Path, error: &io::Error) -> Failure {
-    Failure::new(Kind::Error, format!("write {}", file.display())).because(error)
+    Failure::new(FailureKind::Error, format!("write {}", file.display())).because(error)
 }
 
 /// Times that a drawing marks.
@@ -320,12 +320,12 @@ const fn as_f64(number: u64) -> f64 {
 
 /// One run in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct ReplayView {
+struct AprilView {
     figures: Figures,
     report: AprilReport,
 }
 
-impl ReplayView {
+impl AprilView {
     /// The zone every ten seconds, and when something happened.
     fn timeline(&self) -> String {
         let report = &self.report;
@@ -404,7 +404,7 @@ impl ReplayView {
     }
 }
 
-impl Show for ReplayView {
+impl Show for AprilView {
     fn table(&self) -> String {
         format!("{}\n\n{}", self.timeline(), self.measures())
     }
@@ -463,7 +463,7 @@ mod tests {
     fn a_replay_is_shown_with_its_moments_and_protections() {
         let report = report([0, 4, 2, 1]);
         let figures = Figures::of(&[&report]);
-        let shown = ReplayView { figures, report }.table();
+        let shown = AprilView { figures, report }.table();
         for wanted in ["traffic shifted", "cut off", "healed", "room kept", "1.5 s"] {
             assert!(shown.contains(wanted), "{wanted}: {shown}");
         }

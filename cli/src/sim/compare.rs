@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::april::{Figures, curve_of, off, on_or_off};
 use super::curves::Curve;
-use super::kept::Kept;
+use super::run_cache::RunCache;
 use crate::render::{Show, columns};
 
 /// The combinations that have no more protections than `most`: all, or only those with one fewer and that with none.
@@ -30,7 +30,7 @@ pub(super) fn run(
     april: April,
     combinations: &[Protections],
     seeds: &Range<u64>,
-    kept: &Kept,
+    kept: &RunCache,
 ) -> Vec<AprilReport> {
     let of_seed = |seed| combinations.iter().map(move |protections| (seed, *protections));
     let wanted: Vec<(u64, Protections)> = seeds.clone().flat_map(of_seed).collect();

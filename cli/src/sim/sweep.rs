@@ -10,12 +10,12 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use ashlar_sim::{Options, Outcome, Tally};
+use ashlar_sim::{SimOptions, SimOutcome, Tally};
 use serde::Serialize;
 
 use super::{SHRINKING_RUNS_MAX, SimulationOptions, seed_failure};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, columns};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, columns};
 
 /// Largest number of failures shown in detail.
 const FAILURES_SHOWN_MAX: usize = 20;
@@ -23,7 +23,7 @@ const FAILURES_SHOWN_MAX: usize = 20;
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// The seeds to run.
-pub(super) struct Request {
+pub(super) struct SweepRequest {
     pub(super) seeds: Range<u64>,
     pub(super) jobs: usize,
     pub(super) what: SimulationOptions,
@@ -35,7 +35,7 @@ pub(super) struct Request {
 ///
 /// # Errors
 /// If a seed violates an invariant.
-pub(super) fn run(request: &Request, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(request: &SweepRequest, output: &Renderer) -> Result<(), Failure> {
     name_case_on_panic();
     let sweep = Sweep::new(request);
     thread::scope(|scope| {
@@ -56,10 +56,10 @@ pub(super) fn run(request: &Request, output: &Output) -> Result<(), Failure> {
 }
 
 /// The failures, each reduced and with the command that replays it.
-fn sweep_failure(request: &Request, totals: &Totals) -> Failure {
+fn sweep_failure(request: &SweepRequest, totals: &Totals) -> Failure {
     let (failed, run) = (totals.failed.len(), totals.run);
     let mut failure =
-        Failure::new(Kind::Error, format!("{failed} of {run} seeds violate an invariant"));
+        Failure::new(FailureKind::Error, format!("{failed} of {run} seeds violate an invariant"));
     for (seed, outcome) in totals.failed.iter().take(FAILURES_SHOWN_MAX) {
         let options = ashlar_sim::shrink(request.what.options(*seed), SHRINKING_RUNS_MAX);
         let rule = outcome.violations.first().map_or("", |violation| violation.rule);
@@ -100,7 +100,7 @@ pub(super) fn name_case_on_panic() {
 
 /// Distributes the seeds over the threads, and collects the results.
 struct Sweep<'a> {
-    request: &'a Request,
+    request: &'a SweepRequest,
     next: AtomicU64,
     stop: AtomicBool,
     began: Instant,
@@ -114,12 +114,12 @@ struct Totals {
     events: u64,
     simulated: Duration,
     tally: Tally,
-    failed: BTreeMap<u64, Outcome>,
+    failed: BTreeMap<u64, SimOutcome>,
     last_progress: Instant,
 }
 
 impl<'a> Sweep<'a> {
-    fn new(request: &'a Request) -> Self {
+    fn new(request: &'a SweepRequest) -> Self {
         let totals = Totals {
             run: 0,
             writes: 0,
@@ -145,7 +145,7 @@ impl<'a> Sweep<'a> {
             if seed >= self.request.seeds.end {
                 return;
             }
-            let options: Options = self.request.what.options(seed);
+            let options: SimOptions = self.request.what.options(seed);
             begin_case(format!("{} --log", options.replay_command()));
             let outcome = ashlar_sim::run(options);
             let mut totals = self.totals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -180,7 +180,7 @@ fn rate_of(count: u64, seconds: f64) -> f64 {
 }
 
 impl Totals {
-    fn take(&mut self, seed: u64, outcome: Outcome) {
+    fn take(&mut self, seed: u64, outcome: SimOutcome) {
         self.run += 1;
         self.writes += outcome.writes;
         self.reads += outcome.reads;
@@ -209,7 +209,7 @@ struct SweepView {
 }
 
 impl SweepView {
-    fn new(request: &Request, totals: &Totals, seconds: f64) -> Self {
+    fn new(request: &SweepRequest, totals: &Totals, seconds: f64) -> Self {
         Self {
             first_seed: request.seeds.start,
             seeds: totals.run,

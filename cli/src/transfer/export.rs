@@ -13,25 +13,25 @@ use zstd::bulk::Compressor;
 use zstd::zstd_safe::CParameter;
 
 use super::live::{self, LiveExport};
-use super::piece::Piece;
+use super::piece::TransferPiece;
 use super::pieces::Pieces;
-use super::state::{Done, State, discard};
+use super::state::{FinishedPiece, TransferState, discard};
 use super::{
-    Form, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, bar, beside, from_file, from_volume, is_pipe,
-    is_refusal, ownership, piece_count, piece_len, runtime, target, whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, ZSTD_LEVEL, bar, beside, from_file, from_volume,
+    is_pipe, is_refusal, ownership, piece_count, piece_len, runtime, target, whole_crc,
 };
 use crate::attach::AttachFolder;
-use crate::connect::{Zone, client_token};
-use crate::failure::{self, Failure, Kind};
-use crate::render::{Format, Output, Show, quoted};
-use crate::{Global, completion, logging, size};
+use crate::connect::{ZoneClient, client_token};
+use crate::failure::{self, Failure, FailureKind};
+use crate::render::{Format, Renderer, Show, quoted};
+use crate::{GlobalArgs, completion, logging, size};
 
 /// Ending of the notes beside a file.
 const NOTES: &str = ".ashlar-export";
 
 /// Options of `ashlar volume export`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ExportArgs {
     /// Volume to export, by id or name; detached, or attached to this host.
     #[arg(add = completion::volumes())]
     volume: String,
@@ -42,7 +42,7 @@ pub(crate) struct Arguments {
     place: AttachFolder,
     /// Format of the file (default: zstd if the name ends in .zst, otherwise raw).
     #[arg(long, value_enum)]
-    form: Option<Form>,
+    form: Option<FileFormat>,
 }
 
 /// Exports a volume.
@@ -51,16 +51,16 @@ pub(crate) struct Arguments {
 /// If the control plane, the volume or the host refuses, or the file does not match what was
 /// written.
 pub(crate) fn run(
-    arguments: &Arguments,
-    zone: &Zone,
-    global: &Global,
-    output: &Output,
+    arguments: &ExportArgs,
+    zone: &ZoneClient,
+    global: &GlobalArgs,
+    output: &Renderer,
 ) -> Result<(), Failure> {
     logging::start("warn");
     let what = format!("export volume {}", arguments.volume);
     let file = target::check(&what, &arguments.volume, &arguments.file)?;
     if is_pipe(&file) && io::stdout().is_terminal() {
-        return Err(Failure::new(Kind::Usage, what)
+        return Err(Failure::new(FailureKind::Usage, what)
             .because("standard output is a terminal")
             .try_next("choose a file, or use a pipe"));
     }
@@ -82,7 +82,7 @@ pub(crate) fn run(
 }
 
 #[derive(Debug, Serialize)]
-struct Exported {
+struct ExportView {
     volume: String,
     file: PathBuf,
     form: &'static str,
@@ -99,7 +99,7 @@ struct Exported {
     attached: bool,
 }
 
-impl Show for Exported {
+impl Show for ExportView {
     fn table(&self) -> String {
         format!(
             "exported {} to {}{}: {}, {} of it data, crc32c {}{}",
@@ -115,21 +115,21 @@ impl Show for Exported {
 }
 
 async fn export(
-    (arguments, file): (&Arguments, &Path),
-    zone: &Zone,
+    (arguments, file): (&ExportArgs, &Path),
+    zone: &ZoneClient,
     attachments: &Path,
     format: Format,
-) -> Result<Exported, Failure> {
+) -> Result<ExportView, Failure> {
     let volume = &arguments.volume;
     let what = format!("export volume {volume}");
     let found = ownership::find(zone, &what, volume).await?;
-    let form = Form::of(arguments.form, file);
+    let form = FileFormat::of(arguments.form, file);
     // Notes are of an export that had the volume for itself.
     if is_pipe(file) || !beside(file, NOTES).exists() {
         let there = format!("ashlar volume export {volume} {}", quoted(&file.to_string_lossy()));
         if let Some(attached) = live::find(&what, attachments, &found, &there)? {
             let written = LiveExport::new((&what, file), (form, format), attached).run().await?;
-            return Ok(Exported {
+            return Ok(ExportView {
                 volume: found.id,
                 file: file.to_owned(),
                 form: form.name(),
@@ -147,11 +147,11 @@ async fn export(
 
 async fn export_detached(
     what: &str,
-    (file, form): (&Path, Form),
+    (file, form): (&Path, FileFormat),
     found: &v1::Volume,
-    zone: &Zone,
+    zone: &ZoneClient,
     format: Format,
-) -> Result<Exported, Failure> {
+) -> Result<ExportView, Failure> {
     let total = found.geometry.unwrap_or_default().size_bytes;
     let to_pipe = is_pipe(file);
     let subject = || {
@@ -171,7 +171,7 @@ async fn export_detached(
         None => 0,
     };
     let end = state.as_ref().and_then(|state| state.done.last()).map_or(0, |done| done.end);
-    let mut sink = match Sink::open(file, form, total, end) {
+    let mut sink = match PieceSink::open(file, form, total, end) {
         Ok(sink) => sink,
         Err(error) => {
             let has_attached = state.as_ref().is_some_and(|state| state.generation.is_some());
@@ -188,7 +188,7 @@ async fn export_detached(
             return Err(failure);
         }
     };
-    let copying = Copying { what, total, format, file };
+    let copying = Exporter { what, total, format, file };
     let copied = super::with_attached(what, volume, async |volume| {
         copying.run(volume, resumed, &mut sink, state.as_mut()).await
     });
@@ -206,7 +206,7 @@ async fn export_detached(
     if let Some(state) = state {
         state.finish().map_err(failed)?;
     }
-    Ok(Exported {
+    Ok(ExportView {
         volume: found.id.clone(),
         file: file.to_owned(),
         form: form.name(),
@@ -221,25 +221,25 @@ async fn export_detached(
 
 /// The refusal of a file that is there.
 pub(super) fn exists_already(what: &str, file: &Path) -> Failure {
-    Failure::new(Kind::Conflict, what)
+    Failure::new(FailureKind::Conflict, what)
         .because(format!("{} already exists", file.display()))
         .try_next("choose another file, or delete this one")
 }
 
 /// Opens the notes beside the file. A file without notes is not of an export that can be resumed.
-fn open_notes(what: &str, file: &Path, subject: Vec<String>) -> Result<State, Failure> {
+fn open_notes(what: &str, file: &Path, subject: Vec<String>) -> Result<TransferState, Failure> {
     let notes = beside(file, NOTES);
     if file.exists() && !notes.exists() {
         return Err(exists_already(what, file));
     }
-    State::open(&notes, subject, client_token())
+    TransferState::open(&notes, subject, client_token())
 }
 
 /// Compares the file with the recorded checksums; returns the number of pieces that match.
 fn keep_matching_pieces(
-    state: &mut State,
+    state: &mut TransferState,
     file: &Path,
-    form: Form,
+    form: FileFormat,
     subject: Vec<String>,
 ) -> io::Result<u64> {
     let mut matching = 0;
@@ -260,27 +260,27 @@ fn keep_matching_pieces(
 }
 
 /// Reads pieces from the volume in order, several at a time, and passes them to the sink.
-struct Copying<'a> {
+struct Exporter<'a> {
     what: &'a str,
     total: u64,
     format: Format,
     file: &'a Path,
 }
 
-impl Copying<'_> {
+impl Exporter<'_> {
     async fn run(
         &self,
         volume: &Volume,
         from: u64,
-        sink: &mut Sink,
-        mut state: Option<&mut State>,
+        sink: &mut PieceSink,
+        mut state: Option<&mut TransferState>,
     ) -> Result<Vec<u32>, Failure> {
         let known = state.as_ref().map(|state| state.done.iter().map(|done| done.crc).collect());
         let mut crcs: Vec<u32> = known.unwrap_or_default();
         let bar = bar(self.total, "exporting", self.format);
         bar.set_position(from * PIECE_BYTES);
         let reads = (from..piece_count(self.total))
-            .map(|number| Piece::read(volume, number, piece_len(number, self.total)));
+            .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
         let mut pieces = stream::iter(reads).buffered(PIECES_UNDER_WAY);
         while let Some(piece) =
             pieces.try_next().await.map_err(|error| from_volume(self.what, error))?
@@ -290,7 +290,7 @@ impl Copying<'_> {
             let crc = piece.crc();
             crcs.push(crc);
             if let Some(state) = &mut state {
-                state.note_piece(Done { crc, end }).map_err(failed)?;
+                state.note_piece(FinishedPiece { crc, end }).map_err(failed)?;
             }
             bar.inc(piece.len);
         }
@@ -300,7 +300,7 @@ impl Copying<'_> {
 }
 
 /// Receives the pieces in order.
-pub(super) struct Sink {
+pub(super) struct PieceSink {
     out: Out,
     /// Set if the content is compressed.
     compressor: Option<Compressor<'static>>,
@@ -316,22 +316,22 @@ enum Out {
     Pipe(io::Stdout),
 }
 
-impl Sink {
+impl PieceSink {
     /// Opens the file to continue at `end`; truncates what follows.
-    pub(super) fn open(path: &Path, form: Form, total: u64, end: u64) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, form: FileFormat, total: u64, end: u64) -> io::Result<Self> {
         let out = if is_pipe(path) {
             Out::Pipe(io::stdout())
         } else {
             let file = OpenOptions::new().create(true).write(true).truncate(false).open(path)?;
             file.set_len(end)?;
-            if form == Form::Raw {
+            if form == FileFormat::Raw {
                 file.set_len(total)?;
             }
             Out::File(file)
         };
         let compressor = match form {
-            Form::Raw => None,
-            Form::Zstd => {
+            FileFormat::Raw => None,
+            FileFormat::Zstd => {
                 let mut compressor = Compressor::new(ZSTD_LEVEL)?;
                 compressor.set_parameter(CParameter::ChecksumFlag(true))?;
                 Some(compressor)
@@ -341,7 +341,7 @@ impl Sink {
     }
 
     /// The piece in a frame of its own, so that the file can be truncated after any of them.
-    fn packed(&mut self, piece: &Piece) -> io::Result<Option<Vec<u8>>> {
+    fn packed(&mut self, piece: &TransferPiece) -> io::Result<Option<Vec<u8>>> {
         let Some(compressor) = &mut self.compressor else { return Ok(None) };
         let is_hole = piece.parts.is_empty() && piece.len == PIECE_BYTES;
         if is_hole && !self.hole.is_empty() {
@@ -355,7 +355,7 @@ impl Sink {
     }
 
     /// Writes the next piece; returns the number of bytes written so far.
-    pub(super) fn put(&mut self, piece: &Piece) -> io::Result<u64> {
+    pub(super) fn put(&mut self, piece: &TransferPiece) -> io::Result<u64> {
         self.data_bytes += piece.data_bytes();
         let packed = self.packed(piece)?;
         match (&mut self.out, packed) {
@@ -391,7 +391,7 @@ impl Sink {
 pub(super) fn verify(
     what: &str,
     file: &Path,
-    form: Form,
+    form: FileFormat,
     crcs: &[u32],
     format: Format,
 ) -> Result<u64, Failure> {
@@ -402,7 +402,7 @@ pub(super) fn verify(
     for (number, crc) in (0u64..).zip(crcs) {
         let piece = pieces.next().map_err(failed)?.unwrap_or_default();
         if piece.crc() != *crc {
-            return Err(Failure::new(Kind::Error, what.to_owned())
+            return Err(Failure::new(FailureKind::Error, what.to_owned())
                 .because(format!(
                     "{} does not match the written data from byte {} of the content on",
                     file.display(),
@@ -429,10 +429,10 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.set_len(total).unwrap();
         file.write_all_at(&[7; 4096], PIECE_BYTES).unwrap();
-        let mut pieces = Pieces::of_file(&path, Form::Raw, None).unwrap();
+        let mut pieces = Pieces::of_file(&path, FileFormat::Raw, None).unwrap();
         let crcs: Vec<u32> =
             std::iter::from_fn(|| pieces.next().unwrap()).map(|piece| piece.crc()).collect();
-        let verified = || verify("export", &path, Form::Raw, &crcs, Format::Json);
+        let verified = || verify("export", &path, FileFormat::Raw, &crcs, Format::Json);
         assert_eq!(verified().unwrap(), 4096);
         file.write_all_at(&[8], PIECE_BYTES + 5).unwrap();
         let refused = verified().unwrap_err();
@@ -446,15 +446,15 @@ mod tests {
     fn holes_between_data_are_unpacked_where_they_were() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("disk.zst");
-        let hole = || Piece { len: PIECE_BYTES, parts: Vec::new() };
-        let data = Piece { parts: vec![(4096, "data".into())], ..hole() };
-        let pieces = [hole(), data, hole(), hole(), Piece { len: 5000, parts: Vec::new() }];
+        let hole = || TransferPiece { len: PIECE_BYTES, parts: Vec::new() };
+        let data = TransferPiece { parts: vec![(4096, "data".into())], ..hole() };
+        let pieces = [hole(), data, hole(), hole(), TransferPiece { len: 5000, parts: Vec::new() }];
         let total = pieces.iter().map(|piece| piece.len).sum();
-        let mut sink = Sink::open(&path, Form::Zstd, total, 0).unwrap();
+        let mut sink = PieceSink::open(&path, FileFormat::Zstd, total, 0).unwrap();
         for piece in &pieces {
             sink.put(piece).unwrap();
         }
-        let mut unpacked = Pieces::of_file(&path, Form::Zstd, None).unwrap();
+        let mut unpacked = Pieces::of_file(&path, FileFormat::Zstd, None).unwrap();
         for piece in &pieces {
             let again = unpacked.next().unwrap().unwrap();
             assert_eq!((again.len, again.crc()), (piece.len, piece.crc()));

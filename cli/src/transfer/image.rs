@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use super::Form;
-use crate::failure::{Failure, Kind};
+use super::FileFormat;
+use crate::failure::{Failure, FailureKind};
 use crate::render::quoted;
 
 /// Bytes at the beginning that are enough to recognise a format.
@@ -152,7 +152,7 @@ impl ForeignFormat {
     pub(super) fn refuse(
         self,
         what: &str,
-        (file, form): (Option<&Path>, Form),
+        (file, form): (Option<&Path>, FileFormat),
         volume: &str,
     ) -> Failure {
         let volume = quoted(volume);
@@ -190,10 +190,12 @@ impl ForeignFormat {
             (None, Image(..) | Packed(..) | Archive(..)) => format!("save it as FILE, then {next}"),
         };
         let as_it_is = match form {
-            Form::Raw => "--raw, to import the bytes as they are",
-            Form::Zstd => "--form zstd, to import the unpacked content as it is",
+            FileFormat::Raw => "--raw, to import the bytes as they are",
+            FileFormat::Zstd => "--form zstd, to import the unpacked content as it is",
         };
-        Failure::new(Kind::Usage, what).because(why).try_next(format!("{next} (or {as_it_is})"))
+        Failure::new(FailureKind::Usage, what)
+            .because(why)
+            .try_next(format!("{next} (or {as_it_is})"))
     }
 }
 
@@ -224,7 +226,7 @@ mod tests {
     #[test]
     fn a_refusal_names_the_command_that_works() {
         let text = |found: Option<ForeignFormat>, file: Option<&str>| {
-            found.unwrap().refuse("import", (file.map(Path::new), Form::Raw), "v").to_string()
+            found.unwrap().refuse("import", (file.map(Path::new), FileFormat::Raw), "v").to_string()
         };
         let image = text(by_head(&with(0, b"QFI\xfb\0\0\0\x03")), Some("my disk.qcow2"));
         assert!(image.contains("qemu-img convert -f qcow2 -O raw 'my disk.qcow2' "), "{image}");
@@ -260,7 +262,7 @@ mod tests {
             (b"PK\x03\x04\x0a\0", "unzip d, then import the disk"),
             (b"7z\xbc\xaf\x27\x1c\0\x04", "7z x d, then import the disk"),
         ] {
-            let place = (Some(Path::new("d")), Form::Raw);
+            let place = (Some(Path::new("d")), FileFormat::Raw);
             let said = by_head(head).unwrap().refuse("import", place, "v").to_string();
             assert!(said.contains(words), "{said}");
         }

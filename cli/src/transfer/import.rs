@@ -12,18 +12,18 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::image::{self, ForeignFormat};
-use super::piece::Piece;
+use super::piece::TransferPiece;
 use super::pieces::Pieces;
-use super::source::{Measured, Source};
-use super::state::{Done, State};
+use super::source::{Source, SourceInfo};
+use super::state::{FinishedPiece, TransferState};
 use super::{
-    Form, PIECE_BYTES, PIECES_UNDER_WAY, bar, beside, from_file, from_volume, is_refusal,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, bar, beside, from_file, from_volume, is_refusal,
     ownership, piece_count, piece_len, runtime, whole_crc,
 };
-use crate::connect::{Zone, client_token};
-use crate::failure::{self, Failure, Kind};
+use crate::connect::{ZoneClient, client_token};
+use crate::failure::{self, Failure, FailureKind};
 use crate::node::room::COPIES_USUAL;
-use crate::render::{Format, Output, Show};
+use crate::render::{Format, Renderer, Show};
 use crate::{completion, logging, size};
 
 /// Sizes of volumes are multiples of this.
@@ -40,7 +40,7 @@ const FORM_IN_SUBJECT: usize = 5;
 
 /// Options of `ashlar volume import`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct ImportArgs {
     /// Input: a file, a block device, a pipe, or `-` for standard input. An interrupted import of a
     /// file is resumed with the help of FILE.ashlar-import. A pipe is first copied to $TMPDIR or
     /// /var/tmp, unless --size is given.
@@ -59,7 +59,7 @@ pub(crate) struct Arguments {
     copies: u32,
     /// Format of the file (default: zstd if it is that or its name ends in .zst, otherwise raw).
     #[arg(long, value_enum)]
-    form: Option<Form>,
+    form: Option<FileFormat>,
     /// Import the bytes as they are, even if they are an image in another format or compressed;
     /// the same as --form raw.
     #[arg(long, conflicts_with = "form")]
@@ -71,7 +71,11 @@ pub(crate) struct Arguments {
 /// # Errors
 /// If the control plane, the volume or the host refuses, or the volume does not match what was
 /// written.
-pub(crate) fn run(arguments: &Arguments, zone: &Zone, output: &Output) -> Result<(), Failure> {
+pub(crate) fn run(
+    arguments: &ImportArgs,
+    zone: &ZoneClient,
+    output: &Renderer,
+) -> Result<(), Failure> {
     logging::start("warn");
     // This call needs its own runtime, so make it before that of the transfer is started.
     let in_zone = zone.meant(arguments.zone.clone())?;
@@ -80,7 +84,7 @@ pub(crate) fn run(arguments: &Arguments, zone: &Zone, output: &Output) -> Result
 }
 
 #[derive(Debug, Serialize)]
-struct Imported {
+struct ImportView {
     volume: String,
     name: String,
     size_bytes: u64,
@@ -92,7 +96,7 @@ struct Imported {
     resumed_pieces: u64,
 }
 
-impl Show for Imported {
+impl Show for ImportView {
     fn table(&self) -> String {
         format!(
             "imported {} as {}: {}, {} of it data, crc32c {}, verified",
@@ -108,19 +112,19 @@ impl Show for Imported {
 /// Properties that are the same in every run of an import.
 struct ImportPlan<'a> {
     what: String,
-    arguments: &'a Arguments,
+    arguments: &'a ImportArgs,
     in_zone: String,
-    form: Form,
+    form: FileFormat,
     total: u64,
     format: Format,
 }
 
 async fn import(
-    arguments: &Arguments,
-    zone: &Zone,
+    arguments: &ImportArgs,
+    zone: &ZoneClient,
     in_zone: String,
     format: Format,
-) -> Result<Imported, Failure> {
+) -> Result<ImportView, Failure> {
     let what = format!("import volume {}", arguments.name);
     forget_deleted(zone, &what, arguments).await;
     let (mut source, total) = prepare(&what, arguments, format)?;
@@ -157,7 +161,7 @@ async fn import(
     });
     let copied = copied.await;
     let (crcs, data_bytes) = match copied {
-        Err(failure) if state.is_none() && failure.kind() != Kind::Usage => {
+        Err(failure) if state.is_none() && failure.kind() != FailureKind::Usage => {
             let next = format!("ashlar volume delete {made}, then the same command again");
             return Err(failure.try_next(next));
         }
@@ -166,7 +170,7 @@ async fn import(
     if let Some(state) = state {
         state.finish().map_err(failed)?;
     }
-    Ok(Imported {
+    Ok(ImportView {
         volume: made,
         name: arguments.name.clone(),
         size_bytes: total,
@@ -177,12 +181,12 @@ async fn import(
 }
 
 /// Removes the notes of an import under the same name whose volume was deleted since: there is nothing to resume.
-async fn forget_deleted(zone: &Zone, what: &str, arguments: &Arguments) {
+async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
     let notes = beside(&arguments.file, NOTES);
     let is_same = |subject: &Vec<String>| subject.get(NAME_IN_SUBJECT) == Some(&arguments.name);
-    let Some(subject) = State::subject_at(&notes).filter(is_same) else { return };
+    let Some(subject) = TransferState::subject_at(&notes).filter(is_same) else { return };
     // Whatever is wrong with them is said when the import opens them.
-    let Ok(state) = State::open(&notes, subject, client_token()) else { return };
+    let Ok(state) = TransferState::open(&notes, subject, client_token()) else { return };
     if let Some(volume) = &state.volume
         && let Err(failure) = ownership::find(zone, what, volume).await
         && failure.has_reason(Reason::VolumeNotFound)
@@ -192,17 +196,18 @@ async fn forget_deleted(zone: &Zone, what: &str, arguments: &Arguments) {
 }
 
 /// Opens the source and determines the size of the volume. Refuses what is no raw disk.
-fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source, u64), Failure> {
-    let Arguments { file, name, size, form, raw, .. } = arguments;
+fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source, u64), Failure> {
+    let ImportArgs { file, name, size, form, raw, .. } = arguments;
     let failed = |error: io::Error| from_file(what, file, &error);
-    let usage = |why: &str, next: &str| Failure::new(Kind::Usage, what).because(why).try_next(next);
+    let usage =
+        |why: &str, next: &str| Failure::new(FailureKind::Usage, what).because(why).try_next(next);
     let round = |bytes: u64| bytes.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES);
     // Whoever says the form knows what he has, and an import goes on as it began.
-    let given = if *raw { Some(Form::Raw) } else { form.or_else(|| noted_form(file)) };
+    let given = if *raw { Some(FileFormat::Raw) } else { form.or_else(|| noted_form(file)) };
     let wanted = size.map(round);
     let mut source = Source::open(file, given).map_err(failed)?;
     // An image that was found within a pipe or a compressed file is not this file.
-    let place = (source.has_place && source.form == Form::Raw).then_some(file.as_path());
+    let place = (source.has_place && source.form == FileFormat::Raw).then_some(file.as_path());
     // A stream is unpacked when it is kept.
     let form = source.form;
     let check = |found: Option<ForeignFormat>| match found.filter(|_| given.is_none()) {
@@ -212,7 +217,7 @@ fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source,
     check(source.foreign().map_err(failed)?)?;
     match wanted {
         // If the content is larger, the import fails while reading it.
-        Some(wanted) if source.is_stream() || source.form == Form::Zstd => {
+        Some(wanted) if source.is_stream() || source.form == FileFormat::Zstd => {
             if source.is_empty_stream().map_err(failed)? {
                 return Err(usage("there is no content", "check the command that writes the pipe"));
             }
@@ -221,7 +226,7 @@ fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source,
         None if source.is_stream() => source.keep().map_err(failed)?,
         _ => {}
     }
-    let Measured { len, tail } = source.measure(&bar(0, "counting", format)).map_err(failed)?;
+    let SourceInfo { len, tail } = source.measure(&bar(0, "counting", format)).map_err(failed)?;
     check(image::by_tail(&tail))?;
     match wanted {
         _ if len == 0 => Err(usage(
@@ -237,22 +242,22 @@ fn prepare(what: &str, arguments: &Arguments, format: Format) -> Result<(Source,
 }
 
 /// The form of an import that was interrupted. Earlier releases went by the name of the file alone.
-fn noted_form(file: &Path) -> Option<Form> {
-    let subject = State::subject_at(&beside(file, NOTES))?;
+fn noted_form(file: &Path) -> Option<FileFormat> {
+    let subject = TransferState::subject_at(&beside(file, NOTES))?;
     let name = subject.get(FORM_IN_SUBJECT)?;
-    [Form::Raw, Form::Zstd].into_iter().find(|form| form.name() == name)
+    [FileFormat::Raw, FileFormat::Zstd].into_iter().find(|form| form.name() == name)
 }
 
 impl ImportPlan<'_> {
     /// Opens the notes beside the file. Without them an import cannot be resumed: that of a pipe or a
     /// device, and of a file in a folder that cannot be written.
-    fn notes(&self, source: &Source) -> Result<Option<State>, Failure> {
+    fn notes(&self, source: &Source) -> Result<Option<TransferState>, Failure> {
         let file = &self.arguments.file;
         if !source.has_place {
             return Ok(None);
         }
         let notes = beside(file, NOTES);
-        if !State::can_be_at(&notes) {
+        if !TransferState::can_be_at(&notes) {
             failure::warn(&format!(
                 "{} cannot be written, so this import cannot be resumed if it is interrupted",
                 notes.display()
@@ -260,12 +265,12 @@ impl ImportPlan<'_> {
             return Ok(None);
         }
         let subject = self.subject().map_err(|error| from_file(&self.what, file, &error))?;
-        State::open(&notes, subject, client_token()).map(Some)
+        TransferState::open(&notes, subject, client_token()).map(Some)
     }
 
     /// Identifies the import: a state file is used only if this matches.
     fn subject(&self) -> io::Result<Vec<String>> {
-        let Arguments { file, name, copies, .. } = self.arguments;
+        let ImportArgs { file, name, copies, .. } = self.arguments;
         let metadata = std::fs::metadata(file)?;
         Ok(vec![
             "import".to_owned(),
@@ -279,7 +284,7 @@ impl ImportPlan<'_> {
     }
 
     /// Creates the volume. With the same token, repeated calls create only one.
-    async fn create(&self, zone: &Zone, token: &str) -> Result<String, Failure> {
+    async fn create(&self, zone: &ZoneClient, token: &str) -> Result<String, Failure> {
         let request = v1::CreateVolumeRequest {
             name: self.arguments.name.clone(),
             size_bytes: self.total,
@@ -303,11 +308,12 @@ impl ImportPlan<'_> {
         &self,
         volume: &Volume,
         mut source: Pieces,
-        mut state: Option<&mut State>,
+        mut state: Option<&mut TransferState>,
     ) -> Result<(Vec<u32>, u64), Failure> {
         let file = &self.arguments.file;
         let failed = |error: io::Error| from_file(&self.what, file, &error);
-        let done: Vec<Done> = state.as_ref().map_or_else(Vec::new, |state| state.done.clone());
+        let done: Vec<FinishedPiece> =
+            state.as_ref().map_or_else(Vec::new, |state| state.done.clone());
         let bar = bar(self.total, "importing", self.format);
         let mut crcs = Vec::new();
         let mut data_bytes = 0;
@@ -318,7 +324,7 @@ impl ImportPlan<'_> {
                 if piece.len > wanted {
                     return Err(self.content_too_large());
                 }
-                Ok(Piece { len: wanted, ..piece })
+                Ok(TransferPiece { len: wanted, ..piece })
             });
             let known = usize::try_from(number).ok().and_then(|at| done.get(at));
             async move {
@@ -326,7 +332,7 @@ impl ImportPlan<'_> {
                 let crc = piece.crc();
                 match known {
                     Some(known) if known.crc != crc => {
-                        Err(Failure::new(Kind::Conflict, &self.what)
+                        Err(Failure::new(FailureKind::Conflict, &self.what)
                             .because(format!("{} has changed since the last run", file.display()))
                             .try_next("delete the volume and FILE.ashlar-import, and start again"))
                     }
@@ -343,7 +349,7 @@ impl ImportPlan<'_> {
             crcs.push(crc);
             data_bytes += piece.data_bytes();
             if let Some(state) = state.as_mut().filter(|_| is_new) {
-                state.note_piece(Done { crc, end: 0 }).map_err(failed)?;
+                state.note_piece(FinishedPiece { crc, end: 0 }).map_err(failed)?;
             }
             bar.inc(piece.len);
         }
@@ -356,7 +362,7 @@ impl ImportPlan<'_> {
     }
 
     fn content_too_large(&self) -> Failure {
-        Failure::new(Kind::Usage, &self.what)
+        Failure::new(FailureKind::Usage, &self.what)
             .because(format!("the content is larger than {} bytes", self.total))
             .try_next("delete the volume, and import with a larger --size")
     }
@@ -366,7 +372,7 @@ impl ImportPlan<'_> {
         volume.flush().await.map_err(|error| from_volume(&self.what, error))?;
         let bar = bar(self.total, "comparing", self.format);
         let reads = (0..piece_count(self.total))
-            .map(|number| Piece::read(volume, number, piece_len(number, self.total)));
+            .map(|number| TransferPiece::read(volume, number, piece_len(number, self.total)));
         let mut pieces = stream::iter(reads).buffered(PIECES_UNDER_WAY);
         let mut expected = (0u64..).zip(crcs);
         while let Some(piece) =
@@ -374,7 +380,7 @@ impl ImportPlan<'_> {
         {
             let Some((number, crc)) = expected.next() else { break };
             if piece.crc() != *crc {
-                return Err(Failure::new(Kind::Error, &self.what)
+                return Err(Failure::new(FailureKind::Error, &self.what)
                     .because(format!(
                         "the volume does not match the written data at byte {}",
                         number * PIECE_BYTES
@@ -393,8 +399,8 @@ mod tests {
     use super::*;
 
     /// The form in which a file would be imported, or the refusal.
-    fn prepared(file: &Path, form: Option<Form>) -> Result<Form, String> {
-        let arguments = Arguments {
+    fn prepared(file: &Path, form: Option<FileFormat>) -> Result<FileFormat, String> {
+        let arguments = ImportArgs {
             file: file.to_owned(),
             name: "v".to_owned(),
             zone: None,
@@ -421,7 +427,7 @@ mod tests {
         backup(&file, b"QFI\xfb\0\0\0\x03");
         let refused = prepared(&file, None).unwrap_err();
         assert!(refused.contains("--form zstd") && !refused.contains("--raw"), "{refused}");
-        assert_eq!(prepared(&file, Some(Form::Zstd)), Ok(Form::Zstd));
+        assert_eq!(prepared(&file, Some(FileFormat::Zstd)), Ok(FileFormat::Zstd));
     }
 
     #[test]
@@ -429,10 +435,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("disk.img");
         backup(&file, b"");
-        assert_eq!(prepared(&file, None), Ok(Form::Zstd), "by its content");
+        assert_eq!(prepared(&file, None), Ok(FileFormat::Zstd), "by its content");
         let subject = ["import", "v", "a", "4096", "3", "raw", "4096 bytes of 1.2"];
         let subject = subject.map(str::to_owned).to_vec();
-        State::open(&beside(&file, NOTES), subject, "token".to_owned()).unwrap();
-        assert_eq!(prepared(&file, None), Ok(Form::Raw));
+        TransferState::open(&beside(&file, NOTES), subject, "token".to_owned()).unwrap();
+        assert_eq!(prepared(&file, None), Ok(FileFormat::Raw));
     }
 }

@@ -20,16 +20,17 @@ use ashlar_env::task::spawn_thread;
 use ashlar_proto::v1;
 use nix::fcntl::{FallocateFlags, fallocate};
 
-use super::export::{Sink, verify};
+use super::export::{PieceSink, verify};
 use super::part::{self, PartFile, folder_of};
-use super::piece::Piece;
+use super::piece::TransferPiece;
 use super::pieces::Pieces;
 use super::source::{nameless, temporary_folder};
 use super::{
-    Form, PIECE_BYTES, PIECES_UNDER_WAY, bar, from_file, is_pipe, piece_count, piece_len, whole_crc,
+    FileFormat, PIECE_BYTES, PIECES_UNDER_WAY, bar, from_file, is_pipe, piece_count, piece_len,
+    whole_crc,
 };
 use crate::attach::{from_daemon, unserved};
-use crate::failure::{self, Failure, Kind};
+use crate::failure::{self, Failure, FailureKind};
 use crate::process::StopSignals;
 use crate::render::Format;
 
@@ -43,7 +44,7 @@ const _: () = assert!(PIECE_BYTES / REGION_BYTES * REGION_BYTES == PIECE_BYTES);
 pub(super) struct LiveExport {
     what: String,
     file: PathBuf,
-    form: Form,
+    form: FileFormat,
     format: Format,
     /// Folder of the attachment.
     folder: PathBuf,
@@ -52,7 +53,7 @@ pub(super) struct LiveExport {
 
 /// What was written.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteTotals {
     pub(super) size_bytes: u64,
     pub(super) data_bytes: u64,
     pub(super) crc: u32,
@@ -73,7 +74,7 @@ pub(super) fn find(
     command: &str,
 ) -> Result<Option<AttachedHere>, Failure> {
     let Some(attachment) = &found.attachment else { return Ok(None) };
-    let refused = |why: String| Failure::new(Kind::Conflict, what).because(why);
+    let refused = |why: String| Failure::new(FailureKind::Conflict, what).because(why);
     if let Some(folder) = daemon::find(attachments, &found.id) {
         match daemon::status(&folder) {
             // A reader's daemon, or one that was fenced, is beside the attachment.
@@ -95,7 +96,7 @@ pub(super) fn find(
 impl LiveExport {
     pub(super) fn new(
         (what, file): (&str, &Path),
-        (form, format): (Form, Format),
+        (form, format): (FileFormat, Format),
         (folder, status): AttachedHere,
     ) -> Self {
         Self { what: what.to_owned(), file: file.to_owned(), form, format, folder, status }
@@ -105,26 +106,26 @@ impl LiveExport {
     ///
     /// # Errors
     /// The daemon, the file or a signal ended it; there is no file then.
-    pub(super) async fn run(self) -> Result<Written, Failure> {
+    pub(super) async fn run(self) -> Result<WriteTotals, Failure> {
         let mut signals = StopSignals::new()?;
         let (what, part) = (self.what.clone(), PartFile::path_of(&self.file));
         let is_pipe = is_pipe(&self.file);
         let writing = tokio::task::spawn_blocking(move || self.write());
         tokio::select! {
             written = writing => {
-                written.map_err(|error| Failure::new(Kind::Error, what).because(error))?
+                written.map_err(|error| Failure::new(FailureKind::Error, what).because(error))?
             }
             () = signals.wait() => {
                 if !is_pipe {
                     part::remove(&part);
                 }
                 let why = "interrupted; an export of an attached volume cannot be resumed";
-                Err(Failure::new(Kind::Error, what).because(why).try_next("run it again"))
+                Err(Failure::new(FailureKind::Error, what).because(why).try_next("run it again"))
             }
         }
     }
 
-    fn write(&self) -> Result<Written, Failure> {
+    fn write(&self) -> Result<WriteTotals, Failure> {
         if is_pipe(&self.file) {
             return self.write_to(&self.file);
         }
@@ -135,9 +136,9 @@ impl LiveExport {
     }
 
     /// Writes the content to `path`, and compares it there.
-    fn write_to(&self, path: &Path) -> Result<Written, Failure> {
+    fn write_to(&self, path: &Path) -> Result<WriteTotals, Failure> {
         let failed = |error: io::Error| from_file(&self.what, &self.file, &error);
-        let is_in_order = is_pipe(path) || self.form != Form::Raw;
+        let is_in_order = is_pipe(path) || self.form != FileFormat::Raw;
         let store = if is_in_order {
             let folder = if is_pipe(path) { temporary_folder() } else { folder_of(path) };
             nameless(&folder).map_err(|error| from_file(&self.what, &folder, &error))?
@@ -149,7 +150,7 @@ impl LiveExport {
         let copy = VolumeCopy::begin(&self.folder).map_err(|e| from_daemon(&self.what, &e))?;
         let total = copy.size_bytes();
         store.set_len(total).map_err(failed)?;
-        let sink = is_in_order.then(|| Sink::open(path, self.form, total, 0));
+        let sink = is_in_order.then(|| PieceSink::open(path, self.form, total, 0));
         let mut sink = sink.transpose().map_err(failed)?;
         let crcs = self.copy(copy, &store, sink.as_mut())?;
         let data_bytes = match &mut sink {
@@ -160,7 +161,7 @@ impl LiveExport {
             Some(bytes) => bytes,
             None => verify(&self.what, path, self.form, &crcs, self.format)?,
         };
-        Ok(Written { size_bytes: total, data_bytes, crc: whole_crc(&crcs, total) })
+        Ok(WriteTotals { size_bytes: total, data_bytes, crc: whole_crc(&crcs, total) })
     }
 
     /// Refuses a file on the volume itself: the file's writes would wait for the export.
@@ -169,7 +170,7 @@ impl LiveExport {
         let is_on = |dir: &&PathBuf| std::fs::metadata(dir).is_ok_and(|d| d.dev() == store.dev());
         match self.status.mounts.iter().find(is_on) {
             None => Ok(()),
-            Some(dir) => Err(Failure::new(Kind::Conflict, &self.what)
+            Some(dir) => Err(Failure::new(FailureKind::Conflict, &self.what)
                 .because(format!("it would be written to the volume itself, on {}", dir.display()))
                 .try_next("choose a file elsewhere; for a pipe, set TMPDIR to a folder elsewhere")),
         }
@@ -190,12 +191,12 @@ impl LiveExport {
         &self,
         copy: VolumeCopy,
         store: &File,
-        mut sink: Option<&mut Sink>,
+        mut sink: Option<&mut PieceSink>,
     ) -> Result<Vec<u32>, Failure> {
         let failed = |error: io::Error| from_file(&self.what, &self.file, &error);
         let total = copy.size_bytes();
         let mut grants = copy.grants().map_err(failed)?;
-        let arrivals = Arc::new(Arrivals::of(total));
+        let arrivals = Arc::new(ReceivedRegions::of(total));
         let receiver = Receiver {
             export: self.clone(),
             store: store.try_clone().map_err(failed)?,
@@ -205,7 +206,7 @@ impl LiveExport {
         let thread = spawn_thread("export-regions", move || receiver.run(copy));
         drop(thread.map_err(failed)?);
         let stored = store.try_clone().map_err(failed)?;
-        let mut pieces = Pieces::of_open_file(stored, total, Form::Raw).map_err(failed)?;
+        let mut pieces = Pieces::of_open_file(stored, total, FileFormat::Raw).map_err(failed)?;
         let bar = bar(total, "exporting", self.format);
         let mut crcs = Vec::new();
         for number in 0..piece_count(total) {
@@ -239,7 +240,7 @@ fn give_back(store: &File, at: u64, len: u64) {
 struct Receiver {
     export: LiveExport,
     store: File,
-    arrivals: Arc<Arrivals>,
+    arrivals: Arc<ReceivedRegions>,
 }
 
 impl Receiver {
@@ -261,13 +262,13 @@ impl Receiver {
     }
 
     fn failed(&self, why: &str) -> Failure {
-        Failure::new(Kind::Error, &self.export.what)
+        Failure::new(FailureKind::Error, &self.export.what)
             .because(why)
             .try_next("run it again; an export of an attached volume begins anew")
     }
 
     fn keep(&self, region: CopiedRegion, hole_crc: &mut Option<u32>) -> io::Result<()> {
-        let piece = Piece::of_content(region.content);
+        let piece = TransferPiece::of_content(region.content);
         for (offset, data) in &piece.parts {
             self.store.write_all_at(data, region.offset + offset)?;
         }
@@ -280,7 +281,7 @@ impl Receiver {
 
 /// Regions that have come.
 #[derive(Debug)]
-struct Arrivals {
+struct ReceivedRegions {
     regions: Mutex<Regions>,
     changed: Condvar,
 }
@@ -293,7 +294,7 @@ struct Regions {
     end: Option<Failure>,
 }
 
-impl Arrivals {
+impl ReceivedRegions {
     fn of(total: u64) -> Self {
         let count = usize::try_from(total.div_ceil(REGION_BYTES)).unwrap_or(usize::MAX);
         let regions = Regions { crcs: vec![None; count], end: None };
@@ -379,7 +380,7 @@ mod tests {
     fn a_piece_is_there_when_its_regions_are_in_whatever_order_they_come() {
         let total = PIECE_BYTES + REGION_BYTES + 4096;
         let content: Vec<u8> = (0..total).map(|at| u8::try_from(at % 253).unwrap()).collect();
-        let arrivals = Arrivals::of(total);
+        let arrivals = ReceivedRegions::of(total);
         let regions = content.chunks(usize::try_from(REGION_BYTES).unwrap());
         let crcs: Vec<u32> = regions.map(crc32c::crc32c).collect();
         for region in [5, 4, 2, 0, 3] {
@@ -388,7 +389,7 @@ mod tests {
         let (first, second) = content.split_at(usize::try_from(PIECE_BYTES).unwrap());
         assert_eq!(arrivals.wait(1, total).unwrap(), crc32c::crc32c(second));
         assert_eq!(arrivals.lock().crc(0, PIECE_BYTES), None, "region 1 is missing");
-        arrivals.end(Failure::new(Kind::Error, "too slow"));
+        arrivals.end(Failure::new(FailureKind::Error, "too slow"));
         assert!(arrivals.wait(0, total).is_err());
         arrivals.add(1, crcs[1]);
         assert_eq!(arrivals.wait(0, total).unwrap(), crc32c::crc32c(first));

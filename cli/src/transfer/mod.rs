@@ -23,7 +23,7 @@ use ashlar_client::Volume;
 use ashlar_client::device::IoError;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::failure::{Failure, Kind};
+use crate::failure::{Failure, FailureKind};
 use crate::process::StopSignals;
 use crate::render::Format;
 
@@ -54,27 +54,27 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// Format of the file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Form {
+pub(crate) enum FileFormat {
     /// Raw content.
     Raw,
     /// Compressed content; `zstd -d` restores it.
     Zstd,
 }
 
-impl Form {
+impl FileFormat {
     /// The given format, or the one that matches the file's name.
-    fn of(given: Option<Form>, file: &Path) -> Form {
+    fn of(given: Option<FileFormat>, file: &Path) -> FileFormat {
         let by_name = match file.extension() {
-            Some(extension) if extension == "zst" || extension == "zstd" => Form::Zstd,
-            _ => Form::Raw,
+            Some(extension) if extension == "zst" || extension == "zstd" => FileFormat::Zstd,
+            _ => FileFormat::Raw,
         };
         given.unwrap_or(by_name)
     }
 
     fn name(self) -> &'static str {
         match self {
-            Form::Raw => "raw",
-            Form::Zstd => "zstd",
+            FileFormat::Raw => "raw",
+            FileFormat::Zstd => "zstd",
         }
     }
 }
@@ -146,7 +146,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
         .worker_threads(2)
         .enable_all()
         .build()
-        .map_err(|error| Failure::new(Kind::Error, "start a runtime").because(error))
+        .map_err(|error| Failure::new(FailureKind::Error, "start a runtime").because(error))
 }
 
 /// Runs `work` on an attached volume until it ends or Ctrl-C is pressed, and detaches the volume in
@@ -159,7 +159,7 @@ async fn with_attached<T>(
     let mut signals = StopSignals::new()?;
     let outcome = tokio::select! {
         outcome = work(&volume) => outcome,
-        () = signals.wait() => Err(Failure::new(Kind::Error, what.to_owned())
+        () = signals.wait() => Err(Failure::new(FailureKind::Error, what.to_owned())
             .because("interrupted")
             .try_next("run the same command again to continue")),
     };
@@ -172,20 +172,23 @@ async fn with_attached<T>(
 /// Whether the control plane refused a call. After other failures it may have been executed, and a
 /// later run needs the notes to find that out.
 fn is_refusal(failure: &Failure) -> bool {
-    matches!(failure.kind(), Kind::Usage | Kind::NotFound | Kind::Conflict | Kind::Throttled)
+    matches!(
+        failure.kind(),
+        FailureKind::Usage | FailureKind::NotFound | FailureKind::Conflict | FailureKind::Throttled
+    )
 }
 
 /// Converts the error of a volume.
 fn from_volume(what: &str, error: IoError) -> Failure {
     let kind = match error {
-        IoError::Fenced(_) => Kind::Conflict,
+        IoError::Fenced(_) => FailureKind::Conflict,
         IoError::OutOfRange
         | IoError::ReadOnly
         | IoError::Damaged
         | IoError::TimedOut
         | IoError::Closed
         | IoError::GivenUp
-        | IoError::Internal => Kind::Error,
+        | IoError::Internal => FailureKind::Error,
     };
     Failure::new(kind, what.to_owned())
         .because(error)
@@ -195,9 +198,9 @@ fn from_volume(what: &str, error: IoError) -> Failure {
 /// Converts the error of a file.
 fn from_file(what: &str, file: &Path, error: &io::Error) -> Failure {
     let kind = match error.kind() {
-        io::ErrorKind::NotFound => Kind::NotFound,
-        io::ErrorKind::AlreadyExists => Kind::Conflict,
-        _ => Kind::Error,
+        io::ErrorKind::NotFound => FailureKind::NotFound,
+        io::ErrorKind::AlreadyExists => FailureKind::Conflict,
+        _ => FailureKind::Error,
     };
     Failure::new(kind, what.to_owned()).because(format!("{}: {error}", file.display()))
 }
@@ -222,9 +225,9 @@ mod tests {
 
     #[test]
     fn the_form_follows_the_files_name_unless_it_is_said() {
-        assert_eq!(Form::of(None, Path::new("a.img")), Form::Raw);
-        assert_eq!(Form::of(None, Path::new("a.img.zst")), Form::Zstd);
-        assert_eq!(Form::of(None, Path::new("-")), Form::Raw);
-        assert_eq!(Form::of(Some(Form::Raw), Path::new("a.zst")), Form::Raw);
+        assert_eq!(FileFormat::of(None, Path::new("a.img")), FileFormat::Raw);
+        assert_eq!(FileFormat::of(None, Path::new("a.img.zst")), FileFormat::Zstd);
+        assert_eq!(FileFormat::of(None, Path::new("-")), FileFormat::Raw);
+        assert_eq!(FileFormat::of(Some(FileFormat::Raw), Path::new("a.zst")), FileFormat::Raw);
     }
 }

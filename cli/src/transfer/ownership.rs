@@ -10,9 +10,9 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 
 use super::DETACH_WITHIN;
-use super::state::State;
-use crate::connect::{self, Zone};
-use crate::failure::{Failure, Kind};
+use super::state::TransferState;
+use crate::connect::{self, ZoneClient};
+use crate::failure::{Failure, FailureKind};
 
 /// Generations that one run may add without recording the last: it detached, and the next run was
 /// killed after it attached but before it recorded that.
@@ -50,7 +50,11 @@ fn resume_ownership(recorded: Option<u64>, volume: &v1::Volume, own_name: &str) 
 }
 
 /// Looks up the volume.
-pub(super) async fn find(zone: &Zone, what: &str, volume: &str) -> Result<v1::Volume, Failure> {
+pub(super) async fn find(
+    zone: &ZoneClient,
+    what: &str,
+    volume: &str,
+) -> Result<v1::Volume, Failure> {
     let within = zone.within();
     let answer = zone.call(what, within, |channel| {
         let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
@@ -61,16 +65,16 @@ pub(super) async fn find(zone: &Zone, what: &str, volume: &str) -> Result<v1::Vo
 
 /// Attaches the volume for a run, and records that if there is a state file.
 pub(super) async fn take(
-    zone: &Zone,
+    zone: &ZoneClient,
     (what, verb): (&str, &str),
     found: &v1::Volume,
     token: &str,
-    state: Option<&mut State>,
+    state: Option<&mut TransferState>,
 ) -> Result<Volume, Failure> {
     let own_name = client_name(verb, token);
     let recorded = state.as_ref().and_then(|state| state.generation);
     let closed = |why: String| {
-        Failure::new(Kind::Conflict, what.to_owned()).because(why).try_next(
+        Failure::new(FailureKind::Conflict, what.to_owned()).because(why).try_next(
             "detach it where it is attached; if a transfer was started, delete its file and state \
              file and start again, because the content may have changed",
         )
@@ -101,7 +105,7 @@ pub(super) async fn take(
     if let Some(state) = state {
         state
             .note_attached(generation)
-            .map_err(|error| Failure::new(Kind::Error, what.to_owned()).because(error))?;
+            .map_err(|error| Failure::new(FailureKind::Error, what.to_owned()).because(error))?;
     }
     Ok(volume)
 }

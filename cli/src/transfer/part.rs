@@ -13,7 +13,7 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 
 use super::export::exists_already;
 use super::{beside, from_file};
-use crate::failure::{self, Failure, Kind};
+use crate::failure::{self, Failure, FailureKind};
 
 const ENDING: &str = ".ashlar-part";
 
@@ -41,7 +41,7 @@ impl PartFile {
         }
         let path = Self::path_of(file);
         let taken = || {
-            Failure::new(Kind::Conflict, what)
+            Failure::new(FailureKind::Conflict, what)
                 .because(format!("another process is writing {}", path.display()))
         };
         let opened = OpenOptions::new().create(true).truncate(false).write(true).open(&path);
@@ -137,7 +137,7 @@ mod tests {
         std::fs::write(PartFile::path_of(&file), "left by a killed process").unwrap();
         let part = PartFile::open("export", &file).unwrap();
         assert_eq!(std::fs::read(part.path()).unwrap(), b"");
-        assert_eq!(PartFile::open("export", &file).unwrap_err().kind(), Kind::Conflict);
+        assert_eq!(PartFile::open("export", &file).unwrap_err().kind(), FailureKind::Conflict);
         std::fs::write(part.path(), "content").unwrap();
         std::fs::write(&file, "made meanwhile").unwrap();
         let refused = part.publish("export", &file).unwrap_err();

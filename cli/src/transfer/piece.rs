@@ -18,13 +18,13 @@ static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// A piece; everything between its parts is zero.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Piece {
+pub(super) struct TransferPiece {
     pub(super) len: u64,
     /// Offset in the piece, and bytes; ordered and not empty.
     pub(super) parts: Vec<(u64, Bytes)>,
 }
 
-impl Piece {
+impl TransferPiece {
     /// A piece with this data, padded with zeros to `len`. Zero blocks become holes.
     pub(super) fn of(data: &Bytes, len: u64) -> Self {
         let mut parts: Vec<(u64, Bytes)> = Vec::new();
@@ -148,7 +148,7 @@ mod tests {
         bytes[2 * BLOCK_BYTES] = 7;
         bytes[3 * BLOCK_BYTES + 9] = 8;
         bytes[5 * BLOCK_BYTES + 99] = 9;
-        let piece = Piece::of(&Bytes::from(bytes.clone()), 6 * 4096);
+        let piece = TransferPiece::of(&Bytes::from(bytes.clone()), 6 * 4096);
         let places: Vec<(u64, usize)> = piece.parts.iter().map(|(at, d)| (*at, d.len())).collect();
         assert_eq!(places, [(2 * 4096, 2 * 4096), (5 * 4096, 100)]);
         bytes.resize(6 * BLOCK_BYTES, 0);
@@ -156,9 +156,9 @@ mod tests {
         assert_eq!(piece.crc(), crc32c::crc32c(&bytes));
         assert_eq!(piece.data_bytes(), 2 * 4096 + 100);
         assert_eq!(piece.head(), Bytes::new());
-        let hole = Piece { len: 4096, parts: Vec::new() };
+        let hole = TransferPiece { len: 4096, parts: Vec::new() };
         assert_eq!((hole.head(), hole.tail(8)), (Bytes::new(), Bytes::new()));
-        let short = Piece::of(&Bytes::from_static(b"begin and end"), 13);
+        let short = TransferPiece::of(&Bytes::from_static(b"begin and end"), 13);
         assert_eq!((short.head().len(), short.tail(3)), (13, Bytes::from_static(b"end")));
         assert_eq!(hole.crc(), crc32c::crc32c(&[0; 4096]));
     }

@@ -8,22 +8,22 @@ use bytes::Bytes;
 use nix::errno::Errno;
 use nix::unistd::{Whence, lseek};
 
-use super::piece::Piece;
-use super::{Form, PIECE_BYTES};
+use super::piece::TransferPiece;
+use super::{FileFormat, PIECE_BYTES};
 
 /// Largest window that `zstd --long` makes, as a power of two. Only a file that has it takes so much memory.
 const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 
 /// The source of the pieces.
 pub(super) struct Pieces {
-    input: Input,
+    input: PieceInput,
     /// Number of bytes read so far.
     at: u64,
     /// The next piece, if its beginning was looked at.
-    ahead: Option<Piece>,
+    ahead: Option<TransferPiece>,
 }
 
-enum Input {
+enum PieceInput {
     /// Holes are found without reading them.
     File {
         file: File,
@@ -40,31 +40,33 @@ impl std::fmt::Debug for Pieces {
 
 impl Pieces {
     /// Reads the file, or its first `end` bytes.
-    pub(super) fn of_file(path: &Path, form: Form, end: Option<u64>) -> io::Result<Self> {
+    pub(super) fn of_file(path: &Path, form: FileFormat, end: Option<u64>) -> io::Result<Self> {
         let file = File::open(path)?;
         let len = file.metadata()?.len().min(end.unwrap_or(u64::MAX));
         Self::of_open_file(file, len, form)
     }
 
     /// Reads a file or a block device of this length, whose position is 0.
-    pub(super) fn of_open_file(file: File, len: u64, form: Form) -> io::Result<Self> {
+    pub(super) fn of_open_file(file: File, len: u64, form: FileFormat) -> io::Result<Self> {
         match form {
-            Form::Raw => Ok(Self { input: Input::File { file, len }, at: 0, ahead: None }),
-            Form::Zstd => Self::of_stream(file.take(len), form),
+            FileFormat::Raw => {
+                Ok(Self { input: PieceInput::File { file, len }, at: 0, ahead: None })
+            }
+            FileFormat::Zstd => Self::of_stream(file.take(len), form),
         }
     }
 
     /// Reads what cannot be read twice.
-    pub(super) fn of_stream(stream: impl Read + 'static, form: Form) -> io::Result<Self> {
+    pub(super) fn of_stream(stream: impl Read + 'static, form: FileFormat) -> io::Result<Self> {
         let stream: Box<dyn Read> = match form {
-            Form::Raw => Box::new(stream),
-            Form::Zstd => {
+            FileFormat::Raw => Box::new(stream),
+            FileFormat::Zstd => {
                 let mut decoder = zstd::stream::read::Decoder::new(stream)?;
                 decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
                 Box::new(decoder)
             }
         };
-        Ok(Self { input: Input::Stream(stream), at: 0, ahead: None })
+        Ok(Self { input: PieceInput::Stream(stream), at: 0, ahead: None })
     }
 
     /// The first bytes of the next piece, which stays the next one; empty if they are zero.
@@ -72,7 +74,7 @@ impl Pieces {
         if self.ahead.is_none() {
             self.ahead = self.read()?;
         }
-        Ok(self.ahead.as_ref().map(Piece::head).unwrap_or_default())
+        Ok(self.ahead.as_ref().map(TransferPiece::head).unwrap_or_default())
     }
 
     /// Whether there is no next piece.
@@ -81,21 +83,21 @@ impl Pieces {
     }
 
     /// The next piece; only the last one may be shorter. `None` at the end.
-    pub(super) fn next(&mut self) -> io::Result<Option<Piece>> {
+    pub(super) fn next(&mut self) -> io::Result<Option<TransferPiece>> {
         match self.ahead.take() {
             Some(piece) => Ok(Some(piece)),
             None => self.read(),
         }
     }
 
-    fn read(&mut self) -> io::Result<Option<Piece>> {
+    fn read(&mut self) -> io::Result<Option<TransferPiece>> {
         let piece = match &mut self.input {
-            Input::File { file, len } => from_file(file, self.at, *len)?,
-            Input::Stream(stream) => {
+            PieceInput::File { file, len } => from_file(file, self.at, *len)?,
+            PieceInput::Stream(stream) => {
                 let mut data = Vec::with_capacity(usize::try_from(PIECE_BYTES).unwrap_or(0));
                 stream.take(PIECE_BYTES).read_to_end(&mut data)?;
                 let len = data.len() as u64;
-                Piece::of(&Bytes::from(data), len)
+                TransferPiece::of(&Bytes::from(data), len)
             }
         };
         self.at += piece.len;
@@ -103,15 +105,15 @@ impl Pieces {
     }
 }
 
-fn from_file(file: &mut File, at: u64, len: u64) -> io::Result<Piece> {
+fn from_file(file: &mut File, at: u64, len: u64) -> io::Result<TransferPiece> {
     let wanted = len.saturating_sub(at).min(PIECE_BYTES);
     if wanted == 0 || !has_data(file, at, wanted)? {
-        return Ok(Piece { len: wanted, parts: Vec::new() });
+        return Ok(TransferPiece { len: wanted, parts: Vec::new() });
     }
     file.seek(SeekFrom::Start(at))?;
     let mut data = vec![0; usize::try_from(wanted).unwrap_or(0)];
     file.read_exact(&mut data)?;
-    Ok(Piece::of(&Bytes::from(data), wanted))
+    Ok(TransferPiece::of(&Bytes::from(data), wanted))
 }
 
 /// Whether any data begins in the range. Always true on file systems without support for holes.
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
     use std::os::unix::fs::FileExt;
 
-    fn all(mut pieces: Pieces) -> Vec<Piece> {
+    fn all(mut pieces: Pieces) -> Vec<TransferPiece> {
         std::iter::from_fn(|| pieces.next().unwrap()).collect()
     }
 
@@ -141,29 +143,29 @@ mod tests {
         let file = File::create(&raw).unwrap();
         file.set_len(3 * PIECE_BYTES + 5000).unwrap();
         file.write_all_at(b"in the third piece", 2 * PIECE_BYTES + 9000).unwrap();
-        let pieces = all(Pieces::of_file(&raw, Form::Raw, None).unwrap());
+        let pieces = all(Pieces::of_file(&raw, FileFormat::Raw, None).unwrap());
         let lens: Vec<u64> = pieces.iter().map(|piece| piece.len).collect();
         assert_eq!(lens, [PIECE_BYTES, PIECE_BYTES, PIECE_BYTES, 5000]);
-        let data: Vec<u64> = pieces.iter().map(Piece::data_bytes).collect();
+        let data: Vec<u64> = pieces.iter().map(TransferPiece::data_bytes).collect();
         assert_eq!(data, [0, 0, 4096, 0]);
 
         let packed = folder.path().join("packed");
         let content = std::fs::read(&raw).unwrap();
         std::fs::write(&packed, zstd::bulk::compress(&content, 1).unwrap()).unwrap();
-        assert_eq!(all(Pieces::of_file(&packed, Form::Zstd, None).unwrap()), pieces);
-        let first = all(Pieces::of_file(&raw, Form::Raw, Some(PIECE_BYTES)).unwrap());
+        assert_eq!(all(Pieces::of_file(&packed, FileFormat::Zstd, None).unwrap()), pieces);
+        let first = all(Pieces::of_file(&raw, FileFormat::Raw, Some(PIECE_BYTES)).unwrap());
         assert_eq!(first, pieces[..1]);
     }
 
     #[test]
     fn a_look_at_the_beginning_takes_nothing_away() {
-        let mut pieces = Pieces::of_stream(&b"begin and end"[..], Form::Raw).unwrap();
+        let mut pieces = Pieces::of_stream(&b"begin and end"[..], FileFormat::Raw).unwrap();
         assert_eq!(pieces.head().unwrap(), "begin and end");
         assert_eq!(pieces.head().unwrap(), "begin and end");
         assert_eq!(pieces.next().unwrap().unwrap().to_vec(), b"begin and end");
         assert_eq!((pieces.next().unwrap(), pieces.head().unwrap()), (None, Bytes::new()));
         assert!(pieces.is_at_end().unwrap());
-        let mut zeros = Pieces::of_stream(&[0_u8; 512][..], Form::Raw).unwrap();
+        let mut zeros = Pieces::of_stream(&[0_u8; 512][..], FileFormat::Raw).unwrap();
         assert!(!zeros.is_at_end().unwrap() && zeros.next().unwrap().is_some());
     }
 }

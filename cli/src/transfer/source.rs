@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 
 use super::image::{self, ForeignFormat};
 use super::pieces::Pieces;
-use super::{Form, is_pipe};
+use super::{FileFormat, is_pipe};
 
 /// Paths of open files, which are not theirs: nothing can be written beside them.
 const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
@@ -20,14 +20,14 @@ const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
 #[derive(Debug)]
 pub(super) struct Source {
     /// Form of the file, whose content is what becomes the volume.
-    pub(super) form: Form,
+    pub(super) form: FileFormat,
     /// Whether it is a file at a path of its own, so that notes can be written beside it.
     pub(super) has_place: bool,
-    input: Input,
+    input: SourceInput,
 }
 
 #[derive(Debug)]
-enum Input {
+enum SourceInput {
     /// A file or a block device, and its length.
     Whole(File, u64),
     /// None once it is being read.
@@ -36,14 +36,14 @@ enum Input {
 
 /// The size of a content, and its last bytes.
 #[derive(Debug)]
-pub(super) struct Measured {
+pub(super) struct SourceInfo {
     pub(super) len: u64,
     pub(super) tail: Bytes,
 }
 
 impl Source {
     /// Opens the file, or standard input. Without a given form the first bytes decide, then the name.
-    pub(super) fn open(path: &Path, given: Option<Form>) -> io::Result<Self> {
+    pub(super) fn open(path: &Path, given: Option<FileFormat>) -> io::Result<Self> {
         // The path of standard input cannot be opened if that is a socket.
         let mut file = if is_pipe(path) || path == Path::new("/dev/stdin") {
             File::from(io::stdin().as_fd().try_clone_to_owned()?)
@@ -61,15 +61,15 @@ impl Source {
         let is_whole = (kind.is_file() || kind.is_block_device()) && file.stream_position()? == 0;
         let mut head = Vec::new();
         (&file).take(image::HEAD_BYTES as u64).read_to_end(&mut head)?;
-        let by_content = image::is_zstd(&head).then_some(Form::Zstd);
-        let form = given.or(by_content).unwrap_or_else(|| Form::of(None, path));
+        let by_content = image::is_zstd(&head).then_some(FileFormat::Zstd);
+        let form = given.or(by_content).unwrap_or_else(|| FileFormat::of(None, path));
         let input = if is_whole {
             // Metadata has no length for a block device.
             let len = file.seek(SeekFrom::End(0))?;
-            Input::Whole(file, len)
+            SourceInput::Whole(file, len)
         } else {
             let stream = io::Cursor::new(head).chain(file);
-            Input::Stream(Some(Pieces::of_stream(stream, form)?))
+            SourceInput::Stream(Some(Pieces::of_stream(stream, form)?))
         };
         let is_descriptor = DESCRIPTORS.iter().any(|folder| path.starts_with(folder));
         let has_place = kind.is_file() && !is_pipe(path) && !is_descriptor;
@@ -78,19 +78,19 @@ impl Source {
 
     /// Whether it can be read only once, and ends where it ends.
     pub(super) fn is_stream(&self) -> bool {
-        matches!(self.input, Input::Stream(_))
+        matches!(self.input, SourceInput::Stream(_))
     }
 
     /// Reads the content from its beginning.
     pub(super) fn pieces(&mut self) -> io::Result<Pieces> {
         match &mut self.input {
-            Input::Whole(file, len) => {
+            SourceInput::Whole(file, len) => {
                 // Both descriptors have one position.
                 let mut file = file.try_clone()?;
                 file.rewind()?;
                 Pieces::of_open_file(file, *len, self.form)
             }
-            Input::Stream(pieces) => {
+            SourceInput::Stream(pieces) => {
                 pieces.take().ok_or_else(|| io::Error::other("a stream cannot be read again"))
             }
         }
@@ -99,8 +99,8 @@ impl Source {
     /// What the content is, by its first bytes, if that is no raw disk.
     pub(super) fn foreign(&mut self) -> io::Result<Option<ForeignFormat>> {
         let head = match &mut self.input {
-            Input::Stream(Some(pieces)) => pieces.head()?,
-            Input::Whole(..) | Input::Stream(None) => self.pieces()?.head()?,
+            SourceInput::Stream(Some(pieces)) => pieces.head()?,
+            SourceInput::Whole(..) | SourceInput::Stream(None) => self.pieces()?.head()?,
         };
         Ok(image::by_head(&head))
     }
@@ -108,8 +108,8 @@ impl Source {
     /// Whether it is a stream that has ended before its first byte.
     pub(super) fn is_empty_stream(&mut self) -> io::Result<bool> {
         match &mut self.input {
-            Input::Stream(Some(pieces)) => pieces.is_at_end(),
-            Input::Whole(..) | Input::Stream(None) => Ok(false),
+            SourceInput::Stream(Some(pieces)) => pieces.is_at_end(),
+            SourceInput::Whole(..) | SourceInput::Stream(None) => Ok(false),
         }
     }
 
@@ -132,19 +132,20 @@ impl Source {
             len += piece.len;
         }
         file.set_len(len).map_err(failed)?;
-        *self = Self { form: Form::Raw, has_place: false, input: Input::Whole(file, len) };
+        *self =
+            Self { form: FileFormat::Raw, has_place: false, input: SourceInput::Whole(file, len) };
         Ok(())
     }
 
     /// Determines the size of the content, for which a compressed file has to be read.
-    pub(super) fn measure(&mut self, bar: &ProgressBar) -> io::Result<Measured> {
-        if let (Input::Whole(file, len), Form::Raw) = (&self.input, self.form) {
+    pub(super) fn measure(&mut self, bar: &ProgressBar) -> io::Result<SourceInfo> {
+        if let (SourceInput::Whole(file, len), FileFormat::Raw) = (&self.input, self.form) {
             let from = len.saturating_sub(image::TAIL_BYTES as u64);
             let mut tail = vec![0; usize::try_from(len - from).unwrap_or(0)];
             file.read_exact_at(&mut tail, from)?;
-            return Ok(Measured { len: *len, tail: tail.into() });
+            return Ok(SourceInfo { len: *len, tail: tail.into() });
         }
-        let mut measured = Measured { len: 0, tail: Bytes::new() };
+        let mut measured = SourceInfo { len: 0, tail: Bytes::new() };
         let mut pieces = self.pieces()?;
         while let Some(piece) = pieces.next()? {
             measured.len += piece.len;
@@ -209,14 +210,14 @@ mod tests {
         content[4488..4496].copy_from_slice(b"conectix");
         std::fs::write(&file, zstd::bulk::compress(&content, 1).unwrap()).unwrap();
         let mut source = Source::open(&file, None).unwrap();
-        assert_eq!((source.form, source.has_place), (Form::Zstd, true));
+        assert_eq!((source.form, source.has_place), (FileFormat::Zstd, true));
         assert_eq!(source.foreign().unwrap(), Some(ForeignFormat::Image("VMDK", "vmdk")));
         let measured = source.measure(&ProgressBar::hidden()).unwrap();
         assert_eq!(measured.len, 5000);
         assert_eq!(image::by_tail(&measured.tail), Some(ForeignFormat::Image("VHD", "vpc")));
         assert!(all(&mut source) == content);
-        let as_it_is = Source::open(&file, Some(Form::Raw)).unwrap();
-        assert_eq!(as_it_is.form, Form::Raw);
+        let as_it_is = Source::open(&file, Some(FileFormat::Raw)).unwrap();
+        assert_eq!(as_it_is.form, FileFormat::Raw);
         assert!(Source::open(folder.path(), None).is_err(), "it is a folder");
     }
 

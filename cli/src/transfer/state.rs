@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::failure::{self, Failure, Kind};
+use crate::failure::{self, Failure, FailureKind};
 
 /// Version of the file; any other is refused.
 const VERSION: u32 = 1;
@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 /// One line of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Line {
+enum StateLine {
     Begun { version: u32, token: String, what: Vec<String> },
     Volume(String),
     Attached(u64),
@@ -27,7 +27,7 @@ enum Line {
 
 /// A finished piece.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Done {
+pub(super) struct FinishedPiece {
     pub(super) crc: u32,
     /// Length of the file after the piece, if that does not follow from its number.
     pub(super) end: u64,
@@ -35,7 +35,7 @@ pub(super) struct Done {
 
 /// The open state file of a transfer; locked while this value lives.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct TransferState {
     path: PathBuf,
     file: File,
     /// Client token of the transfer, the same in all runs.
@@ -45,10 +45,10 @@ pub(super) struct State {
     /// Generation of the last recorded attachment.
     pub(super) generation: Option<u64>,
     /// The finished pieces, from the first on.
-    pub(super) done: Vec<Done>,
+    pub(super) done: Vec<FinishedPiece>,
 }
 
-impl State {
+impl TransferState {
     /// Whether the state file can be written at `path`; not in a folder that is read-only.
     pub(super) fn can_be_at(path: &Path) -> bool {
         let opened = OpenOptions::new().read(true).append(true).create(true).open(path);
@@ -65,8 +65,8 @@ impl State {
         let mut first = Vec::new();
         BufReader::new(File::open(path).ok()?).read_until(b'\n', &mut first).ok()?;
         match serde_json::from_slice(&first).ok()? {
-            Line::Begun { what, .. } => Some(what),
-            Line::Volume(_) | Line::Attached(_) | Line::Piece { .. } => None,
+            StateLine::Begun { what, .. } => Some(what),
+            StateLine::Volume(_) | StateLine::Attached(_) | StateLine::Piece { .. } => None,
         }
     }
 
@@ -76,13 +76,13 @@ impl State {
     /// A conflict if the file belongs to another transfer, or another process is using it.
     pub(super) fn open(path: &Path, what: Vec<String>, new_token: String) -> Result<Self, Failure> {
         let doing = || format!("use {}", path.display());
-        let failed = |error: io::Error| Failure::new(Kind::Error, doing()).because(error);
+        let failed = |error: io::Error| Failure::new(FailureKind::Error, doing()).because(error);
         let open = OpenOptions::new().read(true).append(true).create(true).open(path);
         let mut file = open.map_err(failed)?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                return Err(Failure::new(Kind::Conflict, doing())
+                return Err(Failure::new(FailureKind::Conflict, doing())
                     .because("another process is using it")
                     .try_next("wait until that process has finished"));
             }
@@ -102,13 +102,13 @@ impl State {
             return Ok(state);
         };
         let conflict = |why: String| {
-            Failure::new(Kind::Conflict, doing()).because(why).try_next(format!(
+            Failure::new(FailureKind::Conflict, doing()).because(why).try_next(format!(
                 "run the command that started it, or delete {} and start again",
                 path.display()
             ))
         };
         match first {
-            Line::Begun { version, token, what: kept } if *version == VERSION => {
+            StateLine::Begun { version, token, what: kept } if *version == VERSION => {
                 if *kept != what {
                     return Err(conflict(format!(
                         "it belongs to another transfer: {}, not {}",
@@ -118,22 +118,22 @@ impl State {
                 }
                 state.token.clone_from(token);
             }
-            Line::Begun { version, .. } => {
+            StateLine::Begun { version, .. } => {
                 return Err(conflict(format!(
                     "it has version {version}; this release supports version {VERSION}"
                 )));
             }
-            Line::Volume(_) | Line::Attached(_) | Line::Piece { .. } => {
+            StateLine::Volume(_) | StateLine::Attached(_) | StateLine::Piece { .. } => {
                 return Err(conflict("its first line is missing".to_owned()));
             }
         }
         for line in rest {
             match line {
-                Line::Begun { .. } => {}
-                Line::Volume(volume) => state.volume = Some(volume.clone()),
-                Line::Attached(generation) => state.generation = Some(*generation),
-                Line::Piece { crc32c, end } => {
-                    state.done.push(Done { crc: *crc32c, end: *end });
+                StateLine::Begun { .. } => {}
+                StateLine::Volume(volume) => state.volume = Some(volume.clone()),
+                StateLine::Attached(generation) => state.generation = Some(*generation),
+                StateLine::Piece { crc32c, end } => {
+                    state.done.push(FinishedPiece { crc: *crc32c, end: *end });
                 }
             }
         }
@@ -143,13 +143,13 @@ impl State {
     fn begin(&mut self, what: Vec<String>) -> io::Result<()> {
         // Remove an incomplete first line.
         self.file.set_len(0)?;
-        let line = Line::Begun { version: VERSION, token: self.token.clone(), what };
+        let line = StateLine::Begun { version: VERSION, token: self.token.clone(), what };
         self.note(&line)?;
         // The token must survive if the volume does: a new one would create a second volume.
         self.file.sync_all()
     }
 
-    fn note(&mut self, line: &Line) -> io::Result<()> {
+    fn note(&mut self, line: &StateLine) -> io::Result<()> {
         let mut text = serde_json::to_string(line).map_err(io::Error::other)?;
         text.push('\n');
         self.file.write_all(text.as_bytes())
@@ -158,19 +158,19 @@ impl State {
     /// Records the volume.
     pub(super) fn note_volume(&mut self, volume: &str) -> io::Result<()> {
         self.volume = Some(volume.to_owned());
-        self.note(&Line::Volume(volume.to_owned()))
+        self.note(&StateLine::Volume(volume.to_owned()))
     }
 
     /// Records an attachment.
     pub(super) fn note_attached(&mut self, generation: u64) -> io::Result<()> {
         self.generation = Some(generation);
-        self.note(&Line::Attached(generation))
+        self.note(&StateLine::Attached(generation))
     }
 
     /// Records the next finished piece.
-    pub(super) fn note_piece(&mut self, done: Done) -> io::Result<()> {
+    pub(super) fn note_piece(&mut self, done: FinishedPiece) -> io::Result<()> {
         self.done.push(done);
-        self.note(&Line::Piece { crc32c: done.crc, end: done.end })
+        self.note(&StateLine::Piece { crc32c: done.crc, end: done.end })
     }
 
     /// Keeps only the first `count` pieces, which match the actual data.
@@ -179,9 +179,13 @@ impl State {
             return Ok(());
         }
         self.done.truncate(count);
-        let lines = [self.volume.clone().map(Line::Volume), self.generation.map(Line::Attached)];
-        let pieces: Vec<Line> =
-            self.done.iter().map(|done| Line::Piece { crc32c: done.crc, end: done.end }).collect();
+        let lines =
+            [self.volume.clone().map(StateLine::Volume), self.generation.map(StateLine::Attached)];
+        let pieces: Vec<StateLine> = self
+            .done
+            .iter()
+            .map(|done| StateLine::Piece { crc32c: done.crc, end: done.end })
+            .collect();
         self.begin(what)?;
         lines.into_iter().flatten().chain(pieces).try_for_each(|line| self.note(&line))
     }
@@ -203,7 +207,7 @@ impl State {
 
 /// Removes the file of an export that has copied nothing, because it would look like a backup. Its
 /// notes go too, unless a later run may need them to take the volume back.
-pub(super) fn discard(file: &Path, state: Option<State>, with_notes: bool) {
+pub(super) fn discard(file: &Path, state: Option<TransferState>, with_notes: bool) {
     let Some(state) = state.filter(|state| state.done.is_empty()) else { return };
     if let Err(error) = std::fs::remove_file(file)
         && error.kind() != io::ErrorKind::NotFound
@@ -216,7 +220,7 @@ pub(super) fn discard(file: &Path, state: Option<State>, with_notes: bool) {
 }
 
 /// Reads complete lines up to the first invalid one, and truncates the file there.
-fn read(file: &mut File) -> io::Result<Vec<Line>> {
+fn read(file: &mut File) -> io::Result<Vec<StateLine>> {
     file.seek(SeekFrom::Start(0))?;
     let mut lines = Vec::new();
     let mut whole = 0;
@@ -248,23 +252,23 @@ mod tests {
     fn notes_are_found_again_without_a_line_that_was_cut_off() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notes");
-        let mut state = State::open(&path, what(), "first".to_owned()).unwrap();
+        let mut state = TransferState::open(&path, what(), "first".to_owned()).unwrap();
         state.note_volume("vol-a-1").unwrap();
         state.note_attached(3).unwrap();
-        state.note_piece(Done { crc: 7, end: 70 }).unwrap();
-        state.note_piece(Done { crc: 8, end: 80 }).unwrap();
+        state.note_piece(FinishedPiece { crc: 7, end: 70 }).unwrap();
+        state.note_piece(FinishedPiece { crc: 8, end: 80 }).unwrap();
         drop(state);
         let mut text = std::fs::read(&path).unwrap();
         text.truncate(text.len() - 3);
         std::fs::write(&path, text).unwrap();
-        let mut again = State::open(&path, what(), "second".to_owned()).unwrap();
+        let mut again = TransferState::open(&path, what(), "second".to_owned()).unwrap();
         assert_eq!((again.token.as_str(), again.generation), ("first", Some(3)));
-        assert_eq!(again.done, [Done { crc: 7, end: 70 }]);
-        again.note_piece(Done { crc: 9, end: 90 }).unwrap();
+        assert_eq!(again.done, [FinishedPiece { crc: 7, end: 70 }]);
+        again.note_piece(FinishedPiece { crc: 9, end: 90 }).unwrap();
         again.keep(1, what()).unwrap();
         drop(again);
-        let last = State::open(&path, what(), "third".to_owned()).unwrap();
-        assert_eq!(last.done, [Done { crc: 7, end: 70 }]);
+        let last = TransferState::open(&path, what(), "third".to_owned()).unwrap();
+        assert_eq!(last.done, [FinishedPiece { crc: 7, end: 70 }]);
         assert_eq!((last.volume.as_deref(), last.generation), (Some("vol-a-1"), Some(3)));
         last.finish().unwrap();
         assert!(!path.exists());
@@ -277,14 +281,14 @@ mod tests {
         let notes = folder.path().join("notes");
         let begin = || {
             std::fs::write(&file, [0; 4096]).unwrap();
-            State::open(&notes, vec!["export".to_owned()], "t".to_owned()).unwrap()
+            TransferState::open(&notes, vec!["export".to_owned()], "t".to_owned()).unwrap()
         };
         discard(&file, Some(begin()), true);
         assert!(!file.exists() && !notes.exists());
         discard(&file, Some(begin()), false);
         assert!(!file.exists() && notes.exists(), "the volume may still be attached to it");
         let mut state = begin();
-        state.note_piece(Done { crc: 1, end: 4096 }).unwrap();
+        state.note_piece(FinishedPiece { crc: 1, end: 4096 }).unwrap();
         discard(&file, Some(state), true);
         assert!(file.exists() && notes.exists(), "it can be resumed");
         discard(&file, None, true);
@@ -294,24 +298,27 @@ mod tests {
     #[test]
     fn a_place_that_cannot_be_written_is_no_place_for_notes() {
         let folder = tempfile::tempdir().unwrap();
-        assert!(State::can_be_at(&folder.path().join("notes")));
+        assert!(TransferState::can_be_at(&folder.path().join("notes")));
         // Even root creates no file there.
-        assert!(!State::can_be_at(Path::new("/sys/kernel/notes-of-a-test")));
+        assert!(!TransferState::can_be_at(Path::new("/sys/kernel/notes-of-a-test")));
     }
 
     #[test]
     fn notes_of_something_else_or_in_use_are_refused() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("notes");
-        let held = State::open(&path, what(), "t".to_owned()).unwrap();
-        assert_eq!(State::open(&path, what(), "t".to_owned()).unwrap_err().kind(), Kind::Conflict);
+        let held = TransferState::open(&path, what(), "t".to_owned()).unwrap();
+        assert_eq!(
+            TransferState::open(&path, what(), "t".to_owned()).unwrap_err().kind(),
+            FailureKind::Conflict
+        );
         drop(held);
         let other = vec!["import".to_owned()];
-        let refused = State::open(&path, other, "t".to_owned()).unwrap_err();
+        let refused = TransferState::open(&path, other, "t".to_owned()).unwrap_err();
         assert!(refused.to_string().contains("another transfer"), "{refused}");
         let newer = "{\"begun\":{\"version\":2,\"token\":\"t\",\"what\":[]}}\n";
         std::fs::write(&path, newer).unwrap();
-        let refused = State::open(&path, what(), "t".to_owned()).unwrap_err();
+        let refused = TransferState::open(&path, what(), "t".to_owned()).unwrap_err();
         assert!(refused.to_string().contains("version 2"), "{refused}");
     }
 }

@@ -7,8 +7,8 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use super::part::folder_of;
-use super::{Form, is_pipe};
-use crate::failure::{Failure, Kind};
+use super::{FileFormat, is_pipe};
+use crate::failure::{Failure, FailureKind};
 use crate::render::quoted;
 
 /// Other names of standard output.
@@ -32,7 +32,7 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
     let path = quoted(&file.to_string_lossy());
     let refuse = |kind: &str, next: String| {
         let why = format!("{} is {kind}", file.display());
-        Err(Failure::new(Kind::Conflict, what).because(why).try_next(next))
+        Err(Failure::new(FailureKind::Conflict, what).because(why).try_next(next))
     };
     match fs::metadata(file).map(|metadata| metadata.file_type()) {
         Ok(kind) if kind.is_file() => Ok(file.to_owned()),
@@ -46,7 +46,7 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
         Ok(_) => refuse("a pipe or a device", format!("{export} - > {path}")),
         Err(_) if folder_of(file).try_exists().is_ok_and(|exists| !exists) => {
             let folder = folder_of(file);
-            Err(Failure::new(Kind::NotFound, what)
+            Err(Failure::new(FailureKind::NotFound, what)
                 .because(format!("there is no folder {}", folder.display()))
                 .try_next(format!("mkdir -p {}", quoted(&folder.to_string_lossy()))))
         }
@@ -55,10 +55,10 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
 }
 
 /// A warning if the name of the file promises another format than the raw disk that it gets without `--form`.
-pub(super) fn misleading_name(file: &Path, given: Option<Form>) -> Option<String> {
+pub(super) fn misleading_name(file: &Path, given: Option<FileFormat>) -> Option<String> {
     let ending = file.extension()?.to_str()?;
     let is_other = OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other));
-    (is_other && given.is_none() && Form::of(None, file) == Form::Raw).then(|| {
+    (is_other && given.is_none() && FileFormat::of(None, file) == FileFormat::Raw).then(|| {
         format!(
             "{} gets the raw disk, whatever its name says; `.zst` compresses it, `-` writes it to a pipe, and \
              `qemu-img convert` makes other formats of it",
@@ -95,7 +95,7 @@ mod tests {
     fn a_name_that_promises_another_format_is_warned_of() {
         let is_warned = |name, given| misleading_name(Path::new(name), given).is_some();
         for name in ["d.qcow2", "d.img.gz", "D.VHDX", "D.ZST"] {
-            assert!(is_warned(name, None) && !is_warned(name, Some(Form::Raw)), "{name}");
+            assert!(is_warned(name, None) && !is_warned(name, Some(FileFormat::Raw)), "{name}");
         }
         assert!(["d", "d.img", "d.zst", "-"].into_iter().all(|name| !is_warned(name, None)));
     }

@@ -12,11 +12,11 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use super::{VolumeView, watch};
-use crate::connect::{Zone, client_token};
-use crate::failure::{Failure, Kind};
-use crate::render::{Output, Show, counted};
+use crate::connect::{ZoneClient, client_token};
+use crate::failure::{Failure, FailureKind};
+use crate::render::{Renderer, Show, counted};
 use crate::size::{self, NewSize};
-use crate::{Global, attach, completion};
+use crate::{GlobalArgs, attach, completion};
 
 /// How long the device on this host may take to follow the volume. Its daemon asks for the size every 5 s.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Options of `ashlar volume grow`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct GrowArgs {
     /// Volume, by id or name.
     #[arg(add = completion::volumes())]
     volume: String,
@@ -56,19 +56,20 @@ pub(crate) struct Arguments {
 /// # Errors
 /// If the control plane refuses the call.
 pub(super) fn run(
-    zone: &Zone,
-    arguments: Arguments,
-    global: &Global,
-    output: &Output,
+    zone: &ZoneClient,
+    arguments: GrowArgs,
+    global: &GlobalArgs,
+    output: &Renderer,
 ) -> Result<(), Failure> {
-    let Arguments { volume, size, named_size, dry_run, wait, client_token: token } = arguments;
+    let GrowArgs { volume, size, named_size, dry_run, wait, client_token: token } = arguments;
     let what = format!("grow volume {volume}");
     let size = size.or(named_size);
-    let size = size.ok_or_else(|| Failure::new(Kind::Usage, &what).because("no size is given"))?;
+    let size =
+        size.ok_or_else(|| Failure::new(FailureKind::Usage, &what).because("no size is given"))?;
     let size_bytes = match size {
         NewSize::Total(bytes) => bytes,
         NewSize::More(_) if token.is_some() => {
-            return Err(Failure::new(Kind::Usage, what)
+            return Err(Failure::new(FailureKind::Usage, what)
                 .because("`+` adds to the size at every call, so no token makes two of them one")
                 .try_next("the new total size, or no --client-token"));
         }
@@ -87,7 +88,7 @@ pub(super) fn run(
     let volume = answer.volume.unwrap_or_default();
     let volume = if wait { wait_grown(zone, &what, (volume, answer.revision))? } else { volume };
     let has_followed = wait && wait_here(&what, &volume, global)?;
-    output.show(&Grown {
+    output.show(&GrowView {
         volume: VolumeView::from(&volume),
         has_followed,
         chunks_added: answer.chunks_added,
@@ -97,7 +98,7 @@ pub(super) fn run(
 }
 
 /// The size of the volume, or the one that it is growing to.
-fn size_now(zone: &Zone, volume: &str) -> Result<u64, Failure> {
+fn size_now(zone: &ZoneClient, volume: &str) -> Result<u64, Failure> {
     let volume = super::show(zone, volume)?.volume.unwrap_or_default();
     let geometry = volume.geometry.unwrap_or_default();
     Ok(geometry.size_bytes.max(volume.growing_to_bytes))
@@ -105,14 +106,14 @@ fn size_now(zone: &Zone, volume: &str) -> Result<u64, Failure> {
 
 /// Waits until the volume has its new size.
 fn wait_grown(
-    zone: &Zone,
+    zone: &ZoneClient,
     what: &str,
     grown: (v1::Volume, Option<v1::Revision>),
 ) -> Result<v1::Volume, Failure> {
     let id = grown.0.id.clone();
     let has_grown = |volume: &v1::Volume| volume.growing_to_bytes == 0;
     watch::until(zone, what, grown, has_grown)?.ok_or_else(|| {
-        Failure::new(Kind::Timeout, what.to_owned())
+        Failure::new(FailureKind::Timeout, what.to_owned())
             .because(format!("{id} is growing, but not every new primary serves yet"))
             .try_next(format!("ashlar volume show {id}"))
     })
@@ -120,7 +121,7 @@ fn wait_grown(
 
 /// Waits until the device of a volume that is attached to this host has its new size too: the next line of a script may
 /// be `resize2fs`. False if the volume is not served here.
-fn wait_here(what: &str, volume: &v1::Volume, global: &Global) -> Result<bool, Failure> {
+fn wait_here(what: &str, volume: &v1::Volume, global: &GlobalArgs) -> Result<bool, Failure> {
     let size_bytes = volume.geometry.unwrap_or_default().size_bytes;
     let kept = attach::kept(global).into_iter().find(|(_, id, _)| *id == volume.id);
     let Some((folder, _, _)) = kept else { return Ok(false) };
@@ -145,7 +146,7 @@ fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Fai
             Err(_) => return Ok(false),
         }
         if Instant::now() >= until {
-            return Err(Failure::new(Kind::Timeout, what)
+            return Err(Failure::new(FailureKind::Timeout, what)
                 .because("the volume has grown, but its device on this host has not yet")
                 .try_next("ashlar doctor, and grow the file system later"));
         }
@@ -155,7 +156,7 @@ fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Fai
 
 /// The result in a form that can be printed.
 #[derive(Debug, Serialize)]
-struct Grown {
+struct GrowView {
     volume: VolumeView,
     /// The device on this host has the new size.
     #[serde(skip)]
@@ -165,7 +166,7 @@ struct Grown {
     dry_run: bool,
 }
 
-impl Show for Grown {
+impl Show for GrowView {
     fn table(&self) -> String {
         let VolumeView { id, size_bytes, growing_to_bytes, attachment, .. } = &self.volume;
         let chunks = match self.chunks_added {

@@ -9,14 +9,14 @@ use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
 use super::VolumeView;
-use crate::connect::{Zone, client_token};
+use crate::connect::{ZoneClient, client_token};
 use crate::failure::Failure;
-use crate::render::{Output, Show, columns};
+use crate::render::{Renderer, Show, columns};
 use crate::{completion, process, size};
 
 /// Options of `ashlar volume salvage`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Arguments {
+pub(crate) struct SalvageArgs {
     /// Volume, by id or name.
     #[arg(add = completion::volumes())]
     volume: String,
@@ -60,7 +60,11 @@ pub(crate) fn node_number(text: &str) -> Result<u32, String> {
 ///
 /// # Errors
 /// If the control plane refuses the call.
-pub(super) fn run(zone: &Zone, arguments: Arguments, output: &Output) -> Result<(), Failure> {
+pub(super) fn run(
+    zone: &ZoneClient,
+    arguments: SalvageArgs,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let token = arguments.client_token.unwrap_or_else(client_token);
     if arguments.acknowledge {
         let request = v1::AcknowledgeRiskRequest {
@@ -97,12 +101,12 @@ pub(super) fn run(zone: &Zone, arguments: Arguments, output: &Output) -> Result<
 struct SalvageView {
     dry_run: bool,
     volume: VolumeView,
-    chunks: Vec<ChunkView>,
-    revoked: Vec<StoreView>,
+    chunks: Vec<SalvageChunkView>,
+    revoked: Vec<SalvageStoreView>,
 }
 
 #[derive(Debug, Serialize)]
-struct ChunkView {
+struct SalvageChunkView {
     index: u32,
     /// `takes-over`, `left-alone`, `not-fenced` or `no-candidate`.
     step: &'static str,
@@ -117,7 +121,7 @@ struct ChunkView {
 }
 
 #[derive(Debug, Serialize)]
-struct StoreView {
+struct SalvageStoreView {
     node: String,
     store: String,
 }
@@ -126,7 +130,7 @@ fn name_of(replica: &v1::ReplicaId) -> String {
     format!("node-{}", replica.node)
 }
 
-impl From<&v1::ChunkSalvage> for ChunkView {
+impl From<&v1::ChunkSalvage> for SalvageChunkView {
     fn from(chunk: &v1::ChunkSalvage) -> Self {
         let takes_over = chunk.step() == v1::SalvageStep::TakesOver;
         Self {
@@ -150,14 +154,14 @@ impl From<&v1::ChunkSalvage> for ChunkView {
 
 impl From<&v1::SalvageVolumeResponse> for SalvageView {
     fn from(answer: &v1::SalvageVolumeResponse) -> Self {
-        let store = |r: &v1::RevokedStore| StoreView {
+        let store = |r: &v1::RevokedStore| SalvageStoreView {
             node: format!("node-{}", r.node),
             store: r.store.clone(),
         };
         Self {
             dry_run: answer.dry_run,
             volume: VolumeView::from(&answer.volume.clone().unwrap_or_default()),
-            chunks: answer.chunks.iter().map(ChunkView::from).collect(),
+            chunks: answer.chunks.iter().map(SalvageChunkView::from).collect(),
             revoked: answer.revoked.iter().map(store).collect(),
         }
     }
@@ -184,7 +188,7 @@ impl Show for SalvageView {
         let mut parts = vec![begin.to_owned(), columns(["CHUNK", "STEP", "AT RISK", "WHY"], rows)];
         let verb = if self.dry_run { "would be" } else { "is" };
         parts.extend(self.revoked.iter().map(|place| {
-            let StoreView { node, store } = place;
+            let SalvageStoreView { node, store } = place;
             format!(
                 "store {store} of {node} {verb} revoked permanently; empty its folder before \
                  reusing the disk"

@@ -5,14 +5,14 @@ use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
 use serde::Serialize;
 
-use crate::connect::Zone;
+use crate::connect::ZoneClient;
 use crate::consistency::{self, ReadOptions};
 use crate::failure::Failure;
 use crate::render::{Show, columns};
 
 /// The chunks of a volume, according to their newest committed configurations.
 #[derive(Debug, Serialize)]
-pub(super) struct VolumeStatus {
+pub(super) struct VolumeStatusView {
     volume_id: String,
     generation: u64,
     chunks: Vec<ChunkView>,
@@ -37,10 +37,10 @@ struct ChunkView {
 /// # Errors
 /// If the control plane refuses the call.
 pub(super) fn read(
-    zone: &Zone,
+    zone: &ZoneClient,
     volume: &str,
     options: ReadOptions,
-) -> Result<VolumeStatus, Failure> {
+) -> Result<VolumeStatusView, Failure> {
     let answer = zone.ask(&format!("show the chunks of volume {volume}"), |channel| {
         let request = v1::GetVolumeMapRequest {
             volume: volume.to_owned(),
@@ -52,10 +52,10 @@ pub(super) fn read(
         async move { client.get_volume_map(request).await }
     })?;
     consistency::views(&answer.revision);
-    Ok(VolumeStatus::from(answer.map.unwrap_or_default()))
+    Ok(VolumeStatusView::from(answer.map.unwrap_or_default()))
 }
 
-impl From<v1::VolumeMap> for VolumeStatus {
+impl From<v1::VolumeMap> for VolumeStatusView {
     fn from(map: v1::VolumeMap) -> Self {
         let volume = map.volume.unwrap_or_default();
         let mut chunks: Vec<ChunkView> = map.chunks.iter().map(ChunkView::from).collect();
@@ -97,7 +97,7 @@ fn node_name(replica: &v1::ReplicaId) -> String {
     format!("node-{}", replica.node)
 }
 
-impl Show for VolumeStatus {
+impl Show for VolumeStatusView {
     fn table(&self) -> String {
         let list = |names: &[String]| match names {
             [] => "-".to_owned(),

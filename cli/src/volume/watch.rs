@@ -3,16 +3,16 @@
 use std::cell::RefCell;
 
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::v1;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_types::VolumeId;
 use tonic::{Response, Status, Streaming};
 
 use super::VolumeView;
-use crate::connect::Zone;
+use crate::connect::ZoneClient;
 use crate::failure::Failure;
-use crate::render::Output;
+use crate::render::Renderer;
 use crate::watch::{self, Style, WatchUpdate, Watched};
 
 impl Watched for VolumeView {
@@ -31,7 +31,11 @@ impl Watched for VolumeView {
 ///
 /// # Errors
 /// See [`watch::run`].
-pub(super) fn list(control: &Zone, named: Option<String>, output: &Output) -> Result<(), Failure> {
+pub(super) fn list(
+    control: &ZoneClient,
+    named: Option<String>,
+    output: &Renderer,
+) -> Result<(), Failure> {
     let zones = watch::zones(control, named)?;
     let open = |channel, zone, from| open(channel, zone, String::new(), from);
     watch::run(control, &zones, (output, Style::Rows), open, read)
@@ -41,7 +45,7 @@ pub(super) fn list(control: &Zone, named: Option<String>, output: &Output) -> Re
 ///
 /// # Errors
 /// See [`watch::run`]; also if the volume does not exist.
-pub(super) fn one(control: &Zone, volume: &str, output: &Output) -> Result<(), Failure> {
+pub(super) fn one(control: &ZoneClient, volume: &str, output: &Renderer) -> Result<(), Failure> {
     let id = super::show(control, volume)?.volume.unwrap_or_default().id;
     let open = |channel, zone, from| open(channel, zone, id.clone(), from);
     watch::run(control, &[zone_of(&id)], (output, Style::Whole), open, read)
@@ -53,9 +57,9 @@ pub(super) fn one(control: &Zone, volume: &str, output: &Output) -> Result<(), F
 /// report them.
 ///
 /// # Errors
-/// See [`Zone::call`]; also if the volume is deleted meanwhile.
+/// See [`ZoneClient::call`]; also if the volume is deleted meanwhile.
 pub(super) fn until(
-    control: &Zone,
+    control: &ZoneClient,
     what: &str,
     (volume, known): (v1::Volume, Option<v1::Revision>),
     is_wanted: fn(&v1::Volume) -> bool,

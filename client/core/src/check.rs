@@ -1,9 +1,9 @@
 //! Invariants of the client's core, checked in debug builds: after every input, or under very deep queues every tick.
 
 use crate::OpId;
-use crate::input::{Input, PARTS_MAX};
+use crate::input::{ClientInput, PARTS_MAX};
 use crate::link::LinkState;
-use crate::op::{Part, PartContent, PartState};
+use crate::op::{PartContent, PartState, RequestPart};
 use crate::volume::VolumeCore;
 use crate::window::WriteWindow;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -14,8 +14,8 @@ use ashlar_types::{ChunkIndex, NodeId, RequestId, Time};
 const ALWAYS_CHECKED_MAX: usize = 2_048;
 
 impl VolumeCore {
-    pub(crate) fn is_checked_after(&self, input: &Input) -> bool {
-        self.ops.len() <= ALWAYS_CHECKED_MAX || matches!(input, Input::Tick)
+    pub(crate) fn is_checked_after(&self, input: &ClientInput) -> bool {
+        self.ops.len() <= ALWAYS_CHECKED_MAX || matches!(input, ClientInput::Tick)
     }
 
     /// Asserts the invariants.
@@ -153,7 +153,7 @@ impl VolumeCore {
         assert!(in_flight.is_empty(), "a part in flight to a node that was never dialled");
     }
 
-    fn check_part(&self, slot: u16, part: &Part) {
+    fn check_part(&self, slot: u16, part: &RequestPart) {
         assert!(self.ops.contains_key(&part.op), "a part without its request");
         assert!(part.range.count > 0, "an empty part");
         if let PartContent::Write(data) = &part.content {
@@ -189,7 +189,7 @@ impl VolumeCore {
         }
     }
 
-    fn is_turn(&self, slot: u16, part: &Part) -> bool {
+    fn is_turn(&self, slot: u16, part: &RequestPart) -> bool {
         let chunk = self.chunks.get(part.chunk.0 as usize);
         chunk.is_some_and(|chunk| chunk.order.is_active(slot, part.range))
     }

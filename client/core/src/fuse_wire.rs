@@ -174,46 +174,50 @@ impl FileFacts {
     fn decide<'a>(
         &self,
         unique: u64,
-        request: &request::Request<'a>,
+        request: &request::FuseRequest<'a>,
     ) -> Result<FuseAction<'a>, i32> {
-        use request::Request;
+        use request::FuseRequest;
         let now = |bytes| Ok(FuseAction::Now(bytes));
         match *request {
-            Request::Lookup { parent: ROOT, name } if name == FILE_NAME.as_bytes() => {
+            FuseRequest::Lookup { parent: ROOT, name } if name == FILE_NAME.as_bytes() => {
                 now(reply::entry(unique, FILE, self))
             }
-            Request::Lookup { .. } => Err(errno::NOT_FOUND),
+            FuseRequest::Lookup { .. } => Err(errno::NOT_FOUND),
             // Times and modes are not kept. That is not an error, because tools that prepare a device set them.
-            Request::SetAttributes { node: FILE, size: Some(size) } if size != self.size_bytes => {
+            FuseRequest::SetAttributes { node: FILE, size: Some(size) }
+                if size != self.size_bytes =>
+            {
                 Err(errno::NOT_PERMITTED)
             }
-            Request::Attributes { node } | Request::SetAttributes { node, .. } => match node {
-                ROOT | FILE => now(reply::attributes(unique, node, self)),
-                _ => Err(errno::NOT_FOUND),
-            },
-            Request::Open { node: FILE } => now(reply::opened(unique, true)),
-            Request::Open { .. } => Err(errno::IS_A_FOLDER),
-            Request::OpenFolder => now(reply::opened(unique, false)),
-            Request::ReadFolder { offset, len } => now(reply::entries(unique, offset, len)),
-            Request::Status => now(reply::status(unique, self)),
-            Request::Read { offset, len } => match self.within(offset, u64::from(len)) {
+            FuseRequest::Attributes { node } | FuseRequest::SetAttributes { node, .. } => {
+                match node {
+                    ROOT | FILE => now(reply::attributes(unique, node, self)),
+                    _ => Err(errno::NOT_FOUND),
+                }
+            }
+            FuseRequest::Open { node: FILE } => now(reply::opened(unique, true)),
+            FuseRequest::Open { .. } => Err(errno::IS_A_FOLDER),
+            FuseRequest::OpenFolder => now(reply::opened(unique, false)),
+            FuseRequest::ReadFolder { offset, len } => now(reply::entries(unique, offset, len)),
+            FuseRequest::Status => now(reply::status(unique, self)),
+            FuseRequest::Read { offset, len } => match self.within(offset, u64::from(len)) {
                 0 => now(Bytes::copy_from_slice(&read_head(unique, 0))),
                 // No more than was asked for.
                 within => {
                     Ok(FuseAction::Read { offset, len: u32::try_from(within).unwrap_or(len) })
                 }
             },
-            Request::Write { .. } | Request::Allocate { .. } if self.read_only => {
+            FuseRequest::Write { .. } | FuseRequest::Allocate { .. } if self.read_only => {
                 Err(errno::READ_ONLY)
             }
-            Request::Write { offset, data } => self.write(unique, offset, data),
-            Request::Allocate { offset, len, mode } => self.allocate(unique, offset, len, mode),
-            Request::Sync => Ok(FuseAction::Flush),
+            FuseRequest::Write { offset, data } => self.write(unique, offset, data),
+            FuseRequest::Allocate { offset, len, mode } => self.allocate(unique, offset, len, mode),
+            FuseRequest::Sync => Ok(FuseAction::Flush),
             // Acknowledged writes are durable: there is nothing to do on closing.
-            Request::Close => now(Bytes::copy_from_slice(&done(unique))),
-            Request::Forget => Ok(FuseAction::Nothing),
-            Request::End => Ok(FuseAction::Last(Bytes::copy_from_slice(&done(unique)))),
-            Request::Other => Err(errno::NOT_BUILT),
+            FuseRequest::Close => now(Bytes::copy_from_slice(&done(unique))),
+            FuseRequest::Forget => Ok(FuseAction::Nothing),
+            FuseRequest::End => Ok(FuseAction::Last(Bytes::copy_from_slice(&done(unique)))),
+            FuseRequest::Other => Err(errno::NOT_BUILT),
         }
     }
 

@@ -19,7 +19,7 @@ pub(crate) struct HeldWrites {
     /// For each zeroing, ranges that are not empty, in order and apart.
     rests: BTreeMap<u64, Vec<Range<u64>>>,
     /// In order of submission.
-    waiting: Vec<Waiting>,
+    waiting: Vec<HeldPart>,
     /// What nobody is in the way of any more, since the last [`Self::release`]: only what meets it may go on.
     opened: Vec<Range<u64>>,
     /// How often a part that waits was compared with all others.
@@ -32,7 +32,7 @@ pub(crate) struct HeldWrites {
 
 /// Part of a write, in this slot of the table of parts.
 #[derive(Debug)]
-struct Waiting {
+struct HeldPart {
     number: u64,
     slot: u16,
     bytes: Range<u64>,
@@ -97,7 +97,7 @@ impl HeldWrites {
         let waits = self.meets_rest(number, &bytes) || ahead.any(|other| other.meets(&bytes));
         if waits {
             let at = self.waiting.partition_point(|other| other.number <= number);
-            self.waiting.insert(at, Waiting { number, slot, bytes });
+            self.waiting.insert(at, HeldPart { number, slot, bytes });
         }
         waits
     }
@@ -114,7 +114,7 @@ impl HeldWrites {
     /// Removes the parts that have nothing to wait for any more, and appends their slots in order of submission.
     pub(crate) fn release(&mut self, freed: &mut Vec<u16>) {
         let mut opened = core::mem::take(&mut self.opened);
-        let mut ahead: Vec<Waiting> = Vec::new();
+        let mut ahead: Vec<HeldPart> = Vec::new();
         for waiting in core::mem::take(&mut self.waiting) {
             if !opened.iter().any(|range| waiting.meets(range)) {
                 ahead.push(waiting);
@@ -172,7 +172,7 @@ impl HeldWrites {
     }
 }
 
-impl Waiting {
+impl HeldPart {
     fn meets(&self, bytes: &Range<u64>) -> bool {
         self.bytes.start < bytes.end && bytes.start < self.bytes.end
     }

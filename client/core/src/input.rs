@@ -111,7 +111,7 @@ impl Io {
 
 /// Everything that the core reacts to. Repeated and late events of connections are harmless.
 #[derive(Clone, Debug)]
-pub enum Input {
+pub enum ClientInput {
     /// A user asks for something.
     Submit {
         /// Name of the request.
@@ -129,7 +129,7 @@ pub enum Input {
         /// Bytes, not zero.
         len: u64,
     },
-    /// The connection that [`Effect::Connect`] asked for was admitted by the node.
+    /// The connection that [`ClientEffect::Connect`] asked for was admitted by the node.
     LinkUp {
         /// The node.
         node: NodeId,
@@ -152,14 +152,14 @@ pub enum Input {
         /// The message, checksums verified.
         message: DataMessage,
     },
-    /// The answer to [`Effect::RefreshMap`], or configurations from another source.
+    /// The answer to [`ClientEffect::RefreshMap`], or configurations from another source.
     Map {
         /// Newest configurations known there.
         configs: Vec<ChunkConfig>,
     },
-    /// [`Effect::RefreshMap`] has failed.
+    /// [`ClientEffect::RefreshMap`] has failed.
     MapFailed,
-    /// [`Effect::RefreshMap`] has failed because the zone has no such volume.
+    /// [`ClientEffect::RefreshMap`] has failed because the zone has no such volume.
     NoVolume,
     /// The volume has this size now, and its chunks serve. Volumes never shrink: a smaller size is out of date.
     Grow {
@@ -172,7 +172,7 @@ pub enum Input {
 
 /// What the shell must do.
 #[derive(Debug)]
-pub enum Effect {
+pub enum ClientEffect {
     /// Send the message on this connection; drop the message if the connection is gone.
     Send {
         /// The node.
@@ -182,15 +182,15 @@ pub enum Effect {
         /// The message.
         message: DataMessage,
     },
-    /// Dial the node and send a hello with this session number. Answer with [`Input::LinkUp`] or
-    /// [`Input::LinkDown`].
+    /// Dial the node and send a hello with this session number. Answer with [`ClientInput::LinkUp`] or
+    /// [`ClientInput::LinkDown`].
     Connect {
         /// The node.
         node: NodeId,
         /// Number of the connection.
         session: SessionId,
     },
-    /// Close the connection; no [`Input::LinkDown`] is needed for it.
+    /// Close the connection; no [`ClientInput::LinkDown`] is needed for it.
     Disconnect {
         /// The node.
         node: NodeId,
@@ -204,13 +204,13 @@ pub enum Effect {
         /// Its outcome.
         result: Result<Content, OpError>,
     },
-    /// Ask the control plane for the map. Answer exactly once: with [`Input::Map`], [`Input::MapFailed`] or
-    /// [`Input::NoVolume`].
+    /// Ask the control plane for the map. Answer exactly once: with [`ClientInput::Map`], [`ClientInput::MapFailed`] or
+    /// [`ClientInput::NoVolume`].
     RefreshMap,
 }
 
 /// Effects in the order in which they were decided.
-pub type Outbox = Vec<Effect>;
+pub type ClientOutbox = Vec<ClientEffect>;
 
 /// Why a request failed. A transient fault is a reason only under [`WaitPolicy::EioAfter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]

@@ -2,7 +2,7 @@
 //!
 //! [`VolumeCore`] splits requests over chunks, orders overlapping writes, merges unaligned ones with the blocks
 //! that they begin and end in, finds the primary of a chunk, sends again what was not acknowledged, and ends for
-//! good when it is fenced. [`Moment`] holds writes back while the volume is copied.
+//! good when it is fenced. [`PointInTimeCopy`] holds writes back while the volume is copied.
 //! [`nbd_wire`] and [`fuse_wire`] read and write the protocols of the exports.
 //!
 //! It does no I/O, reads no clock and draws no random numbers: the shell (`ashlar-client`) and the simulator do
@@ -19,10 +19,10 @@ mod input;
 mod link;
 #[cfg(test)]
 mod model;
-mod moment;
 pub mod nbd_wire;
 mod op;
 mod order;
+mod point_in_time;
 mod refused;
 mod reply;
 mod route;
@@ -35,8 +35,8 @@ mod window;
 
 pub use content::{Content, Piece};
 pub use input::{
-    Effect, Fence, Input, Io, OpError, OpId, Outbox, PARTS_MAX, PARTS_PER_REQUEST_MAX,
-    VolumeSettings, WaitPolicy,
+    ClientEffect, ClientInput, ClientOutbox, Fence, Io, OpError, OpId, PARTS_MAX,
+    PARTS_PER_REQUEST_MAX, VolumeSettings, WaitPolicy,
 };
-pub use moment::{HELD_MAX, Moment, REGION_BYTES, Released};
-pub use volume::{Checksum, Dice, Progress, VolumeCore, VolumeStatus};
+pub use point_in_time::{HELD_MAX, PointInTimeCopy, REGION_BYTES, ReleasedRequests};
+pub use volume::{Checksum, Progress, RandomSource, VolumeCore, VolumeStatus};

@@ -1,6 +1,6 @@
 //! The connection to one node, and the parts and questions that wait for it.
 
-use crate::op::Part;
+use crate::op::RequestPart;
 use crate::refused::RefusedWrites;
 use crate::slab::Slab;
 use crate::window::{SMALL_BYTES_MAX, WriteWindow};
@@ -15,7 +15,7 @@ const REDIAL: BackoffPolicy =
 
 /// One node that holds chunks of the volume.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct NodeLink {
     pub(crate) link: LinkState,
     pub(crate) redial: Backoff,
     /// Parts to send, each with the ticket under which it was queued. An entry whose part has left the queue
@@ -41,7 +41,7 @@ pub(crate) enum LinkState {
     Up(SessionId),
 }
 
-impl Node {
+impl NodeLink {
     pub(crate) fn new() -> Self {
         Self {
             link: LinkState::Down { retry_at: Time::ZERO },
@@ -63,7 +63,7 @@ impl Node {
     }
 
     /// Takes the part to send next out of the queues.
-    pub(crate) fn take_next(&mut self, parts: &Slab<Part>) -> Option<u16> {
+    pub(crate) fn take_next(&mut self, parts: &Slab<RequestPart>) -> Option<u16> {
         loop {
             let (large, small) = (front(&mut self.large, parts), front(&mut self.small, parts));
             if large.is_some_and(|bytes| self.window.has_room(bytes)) {
@@ -87,7 +87,7 @@ impl Node {
     }
 
     /// Removes the entries of parts that have left the queues.
-    pub(crate) fn forget_moved(&mut self, parts: &Slab<Part>) {
+    pub(crate) fn forget_moved(&mut self, parts: &Slab<RequestPart>) {
         for queue in [&mut self.ready, &mut self.large, &mut self.small] {
             queue.retain(|entry| queued(parts, *entry).is_some());
         }
@@ -110,12 +110,15 @@ impl Node {
 }
 
 /// The part of an entry, if it is still queued under that ticket.
-pub(crate) fn queued(parts: &Slab<Part>, (slot, ticket): (u16, u64)) -> Option<&Part> {
+pub(crate) fn queued(
+    parts: &Slab<RequestPart>,
+    (slot, ticket): (u16, u64),
+) -> Option<&RequestPart> {
     parts.find(slot).filter(|part| part.is_queued(ticket))
 }
 
 /// Bytes of content of the first part of a queue. Drops the entries before it, whose parts have left.
-fn front(queue: &mut VecDeque<(u16, u64)>, parts: &Slab<Part>) -> Option<usize> {
+fn front(queue: &mut VecDeque<(u16, u64)>, parts: &Slab<RequestPart>) -> Option<usize> {
     loop {
         if let Some(part) = queued(parts, *queue.front()?) {
             return Some(part.content_bytes());

@@ -22,8 +22,9 @@ use thiserror::Error;
 
 pub use handshake::{Handshake, HandshakeResult, HandshakeStep, NegotiatedOptions};
 pub use transmission::{
-    DATA_HEAD_BYTES, Extent, HOLE_BYTES, NbdCommand, NbdRequest, Parsed, SIMPLE_REPLY_BYTES,
-    data_head, error_chunk, error_reply, hole_chunk, next_request, simple_reply, status_chunk,
+    DATA_HEAD_BYTES, HOLE_BYTES, NbdCommand, NbdRequest, ParsedRequest, SIMPLE_REPLY_BYTES,
+    StatusExtent, data_head, error_chunk, error_reply, hole_chunk, next_request, simple_reply,
+    status_chunk,
 };
 
 /// Largest option that a client may send: four times the longest export name.

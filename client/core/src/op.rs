@@ -94,7 +94,7 @@ impl Op {
 
 /// A piece of a request that one frame carries.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct RequestPart {
     pub(crate) op: OpId,
     pub(crate) chunk: ChunkIndex,
     pub(crate) range: BlockRange,
@@ -147,7 +147,7 @@ pub(crate) enum PartState {
     },
 }
 
-impl Part {
+impl RequestPart {
     pub(crate) const fn is_write(&self) -> bool {
         !matches!(self.content, PartContent::Read | PartContent::Survey)
     }

@@ -8,9 +8,9 @@
 //! refused write is sent as holes if the next thing to happen to all its blocks is a trim. To any reader that is as if
 //! the write had been done and the trim had followed at once.
 
-use crate::input::Outbox;
-use crate::link::{Node, queued};
-use crate::op::{Part, PartContent, PartState};
+use crate::input::ClientOutbox;
+use crate::link::{NodeLink, queued};
+use crate::op::{PartContent, PartState, RequestPart};
 use crate::slab::Slab;
 use crate::volume::VolumeCore;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -31,7 +31,7 @@ pub(crate) type StoreSet = u128;
 /// The refused writes of one node.
 #[derive(Debug)]
 pub(crate) struct RefusedWrites {
-    /// Each as [`Node::ready`].
+    /// Each as [`NodeLink::ready`].
     queues: BTreeMap<StoreSet, VecDeque<(u16, u64)>>,
     /// The queue that had its turn last.
     last: StoreSet,
@@ -50,8 +50,8 @@ impl RefusedWrites {
     /// Takes out the entries of parts that have left, and returns those that are `wanted`.
     pub(crate) fn extract(
         &mut self,
-        parts: &Slab<Part>,
-        wanted: impl Fn(&Part) -> bool,
+        parts: &Slab<RequestPart>,
+        wanted: impl Fn(&RequestPart) -> bool,
     ) -> Vec<(u16, u64)> {
         let mut taken = Vec::new();
         self.queues.retain(|_, queue| {
@@ -86,8 +86,9 @@ impl VolumeCore {
     }
 
     /// A write in flight was refused for lack of room.
-    pub(crate) fn keep_refused(&mut self, now: Time, slot: u16, out: &mut Outbox) {
-        let Part { op, chunk, state: PartState::InFlight { node, .. }, .. } = *self.parts.get(slot)
+    pub(crate) fn keep_refused(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
+        let RequestPart { op, chunk, state: PartState::InFlight { node, .. }, .. } =
+            *self.parts.get(slot)
         else {
             unreachable!("a refusal of a part that is not in flight")
         };
@@ -104,7 +105,7 @@ impl VolumeCore {
 
     /// A node has accepted content that was refused by these stores, which need not be the chunk's any more.
     pub(crate) fn on_refused_done(&mut self, id: NodeId, set: StoreSet) {
-        let Node { refused, ready, .. } = self.node_mut(id);
+        let NodeLink { refused, ready, .. } = self.node_mut(id);
         refused.backoff.reset();
         if let Some(queue) = refused.queues.get_mut(&set) {
             ready.extend(queue.drain(..queue.len().min(2)));
@@ -118,7 +119,7 @@ impl VolumeCore {
             return;
         }
         let mut refused = core::mem::take(refused);
-        refused.retry_at = now + refused.backoff.next_wait((self.dice)());
+        refused.retry_at = now + refused.backoff.next_wait((self.rng)());
         let mut due = refused.extract(&self.parts, |part| self.is_trimmed_next(part));
         for (slot, _) in &due {
             let part = self.parts.get_mut(*slot);
@@ -131,7 +132,7 @@ impl VolumeCore {
     }
 
     /// Whether the first write that waits for this one makes holes of all its blocks.
-    fn is_trimmed_next(&self, write: &Part) -> bool {
+    fn is_trimmed_next(&self, write: &RequestPart) -> bool {
         let chunk = self.find_chunk(write.chunk);
         let next = chunk.and_then(|chunk| chunk.order.first_waiting_over(write.range));
         next.map(|slot| self.parts.get(slot)).is_some_and(|next| {

@@ -2,9 +2,9 @@
 //!
 //! Ignores messages of earlier connections, and answers to request ids that are no longer in use.
 
-use crate::input::{Effect, Fence, OpError, Outbox};
+use crate::input::{ClientEffect, ClientOutbox, Fence, OpError};
 use crate::link::LinkState;
-use crate::op::{OpKind, Part, PartContent, PartState, ReadPiece, Zeroes};
+use crate::op::{OpKind, PartContent, PartState, ReadPiece, RequestPart, Zeroes};
 use crate::submit::with_sums;
 use crate::volume::VolumeCore;
 use alloc::collections::BTreeSet;
@@ -30,7 +30,7 @@ enum PartReply {
 
 impl PartReply {
     /// Whether it answers what this part asked.
-    fn fits(&self, part: &Part) -> bool {
+    fn fits(&self, part: &RequestPart) -> bool {
         match (self, &part.content) {
             (Self::Done, content) => matches!(content, PartContent::Write(_)),
             (Self::Content(data), PartContent::Read) => {
@@ -60,7 +60,7 @@ impl VolumeCore {
         now: Time,
         id: NodeId,
         session: SessionId,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) {
         // After a fence, events of connections that were closed may still arrive.
         let Some(node) = self.nodes.get_mut(&id) else { return };
@@ -76,14 +76,14 @@ impl VolumeCore {
         now: Time,
         id: NodeId,
         session: SessionId,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) {
-        let dice = (self.dice)();
+        let rng = (self.rng)();
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.session() != Some(session) {
             return;
         }
-        node.link = LinkState::Down { retry_at: now + node.redial.next_wait(dice) };
+        node.link = LinkState::Down { retry_at: now + node.redial.next_wait(rng) };
         node.questions.clear();
         let mut chunks: BTreeSet<ChunkIndex> = BTreeSet::new();
         let mut lost: Vec<u16> = Vec::new();
@@ -117,7 +117,7 @@ impl VolumeCore {
         id: NodeId,
         session: SessionId,
         message: DataMessage,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.link != LinkState::Up(session) {
@@ -193,7 +193,7 @@ impl VolumeCore {
         (node == from && session == on && id == request).then_some(slot)
     }
 
-    fn on_done(&mut self, now: Time, slot: u16, answer: PartReply, out: &mut Outbox) {
+    fn on_done(&mut self, now: Time, slot: u16, answer: PartReply, out: &mut ClientOutbox) {
         let part = self.parts.get(slot);
         let PartState::InFlight { node, session, .. } = part.state else {
             unreachable!("an answer to a part that is not in flight")
@@ -252,7 +252,7 @@ impl VolumeCore {
         }
     }
 
-    fn on_refused(&mut self, now: Time, slot: u16, refusal: Refusal, out: &mut Outbox) {
+    fn on_refused(&mut self, now: Time, slot: u16, refusal: Refusal, out: &mut ClientOutbox) {
         let part = self.parts.get_mut(slot);
         let index = part.chunk;
         let ours = self.settings.generation;
@@ -302,7 +302,13 @@ impl VolumeCore {
 
     /// The node has another configuration. If it is newer than ours, the part goes to its primary at once; if the
     /// node is behind, the part waits.
-    fn on_config_refusal(&mut self, now: Time, slot: u16, config: ChunkConfig, out: &mut Outbox) {
+    fn on_config_refusal(
+        &mut self,
+        now: Time,
+        slot: u16,
+        config: ChunkConfig,
+        out: &mut ClientOutbox,
+    ) {
         let part = self.parts.get(slot);
         let PartState::InFlight { epoch: sent_under, .. } = part.state else {
             unreachable!("a refusal of a part that is not in flight")
@@ -332,18 +338,18 @@ impl VolumeCore {
     }
 
     /// Refused for now: sends the part again after a wait that grows each time.
-    fn wait(&mut self, now: Time, slot: u16, out: &mut Outbox) {
-        let dice = (self.dice)();
+    fn wait(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
+        let rng = (self.rng)();
         self.take_back(slot);
         let part = self.parts.get_mut(slot);
-        part.state = PartState::Waiting { until: now + part.backoff.next_wait(dice) };
+        part.state = PartState::Waiting { until: now + part.backoff.next_wait(rng) };
         let id = part.op;
         if self.is_reported(id) {
             self.end_part(now, slot, out);
         }
     }
 
-    fn fail_part(&mut self, now: Time, slot: u16, error: OpError, out: &mut Outbox) {
+    fn fail_part(&mut self, now: Time, slot: u16, error: OpError, out: &mut ClientOutbox) {
         let id = self.parts.get(slot).op;
         self.op_mut(id).failed = Some(error);
         self.end_part(now, slot, out);
@@ -356,9 +362,9 @@ impl VolumeCore {
         now: Time,
         node: NodeId,
         session: SessionId,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) {
-        out.push(Effect::Disconnect { node, session });
+        out.push(ClientEffect::Disconnect { node, session });
         self.on_link_down(now, node, session, out);
     }
 }

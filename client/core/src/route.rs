@@ -6,8 +6,8 @@
 //! old id is ignored. A part in flight to a primary that stays is not sent again: the primary answers or refuses
 //! it under the new epoch.
 
-use crate::input::{Effect, Fence, Outbox};
-use crate::link::{LinkState, Node};
+use crate::input::{ClientEffect, ClientOutbox, Fence};
+use crate::link::{LinkState, NodeLink};
 use crate::op::{PartContent, PartState};
 use crate::order::WriteOrder;
 use crate::volume::VolumeCore;
@@ -78,24 +78,24 @@ impl Default for MapRefresh {
 }
 
 impl VolumeCore {
-    pub(crate) fn on_map(&mut self, now: Time, configs: Vec<ChunkConfig>, out: &mut Outbox) {
+    pub(crate) fn on_map(&mut self, now: Time, configs: Vec<ChunkConfig>, out: &mut ClientOutbox) {
         self.map.pending = false;
-        let dice = (self.dice)();
+        let rng = (self.rng)();
         if self.adopt_all(now, configs, out) {
             self.map.backoff.reset();
         }
-        self.map.not_before = now + self.map.backoff.next_wait(dice);
+        self.map.not_before = now + self.map.backoff.next_wait(rng);
     }
 
     pub(crate) fn on_map_failed(&mut self, now: Time) {
         self.map.pending = false;
         self.map.wanted = true;
-        self.map.not_before = now + self.map.backoff.next_wait((self.dice)());
+        self.map.not_before = now + self.map.backoff.next_wait((self.rng)());
     }
 
     /// The zone has no such volume. For a reader that is the end. A client that has the volume attached waits: an
     /// operator may undo the mistake, or detach it by force.
-    pub(crate) fn on_no_volume(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn on_no_volume(&mut self, now: Time, out: &mut ClientOutbox) {
         if self.is_reader() {
             self.fence(Fence::Deleted, out);
         } else {
@@ -103,17 +103,17 @@ impl VolumeCore {
         }
     }
 
-    pub(crate) fn want_map(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn want_map(&mut self, now: Time, out: &mut ClientOutbox) {
         self.map.wanted = true;
         self.ask_map_if_due(now, out);
     }
 
-    pub(crate) fn ask_map_if_due(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn ask_map_if_due(&mut self, now: Time, out: &mut ClientOutbox) {
         let map = &mut self.map;
         if map.wanted && !map.pending && map.not_before <= now && self.fenced.is_none() {
             map.wanted = false;
             map.pending = true;
-            out.push(Effect::RefreshMap);
+            out.push(ClientEffect::RefreshMap);
         }
     }
 
@@ -123,7 +123,7 @@ impl VolumeCore {
         &mut self,
         now: Time,
         configs: Vec<ChunkConfig>,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) -> bool {
         let mut newer = false;
         let mut moved = false;
@@ -164,7 +164,7 @@ impl VolumeCore {
 
     /// After a change of configurations: every part that is queued for or in flight to a node that is not its
     /// chunk's primary goes to the primary.
-    fn reroute(&mut self, now: Time, out: &mut Outbox) {
+    fn reroute(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut moving: Vec<u16> = Vec::new();
         for (slot, part) in self.parts.iter() {
             let primary = self.primary_of(part.chunk);
@@ -190,7 +190,7 @@ impl VolumeCore {
 
     /// Sends a part to the primary again, wherever it was. If its request has been answered already (it timed
     /// out), the part ends instead.
-    pub(crate) fn send_again(&mut self, now: Time, slot: u16, out: &mut Outbox) {
+    pub(crate) fn send_again(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         self.take_back(slot);
         if self.is_reported(self.parts.get(slot).op) {
             self.end_part(now, slot, out);
@@ -204,7 +204,7 @@ impl VolumeCore {
     }
 
     /// Queues a part for the primary of its chunk and sends what can be sent.
-    pub(crate) fn route(&mut self, now: Time, slot: u16, out: &mut Outbox) {
+    pub(crate) fn route(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let index = self.parts.get(slot).chunk;
         let primary = self.primary_of(index);
         let ticket = self.ticket_next;
@@ -216,7 +216,7 @@ impl VolumeCore {
             return;
         };
         part.state = PartState::Ready { node: primary, ticket };
-        let node = self.nodes.entry(primary).or_insert_with(Node::new);
+        let node = self.nodes.entry(primary).or_insert_with(NodeLink::new);
         node.ready.push_back((slot, ticket));
         self.send_or_dial(now, primary, out);
         if matches!(self.node_mut(primary).link, LinkState::Down { .. }) {
@@ -225,7 +225,7 @@ impl VolumeCore {
     }
 
     /// Sends what is queued for a node, or dials the node.
-    pub(crate) fn send_or_dial(&mut self, now: Time, id: NodeId, out: &mut Outbox) {
+    pub(crate) fn send_or_dial(&mut self, now: Time, id: NodeId, out: &mut ClientOutbox) {
         let node = self.node_mut(id);
         if !node.wants_link() {
             return;
@@ -237,14 +237,14 @@ impl VolumeCore {
                     let session = self.session_next;
                     self.session_next = session.next();
                     self.node_mut(id).link = LinkState::Dialling(session, now);
-                    out.push(Effect::Connect { node: id, session });
+                    out.push(ClientEffect::Connect { node: id, session });
                 }
             }
             LinkState::Up(session) => self.send_queued(now, id, session, out),
         }
     }
 
-    fn send_queued(&mut self, now: Time, id: NodeId, session: SessionId, out: &mut Outbox) {
+    fn send_queued(&mut self, now: Time, id: NodeId, session: SessionId, out: &mut ClientOutbox) {
         let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
         let volume = self.settings.volume;
         while let Some(index) = node.questions.pop_first() {
@@ -252,7 +252,7 @@ impl VolumeCore {
             self.request_next += 1;
             let chunk = ChunkId { volume, index };
             let message = DataMessage::FindConfig { id: question, chunk };
-            out.push(Effect::Send { node: id, session, message });
+            out.push(ClientEffect::Send { node: id, session, message });
         }
         while node.in_flight < PARTS_PER_CONNECTION_MAX {
             let Some(slot) = node.take_next(&self.parts) else { return };
@@ -293,13 +293,19 @@ impl VolumeCore {
             };
             node.in_flight += 1;
             node.window.enter(bytes);
-            out.push(Effect::Send { node: id, session, message });
+            out.push(ClientEffect::Send { node: id, session, message });
         }
     }
 
     /// Searches for the primary of a chunk with parts in progress, because the known one cannot be reached (`lost`)
     /// or does not answer. Asks the in-sync replicas and the control plane, at once and then with backoff.
-    pub(crate) fn lookup(&mut self, now: Time, index: ChunkIndex, lost: bool, out: &mut Outbox) {
+    pub(crate) fn lookup(
+        &mut self,
+        now: Time,
+        index: ChunkIndex,
+        lost: bool,
+        out: &mut ClientOutbox,
+    ) {
         let chunk = self.chunk_mut(index);
         // Its requests have all ended (timed out): the next one starts a search if it needs one.
         if chunk.parts == 0 {
@@ -317,11 +323,11 @@ impl VolumeCore {
     }
 
     /// Asks about a chunk and sets the time of the next question.
-    pub(crate) fn ask(&mut self, now: Time, index: ChunkIndex, out: &mut Outbox) {
-        let dice = (self.dice)();
+    pub(crate) fn ask(&mut self, now: Time, index: ChunkIndex, out: &mut ClientOutbox) {
+        let rng = (self.rng)();
         let chunk = self.chunk_mut(index);
         if let Some(lookup) = &mut chunk.lookup {
-            let wait = lookup.backoff.next_wait(dice);
+            let wait = lookup.backoff.next_wait(rng);
             let early = now.since(lookup.since) < ELECTION_MAX;
             lookup.next = now + if early { wait.min(ASK_IN_ELECTION_MAX) } else { wait };
         }
@@ -331,7 +337,7 @@ impl VolumeCore {
             .flat_map(|config| config.in_sync.iter().map(|replica| replica.node))
             .collect();
         for holder in holders {
-            self.nodes.entry(holder).or_insert_with(Node::new).questions.insert(index);
+            self.nodes.entry(holder).or_insert_with(NodeLink::new).questions.insert(index);
             self.send_or_dial(now, holder, out);
         }
         self.want_map(now, out);

@@ -1,8 +1,8 @@
 //! Accepts requests: splits each into parts and enters the parts that write into the order of writes. A long zeroing
 //! is split in steps.
 
-use crate::input::{Effect, Io, OpError, OpId, Outbox, PARTS_PER_REQUEST_MAX};
-use crate::op::{Op, OpKind, Part, PartContent, PartState, Zeroes};
+use crate::input::{ClientEffect, ClientOutbox, Io, OpError, OpId, PARTS_PER_REQUEST_MAX};
+use crate::op::{Op, OpKind, PartContent, PartState, RequestPart, Zeroes};
 use crate::tick::PART_RETRY;
 use crate::unaligned::UnalignedWrite;
 use crate::volume::{Checksum, VolumeCore};
@@ -45,7 +45,7 @@ impl Default for ZeroStep {
 }
 
 /// How a request begins.
-struct Plan {
+struct SubmitPlan {
     /// What it collects for its answer.
     kind: OpKind,
     parts: Vec<PlannedPart>,
@@ -63,7 +63,7 @@ impl VolumeCore {
         id: OpId,
         request: Io,
         zeroes: Zeroes,
-        out: &mut Outbox,
+        out: &mut ClientOutbox,
     ) {
         let number = self.number_next;
         self.number_next += 1;
@@ -73,7 +73,7 @@ impl VolumeCore {
                 self.flushes.push_back((number, id));
                 self.end_flushes(out);
             }
-            Ok(Some(Plan { kind, parts, rest })) => {
+            Ok(Some(SubmitPlan { kind, parts, rest })) => {
                 let op = Op {
                     number,
                     kind,
@@ -93,7 +93,7 @@ impl VolumeCore {
                 self.held.add_rest(number, rest);
                 self.begin_parts(now, id, parts, out);
             }
-            Err(error) => out.push(Effect::Complete { op: id, result: Err(error) }),
+            Err(error) => out.push(ClientEffect::Complete { op: id, result: Err(error) }),
         }
     }
 
@@ -115,7 +115,7 @@ impl VolumeCore {
     }
 
     /// The parts of a request; none for a flush.
-    fn plan(&self, request: Io, zeroes: Zeroes) -> Result<Option<Plan>, OpError> {
+    fn plan(&self, request: Io, zeroes: Zeroes) -> Result<Option<SubmitPlan>, OpError> {
         let geometry = self.settings.geometry;
         let mut rest = 0..0;
         let (kind, parts) = match request {
@@ -146,14 +146,20 @@ impl VolumeCore {
         if self.parts.room() < parts.len() {
             return Err(OpError::Full);
         }
-        Ok(Some(Plan { kind, parts, rest }))
+        Ok(Some(SubmitPlan { kind, parts, rest }))
     }
 
-    fn begin_parts(&mut self, now: Time, id: OpId, parts: Vec<PlannedPart>, out: &mut Outbox) {
+    fn begin_parts(
+        &mut self,
+        now: Time,
+        id: OpId,
+        parts: Vec<PlannedPart>,
+        out: &mut ClientOutbox,
+    ) {
         self.op_mut(id).parts_left = u32::try_from(parts.len()).unwrap_or(u32::MAX);
         for (position, content) in parts {
             let PartPosition { chunk: index, range, skipped_blocks } = position;
-            let part = Part {
+            let part = RequestPart {
                 op: id,
                 chunk: index,
                 range,
@@ -181,7 +187,7 @@ impl VolumeCore {
         if self.held.is_empty() {
             return false;
         }
-        let Part { op, chunk, range, .. } = *self.parts.get(slot);
+        let RequestPart { op, chunk, range, .. } = *self.parts.get(slot);
         let start = u64::from(chunk.0) * self.settings.geometry.chunk_bytes();
         let bytes = start + u64::from(range.first) * BLOCK..start + u64::from(range.end()) * BLOCK;
         let number = self.op_mut(op).number;
@@ -189,11 +195,11 @@ impl VolumeCore {
     }
 
     /// Enters the writes that no zeroing holds back any more into the order of their chunks.
-    pub(crate) fn release_held(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn release_held(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut freed = Vec::new();
         self.held.release(&mut freed);
         for slot in freed {
-            let Part { chunk, range, .. } = *self.parts.get(slot);
+            let RequestPart { chunk, range, .. } = *self.parts.get(slot);
             if self.chunk_mut(chunk).order.enter(slot, range) {
                 self.route(now, slot, out);
             }
@@ -202,7 +208,7 @@ impl VolumeCore {
 
     /// No part of a request is left. Begins the next step if it is a zeroing that has one; false if the request
     /// is over.
-    pub(crate) fn continue_zeroing(&mut self, now: Time, id: OpId, out: &mut Outbox) -> bool {
+    pub(crate) fn continue_zeroing(&mut self, now: Time, id: OpId, out: &mut ClientOutbox) -> bool {
         let op = self.op_mut(id);
         if op.reported || op.failed.is_some() {
             return false;

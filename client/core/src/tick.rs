@@ -1,7 +1,7 @@
 //! Timers: retries, silent nodes, reconnecting, the time-out of the volume's policy.
 
 use crate::OpId;
-use crate::input::{OpError, Outbox, WaitPolicy};
+use crate::input::{ClientOutbox, OpError, WaitPolicy};
 use crate::link::LinkState;
 use crate::op::PartState;
 use crate::volume::{TICK, VolumeCore};
@@ -29,7 +29,7 @@ const LOOK: Duration = Duration::from_millis(100);
 const _: () = assert!(TICK.as_nanos() <= LOOK.as_nanos() && LOOK.as_nanos() < SILENCE.as_nanos());
 
 impl VolumeCore {
-    pub(crate) fn on_tick(&mut self, now: Time, out: &mut Outbox) {
+    pub(crate) fn on_tick(&mut self, now: Time, out: &mut ClientOutbox) {
         if self.fenced.is_some() {
             return;
         }
@@ -48,7 +48,7 @@ impl VolumeCore {
         }
     }
 
-    fn retry_waiting(&mut self, now: Time, out: &mut Outbox) {
+    fn retry_waiting(&mut self, now: Time, out: &mut ClientOutbox) {
         let due: Vec<u16> = self
             .parts
             .iter()
@@ -60,7 +60,7 @@ impl VolumeCore {
         }
     }
 
-    fn time_out(&mut self, now: Time, out: &mut Outbox) {
+    fn time_out(&mut self, now: Time, out: &mut ClientOutbox) {
         let WaitPolicy::EioAfter(limit) = self.settings.policy else { return };
         let late: Vec<OpId> = self
             .ops
@@ -73,7 +73,7 @@ impl VolumeCore {
         }
     }
 
-    fn look_for_silence(&mut self, now: Time, out: &mut Outbox) {
+    fn look_for_silence(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut silent: BTreeSet<ChunkIndex> = BTreeSet::new();
         let mut reset: BTreeMap<NodeId, SessionId> = BTreeMap::new();
         let mut unreachable: BTreeSet<ChunkIndex> = BTreeSet::new();
@@ -111,7 +111,7 @@ impl VolumeCore {
         }
     }
 
-    fn ask_again(&mut self, now: Time, out: &mut Outbox) {
+    fn ask_again(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut due: Vec<ChunkIndex> = Vec::new();
         let chunks = &self.chunks;
         self.doubtful.retain(|index| {

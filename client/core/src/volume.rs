@@ -10,9 +10,11 @@
 
 use crate::content::Content;
 use crate::held::HeldWrites;
-use crate::input::{Effect, Fence, Input, Io, OpError, OpId, Outbox, PARTS_MAX, VolumeSettings};
-use crate::link::{LinkState, Node};
-use crate::op::{Op, Part, PartState, Zeroes};
+use crate::input::{
+    ClientEffect, ClientInput, ClientOutbox, Fence, Io, OpError, OpId, PARTS_MAX, VolumeSettings,
+};
+use crate::link::{LinkState, NodeLink};
+use crate::op::{Op, PartState, RequestPart, Zeroes};
 use crate::order::WriteOrder;
 use crate::route::{ChunkRoute, MapRefresh};
 use crate::slab::Slab;
@@ -24,12 +26,12 @@ use ashlar_types::{ChunkConfig, ChunkIndex, Epoch, Geometry, NodeId, SessionId, 
 use core::fmt;
 use core::time::Duration;
 
-/// How often [`Input::Tick`] is due while anything is in progress. Half of it would double the cost of waiting;
+/// How often [`ClientInput::Tick`] is due while anything is in progress. Half of it would double the cost of waiting;
 /// twice as much would show in how long a fail-over takes.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 /// Source of random numbers: 64 random bits per call.
-pub type Dice = Box<dyn FnMut() -> u64 + Send>;
+pub type RandomSource = Box<dyn FnMut() -> u64 + Send>;
 
 /// CRC32C of each of these blocks. Nodes store it with the block and verify it.
 pub type Checksum = fn(&[u8]) -> Vec<u32>;
@@ -37,15 +39,15 @@ pub type Checksum = fn(&[u8]) -> Vec<u32>;
 /// One attached volume.
 pub struct VolumeCore {
     pub(crate) settings: VolumeSettings,
-    pub(crate) dice: Dice,
+    pub(crate) rng: RandomSource,
     pub(crate) checksum: Checksum,
     pub(crate) chunks: Vec<ChunkRoute>,
-    pub(crate) nodes: BTreeMap<NodeId, Node>,
-    pub(crate) parts: Slab<Part>,
+    pub(crate) nodes: BTreeMap<NodeId, NodeLink>,
+    pub(crate) parts: Slab<RequestPart>,
     pub(crate) ops: BTreeMap<OpId, Op>,
     /// Numbers of the writes that are not done: flushes wait for them.
     pub(crate) writes_open: BTreeSet<u64>,
-    /// [`Input::Allocate`]s that are not done: flushes do not wait for them.
+    /// [`ClientInput::Allocate`]s that are not done: flushes do not wait for them.
     pub(crate) allocations: BTreeSet<OpId>,
     pub(crate) flushes: VecDeque<(u64, OpId)>,
     /// Rests of long zeroings, and the writes that wait for them.
@@ -92,7 +94,7 @@ pub struct Progress {
     /// The oldest request without an answer, and when it or its present step was submitted. Ids rise with submission,
     /// so another one means that it was answered.
     pub oldest: Option<(OpId, Time)>,
-    /// The oldest and the newest [`Input::Allocate`] without an answer. No flush waits for them.
+    /// The oldest and the newest [`ClientInput::Allocate`] without an answer. No flush waits for them.
     pub allocations: Option<(OpId, OpId)>,
     /// The primary of every chunk with requests in progress is known.
     pub is_settled: bool,
@@ -110,19 +112,19 @@ impl fmt::Debug for VolumeCore {
 
 impl VolumeCore {
     /// A volume under an attachment. `configs` is the map as far as it is known; the core asks for missing parts
-    /// when it needs them. `dice` spreads retries over time, `checksum` is applied to each block written.
+    /// when it needs them. `rng` spreads retries over time, `checksum` is applied to each block written.
     #[must_use]
     pub fn new(
         settings: VolumeSettings,
         configs: Vec<ChunkConfig>,
-        dice: Dice,
+        rng: RandomSource,
         checksum: Checksum,
     ) -> Self {
         let count = settings.geometry.chunk_count();
         let session_next = settings.first_session;
         let mut core = Self {
             settings,
-            dice,
+            rng,
             checksum,
             chunks: (0..count).map(|_| ChunkRoute::default()).collect(),
             nodes: BTreeMap::new(),
@@ -144,30 +146,30 @@ impl VolumeCore {
             freed: Vec::new(),
         };
         // Nothing is in progress yet, so there can be no effects. A fence is kept in `fenced`.
-        core.adopt_all(Time::ZERO, configs, &mut Outbox::new());
+        core.adopt_all(Time::ZERO, configs, &mut ClientOutbox::new());
         core
     }
 
     /// Reacts to one input. Effects are appended to `out`.
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+    pub fn handle(&mut self, now: Time, input: ClientInput, out: &mut ClientOutbox) {
         let is_checked = cfg!(debug_assertions) && self.is_checked_after(&input);
         match input {
-            Input::Submit { op, request } => {
+            ClientInput::Submit { op, request } => {
                 self.on_submit(now, op, request, Zeroes::Holes, out);
             }
-            Input::Allocate { op, offset, len } => {
+            ClientInput::Allocate { op, offset, len } => {
                 self.on_submit(now, op, Io::Zero { offset, len }, Zeroes::Content, out);
             }
-            Input::LinkUp { node, session } => self.on_link_up(now, node, session, out),
-            Input::LinkDown { node, session } => self.on_link_down(now, node, session, out),
-            Input::Message { node, session, message } => {
+            ClientInput::LinkUp { node, session } => self.on_link_up(now, node, session, out),
+            ClientInput::LinkDown { node, session } => self.on_link_down(now, node, session, out),
+            ClientInput::Message { node, session, message } => {
                 self.on_message(now, node, session, message, out);
             }
-            Input::Map { configs } => self.on_map(now, configs, out),
-            Input::MapFailed => self.on_map_failed(now),
-            Input::NoVolume => self.on_no_volume(now, out),
-            Input::Grow { geometry } => self.on_grow(geometry),
-            Input::Tick => self.on_tick(now, out),
+            ClientInput::Map { configs } => self.on_map(now, configs, out),
+            ClientInput::MapFailed => self.on_map_failed(now),
+            ClientInput::NoVolume => self.on_no_volume(now, out),
+            ClientInput::Grow { geometry } => self.on_grow(geometry),
+            ClientInput::Tick => self.on_tick(now, out),
         }
         if is_checked {
             self.check();
@@ -196,7 +198,7 @@ impl VolumeCore {
         self.settings.generation.is_readers()
     }
 
-    /// When [`Input::Tick`] is due at the latest; `None` while nothing is in progress.
+    /// When [`ClientInput::Tick`] is due at the latest; `None` while nothing is in progress.
     #[must_use]
     pub fn next_wake(&self, now: Time) -> Option<Time> {
         let busy = self.fenced.is_none() && (self.parts.len() > 0 || self.map.wanted);
@@ -264,14 +266,14 @@ impl VolumeCore {
             let mut configs = doubtful.filter_map(|chunk| chunk.config.as_deref());
             configs.any(|config| config.replicas().any(|replica| replica.node == id))
         };
-        let is_down = |(id, node): &(&NodeId, &Node)| match node.link {
+        let is_down = |(id, node): &(&NodeId, &NodeLink)| match node.link {
             LinkState::Up(_) => false,
             LinkState::Dialling(..) => node.wants_link(),
             LinkState::Down { retry_at } => {
                 node.wants_link() || (retry_at > Time::ZERO && holds_doubtful(**id))
             }
         };
-        let is_up = |(_, node): &(&NodeId, &Node)| matches!(node.link, LinkState::Up(_));
+        let is_up = |(_, node): &(&NodeId, &NodeLink)| matches!(node.link, LinkState::Up(_));
         let unanswered = self.ops.values().filter(|op| !op.reported);
         VolumeStatus {
             requests: self.ops.len() + self.flushes.len(),
@@ -310,7 +312,7 @@ impl VolumeCore {
     }
 
     /// A node that was dialled: it is kept until the attachment ends.
-    pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut Node {
+    pub(crate) fn node_mut(&mut self, id: NodeId) -> &mut NodeLink {
         let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
         node
     }
@@ -321,7 +323,7 @@ impl VolumeCore {
 
     /// A part is done: removes it from the order of writes, sends the writes that waited for it, and ends its
     /// request if it was the last part.
-    pub(crate) fn end_part(&mut self, now: Time, slot: u16, out: &mut Outbox) {
+    pub(crate) fn end_part(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let part = self.parts.remove(slot);
         if let PartState::InFlight { node, bytes, .. } = part.state {
             self.node_mut(node).end_flight(bytes);
@@ -350,7 +352,7 @@ impl VolumeCore {
         }
     }
 
-    fn end_op(&mut self, now: Time, id: OpId, out: &mut Outbox) {
+    fn end_op(&mut self, now: Time, id: OpId, out: &mut ClientOutbox) {
         let Some(op) = self.ops.remove(&id) else { unreachable!("{id:?} has ended already") };
         // A zeroing that has failed leaves its rest as it is.
         if self.held.end(op.number) {
@@ -363,24 +365,30 @@ impl VolumeCore {
             self.writes_open.remove(&op.number);
             self.allocations.remove(&id);
         }
-        out.push(Effect::Complete { op: id, result: op.outcome() });
+        out.push(ClientEffect::Complete { op: id, result: op.outcome() });
         self.end_flushes(out);
     }
 
     /// Completes the flushes before which no write is open.
-    pub(crate) fn end_flushes(&mut self, out: &mut Outbox) {
+    pub(crate) fn end_flushes(&mut self, out: &mut ClientOutbox) {
         let oldest = self.writes_open.first().copied().unwrap_or(u64::MAX);
         while let Some((number, op)) = self.flushes.front().copied() {
             if number > oldest {
                 return;
             }
             self.flushes.pop_front();
-            out.push(Effect::Complete { op, result: Ok(Content::default()) });
+            out.push(ClientEffect::Complete { op, result: Ok(Content::default()) });
         }
     }
 
     /// Fails a request now. Its parts in flight hold back overlapping writes until the node has answered.
-    pub(crate) fn report_early(&mut self, now: Time, id: OpId, error: OpError, out: &mut Outbox) {
+    pub(crate) fn report_early(
+        &mut self,
+        now: Time,
+        id: OpId,
+        error: OpError,
+        out: &mut ClientOutbox,
+    ) {
         let op = self.op_mut(id);
         op.reported = true;
         let number = op.number;
@@ -388,7 +396,7 @@ impl VolumeCore {
             self.writes_open.remove(&number);
             self.allocations.remove(&id);
         }
-        out.push(Effect::Complete { op: id, result: Err(error) });
+        out.push(ClientEffect::Complete { op: id, result: Err(error) });
         let had_rest = self.held.end(number);
         let unsent: Vec<u16> = self
             .parts
@@ -406,7 +414,7 @@ impl VolumeCore {
     }
 
     /// The right to use the volume is gone: fails all requests, closes all connections, and sends nothing more.
-    pub(crate) fn fence(&mut self, fence: Fence, out: &mut Outbox) {
+    pub(crate) fn fence(&mut self, fence: Fence, out: &mut ClientOutbox) {
         if self.fenced.is_some() {
             return;
         }
@@ -414,11 +422,11 @@ impl VolumeCore {
         let error = OpError::Fenced(fence);
         for (id, op) in core::mem::take(&mut self.ops) {
             if !op.reported {
-                out.push(Effect::Complete { op: id, result: Err(error) });
+                out.push(ClientEffect::Complete { op: id, result: Err(error) });
             }
         }
         for (_, op) in self.flushes.drain(..) {
-            out.push(Effect::Complete { op, result: Err(error) });
+            out.push(ClientEffect::Complete { op, result: Err(error) });
         }
         self.writes_open.clear();
         self.allocations.clear();
@@ -432,7 +440,7 @@ impl VolumeCore {
         }
         for (id, node) in core::mem::take(&mut self.nodes) {
             if let Some(session) = node.session() {
-                out.push(Effect::Disconnect { node: id, session });
+                out.push(ClientEffect::Disconnect { node: id, session });
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Attaches the volume of a daemon, or resumes the attachment that its folder keeps.
 
-use super::state::{KeptAttachment, SavedAttach, State};
+use super::state::{KeptAttachment, SavedAttach, StateDir};
 use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError, held, reader};
 use crate::control::{Attached, ControlPlane, VolumeMap};
 use crate::volume::ATTACH_WITHIN;
@@ -9,7 +9,7 @@ use ashlar_proto::reason::Reason;
 /// The kept attachment if it is still valid, otherwise a new one.
 pub(super) async fn attach(
     config: &DaemonConfig,
-    state: &State,
+    state: &StateDir,
     control: &mut ControlPlane,
 ) -> Result<(KeptAttachment, VolumeMap), DaemonError> {
     let kept = match state.load()? {

@@ -1,7 +1,7 @@
 //! For commands: finds, queries and stops the attach daemons of this host.
 
 use super::control_socket::{self, ControlReply, ControlRequest, IS_ENDING};
-use super::state::{self, SavedAttach, State, StateError};
+use super::state::{self, SavedAttach, StateDir, StateError};
 use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonStatus, end};
 use super::{Ended, FORCED_WITHIN};
 use crate::control::{ControlError, ControlPlane};
@@ -21,8 +21,8 @@ const ENDS_WITHIN: Duration = Duration::from_secs(600);
 /// Whether a daemon has locked this folder, even if it does not answer yet.
 #[must_use]
 pub fn is_locked(state_dir: &Path) -> bool {
-    // `State::open` would create the folder.
-    state_dir.is_dir() && matches!(State::open(state_dir), Err(StateError::Locked(_)))
+    // `StateDir::open` would create the folder.
+    state_dir.is_dir() && matches!(StateDir::open(state_dir), Err(StateError::Locked(_)))
 }
 
 /// Status of this folder's daemon.

@@ -9,7 +9,7 @@
 
 use super::content::SearchResult;
 use super::{DaemonError, DaemonStatus, Ended, Waits, copy};
-use crate::task::Moments;
+use crate::task::CopyStarter;
 use ashlar_env::task::spawn_named;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -83,14 +83,14 @@ pub(super) enum ControlReply {
 
 /// A request, and where its reply goes.
 #[derive(Debug)]
-pub(super) struct PendingRequest {
+pub(super) struct PendingCommand {
     pub(super) question: ControlRequest,
     pub(super) answer: oneshot::Sender<ControlReply>,
     /// Closed when the reply has been written, or cannot be.
     pub(super) written: oneshot::Receiver<()>,
 }
 
-impl PendingRequest {
+impl PendingCommand {
     pub(super) fn reply(self, reply: ControlReply) {
         if self.answer.send(reply).is_err() {
             tracing::debug!("the caller did not wait for the answer");
@@ -111,8 +111,8 @@ impl PendingRequest {
 /// Serves the socket until dropped.
 pub(super) async fn serve(
     socket: &Path,
-    asked: mpsc::Sender<PendingRequest>,
-    moments: Moments,
+    asked: mpsc::Sender<PendingCommand>,
+    moments: CopyStarter,
 ) -> io::Result<()> {
     let beginning = socket.with_extension("new");
     match std::fs::remove_file(&beginning) {
@@ -143,8 +143,8 @@ pub(super) async fn serve(
 
 async fn answer_one(
     mut stream: UnixStream,
-    asked: mpsc::Sender<PendingRequest>,
-    moments: &Moments,
+    asked: mpsc::Sender<PendingCommand>,
+    moments: &CopyStarter,
 ) -> io::Result<()> {
     // Its drop at the end of this function closes the other end.
     let (_written, written_in) = oneshot::channel::<()>();
@@ -167,7 +167,7 @@ async fn answer_one(
     let answer = match (whole, serde_json::from_slice::<ControlRequest>(&line)) {
         (Ok(()), Ok(question)) => {
             let (answer, wait) = oneshot::channel();
-            let asking = PendingRequest { question, answer, written: written_in };
+            let asking = PendingCommand { question, answer, written: written_in };
             let gone = || ControlReply::Failed(IS_ENDING.to_owned());
             match asked.send(asking).await {
                 Ok(()) => wait.await.unwrap_or_else(|_| gone()),
@@ -226,7 +226,7 @@ mod tests {
         let (answer, answered) = oneshot::channel();
         let (writing, written) = oneshot::channel::<()>();
         let question = ControlRequest::Stop { detach: true, force: false };
-        let request = PendingRequest { question, answer, written };
+        let request = PendingCommand { question, answer, written };
         let write = async {
             drop(answered.await.unwrap());
             tokio::time::sleep(Duration::from_secs(3)).await;

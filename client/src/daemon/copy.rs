@@ -5,12 +5,12 @@
 //! granted: it sends numbers of 8 bytes, each the first byte of the volume that it does not take yet.
 //!
 //! Writes wait until a region is read, not until the command has taken it. Only when it leaves [`WANTED_BYTES_MAX`]
-//! behind do they wait for it too, and not for long: `client/core/src/moment.rs`.
+//! behind do they wait for it too, and not for long: `client/core/src/point_in_time.rs`.
 
 use super::control_socket::NOT_A_QUESTION;
 use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError};
 use crate::device::{Content, Piece};
-use crate::task::{CopyError, MomentReader, Moments};
+use crate::task::{CopyError, CopyStarter, MomentReader};
 use ashlar_client_core::REGION_BYTES;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -72,7 +72,7 @@ pub(super) fn is_wanted(line: &[u8]) -> bool {
 }
 
 /// Sends a copy, until that is complete or the command is gone.
-pub(super) async fn serve(stream: UnixStream, moments: &Moments) -> io::Result<()> {
+pub(super) async fn serve(stream: UnixStream, moments: &CopyStarter) -> io::Result<()> {
     let (from, mut to) = stream.into_split();
     let reader = match moments.begin().await {
         Ok(reader) => reader,
@@ -81,7 +81,7 @@ pub(super) async fn serve(stream: UnixStream, moments: &Moments) -> io::Result<(
         }
     };
     let (grant, granted) = watch::channel(0);
-    let mut sending = Sending { regions: reader.regions(), ..Sending::default() };
+    let mut sending = CopySender { regions: reader.regions(), ..CopySender::default() };
     sending.push(to_line(&CopyLine::Begun(reader.size_bytes))?);
     tokio::select! {
         gone = listen(from, grant) => gone,
@@ -104,7 +104,7 @@ fn to_line(line: &CopyLine) -> io::Result<Bytes> {
 
 /// A copy that is being sent.
 #[derive(Debug, Default)]
-struct Sending {
+struct CopySender {
     regions: u64,
     /// The region whose turn it is: all before it are copied or being copied.
     next: u64,
@@ -115,7 +115,7 @@ struct Sending {
     out_bytes: u64,
 }
 
-impl Sending {
+impl CopySender {
     async fn run(
         &mut self,
         reader: MomentReader,
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn regions_that_writes_wait_for_come_before_their_turn_and_only_once() {
-        let mut sending = Sending { regions: 6, ..Sending::default() };
+        let mut sending = CopySender { regions: 6, ..CopySender::default() };
         assert_eq!(sending.next_region(0, &[], 0), None, "nothing is granted");
         assert_eq!(sending.next_region(0, &[3, 1], 0), Some(3));
         assert_eq!(sending.next_region(1, &[3, 1], 0), Some(1));
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn a_slow_command_stops_what_comes_in_turn_before_what_writes_wait_for() {
-        let mut sending = Sending { regions: 100, ..Sending::default() };
+        let mut sending = CopySender { regions: 100, ..CopySender::default() };
         sending.out_bytes = IN_TURN_BYTES_MAX;
         assert_eq!(sending.next_region(0, &[], u64::MAX), None);
         assert_eq!(sending.next_region(0, &[9], u64::MAX), Some(9));

@@ -9,9 +9,9 @@
 //! uses it, and the control plane fences the attachment. Success is reported only after that: a node may still have
 //! a request that was given up, and must not apply it once another client has the volume.
 
-use super::control_socket::{ControlReply, ControlRequest, IS_ENDING, PendingRequest};
+use super::control_socket::{ControlReply, ControlRequest, IS_ENDING, PendingCommand};
 use super::file_use::{unmount, what_uses};
-use super::state::{State, StateError};
+use super::state::{StateDir, StateError};
 use super::{ANSWER_WITHIN, CLOSE_WITHIN, CONTROL_SOCKET, Daemon, DaemonError, DaemonStatus};
 use crate::control::{ControlError, ControlPlane};
 use crate::mount::{self, outside};
@@ -145,10 +145,10 @@ fn one_process(number: i32) -> io::Result<Pid> {
 
 /// Locks the folder of a daemon that has ended. Its lock may last for a moment longer than its socket, and commands take
 /// it to see whether it is free, so this waits.
-pub(super) async fn take_over(state_dir: &Path) -> Result<State, StateError> {
+pub(super) async fn take_over(state_dir: &Path) -> Result<StateDir, StateError> {
     let until = Instant::now() + GONE_WITHIN;
     loop {
-        match State::open(state_dir) {
+        match StateDir::open(state_dir) {
             Err(StateError::Locked(_)) if Instant::now() < until => {
                 tokio::time::sleep(LOOK_EVERY).await;
             }
@@ -347,9 +347,9 @@ impl Daemon {
     /// Does long work and answers commands meanwhile; returns the command that forces a stop, if one comes.
     async fn unless_forced<T>(
         &self,
-        requests: &mut mpsc::Receiver<PendingRequest>,
+        requests: &mut mpsc::Receiver<PendingCommand>,
         work: impl Future<Output = T>,
-    ) -> Result<T, PendingRequest> {
+    ) -> Result<T, PendingCommand> {
         let mut work = std::pin::pin!(work);
         loop {
             let request = tokio::select! {
@@ -369,7 +369,7 @@ impl Daemon {
         }
     }
 
-    async fn end_as_forced(&mut self, request: PendingRequest) -> Result<(), DaemonError> {
+    async fn end_as_forced(&mut self, request: PendingCommand) -> Result<(), DaemonError> {
         let reply = self.end_by_force().await;
         request.reply_last(reply).await;
         Ok(())
@@ -576,7 +576,7 @@ mod tests {
     #[tokio::test]
     async fn the_lock_of_a_daemon_that_has_just_ended_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
-        let held = State::open(dir.path()).unwrap();
+        let held = StateDir::open(dir.path()).unwrap();
         let mut taken = std::pin::pin!(take_over(dir.path()));
         tokio::select! {
             biased;

@@ -18,13 +18,17 @@ use tokio::time::Instant;
 pub(super) const HOLDER_AGAIN: Duration = Duration::from_secs(1);
 
 /// The file, and the connection to its holder; without one the mount ends with this process.
-pub(super) type Presented = (FuseFile, Option<HolderConnection>);
+pub(super) type HeldFuseFile = (FuseFile, Option<HolderConnection>);
 
 /// Starts a holder. Blocks, for long on a busy host.
 type StartHolder = Box<dyn FnOnce() -> io::Result<HolderConnection> + Send>;
 
 /// Serves the volume's file in `dir`: the existing one, if a holder kept it for this attachment, or a new one.
-pub(super) fn present(volume: &Volume, config: &DaemonConfig, dir: &Path) -> io::Result<Presented> {
+pub(super) fn present(
+    volume: &Volume,
+    config: &DaemonConfig,
+    dir: &Path,
+) -> io::Result<HeldFuseFile> {
     let again = config.holder.as_ref().map(holder::HolderCommand::again).unwrap_or_default();
     if let Some((link, held, kernel)) = HolderConnection::take(&config.state_dir, again)? {
         let HeldConnection { resends, is_all_answered, .. } = held;

@@ -3,7 +3,7 @@
 //! The control plane keeps no record of readers, so there is no attachment to resume or to end. The daemon's folder
 //! keeps the token and the map for a start without a control plane.
 
-use super::state::{KeptAttachment, SavedAttach, State};
+use super::state::{KeptAttachment, SavedAttach, StateDir};
 use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError};
 use crate::control::{Attached, ControlPlane, VolumeMap};
 use crate::volume::ATTACH_WITHIN;
@@ -21,7 +21,7 @@ pub(super) fn is_wanted(config: &DaemonConfig, kept: Option<&SavedAttach>) -> bo
 /// Gets the map and a read token from the control plane, or from the folder if the control plane does not answer.
 pub(super) async fn attach(
     config: &DaemonConfig,
-    state: &State,
+    state: &StateDir,
     control: &mut ControlPlane,
     kept: Option<SavedAttach>,
 ) -> Result<(KeptAttachment, VolumeMap), DaemonError> {

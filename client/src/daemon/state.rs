@@ -181,12 +181,12 @@ impl KeptAttachment {
 
 /// The folder of one attachment, locked.
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct StateDir {
     dir: PathBuf,
     _lock: Flock<File>,
 }
 
-impl State {
+impl StateDir {
     /// Creates the folder if necessary, and locks it.
     pub(super) fn open(dir: &Path) -> Result<Self, StateError> {
         let error = |what, path: &Path| {
@@ -407,7 +407,7 @@ mod tests {
     #[test]
     fn an_attachment_is_found_again_by_id_and_name() {
         let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
+        let state = StateDir::open(dir.path()).unwrap();
         assert_eq!(state.load().unwrap(), None);
         let mut kept = SavedAttach::new("demo", false);
         kept.attached = Some(KeptAttachment::new(&map(4), b"token"));
@@ -430,9 +430,9 @@ mod tests {
     #[tokio::test]
     async fn session_numbers_only_go_up_and_a_second_daemon_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        let first = State::open(dir.path()).unwrap();
+        let first = StateDir::open(dir.path()).unwrap();
         let before = first.next_sessions().unwrap();
-        assert!(matches!(State::open(dir.path()), Err(StateError::Locked(_))));
+        assert!(matches!(StateDir::open(dir.path()), Err(StateError::Locked(_))));
         drop(first);
         // Programs that other tests are starting share the lock until they run.
         let after = take_over(dir.path()).await.unwrap().next_sessions().unwrap();
@@ -442,7 +442,7 @@ mod tests {
     #[test]
     fn the_map_is_kept_and_a_map_of_another_generation_is_not_used() {
         let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
+        let state = StateDir::open(dir.path()).unwrap();
         let address: SocketAddr = "127.1.1.1:70".parse().unwrap();
         let replica = ashlar_types::ReplicaId { node: NodeId(1), ..Default::default() };
         let config = ChunkConfig {
@@ -485,7 +485,7 @@ mod tests {
     #[test]
     fn a_volume_that_has_grown_is_resumed_with_its_size() {
         let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
+        let state = StateDir::open(dir.path()).unwrap();
         state.keep_size(7).unwrap();
         assert_eq!(state.load().unwrap(), None, "nothing is attached");
         let mut kept = SavedAttach::new("demo", false);
@@ -500,7 +500,7 @@ mod tests {
     #[test]
     fn damaged_and_foreign_files_are_refused_by_name() {
         let dir = tempfile::tempdir().unwrap();
-        let state = State::open(dir.path()).unwrap();
+        let state = StateDir::open(dir.path()).unwrap();
         let path = dir.path().join("attachment.json");
         std::fs::write(&path, b"{\"version\":1}").unwrap();
         assert!(matches!(state.load(), Err(StateError::Damaged { .. })));

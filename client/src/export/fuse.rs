@@ -25,7 +25,7 @@ use ashlar_env::syscall::uninterrupted;
 use ashlar_env::task::spawn_thread;
 use kernel::Kernel;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use serve::{Durable, Open, Server};
+use serve::{Durability, FuseSession, Server};
 use std::io::{self, IoSlice};
 use std::net::Shutdown;
 use std::os::fd::{AsFd, OwnedFd};
@@ -46,7 +46,7 @@ const OVER_WITHIN: Duration = Duration::from_secs(2);
 /// A mounted file. Dropping it unmounts it if it is not in use, without waiting.
 #[derive(Debug)]
 pub struct FuseFile {
-    open: Arc<Open>,
+    open: Arc<FuseSession>,
     dir: PathBuf,
     terms: NegotiatedFeatures,
     stopping: Arc<AtomicBool>,
@@ -80,7 +80,7 @@ impl Connection {
 /// # Errors
 /// No `/dev/fuse`, no right to mount, or a folder that cannot be mounted on.
 pub fn mount(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
-    mount_as(device, Durable::WhenWritten, dir)
+    mount_as(device, Durability::WhenWritten, dir)
 }
 
 /// The same for a device with a volatile write cache, which no volume has: it gets a flush for each fsync.
@@ -88,10 +88,10 @@ pub fn mount(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
 /// # Errors
 /// Those of [`mount`].
 pub fn mount_with_write_cache(device: BlockDevice, dir: &Path) -> io::Result<FuseFile> {
-    mount_as(device, Durable::WhenFlushed, dir)
+    mount_as(device, Durability::WhenFlushed, dir)
 }
 
-fn mount_as(device: BlockDevice, durable: Durable, dir: &Path) -> io::Result<FuseFile> {
+fn mount_as(device: BlockDevice, durable: Durability, dir: &Path) -> io::Result<FuseFile> {
     let source = format!("{SOURCE_PREFIX}{}", device.info.name);
     let (place, read_only) = (dir.to_owned(), device.info.read_only);
     let kernel = open_outside(move || Ok(Kernel::mount(&place, &source, read_only)?.0))?;
@@ -123,7 +123,7 @@ pub fn take_over(device: BlockDevice, dir: &Path, connection: Connection) -> io:
         }
         Err(error) => return Err(error),
     }
-    FuseFile::serve(kernel, NegotiatedFeatures { resends }, (device, Durable::WhenWritten), dir)
+    FuseFile::serve(kernel, NegotiatedFeatures { resends }, (device, Durability::WhenWritten), dir)
 }
 
 /// Unmounts a folder that is not in use. It is no error if nothing is mounted there.
@@ -136,10 +136,10 @@ impl FuseFile {
     fn serve(
         kernel: Kernel,
         terms: NegotiatedFeatures,
-        (device, durable): (BlockDevice, Durable),
+        (device, durable): (BlockDevice, Durability),
         dir: &Path,
     ) -> io::Result<Self> {
-        let open = Arc::new(Open::new(kernel));
+        let open = Arc::new(FuseSession::new(kernel));
         let stopping = Arc::new(AtomicBool::new(false));
         let (thread, ours) = UnixStream::pair()?;
         let made = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -273,7 +273,7 @@ impl FuseFile {
 }
 
 /// Stops all answers of a file when dropped.
-struct Silencer(Arc<Open>);
+struct Silencer(Arc<FuseSession>);
 
 impl Drop for Silencer {
     fn drop(&mut self) {

@@ -3,7 +3,7 @@
 //!
 //! Best effort: processes that this one may not inspect are skipped.
 
-use super::filesystem::Mount;
+use super::filesystem::MountEntry;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -58,7 +58,8 @@ pub(super) fn mounts_of(device: &Path) -> Vec<Elsewhere> {
             continue;
         };
         seen.insert(namespace);
-        let mounts = table.lines().filter_map(Mount::parse).filter(|mount| mount.number == number);
+        let mounts =
+            table.lines().filter_map(MountEntry::parse).filter(|mount| mount.number == number);
         let name = read("comm").unwrap_or_default().trim().to_owned();
         found.extend(mounts.map(|mount| Elsewhere { dir: mount.dir, pid, name: name.clone() }));
     }

@@ -78,14 +78,14 @@ impl fmt::Display for FileSystem {
 
 /// Where a file system is created; everything there reads as zero.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Place<'a> {
+pub(super) enum FormatTarget<'a> {
     /// In a file without a name, in this folder.
     File(&'a File, &'a Path),
     /// On a device.
     Device(&'a HeldLoopDevice),
 }
 
-impl Place<'_> {
+impl FormatTarget<'_> {
     /// A descriptor for `mkfs`, which gets it as its standard input.
     fn keep_open(&self) -> io::Result<File> {
         match self {
@@ -105,15 +105,19 @@ impl Place<'_> {
 
 /// Runs `mkfs`. If this process is killed, `mkfs` goes on, and keeps both the place and the lock `turn` open until
 /// it ends: no other command can create a file system there meanwhile.
-pub(super) fn make(kind: FileSystem, place: Place<'_>, turn: &File) -> Result<(), MountError> {
+pub(super) fn make(
+    kind: FileSystem,
+    place: FormatTarget<'_>,
+    turn: &File,
+) -> Result<(), MountError> {
     // Forced, because mkfs refuses a file that is no device. Whether there is content was checked before.
     let (program, arguments): (_, &[&str]) = match (kind, place) {
         // The file reads as zero, so the journal need not be written, which would take space.
-        (FileSystem::Ext4, Place::File(..)) => {
+        (FileSystem::Ext4, FormatTarget::File(..)) => {
             ("mkfs.ext4", &["-q", "-F", "-b", "4096", "-E", "lazy_journal_init=1"])
         }
         // Without a discard, which would erase what another program has just written.
-        (FileSystem::Ext4, Place::Device(_)) => {
+        (FileSystem::Ext4, FormatTarget::Device(_)) => {
             ("mkfs.ext4", &["-q", "-F", "-b", "4096", "-E", "nodiscard"])
         }
         // The sector size of our loop devices, which mkfs cannot see in a file.
@@ -132,8 +136,8 @@ pub(super) fn make(kind: FileSystem, place: Place<'_>, turn: &File) -> Result<()
     }
     let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     let place = match place {
-        Place::File(_, folder) => folder.to_owned(),
-        Place::Device(device) => device.as_ref().to_owned(),
+        FormatTarget::File(_, folder) => folder.to_owned(),
+        FormatTarget::Device(device) => device.as_ref().to_owned(),
     };
     Err(MountError::Program { program, place, status: output.status.to_string(), said })
 }
@@ -253,14 +257,15 @@ pub(super) fn mounted_at(dir: &Path) -> Option<(PathBuf, String)> {
 /// Mount points of these devices.
 pub(super) fn mounted_from(devices: &[impl AsRef<Path>]) -> Vec<PathBuf> {
     let table = mount_table();
-    let is_ours = |mount: &Mount<'_>| devices.iter().any(|device| device.as_ref() == mount.source);
-    table.lines().filter_map(Mount::parse).filter(is_ours).map(|mount| mount.dir).collect()
+    let is_ours =
+        |mount: &MountEntry<'_>| devices.iter().any(|device| device.as_ref() == mount.source);
+    table.lines().filter_map(MountEntry::parse).filter(is_ours).map(|mount| mount.dir).collect()
 }
 
 /// Mount points within a folder, given by its full path.
 pub(super) fn mounted_below(dir: &Path) -> Vec<PathBuf> {
     let table = mount_table();
-    let dirs = table.lines().filter_map(Mount::parse).map(|mount| mount.dir);
+    let dirs = table.lines().filter_map(MountEntry::parse).map(|mount| mount.dir);
     dirs.filter(|place| place != dir && place.starts_with(dir)).collect()
 }
 
@@ -276,13 +281,13 @@ fn mount_table() -> String {
     std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default()
 }
 
-fn mounted_at_path<'a>(table: &'a str, dir: &Path) -> Option<Mount<'a>> {
-    table.lines().rev().filter_map(Mount::parse).find(|mount| mount.dir == dir)
+fn mounted_at_path<'a>(table: &'a str, dir: &Path) -> Option<MountEntry<'a>> {
+    table.lines().rev().filter_map(MountEntry::parse).find(|mount| mount.dir == dir)
 }
 
 /// A line of the kernel's table of mounts (proc_pid_mountinfo(5)).
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Mount<'a> {
+pub(super) struct MountEntry<'a> {
     /// Device number of the file system, `major:minor`: the same in all mount namespaces.
     pub(super) number: &'a str,
     pub(super) dir: PathBuf,
@@ -292,7 +297,7 @@ pub(super) struct Mount<'a> {
     options: &'a str,
 }
 
-impl<'a> Mount<'a> {
+impl<'a> MountEntry<'a> {
     pub(super) fn parse(line: &'a str) -> Option<Self> {
         let (place, rest) = line.split_once(" - ")?;
         let (mut place, mut rest) = (place.split(' ').skip(2), rest.split(' '));

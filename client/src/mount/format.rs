@@ -1,6 +1,6 @@
 //! Formats a volume before it is mounted (`--mkfs`). Without `--overwrite` only an empty volume is formatted.
 
-use super::filesystem::{self, FileSystem, Place};
+use super::filesystem::{self, FileSystem, FormatTarget};
 use super::image::Image;
 use super::loopdev::HeldLoopDevice;
 use super::superblock::DeviceContent;
@@ -100,7 +100,7 @@ fn write(
     match image {
         Some(image) => image.write(file, device.as_ref(), look_again),
         // The host's file system cannot have a file as long as the volume.
-        None => filesystem::make(kind, Place::Device(device), turn),
+        None => filesystem::make(kind, FormatTarget::Device(device), turn),
     }
 }
 

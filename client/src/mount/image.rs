@@ -6,7 +6,7 @@
 //! has nothing else. The first block, which identifies the file system, is written last: a file system that can be
 //! mounted is complete.
 
-use super::filesystem::{self, FileSystem, Place};
+use super::filesystem::{self, FileSystem, FormatTarget};
 use super::superblock::{self, DeviceContent};
 use super::{MountError, content};
 use nix::errno::Errno;
@@ -58,7 +58,7 @@ impl Image {
             set => set.map_err(failed)?,
         }
         check_room(folder, kind, size_bytes)?;
-        filesystem::make(kind, Place::File(&file, folder), turn)?;
+        filesystem::make(kind, FormatTarget::File(&file, folder), turn)?;
         if can_have_name {
             // After a power failure the image must tell which blocks on the volume belong to the format.
             file.sync_all().map_err(failed)?;

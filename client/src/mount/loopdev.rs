@@ -92,7 +92,7 @@ impl LoopInfo {
 
 /// What a loop device shows of its file, and how.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct LoopRange {
     /// Its first byte.
     pub(super) offset: u64,
     /// Its length; 0: to the end of the file.
@@ -110,7 +110,7 @@ pub(super) struct Part {
 pub(super) fn attach(
     file: &Path,
     turn: &File,
-    part: Part,
+    part: LoopRange,
     read_only: bool,
 ) -> Result<HeldLoopDevice, MountError> {
     if let Some(held) = over::the_one(file, turn)? {
@@ -162,7 +162,7 @@ fn configure(
     device: &File,
     backing: &File,
     file: &Path,
-    part: Part,
+    part: LoopRange,
     read_only: bool,
 ) -> io::Result<()> {
     let mut flags = LO_FLAGS_DIRECT_IO | LO_FLAGS_AUTOCLEAR;
@@ -309,7 +309,7 @@ impl HeldLoopDevice {
     }
 
     /// Checks that a device of another process (`losetup`, a mount in another namespace) suits this mount too.
-    fn share(&self, part: Part, read_only: bool) -> Result<(), MountError> {
+    fn share(&self, part: LoopRange, read_only: bool) -> Result<(), MountError> {
         let info = self.info()?;
         if (info.offset, info.size_limit) != (part.offset, part.size_limit) {
             return self.refuse("maps another part of it; unmount that first");

@@ -11,7 +11,7 @@
 //!
 //! Without the privilege to do this the process stays as it is; only root mounts volumes.
 
-use super::filesystem::{self, Mount};
+use super::filesystem::{self, MountEntry};
 use crate::fd_passing;
 use ashlar_env::task::spawn_thread;
 use nix::errno::Errno;
@@ -168,7 +168,7 @@ fn leads_to(path: &Path) -> Option<(u64, u64)> {
 fn unmount_others(needed: &[PathBuf]) {
     // `thread-self`, because `/proc/self` shows the namespace of the first thread.
     let table = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
-    for dir in table.lines().rev().filter_map(Mount::parse).map(|mount| mount.dir) {
+    for dir in table.lines().rev().filter_map(MountEntry::parse).map(|mount| mount.dir) {
         let is_needed = needed.iter().any(|path| path.starts_with(&dir))
             || OF_THE_KERNEL.iter().any(|of_kernel| dir.starts_with(of_kernel));
         if !is_needed && let Err(error) = umount2(&dir, MntFlags::MNT_DETACH) {

@@ -66,7 +66,7 @@ pub(super) fn list(partitions: &[Partition]) -> String {
 /// Reads the partition table of a disk. Empty if there is none.
 pub(super) fn read(path: &Path) -> io::Result<Vec<Partition>> {
     let file = File::open(path)?;
-    let disk = Disk { size_bytes: file.metadata()?.len(), file };
+    let disk = PartitionReader { size_bytes: file.metadata()?.len(), file };
     if disk.size_bytes < SECTOR_BYTES {
         return Ok(Vec::new());
     }
@@ -91,12 +91,12 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<Partition>> {
     Ok(Vec::new())
 }
 
-struct Disk {
+struct PartitionReader {
     file: File,
     size_bytes: u64,
 }
 
-impl Disk {
+impl PartitionReader {
     /// Reads a range that must lie on the disk.
     fn read(&self, at: u64, len: u64) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; usize::try_from(len).unwrap_or(0)];
@@ -151,7 +151,7 @@ impl Disk {
         Ok(Some(found.collect()))
     }
 
-    fn by_mbr(&self, table: &[Entry], sector_bytes: u64) -> io::Result<Vec<Partition>> {
+    fn by_mbr(&self, table: &[MbrEntry], sector_bytes: u64) -> io::Result<Vec<Partition>> {
         let mut found = Vec::new();
         for (number, entry) in (1..).zip(table).filter(|(_, entry)| !entry.is_extended()) {
             found.extend(self.of_entry(number, entry, 0, sector_bytes));
@@ -182,7 +182,7 @@ impl Disk {
     fn of_entry(
         &self,
         number: u32,
-        entry: &Entry,
+        entry: &MbrEntry,
         from: u64,
         sector_bytes: u64,
     ) -> Option<Partition> {
@@ -194,13 +194,13 @@ impl Disk {
 
 /// An entry of an MBR; places are in sectors.
 #[derive(Clone, Copy, Debug)]
-struct Entry {
+struct MbrEntry {
     kind: u8,
     start: u64,
     len: u64,
 }
 
-impl Entry {
+impl MbrEntry {
     /// Whether it contains logical partitions: the types of DOS, Windows and Linux for that.
     fn is_extended(&self) -> bool {
         matches!(self.kind, 0x05 | 0x0f | 0x85)
@@ -209,14 +209,14 @@ impl Entry {
 
 /// The four entries of the table in a sector (UEFI Specification 2.10, section 5.2.1). None for another sector: the
 /// first one of a FAT or NTFS has the same last bytes, but code in the place of the table.
-fn entries(sector: &[u8]) -> Option<Vec<Entry>> {
+fn entries(sector: &[u8]) -> Option<Vec<MbrEntry>> {
     if sector.get(510..512)? != b"\x55\xaa" {
         return None;
     }
     let entries = sector.get(446..510)?.chunks_exact(16).map(|entry| {
         let is_valid = matches!(*entry.first()?, 0 | 0x80);
         let (kind, start, len) = (*entry.get(4)?, word(entry, 8)?, word(entry, 12)?);
-        is_valid.then_some(Entry { kind, start, len })
+        is_valid.then_some(MbrEntry { kind, start, len })
     });
     entries.collect()
 }

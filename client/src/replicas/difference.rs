@@ -40,23 +40,28 @@ impl fmt::Display for Difference {
 
 /// What a replica has of a range.
 #[derive(Debug)]
-pub(super) struct Shown {
+pub(super) struct ReplicaRange {
     pub(super) node: NodeId,
     /// Position of the replica, and the content there; nothing if that is damaged.
     pub(super) content: Option<(Lsn, BlockData)>,
 }
 
 /// Whether all replicas that can be read are at the same position, so that they can be compared.
-pub(super) fn are_comparable(shown: &[Shown]) -> bool {
+pub(super) fn are_comparable(shown: &[ReplicaRange]) -> bool {
     let mut positions = shown.iter().filter_map(|shown| Some(shown.content.as_ref()?.0));
     let first = positions.next();
     positions.all(|at| Some(at) == first)
 }
 
 /// Adds the differences between replicas in a range of their chunk. The primary comes first.
-pub(super) fn compare(chunk: u32, range: BlockRange, shown: &[Shown], found: &mut Vec<Difference>) {
+pub(super) fn compare(
+    chunk: u32,
+    range: BlockRange,
+    shown: &[ReplicaRange],
+    found: &mut Vec<Difference>,
+) {
     let mut reference: Option<(NodeId, &BlockData)> = None;
-    for Shown { node, content } in shown {
+    for ReplicaRange { node, content } in shown {
         let node = *node;
         let Some((_, data)) = content else {
             note(found, Difference { chunk, range, node, flaw: Flaw::Damaged });
@@ -116,11 +121,11 @@ mod tests {
         BlockData { range: RANGE, sums: Sums::Full(sums), data: Bytes::from(data) }
     }
 
-    fn shown(node: u32, content: Option<BlockData>) -> Shown {
-        Shown { node: NodeId(node), content: content.map(|data| (Lsn::ZERO, data)) }
+    fn shown(node: u32, content: Option<BlockData>) -> ReplicaRange {
+        ReplicaRange { node: NodeId(node), content: content.map(|data| (Lsn::ZERO, data)) }
     }
 
-    fn differences(shown: &[Shown]) -> Vec<String> {
+    fn differences(shown: &[ReplicaRange]) -> Vec<String> {
         let mut found = Vec::new();
         compare(2, RANGE, shown, &mut found);
         found.iter().map(ToString::to_string).collect()
@@ -159,7 +164,7 @@ mod tests {
     fn replicas_at_different_positions_are_not_compared() {
         let at = |node, counter| {
             let at = Lsn { counter, ..Lsn::ZERO };
-            Shown { node: NodeId(node), content: Some((at, BlockData::holes(RANGE))) }
+            ReplicaRange { node: NodeId(node), content: Some((at, BlockData::holes(RANGE))) }
         };
         assert!(are_comparable(&[at(1, 5), at(2, 5), shown(3, None)]));
         assert!(!are_comparable(&[at(1, 5), shown(2, None), at(3, 6)]));

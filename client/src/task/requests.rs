@@ -3,7 +3,7 @@
 //! Requests arrive in batches, and one batch may need more room than the core has. What does not fit waits here.
 
 use crate::device::{Command, Sink, Submission};
-use ashlar_client_core::{Input, Io, OpId};
+use ashlar_client_core::{ClientInput, Io, OpId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -63,11 +63,11 @@ impl OpenRequests {
     }
 
     /// What the core is told of a request that was begun.
-    pub(super) fn input(&self, op: OpId, request: Io) -> Input {
+    pub(super) fn input(&self, op: OpId, request: Io) -> ClientInput {
         let takes_space = || self.open.get(&op).is_some_and(|submitter| submitter.takes_space);
         match request {
-            Io::Zero { offset, len } if takes_space() => Input::Allocate { op, offset, len },
-            request => Input::Submit { op, request },
+            Io::Zero { offset, len } if takes_space() => ClientInput::Allocate { op, offset, len },
+            request => ClientInput::Submit { op, request },
         }
     }
 

@@ -11,11 +11,11 @@ use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, Generation, VolumeId};
 
 /// By volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Adoption(BTreeMap<VolumeId, Adopted>);
+pub(crate) struct Adoption(BTreeMap<VolumeId, VolumeAdoption>);
 
 /// What the chunks of a volume have adopted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Adopted {
+struct VolumeAdoption {
     generation: Generation,
     /// Whether each of them has, by index.
     chunks: Vec<bool>,
@@ -30,7 +30,7 @@ impl Adoption {
     fn note(&mut self, config: &ChunkConfig) -> Option<(Generation, &mut bool)> {
         let adopted = self.0.entry(config.chunk.volume).or_default();
         if adopted.generation < config.generation {
-            *adopted = Adopted { generation: config.generation, chunks: Vec::new() };
+            *adopted = VolumeAdoption { generation: config.generation, chunks: Vec::new() };
         }
         let index = config.chunk.index.0 as usize;
         if adopted.chunks.len() <= index {

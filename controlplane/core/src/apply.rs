@@ -6,13 +6,13 @@
 
 use crate::change::{self, ChangeRefusal};
 use crate::codec::wire_enum;
-use crate::command::{Action, ChunkChange, Command, NodeRecord, StoreLocation, TokenUse};
+use crate::command::{ChunkChange, NodeRecord, StoreLocation, TokenUse, ZoneAction, ZoneCommand};
 use crate::grow::GrowthRefusal;
-use crate::removal::Obstacle;
+use crate::removal::RemovalObstacle;
 use crate::salvage::SalvageRefusal;
 use crate::state::{
-    Attachment, CHUNKS_PER_ZONE_MAX, Chunk, Fenced, Key, TOKEN_LIFE_MILLIS, TOKENS_MAX,
-    TokenRecord, VOLUMES_MAX, Volume, ZoneState,
+    AttachmentRecord, CHUNKS_PER_ZONE_MAX, Chunk, FenceStatement, Key, TOKEN_LIFE_MILLIS,
+    TOKENS_MAX, TokenRecord, VOLUMES_MAX, VolumeRecord, ZoneState,
 };
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -25,13 +25,13 @@ use thiserror::Error;
 
 /// What a command led to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CommandResult {
     /// Nothing to tell.
     Done {},
     /// The volume as it was right after the call.
     Volume {
         /// The volume.
-        volume: Volume,
+        volume: VolumeRecord,
     },
     /// The volume is gone.
     Deleted {
@@ -47,7 +47,7 @@ pub enum Answer {
     },
 }
 
-wire_enum! { Answer {
+wire_enum! { CommandResult {
     0 => Done {},
     1 => Volume { volume },
     2 => Deleted { volume },
@@ -67,10 +67,10 @@ pub struct ChangeOutcome {
 
 /// Effects of one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct CommandEffects {
     /// For the caller.
-    pub answer: Result<Answer, Refusal>,
-    /// For each change of [`Action::Change`], in order.
+    pub answer: Result<CommandResult, CommandRefusal>,
+    /// For each change of [`ZoneAction::Change`], in order.
     pub outcomes: Vec<ChangeOutcome>,
     /// Entries that are different now, or gone.
     pub changed: BTreeSet<Key>,
@@ -78,7 +78,7 @@ pub struct Applied {
 
 /// Why a command was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum CommandRefusal {
     /// No such volume.
     #[error("no volume {0}")]
     VolumeNotFound(VolumeId),
@@ -181,7 +181,7 @@ pub enum Refusal {
         /// The node.
         node: NodeId,
         /// Everything that keeps it.
-        obstacles: Vec<Obstacle>,
+        obstacles: Vec<RemovalObstacle>,
     },
     /// Since the control plane was rescued, not every replica has reported what it holds.
     #[error(
@@ -213,9 +213,12 @@ impl ZoneState {
     ///
     /// # Panics
     /// If a change that the rules allow breaks an invariant that guards data: the member must stop.
-    pub fn apply(&mut self, command: &Command) -> Applied {
-        let mut applied =
-            Applied { answer: Ok(Answer::Done {}), outcomes: Vec::new(), changed: BTreeSet::new() };
+    pub fn apply(&mut self, command: &ZoneCommand) -> CommandEffects {
+        let mut applied = CommandEffects {
+            answer: Ok(CommandResult::Done {}),
+            outcomes: Vec::new(),
+            changed: BTreeSet::new(),
+        };
         self.advance_clock(command.at_millis, &mut applied.changed);
         applied.answer = self.act(&command.action, &mut applied);
         applied
@@ -225,12 +228,15 @@ impl ZoneState {
     ///
     /// # Errors
     /// If the token was used with another request.
-    pub fn replay(&self, token: Option<&TokenUse>) -> Result<Option<&Answer>, Refusal> {
+    pub fn replay(
+        &self,
+        token: Option<&TokenUse>,
+    ) -> Result<Option<&CommandResult>, CommandRefusal> {
         let Some(token) = token else { return Ok(None) };
         match self.tokens.get(&token.token) {
             None => Ok(None),
             Some(record) if record.request_hash == token.request_hash => Ok(Some(&record.answer)),
-            Some(_) => Err(Refusal::TokenMismatch),
+            Some(_) => Err(CommandRefusal::TokenMismatch),
         }
     }
 
@@ -249,64 +255,70 @@ impl ZoneState {
         }
     }
 
-    fn act(&mut self, action: &Action, applied: &mut Applied) -> Result<Answer, Refusal> {
+    fn act(
+        &mut self,
+        action: &ZoneAction,
+        applied: &mut CommandEffects,
+    ) -> Result<CommandResult, CommandRefusal> {
         let changed = &mut applied.changed;
         match action {
-            Action::RegisterNode { node } => self.register(node, changed),
-            Action::CreateVolume { token, .. }
-            | Action::DeleteVolume { token, .. }
-            | Action::Attach { token, .. }
-            | Action::Detach { token, .. }
-            | Action::Salvage { token, .. }
-            | Action::AcknowledgeSalvage { token, .. }
-            | Action::Drain { token, .. }
-            | Action::RemoveNode { token, .. }
-            | Action::LimitRemirrors { token, .. }
-            | Action::GrowVolume { token, .. } => self.act_once(token.as_ref(), action, changed),
-            Action::FinishGrowth { grown } => {
+            ZoneAction::RegisterNode { node } => self.register(node, changed),
+            ZoneAction::CreateVolume { token, .. }
+            | ZoneAction::DeleteVolume { token, .. }
+            | ZoneAction::Attach { token, .. }
+            | ZoneAction::Detach { token, .. }
+            | ZoneAction::Salvage { token, .. }
+            | ZoneAction::AcknowledgeSalvage { token, .. }
+            | ZoneAction::Drain { token, .. }
+            | ZoneAction::RemoveNode { token, .. }
+            | ZoneAction::LimitRemirrors { token, .. }
+            | ZoneAction::GrowVolume { token, .. } => {
+                self.act_once(token.as_ref(), action, changed)
+            }
+            ZoneAction::FinishGrowth { grown } => {
                 grown.iter().for_each(|(id, size)| self.finish_growth(*id, *size, changed));
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::MarkReady { volumes } => {
+            ZoneAction::MarkReady { volumes } => {
                 volumes.iter().for_each(|id| self.mark_ready(*id, changed));
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::Change { changes } => {
+            ZoneAction::Change { changes } => {
                 let outcomes = changes.iter().map(|change| self.change(change, changed)).collect();
                 applied.outcomes = outcomes;
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::Settle { chunks, found } => {
+            ZoneAction::Settle { chunks, found } => {
                 self.take_over_found(found, changed);
                 self.settle(chunks, changed);
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::SetZoneKey { secret } => {
+            ZoneAction::SetZoneKey { secret } => {
                 if self.zone_key.is_none() {
                     self.zone_key = Some(*secret);
                     changed.insert(Key::ZoneKey);
                 }
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::Forget { replicas } => {
+            ZoneAction::Forget { replicas } => {
                 for (chunk, replica) in replicas {
                     if self.take_erasure(*chunk, *replica) {
                         changed.insert(Key::Erase(*chunk, *replica));
                     }
                 }
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::GiveUpStores { stores } => {
+            ZoneAction::GiveUpStores { stores } => {
                 self.give_up_stores(stores, changed);
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
-            Action::StateFenced { volume, generation, by } => {
+            ZoneAction::StateFenced { volume, generation, by } => {
                 self.state_fenced(*volume, *generation, by, changed)
             }
-            Action::AddMember { .. }
-            | Action::RemoveMember { .. }
-            | Action::StartMember { .. }
-            | Action::NoteLost { .. } => self.change_members(action, changed),
+            ZoneAction::AddMember { .. }
+            | ZoneAction::RemoveMember { .. }
+            | ZoneAction::StartMember { .. }
+            | ZoneAction::NoteLost { .. } => self.change_members(action, changed),
         }
     }
 
@@ -314,53 +326,55 @@ impl ZoneState {
     fn act_once(
         &mut self,
         token: Option<&TokenUse>,
-        action: &Action,
+        action: &ZoneAction,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         if let Some(answer) = self.replay(token)? {
             return Ok(answer.clone());
         }
         if token.is_some() && self.tokens.len() >= TOKENS_MAX {
-            return Err(Refusal::TooManyTokens);
+            return Err(CommandRefusal::TooManyTokens);
         }
-        if let Action::DeleteVolume { volume, .. }
-        | Action::Attach { volume, .. }
-        | Action::Detach { volume, .. }
-        | Action::Salvage { volume, .. }
-        | Action::GrowVolume { volume, .. } = action
+        if let ZoneAction::DeleteVolume { volume, .. }
+        | ZoneAction::Attach { volume, .. }
+        | ZoneAction::Detach { volume, .. }
+        | ZoneAction::Salvage { volume, .. }
+        | ZoneAction::GrowVolume { volume, .. } = action
         {
             self.check_settled(*volume)?;
         }
         let answer = match action {
-            Action::CreateVolume { .. } => self.create(action, changed),
-            Action::DeleteVolume { volume, force, .. } => self.delete(*volume, *force, changed),
-            Action::Attach { volume, client_name, force, .. } => {
+            ZoneAction::CreateVolume { .. } => self.create(action, changed),
+            ZoneAction::DeleteVolume { volume, force, .. } => self.delete(*volume, *force, changed),
+            ZoneAction::Attach { volume, client_name, force, .. } => {
                 self.attach(*volume, client_name, *force, changed)
             }
-            Action::Detach { volume, generation, force, .. } => {
+            ZoneAction::Detach { volume, generation, force, .. } => {
                 self.detach(*volume, *generation, *force, changed)
             }
-            Action::Salvage { .. } => self.salvage(action, changed),
-            Action::AcknowledgeSalvage { volume, .. } => self.acknowledge_salvage(*volume, changed),
-            Action::Drain { node, cancel, .. } => self.drain(*node, *cancel, changed),
-            Action::LimitRemirrors { limit, .. } => self.limit_remirrors(limit, changed),
-            Action::RemoveNode { node, start, .. } => self.remove_node(*node, *start, changed),
-            Action::GrowVolume { volume, size_bytes, placement, .. } => {
+            ZoneAction::Salvage { .. } => self.salvage(action, changed),
+            ZoneAction::AcknowledgeSalvage { volume, .. } => {
+                self.acknowledge_salvage(*volume, changed)
+            }
+            ZoneAction::Drain { node, cancel, .. } => self.drain(*node, *cancel, changed),
+            ZoneAction::LimitRemirrors { limit, .. } => self.limit_remirrors(limit, changed),
+            ZoneAction::RemoveNode { node, start, .. } => self.remove_node(*node, *start, changed),
+            ZoneAction::GrowVolume { volume, size_bytes, placement, .. } => {
                 self.grow(*volume, *size_bytes, placement, changed)
             }
-            Action::FinishGrowth { .. }
-            | Action::RegisterNode { .. }
-            | Action::MarkReady { .. }
-            | Action::Change { .. }
-            | Action::Settle { .. }
-            | Action::SetZoneKey { .. }
-            | Action::Forget { .. }
-            | Action::GiveUpStores { .. }
-            | Action::StateFenced { .. }
-            | Action::AddMember { .. }
-            | Action::RemoveMember { .. }
-            | Action::StartMember { .. }
-            | Action::NoteLost { .. } => unreachable!("no client calls for {action:?}"),
+            ZoneAction::FinishGrowth { .. }
+            | ZoneAction::RegisterNode { .. }
+            | ZoneAction::MarkReady { .. }
+            | ZoneAction::Change { .. }
+            | ZoneAction::Settle { .. }
+            | ZoneAction::SetZoneKey { .. }
+            | ZoneAction::Forget { .. }
+            | ZoneAction::GiveUpStores { .. }
+            | ZoneAction::StateFenced { .. }
+            | ZoneAction::AddMember { .. }
+            | ZoneAction::RemoveMember { .. }
+            | ZoneAction::StartMember { .. }
+            | ZoneAction::NoteLost { .. } => unreachable!("no client calls for {action:?}"),
         }?;
         self.remember(token, &answer, changed);
         Ok(answer)
@@ -370,7 +384,7 @@ impl ZoneState {
     pub(crate) fn remember(
         &mut self,
         token: Option<&TokenUse>,
-        answer: &Answer,
+        answer: &CommandResult,
         changed: &mut BTreeSet<Key>,
     ) {
         let Some(token) = token else { return };
@@ -384,27 +398,27 @@ impl ZoneState {
     ///
     /// # Errors
     /// If its number, store or start number contradict what is known.
-    pub fn check_registration(&self, node: &NodeRecord) -> Result<(), Refusal> {
+    pub fn check_registration(&self, node: &NodeRecord) -> Result<(), CommandRefusal> {
         self.check_revoked(node)?;
         let has = |known: &NodeRecord| known.stores.iter().any(|store| node.stores.contains(store));
         let known = self.nodes.get(&node.node).filter(|known| has(known));
         if let Some(known) = known.filter(|known| node.start < known.start) {
             let (offered, recorded) = (node.start, known.start);
-            return Err(Refusal::StartBack { offered, recorded });
+            return Err(CommandRefusal::StartBack { offered, recorded });
         }
         let other = self.nodes.values().find(|known| known.node != node.node && has(known));
-        other.map_or(Ok(()), |other| Err(Refusal::StoreTaken { node: other.node }))
+        other.map_or(Ok(()), |other| Err(CommandRefusal::StoreTaken { node: other.node }))
     }
 
     fn register(
         &mut self,
         node: &NodeRecord,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         self.check_registration(node)?;
         self.put_node(node.clone());
         changed.insert(Key::Node(node.node));
-        Ok(Answer::Done {})
+        Ok(CommandResult::Done {})
     }
 
     /// Orders to erase a replica that no configuration names any more. The order is kept until the
@@ -431,8 +445,12 @@ impl ZoneState {
         }
     }
 
-    fn create(&mut self, action: &Action, changed: &mut BTreeSet<Key>) -> Result<Answer, Refusal> {
-        let Action::CreateVolume {
+    fn create(
+        &mut self,
+        action: &ZoneAction,
+        changed: &mut BTreeSet<Key>,
+    ) -> Result<CommandResult, CommandRefusal> {
+        let ZoneAction::CreateVolume {
             volume: id,
             name,
             geometry,
@@ -446,16 +464,16 @@ impl ZoneState {
             unreachable!("{action:?} creates no volume")
         };
         if let Some(by) = self.names.get(name) {
-            return Err(Refusal::NameTaken { by: *by });
+            return Err(CommandRefusal::NameTaken { by: *by });
         }
         let count = geometry.chunk_count() as usize;
         if !self.may_add(1, count) {
-            return Err(Refusal::TooManyVolumes);
+            return Err(CommandRefusal::TooManyVolumes);
         }
         if placement.0.len() != count || self.volumes.contains_key(id) {
-            return Err(Refusal::Placement);
+            return Err(CommandRefusal::Placement);
         }
-        let volume = Volume {
+        let volume = VolumeRecord {
             id: *id,
             name: name.clone(),
             geometry: *geometry,
@@ -470,7 +488,7 @@ impl ZoneState {
             .zip(&placement.0)
             .map(|(index, places)| self.first_chunk(&volume, ChunkIndex(index), places))
             .collect::<Option<_>>()
-            .ok_or(Refusal::Placement)?;
+            .ok_or(CommandRefusal::Placement)?;
         self.put_volume(volume.clone());
         changed.insert(Key::Volume(*id));
         if error_after.millis > 0 {
@@ -481,7 +499,7 @@ impl ZoneState {
             changed.insert(Key::Chunk(chunk.config.chunk));
             self.put_chunk(chunk);
         }
-        Ok(Answer::Volume { volume })
+        Ok(CommandResult::Volume { volume })
     }
 
     /// A new chunk: nothing is written yet, so all its replicas are in sync. After a rescue nodes
@@ -489,7 +507,7 @@ impl ZoneState {
     /// numbers.
     pub(crate) fn first_chunk(
         &self,
-        volume: &Volume,
+        volume: &VolumeRecord,
         index: ChunkIndex,
         places: &[StoreLocation],
     ) -> Option<Chunk> {
@@ -525,8 +543,8 @@ impl ZoneState {
         id: VolumeId,
         force: bool,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?;
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
         self.take_chunks_of(id, changed);
         self.forget_growth(id, changed);
@@ -540,7 +558,7 @@ impl ZoneState {
         self.forget_statement(id, changed);
         self.forget_salvages(id, changed);
         changed.insert(Key::Volume(id));
-        Ok(Answer::Deleted { volume: id })
+        Ok(CommandResult::Deleted { volume: id })
     }
 
     fn attach(
@@ -549,11 +567,11 @@ impl ZoneState {
         client_name: &str,
         force: bool,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?;
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         refuse_attached(volume, force)?;
         let attachment =
-            Attachment { client_name: client_name.into(), since_millis: self.clock_millis };
+            AttachmentRecord { client_name: client_name.into(), since_millis: self.clock_millis };
         self.raise_generation(id, Some(attachment), changed)
     }
 
@@ -563,14 +581,14 @@ impl ZoneState {
         generation: Generation,
         force: bool,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?;
-        let Some(attachment) = &volume.attachment else { return Err(Refusal::NotAttached) };
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
+        let Some(attachment) = &volume.attachment else { return Err(CommandRefusal::NotAttached) };
         if generation != Generation(0) && generation != volume.generation {
-            return Err(Refusal::OtherGeneration { current: volume.generation });
+            return Err(CommandRefusal::OtherGeneration { current: volume.generation });
         }
         if generation == Generation(0) && !force {
-            return Err(Refusal::Attached {
+            return Err(CommandRefusal::Attached {
                 client_name: attachment.client_name.clone(),
                 generation: volume.generation,
             });
@@ -582,10 +600,10 @@ impl ZoneState {
     pub(crate) fn raise_generation(
         &mut self,
         id: VolumeId,
-        attachment: Option<Attachment>,
+        attachment: Option<AttachmentRecord>,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get_mut(&id).ok_or(Refusal::VolumeNotFound(id))?;
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get_mut(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         let generation = volume.generation.next();
         assert!(generation > volume.generation, "the generation of {id} goes back");
         volume.generation = generation;
@@ -602,7 +620,7 @@ impl ZoneState {
             changed.insert(Key::Chunk(chunk.config.chunk));
             self.put_chunk(chunk);
         }
-        Ok(Answer::Volume { volume })
+        Ok(CommandResult::Volume { volume })
     }
 
     /// An operator states that only the present attachment writes: its call need not wait for nodes
@@ -613,16 +631,16 @@ impl ZoneState {
         generation: Generation,
         by: &str,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?;
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         if volume.generation != generation {
-            return Err(Refusal::OtherGeneration { current: volume.generation });
+            return Err(CommandRefusal::OtherGeneration { current: volume.generation });
         }
         if volume.attachment.is_none() {
-            return Err(Refusal::NotAttached);
+            return Err(CommandRefusal::NotAttached);
         }
-        let said = Fenced { generation, by: by.into(), at_millis: self.clock_millis };
-        let answer = Answer::Volume { volume: volume.clone() };
+        let said = FenceStatement { generation, by: by.into(), at_millis: self.clock_millis };
+        let answer = CommandResult::Volume { volume: volume.clone() };
         self.fenced.insert(id, said);
         changed.insert(Key::Fenced(id));
         Ok(answer)
@@ -637,7 +655,7 @@ impl ZoneState {
     fn mark_ready(&mut self, id: VolumeId, changed: &mut BTreeSet<Key>) {
         let Some(volume) = self.volumes.get(&id) else { return };
         if !volume.ready {
-            self.put_volume(Volume { ready: true, ..volume.clone() });
+            self.put_volume(VolumeRecord { ready: true, ..volume.clone() });
             changed.insert(Key::Volume(id));
         }
     }
@@ -665,9 +683,9 @@ impl ZoneState {
     }
 }
 
-fn refuse_attached(volume: &Volume, force: bool) -> Result<(), Refusal> {
+fn refuse_attached(volume: &VolumeRecord, force: bool) -> Result<(), CommandRefusal> {
     match &volume.attachment {
-        Some(attachment) if !force => Err(Refusal::Attached {
+        Some(attachment) if !force => Err(CommandRefusal::Attached {
             client_name: attachment.client_name.clone(),
             generation: volume.generation,
         }),

@@ -22,7 +22,7 @@
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
 use crate::moves::{self, MOVES_PER_NODE_MAX};
 use crate::observe::Observations;
-use crate::plan::{Plan, ProposalJudge};
+use crate::plan::{LeaderPlan, ProposalJudge};
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -82,9 +82,9 @@ impl FillLevel {
 
 /// How full each node is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Levels(BTreeMap<NodeId, FillLevel>);
+pub struct FillLevels(BTreeMap<NodeId, FillLevel>);
 
-impl Levels {
+impl FillLevels {
     /// By all that is promised, also to replicas that are about to leave.
     #[must_use]
     pub fn of(state: &ZoneState, seen: &Observations) -> Self {
@@ -169,7 +169,7 @@ pub(crate) fn leaver(
     config: &ChunkConfig,
     also: Option<NodeId>,
     state: &ZoneState,
-    levels: &Levels,
+    levels: &FillLevels,
 ) -> Option<NodeId> {
     let nodes: Vec<NodeId> = config.in_sync.iter().map(|r| r.node).chain(also).collect();
     if let Some(drained) = nodes.iter().find(|node| state.is_draining(**node)) {
@@ -221,9 +221,9 @@ fn under_way(state: &ZoneState) -> usize {
 /// One search for moves.
 struct BalanceRound {
     /// All that is promised: by it the one that leaves is found.
-    promised: Levels,
+    promised: FillLevels,
     /// What will be, by which moves are judged.
-    expected: Levels,
+    expected: FillLevels,
     /// Nodes that take part, the fullest first.
     nodes: Vec<NodeId>,
     tries: usize,
@@ -248,13 +248,17 @@ impl BalanceRound {
 
 impl ProposalJudge<'_> {
     /// Begins moves for balance, if nothing else is to do, and as many as the pace allows.
-    pub(crate) fn begin_balance(&mut self, busy: &mut BTreeMap<NodeId, usize>, plan: &mut Plan) {
+    pub(crate) fn begin_balance(
+        &mut self,
+        busy: &mut BTreeMap<NodeId, usize>,
+        plan: &mut LeaderPlan,
+    ) {
         let (state, seen) = (self.state, self.seen);
         if plan.moves > 0 || !seen.may_balance(self.now) || !is_calm(state, seen, self.search) {
             return;
         }
         let mut nodes = partners(self.now, state, seen, self.verdicts);
-        let promised = Levels::of(state, seen);
+        let promised = FillLevels::of(state, seen);
         let expected = promised.expected(state);
         nodes.retain(|node| expected.level(*node).capacity > 0);
         nodes.sort_by_key(|node| Reverse(expected.ppm(*node)));
@@ -279,7 +283,7 @@ impl ProposalJudge<'_> {
         look: &mut BalanceRound,
         allowed: usize,
         busy: &mut BTreeMap<NodeId, usize>,
-        plan: &mut Plan,
+        plan: &mut LeaderPlan,
     ) {
         let state = self.state;
         for from in look.nodes.clone() {
@@ -303,7 +307,7 @@ impl ProposalJudge<'_> {
     }
 
     /// Whether a chunk is whole, at rest, and on nodes that take part alone.
-    fn may_leave(&self, config: &ChunkConfig, look: &BalanceRound, plan: &Plan) -> bool {
+    fn may_leave(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
         let takes_part = |node| look.nodes.contains(&node);
         config.in_sync.len() == usize::from(config.copies_wanted)
             && config.learners.is_empty()
@@ -319,7 +323,7 @@ impl ProposalJudge<'_> {
         from: NodeId,
         look: &mut BalanceRound,
         busy: &mut BTreeMap<NodeId, usize>,
-        plan: &mut Plan,
+        plan: &mut LeaderPlan,
     ) {
         let has_time = |node| busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX;
         let primary = config.primary.node;
@@ -384,7 +388,7 @@ pub fn shares(
     seen: &Observations,
     verdicts: &Verdicts,
 ) -> BTreeMap<NodeId, NodeBalance> {
-    let promised = Levels::of(state, seen);
+    let promised = FillLevels::of(state, seen);
     let mut shares: BTreeMap<NodeId, NodeBalance> = BTreeMap::new();
     for config in state.configs_in_motion() {
         let Some(leaves) = leaver(config, None, state, &promised) else { continue };
@@ -403,7 +407,7 @@ pub fn shares(
 
 /// Counts the moves to come, as if all replicas were of one size and could go anywhere.
 fn due(
-    mut levels: Levels,
+    mut levels: FillLevels,
     mut nodes: Vec<NodeId>,
     state: &ZoneState,
     shares: &mut BTreeMap<NodeId, NodeBalance>,

@@ -5,9 +5,9 @@
 //! numbers, and carries out the effects. Invariants:
 //!
 //! - At most `running_max` calls run and at most `waiting_max` wait; each of them ends in exactly
-//!   one [`Effect::Begin`] or [`Effect::Refuse`], and no call begins after its deadline.
+//!   one [`BulkheadEffect::Begin`] or [`BulkheadEffect::Refuse`], and no call begins after its deadline.
 //! - While the breaker is open no call begins and none waits. The gateway probes the zone by itself
-//!   ([`Effect::ProbeAt`]), so that no call has to find out.
+//!   ([`BulkheadEffect::ProbeAt`]), so that no call has to find out.
 //! - Retries are at most a tenth of the calls, beyond a small initial budget.
 //!
 //! ```text
@@ -32,11 +32,11 @@ const CALLS_PER_RETRY: u32 = 10;
 
 /// Number of a call, chosen by the owner; never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CallId(pub u64);
+pub struct BulkheadCallId(pub u64);
 
 /// Bounds of one bulkhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct BulkheadLimits {
     /// Calls that run at a time.
     pub running_max: usize,
     /// Calls that wait for one of them to end.
@@ -53,36 +53,36 @@ pub struct Limits {
 
 /// What the bulkhead is told.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum BulkheadInput {
     /// A call wants to be made.
     Ask {
         /// Its number.
-        call: CallId,
+        call: BulkheadCallId,
         /// When its caller stops waiting.
         deadline: Time,
     },
     /// A call that began has ended.
     Ended {
         /// Its number.
-        call: CallId,
+        call: BulkheadCallId,
         /// How.
-        outcome: Outcome,
+        outcome: CallOutcome,
     },
     /// The caller has given up this call, running or waiting. Harmless when it has ended.
     Gone {
         /// Its number.
-        call: CallId,
+        call: BulkheadCallId,
     },
-    /// The result of the probe of [`Effect::ProbeAt`].
+    /// The result of the probe of [`BulkheadEffect::ProbeAt`].
     Probed {
         /// How.
-        outcome: Outcome,
+        outcome: CallOutcome,
     },
 }
 
 /// How a call went, as far as the zone is concerned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CallOutcome {
     /// The zone answered, perhaps with an error.
     Answered,
     /// No answer in time, no connection, or no leader.
@@ -91,19 +91,19 @@ pub enum Outcome {
 
 /// What the owner does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum BulkheadEffect {
     /// Make this call.
-    Begin(CallId),
+    Begin(BulkheadCallId),
     /// Refuse this call.
-    Refuse(CallId, Refusal),
-    /// Probe the zone at this time with a small request and report the result ([`Input::Probed`]).
+    Refuse(BulkheadCallId, BulkheadRefusal),
+    /// Probe the zone at this time with a small request and report the result ([`BulkheadInput::Probed`]).
     /// Not repeated before that.
     ProbeAt(Time),
 }
 
 /// Why a call is not made, and when to try again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct BulkheadRefusal {
     /// Why.
     pub why: RefusalCause,
     /// How long to wait, with jitter, so that refused callers do not come back together.
@@ -135,9 +135,9 @@ enum Breaker {
 /// The calls of one API to one zone.
 #[derive(Clone, Debug)]
 pub struct Bulkhead {
-    limits: Limits,
-    running: BTreeMap<CallId, Time>,
-    waiting: VecDeque<(CallId, Time)>,
+    limits: BulkheadLimits,
+    running: BTreeMap<BulkheadCallId, Time>,
+    waiting: VecDeque<(BulkheadCallId, Time)>,
     breaker: Breaker,
     opened: Backoff,
     /// The budget of retries, in tenths of one.
@@ -147,7 +147,7 @@ pub struct Bulkhead {
 impl Bulkhead {
     /// Nothing runs, the breaker is closed.
     #[must_use]
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: BulkheadLimits) -> Self {
         Self {
             limits,
             running: BTreeMap::new(),
@@ -158,26 +158,32 @@ impl Bulkhead {
         }
     }
 
-    /// Handles an input. `dice` are any 64 random bits.
-    pub fn handle(&mut self, now: Time, dice: u64, input: Input, out: &mut Vec<Effect>) {
+    /// Handles an input. `rng` are any 64 random bits.
+    pub fn handle(
+        &mut self,
+        now: Time,
+        rng: u64,
+        input: BulkheadInput,
+        out: &mut Vec<BulkheadEffect>,
+    ) {
         match input {
-            Input::Ask { call, deadline } => self.on_ask(now, dice, call, deadline, out),
-            Input::Ended { call, outcome } => {
+            BulkheadInput::Ask { call, deadline } => self.on_ask(now, rng, call, deadline, out),
+            BulkheadInput::Ended { call, outcome } => {
                 if self.running.remove(&call).is_some() {
-                    self.on_outcome(now, dice, outcome, out);
+                    self.on_outcome(now, rng, outcome, out);
                 }
             }
-            Input::Gone { call } => {
+            BulkheadInput::Gone { call } => {
                 self.waiting.retain(|(waiting, _)| *waiting != call);
                 let began = self.running.remove(&call);
                 // A caller that gives up early says nothing about the zone.
                 if began.is_some_and(|began| now.since(began) >= self.limits.patience) {
-                    self.on_outcome(now, dice, Outcome::Failed, out);
+                    self.on_outcome(now, rng, CallOutcome::Failed, out);
                 }
             }
-            Input::Probed { outcome } => self.on_probed(now, dice, outcome, out),
+            BulkheadInput::Probed { outcome } => self.on_probed(now, rng, outcome, out),
         }
-        self.begin_waiting(now, dice, out);
+        self.begin_waiting(now, rng, out);
         self.check();
     }
 
@@ -204,79 +210,91 @@ impl Bulkhead {
     fn on_ask(
         &mut self,
         now: Time,
-        dice: u64,
-        call: CallId,
+        rng: u64,
+        call: BulkheadCallId,
         deadline: Time,
-        out: &mut Vec<Effect>,
+        out: &mut Vec<BulkheadEffect>,
     ) {
         if let Breaker::Open { since, probe_at } = self.breaker {
-            out.push(Effect::Refuse(call, open_refusal(now, dice, since, probe_at)));
+            out.push(BulkheadEffect::Refuse(call, open_refusal(now, rng, since, probe_at)));
             return;
         }
         if self.running.len() >= self.limits.running_max
             && self.waiting.len() >= self.limits.waiting_max
         {
-            out.push(Effect::Refuse(call, self.refusal(RefusalCause::Full, dice)));
+            out.push(BulkheadEffect::Refuse(call, self.refusal(RefusalCause::Full, rng)));
             return;
         }
         self.waiting.push_back((call, deadline));
     }
 
-    fn begin_waiting(&mut self, now: Time, dice: u64, out: &mut Vec<Effect>) {
+    fn begin_waiting(&mut self, now: Time, rng: u64, out: &mut Vec<BulkheadEffect>) {
         while self.running.len() < self.limits.running_max
             && let Some((call, deadline)) = self.waiting.pop_front()
         {
             if deadline <= now {
-                out.push(Effect::Refuse(call, self.refusal(RefusalCause::Late, dice)));
+                out.push(BulkheadEffect::Refuse(call, self.refusal(RefusalCause::Late, rng)));
                 continue;
             }
             self.running.insert(call, now);
             let full = self.limits.retries_stored_max.saturating_mul(CALLS_PER_RETRY);
             self.retry_store = self.retry_store.saturating_add(1).min(full);
-            out.push(Effect::Begin(call));
+            out.push(BulkheadEffect::Begin(call));
         }
     }
 
-    fn on_outcome(&mut self, now: Time, dice: u64, outcome: Outcome, out: &mut Vec<Effect>) {
+    fn on_outcome(
+        &mut self,
+        now: Time,
+        rng: u64,
+        outcome: CallOutcome,
+        out: &mut Vec<BulkheadEffect>,
+    ) {
         let Breaker::Closed { failures } = self.breaker else { return };
         match outcome {
-            Outcome::Answered => {
+            CallOutcome::Answered => {
                 self.breaker = Breaker::Closed { failures: 0 };
                 self.opened.reset();
             }
-            Outcome::Failed if failures.saturating_add(1) >= self.limits.failures_to_open => {
-                self.open(now, now, dice, out);
+            CallOutcome::Failed if failures.saturating_add(1) >= self.limits.failures_to_open => {
+                self.open(now, now, rng, out);
             }
-            Outcome::Failed => self.breaker = Breaker::Closed { failures: failures + 1 },
+            CallOutcome::Failed => self.breaker = Breaker::Closed { failures: failures + 1 },
         }
     }
 
-    fn on_probed(&mut self, now: Time, dice: u64, outcome: Outcome, out: &mut Vec<Effect>) {
+    fn on_probed(
+        &mut self,
+        now: Time,
+        rng: u64,
+        outcome: CallOutcome,
+        out: &mut Vec<BulkheadEffect>,
+    ) {
         let Breaker::Open { since, .. } = self.breaker else { return };
         match outcome {
             // One answered probe is no proof: the next failure opens the breaker again, and only an
             // answered call resets the waits.
-            Outcome::Answered => {
+            CallOutcome::Answered => {
                 let failures = self.limits.failures_to_open.saturating_sub(1);
                 self.breaker = Breaker::Closed { failures };
             }
-            Outcome::Failed => self.open(now, since, dice, out),
+            CallOutcome::Failed => self.open(now, since, rng, out),
         }
     }
 
-    fn open(&mut self, now: Time, since: Time, dice: u64, out: &mut Vec<Effect>) {
-        let probe_at = now + self.opened.next_wait(dice);
+    fn open(&mut self, now: Time, since: Time, rng: u64, out: &mut Vec<BulkheadEffect>) {
+        let probe_at = now + self.opened.next_wait(rng);
         self.breaker = Breaker::Open { since, probe_at };
         for (call, _) in self.waiting.drain(..) {
-            out.push(Effect::Refuse(call, open_refusal(now, dice, since, probe_at)));
+            out.push(BulkheadEffect::Refuse(call, open_refusal(now, rng, since, probe_at)));
         }
-        out.push(Effect::ProbeAt(probe_at));
+        out.push(BulkheadEffect::ProbeAt(probe_at));
     }
 
     /// Refused because the bulkhead is full: try again after the breaker's first wait, or up to
     /// twice that.
-    fn refusal(&self, why: RefusalCause, dice: u64) -> Refusal {
-        Refusal { why, retry_after: spread(self.limits.open.first, dice) }
+    fn refusal(&self, why: RefusalCause, rng: u64) -> BulkheadRefusal {
+        BulkheadRefusal { why, retry_after: spread(self.limits.open.first, rng) }
     }
 
     fn check(&self) {
@@ -287,14 +305,14 @@ impl Bulkhead {
 }
 
 /// Not before the zone was asked again.
-fn open_refusal(now: Time, dice: u64, since: Time, probe_at: Time) -> Refusal {
+fn open_refusal(now: Time, rng: u64, since: Time, probe_at: Time) -> BulkheadRefusal {
     let left = probe_at.since(now).max(Duration::from_millis(100));
-    Refusal { why: RefusalCause::Open { since }, retry_after: spread(left, dice) }
+    BulkheadRefusal { why: RefusalCause::Open { since }, retry_after: spread(left, rng) }
 }
 
 /// Between `least` and twice as long.
 #[must_use]
-pub fn spread(least: Duration, dice: u64) -> Duration {
+pub fn spread(least: Duration, rng: u64) -> Duration {
     let nanos = u64::try_from(least.as_nanos()).unwrap_or(u64::MAX);
-    least.saturating_add(Duration::from_nanos(dice % nanos.max(1)))
+    least.saturating_add(Duration::from_nanos(rng % nanos.max(1)))
 }

@@ -16,7 +16,7 @@
 //! - a node never holds two replicas of one chunk: where a new one takes the place of a stale one, that
 //!   one's store is away, and it is given up.
 
-use crate::command::{ChangeKind, ChunkChange, Evidence, NodeRecord, StoreLocation};
+use crate::command::{ChangeKind, ChunkChange, NodeRecord, RemovalEvidence, StoreLocation};
 use crate::state::Chunk;
 use alloc::vec::Vec;
 use ashlar_types::{
@@ -241,14 +241,14 @@ fn by_primary(config: &ChunkConfig, proposer: ReplicaId) -> Result<(), ChangeRef
 }
 
 /// Whether a store is away is in the committed state, so no evidence is needed.
-const fn may_be_said(evidence: Evidence, is_away: bool) -> Result<(), ChangeRefusal> {
+const fn may_be_said(evidence: RemovalEvidence, is_away: bool) -> Result<(), ChangeRefusal> {
     match evidence {
-        Evidence::StoreAway {} if !is_away => Err(ChangeRefusal::StoreThere),
-        Evidence::StoreAway {}
-        | Evidence::Unreachable {}
-        | Evidence::NodeDead {}
-        | Evidence::ReportedGone {}
-        | Evidence::Agreed { .. } => Ok(()),
+        RemovalEvidence::StoreAway {} if !is_away => Err(ChangeRefusal::StoreThere),
+        RemovalEvidence::StoreAway {}
+        | RemovalEvidence::Unreachable {}
+        | RemovalEvidence::NodeDead {}
+        | RemovalEvidence::ReportedGone {}
+        | RemovalEvidence::Agreed { .. } => Ok(()),
     }
 }
 
@@ -268,18 +268,20 @@ fn is_whole(config: &ChunkConfig, is_gone: &impl Fn(ReplicaId) -> bool) -> bool 
 fn leave_in_sync(
     config: &mut ChunkConfig,
     replica: ReplicaId,
-    evidence: Evidence,
+    evidence: RemovalEvidence,
     last_in_sync: Epoch,
 ) -> Result<(), ChangeRefusal> {
     config.in_sync.retain(|r| *r != replica);
     let trusted = match evidence {
-        Evidence::Unreachable {} | Evidence::Agreed { .. } => false,
-        Evidence::NodeDead {} | Evidence::ReportedGone {} | Evidence::StoreAway {} => true,
+        RemovalEvidence::Unreachable {} | RemovalEvidence::Agreed { .. } => false,
+        RemovalEvidence::NodeDead {}
+        | RemovalEvidence::ReportedGone {}
+        | RemovalEvidence::StoreAway {} => true,
     };
     if config.in_sync.len() < usize::from(config.copies_min) && !trusted {
         return Err(ChangeRefusal::BelowMinimum { copies_min: config.copies_min });
     }
-    let suspect = evidence == Evidence::ReportedGone {};
+    let suspect = evidence == RemovalEvidence::ReportedGone {};
     config.stale.push((replica, StaleInfo { last_in_sync, suspect }));
     Ok(())
 }
@@ -287,7 +289,7 @@ fn leave_in_sync(
 fn remove_secondary(
     config: &mut ChunkConfig,
     replica: ReplicaId,
-    evidence: Evidence,
+    evidence: RemovalEvidence,
     epoch: Epoch,
 ) -> Result<(), ChangeRefusal> {
     if replica == config.primary {
@@ -302,7 +304,7 @@ fn remove_secondary(
 fn elect(
     config: &mut ChunkConfig,
     primary: ReplicaId,
-    evidence: Evidence,
+    evidence: RemovalEvidence,
     epoch: Epoch,
 ) -> Result<(), ChangeRefusal> {
     if primary == config.primary {
@@ -312,11 +314,11 @@ fn elect(
         return Err(ChangeRefusal::NotInSync);
     }
     match evidence {
-        Evidence::Agreed { by } => by_primary(config, by)?,
-        Evidence::Unreachable {}
-        | Evidence::NodeDead {}
-        | Evidence::ReportedGone {}
-        | Evidence::StoreAway {} => {
+        RemovalEvidence::Agreed { by } => by_primary(config, by)?,
+        RemovalEvidence::Unreachable {}
+        | RemovalEvidence::NodeDead {}
+        | RemovalEvidence::ReportedGone {}
+        | RemovalEvidence::StoreAway {} => {
             leave_in_sync(config, config.primary, evidence, epoch)?;
         }
     }

@@ -27,16 +27,16 @@ use thiserror::Error;
 /// Version 4: nodes with several stores, and placement by store. Version 5: salvage. Version 6:
 /// replicas that are away with their store. Version 7: what an operator states of an attachment.
 /// Version 8: drain. Version 9: racks of nodes, how long requests of a volume wait. Version 10: growth.
-/// Version 11, of [`Action::Settle`] alone: what follows a rescue. Version 12, of [`Action::RemoveNode`]
-/// alone. Version 13, of [`Action::GiveUpStores`] alone. Version 14, of [`Action::LimitRemirrors`] alone.
+/// Version 11, of [`ZoneAction::Settle`] alone: what follows a rescue. Version 12, of [`ZoneAction::RemoveNode`]
+/// alone. Version 13, of [`ZoneAction::GiveUpStores`] alone. Version 14, of [`ZoneAction::LimitRemirrors`] alone.
 pub const COMMAND_VERSION: u16 = LIMIT_VERSION;
-/// What [`Action::LimitRemirrors`] has.
+/// What [`ZoneAction::LimitRemirrors`] has.
 pub const LIMIT_VERSION: u16 = 14;
-/// What [`Action::GiveUpStores`] has.
+/// What [`ZoneAction::GiveUpStores`] has.
 pub const GIVING_UP_VERSION: u16 = 13;
-/// What [`Action::RemoveNode`] has.
+/// What [`ZoneAction::RemoveNode`] has.
 const REMOVAL_VERSION: u16 = 12;
-/// What [`Action::Settle`] has.
+/// What [`ZoneAction::Settle`] has.
 const SETTLING_VERSION: u16 = 11;
 /// What every other command has: members of the release before understand it.
 const USUAL_VERSION: u16 = 10;
@@ -47,16 +47,16 @@ pub const CHANGES_PER_COMMAND_MAX: usize = 4_096;
 
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Command {
+pub struct ZoneCommand {
     /// Wall time of the leader, milliseconds since 1970.
     pub at_millis: u64,
     /// What to do.
-    pub action: Action,
+    pub action: ZoneAction,
 }
 
 /// What to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum ZoneAction {
     /// A node registered, or its process or addresses changed.
     RegisterNode {
         /// The node as it is from now on.
@@ -149,7 +149,7 @@ pub enum Action {
         token: Option<TokenUse>,
         /// Its number.
         member: u64,
-        /// As in [`Action::AddMember`].
+        /// As in [`ZoneAction::AddMember`].
         before: Vec<(u64, String)>,
     },
     /// An added member starts for the first time.
@@ -247,7 +247,7 @@ pub enum Action {
         member: u64,
         /// What it found; empty: it takes part.
         cause: String,
-        /// As in [`Action::AddMember`].
+        /// As in [`ZoneAction::AddMember`].
         before: Vec<(u64, String)>,
     },
 }
@@ -421,7 +421,7 @@ pub struct TokenUse {
     pub request_hash: u128,
 }
 
-/// One chunk of [`Action::Salvage`]: a compare-and-set on `epoch`.
+/// One chunk of [`ZoneAction::Salvage`]: a compare-and-set on `epoch`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChunkSalvage {
     /// The chunk.
@@ -455,14 +455,14 @@ pub enum ChangeKind {
         /// The secondary.
         replica: ReplicaId,
         /// Why fewer than `copies_min` may remain, if they would.
-        evidence: Evidence,
+        evidence: RemovalEvidence,
     },
     /// Another in-sync replica becomes primary; the old one becomes stale, unless it agreed to stay.
     Elect {
         /// The new primary.
         primary: ReplicaId,
         /// Why fewer than `copies_min` may remain, if they would.
-        evidence: Evidence,
+        evidence: RemovalEvidence,
     },
     /// Fill a replica that was in sync once.
     ReadoptStale {
@@ -532,7 +532,7 @@ pub enum ChangeKind {
 
 /// The leader's verdict about a replica that leaves the in-sync set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Evidence {
+pub enum RemovalEvidence {
     /// It does not answer its primary, or most of its peers.
     Unreachable {},
     /// Its node is declared dead.
@@ -555,7 +555,7 @@ wire_struct! {
     ChunkChange { chunk, epoch, kind }
     ChunkSalvage { chunk, epoch, primary, confirmed }
 }
-wire_enum! { Evidence {
+wire_enum! { RemovalEvidence {
     0 => Unreachable {},
     1 => NodeDead {},
     2 => ReportedGone {},
@@ -575,7 +575,7 @@ wire_enum! { ChangeKind {
     11 => AddSpare { place },
     12 => Release { replica },
 } }
-wire_enum! { Action {
+wire_enum! { ZoneAction {
     0 => RegisterNode { node },
     1 => CreateVolume {
         token, volume, name, geometry, copies_wanted, copies_min, placement, error_after,
@@ -617,15 +617,15 @@ pub enum CommandError {
     Codec(#[from] CodecError),
 }
 
-impl Command {
+impl ZoneCommand {
     /// As it stands in the log.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let version = match self.action {
-            Action::LimitRemirrors { .. } => LIMIT_VERSION,
-            Action::GiveUpStores { .. } => GIVING_UP_VERSION,
-            Action::RemoveNode { .. } => REMOVAL_VERSION,
-            Action::Settle { .. } => SETTLING_VERSION,
+            ZoneAction::LimitRemirrors { .. } => LIMIT_VERSION,
+            ZoneAction::GiveUpStores { .. } => GIVING_UP_VERSION,
+            ZoneAction::RemoveNode { .. } => REMOVAL_VERSION,
+            ZoneAction::Settle { .. } => SETTLING_VERSION,
             _ => USUAL_VERSION,
         };
         let mut out = Vec::new();

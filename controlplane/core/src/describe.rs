@@ -2,7 +2,7 @@
 
 use crate::index::{StoreContent, chunks_of};
 use crate::observe::Observations;
-use crate::state::{Volume, ZoneState};
+use crate::state::{VolumeRecord, ZoneState};
 use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -14,7 +14,7 @@ use core::ops::RangeBounds;
 
 /// How chunks are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct HealthCounts {
     /// All.
     pub total: u32,
     /// As many in sync as wanted.
@@ -27,18 +27,18 @@ pub struct Counts {
 
 /// How one chunk is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum ChunkHealth {
     /// As many in sync as wanted.
     Whole,
     /// Fewer, but writes go on.
     Degraded,
     /// Writes cannot proceed.
-    Stuck(Stuck),
+    Stuck(StuckReason),
 }
 
 /// Why a chunk is stuck.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stuck {
+pub struct StuckReason {
     /// In words.
     pub cause: String,
     /// Nodes that must come back, or act.
@@ -54,9 +54,9 @@ pub fn health(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-) -> Health {
+) -> ChunkHealth {
     if !state.is_settled(config) {
-        return Health::Stuck(unsettled(config, state, seen));
+        return ChunkHealth::Stuck(unsettled(config, state, seen));
     }
     let primary = config.primary;
     let usable = |node: NodeId| verdicts.get(&node).is_some_and(Verdict::is_usable);
@@ -73,7 +73,7 @@ pub fn health(
         };
         let cause = format!("the primary on {} is away: {cause}", primary.node);
         let blocked_on = core::iter::once(primary.node).chain(others).collect();
-        return Health::Stuck(Stuck { cause, blocked_on, next_action });
+        return ChunkHealth::Stuck(StuckReason { cause, blocked_on, next_action });
     }
     if let Some(verdict @ Verdict::Hidden { .. }) = verdicts.get(&primary.node) {
         let next_action = if in_sync > usize::from(config.copies_min) {
@@ -81,7 +81,7 @@ pub fn health(
         } else {
             "the primary network comes back, or another replica is in sync and can be elected"
         };
-        return Health::Stuck(Stuck {
+        return ChunkHealth::Stuck(StuckReason {
             cause: format!("clients cannot reach the primary: {}", verdict.cause()),
             blocked_on: [primary.node].into(),
             next_action: next_action.into(),
@@ -89,13 +89,13 @@ pub fn health(
     }
     // Its node lives, so no other cause would be reported.
     if state.is_store_gone(primary) {
-        return Health::Stuck(lost_primary(config, state, seen, usable));
+        return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     if in_sync < usize::from(config.copies_min) {
-        return Health::Stuck(too_few(config, verdicts));
+        return ChunkHealth::Stuck(too_few(config, verdicts));
     }
     if seen.says_unfit(config.chunk, primary, config.epoch) {
-        return Health::Stuck(lost_primary(config, state, seen, usable));
+        return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     let short: Vec<NodeId> = config
         .in_sync
@@ -109,23 +109,27 @@ pub fn health(
     // An opening may wait for space, too.
     let all_answer = config.secondaries().all(|replica| usable(replica.node));
     if !short.is_empty() && (!opening || all_answer) {
-        return Health::Stuck(no_space(short));
+        return ChunkHealth::Stuck(no_space(short));
     }
     if opening {
-        return Health::Stuck(Stuck {
+        return ChunkHealth::Stuck(StuckReason {
             cause: "the primary is taking over".into(),
             blocked_on: config.secondaries().map(|replica| replica.node).collect(),
             next_action: "the primary hears every in-sync replica, or has silent ones removed"
                 .into(),
         });
     }
-    if in_sync < usize::from(config.copies_wanted) { Health::Degraded } else { Health::Whole }
+    if in_sync < usize::from(config.copies_wanted) {
+        ChunkHealth::Degraded
+    } else {
+        ChunkHealth::Whole
+    }
 }
 
 /// The control plane decides nothing about the chunk yet: what needs a decision waits.
-fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> Stuck {
+fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> StuckReason {
     let blocked_on = seen.inquiry.waits_for(state, config.chunk).into_iter().collect();
-    Stuck {
+    StuckReason {
         cause: "the control plane was rescued, and nodes have not reported what they hold of it"
             .into(),
         blocked_on,
@@ -137,27 +141,27 @@ fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> St
 }
 
 /// Fewer in sync than writes need.
-fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> Stuck {
+fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> StuckReason {
     let cause = format!("{} in sync, {} needed to write", config.in_sync.len(), config.copies_min);
     let stale = config.stale.iter().map(|(replica, _)| replica.node);
     let begun: Vec<NodeId> =
         config.learners.iter().map(|replica| replica.node).chain(stale).collect();
     if !begun.is_empty() {
         let next_action = "the primary fills another replica, stale ones first".into();
-        return Stuck { cause, blocked_on: begun, next_action };
+        return StuckReason { cause, blocked_on: begun, next_action };
     }
     let (there, away): (Vec<_>, Vec<_>) = verdicts
         .iter()
         .filter(|(node, _)| **node != config.primary.node)
         .partition(|(_, verdict)| verdict.is_usable());
     if there.is_empty() && !away.is_empty() {
-        return Stuck {
+        return StuckReason {
             cause: format!("{cause}, and no other node is up"),
             blocked_on: away.into_iter().map(|(node, _)| *node).collect(),
             next_action: "a node comes back, or another one is added, and is filled".into(),
         };
     }
-    Stuck {
+    StuckReason {
         cause,
         blocked_on: [config.primary.node].into(),
         next_action: "the primary finds a node with room for another replica, and fills it".into(),
@@ -166,11 +170,11 @@ fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> Stuck {
 
 /// Stores that every write needs are full (design.md section 8). Reads and writes over existing
 /// content go on.
-fn no_space(mut short: Vec<NodeId>) -> Stuck {
+fn no_space(mut short: Vec<NodeId>) -> StuckReason {
     // The same words whichever of them is the primary, so that `status` has one line.
     short.sort_unstable();
     let names: Vec<String> = short.iter().map(|node| format!("{node}")).collect();
-    Stuck {
+    StuckReason {
         cause: format!("no space: the disk of {} has no more room", names.join(", ")),
         blocked_on: short,
         next_action: "writes to unwritten ranges go on when space is freed: trims and deletes of \
@@ -185,7 +189,7 @@ fn lost_primary(
     state: &ZoneState,
     seen: &Observations,
     usable: impl Fn(NodeId) -> bool,
-) -> Stuck {
+) -> StuckReason {
     let whole: Vec<NodeId> = config
         .secondaries()
         .filter(|replica| !seen.says_unfit(config.chunk, *replica, config.epoch))
@@ -195,7 +199,7 @@ fn lost_primary(
     let lost = if state.is_store_gone(config.primary) { "all" } else { "part" };
     let cause = format!("the store of {} has lost {lost} of the chunk", config.primary.node);
     if whole.is_empty() {
-        return Stuck {
+        return StuckReason {
             cause: format!("{cause}, and so have those of all others in sync"),
             blocked_on: config.in_sync.iter().map(|replica| replica.node).collect(),
             next_action: "no replica is known to be whole: an operator decides about what is left"
@@ -207,7 +211,7 @@ fn lost_primary(
     } else {
         "an in-sync secondary must come back".into()
     };
-    Stuck { cause, blocked_on: whole, next_action }
+    StuckReason { cause, blocked_on: whole, next_action }
 }
 
 /// How a volume's chunks are.
@@ -217,20 +221,24 @@ pub fn volume_counts(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-) -> Counts {
+) -> HealthCounts {
     let stuck = stuck_within(chunks_of(volume), state, seen, verdicts);
     volume_counts_by(volume, state, &stuck)
 }
 
 /// The same, where it is known which chunks are stuck: for many volumes at a time.
 #[must_use]
-pub fn volume_counts_by(volume: VolumeId, state: &ZoneState, stuck: &BTreeSet<ChunkId>) -> Counts {
+pub fn volume_counts_by(
+    volume: VolumeId,
+    state: &ZoneState,
+    stuck: &BTreeSet<ChunkId>,
+) -> HealthCounts {
     let count = |chunks: usize| u32::try_from(chunks).unwrap_or(u32::MAX);
     let of_it = || stuck.range(chunks_of(volume));
     let short_and_stuck = of_it().filter(|chunk| state.is_short(**chunk)).count();
     let degraded = count(state.short_of(volume).count().saturating_sub(short_and_stuck));
     let (total, stuck) = (state.chunk_count(volume), count(of_it().count()));
-    Counts { total, whole: total.saturating_sub(stuck + degraded), degraded, stuck }
+    HealthCounts { total, whole: total.saturating_sub(stuck + degraded), degraded, stuck }
 }
 
 /// All chunks that are stuck.
@@ -284,7 +292,7 @@ fn stuck_within(
 /// needs all of these; or an operator has stated that no other client writes.
 #[must_use]
 pub fn is_attach_safe(
-    volume: &Volume,
+    volume: &VolumeRecord,
     generation: Generation,
     state: &ZoneState,
     seen: &Observations,
@@ -297,7 +305,7 @@ pub fn is_attach_safe(
 /// durably adopted the generation yet.
 #[must_use]
 pub fn attach_blocked_on(
-    volume: &Volume,
+    volume: &VolumeRecord,
     generation: Generation,
     state: &ZoneState,
     seen: &Observations,
@@ -317,7 +325,11 @@ pub fn attach_blocked_on(
 
 /// What keeps the present attachment of a volume waiting, and what to do about it.
 #[must_use]
-pub fn attach_stuck(volume: &Volume, state: &ZoneState, seen: &Observations) -> Option<Stuck> {
+pub fn attach_stuck(
+    volume: &VolumeRecord,
+    state: &ZoneState,
+    seen: &Observations,
+) -> Option<StuckReason> {
     volume.attachment.as_ref()?;
     let blocked_on = attach_blocked_on(volume, volume.generation, state, seen);
     if blocked_on.is_empty() {
@@ -325,7 +337,7 @@ pub fn attach_stuck(volume: &Volume, state: &ZoneState, seen: &Observations) -> 
     }
     let chunks = seen.without_adoption(state, volume.id, volume.generation).count();
     let name = if volume.name.is_empty() { format!("{}", volume.id) } else { volume.name.clone() };
-    Some(Stuck {
+    Some(StuckReason {
         cause: format!(
             "no in-sync replica of {chunks} chunks has confirmed generation {}: a previous client \
              could still write there",

@@ -9,10 +9,10 @@
 //! would have fewer than `copies_min` in sync without the node, or if no other node has room for a
 //! replica.
 
-use crate::apply::{Answer, Refusal};
+use crate::apply::{CommandRefusal, CommandResult};
 use crate::moves;
 use crate::observe::Observations;
-use crate::place::{Rejected, Space, WantedReplica};
+use crate::place::{RejectedNode, WantedReplica, ZoneSpace};
 use crate::stages::{MoveStage, cause, no_source, stage};
 use crate::state::{Key, ZoneState};
 use crate::verdict::Verdicts;
@@ -67,7 +67,7 @@ pub enum DrainRefusal {
         /// What it needs.
         bytes: u64,
         /// Why each node does not qualify.
-        candidates: Vec<Rejected>,
+        candidates: Vec<RejectedNode>,
     },
 }
 
@@ -82,7 +82,7 @@ pub struct ExpectedMoves {
 
 /// A replica that does not move now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Blocked {
+pub struct BlockedReplica {
     /// Its chunk.
     pub chunk: ChunkId,
     /// Why, and what will let it move.
@@ -91,7 +91,7 @@ pub struct Blocked {
 
 /// How far the drain of a node is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct DrainProgress {
     /// Replicas of every kind that it still holds.
     pub replicas: u32,
     /// Of these: being copied elsewhere, or about to leave.
@@ -99,7 +99,7 @@ pub struct Progress {
     /// Of these: they cannot move now.
     pub blocked: u32,
     /// Some of those, with the reasons.
-    pub named: Vec<Blocked>,
+    pub named: Vec<BlockedReplica>,
     /// Replicas given up, on stores that work, that it has not confirmed to have erased.
     pub erasing: u32,
 }
@@ -122,9 +122,9 @@ impl ZoneState {
         node: NodeId,
         cancel: bool,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         if !self.nodes.contains_key(&node) {
-            return Err(Refusal::UnknownNode(node));
+            return Err(CommandRefusal::UnknownNode(node));
         }
         if cancel {
             if self.draining.remove(&node).is_some() {
@@ -135,7 +135,7 @@ impl ZoneState {
             self.draining.insert(node, DrainRecord { node, since_millis });
             changed.insert(Key::Draining(node));
         }
-        Ok(Answer::Done {})
+        Ok(CommandResult::Done {})
     }
 }
 
@@ -148,7 +148,7 @@ impl ZoneState {
 pub fn check(
     node: NodeId,
     state: &ZoneState,
-    space: Space<'_>,
+    space: ZoneSpace<'_>,
 ) -> Result<ExpectedMoves, DrainRefusal> {
     if let Some(config) = first_below_minimum(node, state) {
         return Err(DrainRefusal::BelowMinimum {
@@ -195,7 +195,7 @@ fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
 }
 
 /// Whether there is so much room that homes need not be looked for one by one.
-fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &Space<'_>) -> bool {
+fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
     let largest = state.volumes().map(|volume| volume.geometry.chunk_bytes()).max();
     let copies = state.volumes().map(|volume| usize::from(volume.copies_wanted)).max();
     let others = copies.unwrap_or(0).saturating_sub(1);
@@ -206,7 +206,7 @@ fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &Space<'_>) -
 pub(crate) fn find_homes(
     node: NodeId,
     state: &ZoneState,
-    mut space: Space<'_>,
+    mut space: ZoneSpace<'_>,
 ) -> Result<(), DrainRefusal> {
     let leave = state.draining().map(|record| record.node).chain([node]);
     let mut chunks: BTreeSet<ChunkId> = leave.flat_map(|node| state.chunks_of_node(node)).collect();
@@ -243,12 +243,12 @@ pub fn progress(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-) -> Progress {
-    let mut progress = Progress {
+) -> DrainProgress {
+    let mut progress = DrainProgress {
         replicas: count(state.replicas_on(node)),
         // Replicas on a store that is away cannot be erased now.
         erasing: count(state.awaited_erasure_count_on(node)),
-        ..Progress::default()
+        ..DrainProgress::default()
     };
     // Replicas that move in their turn if there is room for them.
     let mut due = 0;
@@ -264,7 +264,7 @@ pub fn progress(
         .chain(state.configs_short().take(LOOKS_MAX).filter(is_here))
         .map(|config| (config.chunk, config))
         .collect();
-    let space = Space::of(state, seen, verdicts);
+    let space = ZoneSpace::of(state, seen, verdicts);
     let (mut with_room, mut without) = (0_u32, 0_u32);
     for (chunk, config) in looked_at {
         let stage = stage(config, node, state, seen, verdicts, &space);
@@ -273,7 +273,7 @@ pub fn progress(
         if progress.named.len() < BLOCKED_NAMED_MAX
             && let Some(cause) = cause(stage, config, state, seen, verdicts, &space)
         {
-            progress.named.push(Blocked { chunk, cause });
+            progress.named.push(BlockedReplica { chunk, cause });
         }
     }
     let without_room = u64::from(due) * u64::from(without);

@@ -11,13 +11,13 @@
 //! Without a living in-sync replica there is no election: no other replica has every acknowledged
 //! write.
 
-use crate::balance::{self, Levels};
-use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, Evidence};
+use crate::balance::{self, FillLevels};
+use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::index::{chunks_of, in_turn};
 use crate::observe::{
     Observations, QUIET_ELECTIONS_AT_ONCE, SILENT_DOUBT_MILLIS, SILENT_VOTE_MILLIS, is_down,
 };
-use crate::state::{Volume, ZoneState};
+use crate::state::{VolumeRecord, ZoneState};
 use crate::verdict::{self, Verdict, Verdicts};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -54,7 +54,7 @@ pub struct Elections {
 
 /// What can be done about a primary.
 pub(crate) enum ElectionStep {
-    Elect(Evidence),
+    Elect(RemovalEvidence),
     Ask,
 }
 
@@ -164,7 +164,7 @@ pub(crate) struct Primaries<'a> {
     seen: &'a Observations,
     verdicts: &'a Verdicts,
     /// Found out when a chunk has a replica to spare: that takes a look at all of them.
-    levels: OnceCell<Levels>,
+    levels: OnceCell<FillLevels>,
 }
 
 impl<'a> Primaries<'a> {
@@ -238,7 +238,7 @@ impl<'a> Primaries<'a> {
     /// Whether a volume can do without its primaries for a while: nobody uses it or waits for new chunks, and two
     /// other replicas are left.
     fn can_wait(&self, id: VolumeId) -> bool {
-        let is_settled = |volume: &Volume| volume.ready && volume.copies_wanted > 2;
+        let is_settled = |volume: &VolumeRecord| volume.ready && volume.copies_wanted > 2;
         self.state.volume(id).is_some_and(is_settled)
             && self.state.grows_to(id).is_none()
             && !self.is_used(id)
@@ -286,13 +286,13 @@ impl<'a> Primaries<'a> {
     fn replace(&self, config: &ChunkConfig, verdict: &Verdict) -> Option<ElectionStep> {
         let (now, state, seen) = (self.now, self.state, self.seen);
         if seen.says_unfit(config.chunk, config.primary, config.epoch) {
-            return Some(ElectionStep::Elect(Evidence::ReportedGone {}));
+            return Some(ElectionStep::Elect(RemovalEvidence::ReportedGone {}));
         }
         if state.is_store_gone(config.primary) {
-            return Some(ElectionStep::Elect(Evidence::StoreAway {}));
+            return Some(ElectionStep::Elect(RemovalEvidence::StoreAway {}));
         }
         let (useless, may_stay) = match verdict {
-            Verdict::Dead { .. } => return Some(ElectionStep::Elect(Evidence::NodeDead {})),
+            Verdict::Dead { .. } => return Some(ElectionStep::Elect(RemovalEvidence::NodeDead {})),
             Verdict::Hidden { fresh } => (true, *fresh),
             Verdict::Up { cut: true } => (true, false),
             Verdict::Up { cut: false } => (is_alone(now, config, seen), false),
@@ -302,7 +302,7 @@ impl<'a> Primaries<'a> {
             return None;
         }
         if seen.has_agreed(config) {
-            return Some(ElectionStep::Elect(Evidence::Agreed { by: config.primary }));
+            return Some(ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary }));
         }
         // It lives: without its agreement it leaves the in-sync set, which must not cost replicas
         // that writes need. Where it costs none, the primary is asked if others reach it, and not
@@ -311,7 +311,7 @@ impl<'a> Primaries<'a> {
         let asked = seen.asked(config.chunk, config.epoch);
         let has_had_time = asked.is_some_and(|(first, _)| now.since(first) >= AGREE_WITHIN);
         if enough && (!may_stay || has_had_time) {
-            return Some(ElectionStep::Elect(Evidence::Unreachable {}));
+            return Some(ElectionStep::Elect(RemovalEvidence::Unreachable {}));
         }
         Some(ElectionStep::Ask)
     }
@@ -325,7 +325,7 @@ impl<'a> Primaries<'a> {
         let (state, primary) = (self.state, config.primary.node);
         let usable = |node: NodeId| self.verdicts.get(&node).is_some_and(Verdict::is_usable);
         let outweighs = || {
-            let levels = self.levels.get_or_init(|| Levels::of(state, self.seen));
+            let levels = self.levels.get_or_init(|| FillLevels::of(state, self.seen));
             balance::leaver(config, None, state, levels) == Some(primary)
         };
         let due = (state.is_draining(primary) || outweighs())
@@ -336,7 +336,7 @@ impl<'a> Primaries<'a> {
         }
         let agreed = self.seen.has_agreed(config);
         Some(if agreed {
-            ElectionStep::Elect(Evidence::Agreed { by: config.primary })
+            ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary })
         } else {
             ElectionStep::Ask
         })

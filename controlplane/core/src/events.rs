@@ -5,7 +5,7 @@
 //! seconds for writes, is no event: a fail-over takes no longer. A new leader has told nothing yet, so it tells at once
 //! what is not well.
 
-use crate::describe::{Health, health};
+use crate::describe::{ChunkHealth, health};
 use crate::observe::Observations;
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
@@ -48,7 +48,7 @@ pub enum EventKind {
 
 /// One of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Event {
+pub struct ZoneEvent {
     /// What has happened.
     pub kind: EventKind,
     /// The node that it is about.
@@ -59,7 +59,7 @@ pub struct Event {
     pub text: String,
 }
 
-impl Event {
+impl ZoneEvent {
     /// One about the whole zone.
     const fn of_zone(kind: EventKind, text: String) -> Self {
         Self { kind, node: None, volume: None, text }
@@ -99,11 +99,11 @@ pub struct EventDetector {
 
 impl EventDetector {
     /// What has happened since the last look.
-    pub fn look(&mut self, look: LeaderView<'_>) -> Vec<Event> {
+    pub fn look(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
         if !core::mem::replace(&mut self.leads, true) {
             let text = format!("member-{} leads the control plane now", look.member);
-            events.push(Event::of_zone(EventKind::Leader, text));
+            events.push(ZoneEvent::of_zone(EventKind::Leader, text));
         }
         if look.seen.may_judge(look.now) {
             self.look_at_interruption(look, &mut events);
@@ -114,7 +114,7 @@ impl EventDetector {
         events
     }
 
-    fn look_at_interruption(&mut self, look: LeaderView<'_>, events: &mut Vec<Event>) {
+    fn look_at_interruption(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         let before = core::mem::replace(&mut self.is_interrupted, look.is_interrupted);
         if before == look.is_interrupted {
             return;
@@ -126,10 +126,10 @@ impl EventDetector {
         } else {
             (EventKind::InterruptionOver, "the large interruption is over")
         };
-        events.push(Event::of_zone(kind, text.into()));
+        events.push(ZoneEvent::of_zone(kind, text.into()));
     }
 
-    fn look_at_nodes(&mut self, look: LeaderView<'_>, events: &mut Vec<Event>) {
+    fn look_at_nodes(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         self.nodes.retain(|node, _| look.state.node(*node).is_some());
         for (node, verdict) in look.verdicts {
             let (kind, text) = match verdict {
@@ -149,12 +149,12 @@ impl EventDetector {
                 _not_well => self.nodes.insert(*node, kind) != Some(kind),
             };
             if is_news {
-                events.push(Event { kind, node: Some(*node), volume: None, text });
+                events.push(ZoneEvent { kind, node: Some(*node), volume: None, text });
             }
         }
     }
 
-    fn look_at_writes(&mut self, look: LeaderView<'_>, events: &mut Vec<Event>) {
+    fn look_at_writes(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         // One chunk of each volume.
         let mut waiting: BTreeMap<VolumeId, (Time, ChunkId)> = BTreeMap::new();
         let mut last = None;
@@ -180,19 +180,19 @@ impl EventDetector {
         self.waiting = waiting.into_iter().map(|(volume, (since, _))| (volume, since)).collect();
     }
 
-    fn look_at_replicas(&mut self, look: LeaderView<'_>, events: &mut Vec<Event>) {
+    fn look_at_replicas(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         let is_missing = !look.state.short().is_empty();
         match self.missing_since {
             None if is_missing => {
                 self.missing_since = Some(look.now);
                 let text = "replicas are missing; `ashlar remirror list` has them";
-                events.push(Event::of_zone(EventKind::ReplicasMissing, text.into()));
+                events.push(ZoneEvent::of_zone(EventKind::ReplicasMissing, text.into()));
             }
             Some(since) if !is_missing => {
                 self.missing_since = None;
                 let seconds = look.now.since(since).as_secs();
                 let text = format!("no replica is missing any more, after {seconds} s");
-                events.push(Event::of_zone(EventKind::ReplicasWhole, text));
+                events.push(ZoneEvent::of_zone(EventKind::ReplicasWhole, text));
             }
             Some(_) | None => {}
         }
@@ -200,15 +200,15 @@ impl EventDetector {
 }
 
 /// Events about volumes, with their texts: the first ones are named.
-fn tell(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<Event>) {
+fn tell(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<ZoneEvent>) {
     let others = volumes.len().saturating_sub(VOLUMES_NAMED_MAX);
     let named = volumes.into_iter().take(VOLUMES_NAMED_MAX);
-    let event = |(volume, text)| Event { kind, node: None, volume: Some(volume), text };
+    let event = |(volume, text)| ZoneEvent { kind, node: None, volume: Some(volume), text };
     events.extend(named.map(event));
     if others > 0 {
         let what = if kind == EventKind::WritesWait { "wait" } else { "go on" };
         let text = format!("writes to {others} more volumes {what}");
-        events.push(Event::of_zone(kind, text));
+        events.push(ZoneEvent::of_zone(kind, text));
     }
 }
 
@@ -223,8 +223,8 @@ fn waits(look: LeaderView<'_>, volume: VolumeId, chunk: ChunkId) -> String {
     let name = name(look, volume);
     let health = |config| health(config, look.state, look.seen, look.verdicts);
     match look.state.config(chunk).map(health) {
-        Some(Health::Stuck(stuck)) => format!("writes to {name} wait: {}", stuck.cause),
-        Some(Health::Whole | Health::Degraded) | None => format!("writes to {name} wait"),
+        Some(ChunkHealth::Stuck(stuck)) => format!("writes to {name} wait: {}", stuck.cause),
+        Some(ChunkHealth::Whole | ChunkHealth::Degraded) | None => format!("writes to {name} wait"),
     }
 }
 

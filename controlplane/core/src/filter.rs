@@ -7,8 +7,8 @@
 //!
 //! A volume is listed if every term holds. An empty text filters nothing.
 
-use crate::describe::Counts;
-use crate::state::{Volume, ZoneState};
+use crate::describe::HealthCounts;
+use crate::state::{VolumeRecord, ZoneState};
 use alloc::borrow::ToOwned;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -60,7 +60,7 @@ pub enum VolumeState {
 impl VolumeState {
     /// The state of a volume.
     #[must_use]
-    pub const fn of(volume: &Volume) -> Self {
+    pub const fn of(volume: &VolumeRecord) -> Self {
         match (&volume.attachment, volume.ready) {
             (Some(_), _) => Self::InUse,
             (None, true) => Self::Available,
@@ -118,9 +118,9 @@ impl Filter {
     /// Whether a volume is to be listed. `counts` is asked only if a term needs it.
     pub fn admits(
         &self,
-        volume: &Volume,
+        volume: &VolumeRecord,
         state: &ZoneState,
-        counts: impl Fn(&Volume) -> Counts,
+        counts: impl Fn(&VolumeRecord) -> HealthCounts,
     ) -> bool {
         self.0.iter().all(|term| match term {
             FilterTerm::State(wanted) => VolumeState::of(volume) == *wanted,
@@ -134,11 +134,11 @@ impl Filter {
 }
 
 impl WorstHealth {
-    const fn of(counts: Counts) -> Self {
+    const fn of(counts: HealthCounts) -> Self {
         match counts {
-            Counts { stuck: 1.., .. } => Self::Stuck,
-            Counts { degraded: 1.., .. } => Self::Degraded,
-            Counts { .. } => Self::Whole,
+            HealthCounts { stuck: 1.., .. } => Self::Stuck,
+            HealthCounts { degraded: 1.., .. } => Self::Degraded,
+            HealthCounts { .. } => Self::Whole,
         }
     }
 }

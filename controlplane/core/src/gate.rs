@@ -11,7 +11,7 @@
 //! A chunk that finds no place for reasons of its own (it is larger, or all nodes with room hold it) leaves the gate open,
 //! and backs off by itself. Pure and volatile: a new leader begins with an open gate.
 
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::state::ZoneState;
 use ashlar_types::Time;
 use ashlar_types::message::cluster::SearchBudget;
@@ -23,7 +23,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 const STEP: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Position {
+enum GatePosition {
     #[default]
     Open,
     /// Since then.
@@ -34,32 +34,37 @@ enum Position {
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Gate {
-    position: Position,
+pub struct SearchGate {
+    position: GatePosition,
     looked: Time,
 }
 
-impl Gate {
+impl SearchGate {
     /// Opens or closes it by the room that there is now.
-    pub fn look<'a>(&mut self, now: Time, state: &ZoneState, space: impl FnOnce() -> Space<'a>) {
+    pub fn look<'a>(
+        &mut self,
+        now: Time,
+        state: &ZoneState,
+        space: impl FnOnce() -> ZoneSpace<'a>,
+    ) {
         if now.since(self.looked) < LOOK_EVERY {
             return;
         }
         self.looked = now;
         let missing = state.lacking().smallest().map(|bytes| (bytes, space()));
         self.position = match (missing, self.position) {
-            (Some((bytes, space)), _) if !space.fits(bytes, &[]) => Position::Closed,
-            (Some((bytes, space)), _) if space.is_reserved(bytes) => Position::OnlyUrgent,
-            (_, Position::Closed | Position::OnlyUrgent) => Position::Opening(now),
-            (_, Position::Opening(since)) if per_second(now, since).is_some() => self.position,
-            (_, Position::Opening(_) | Position::Open) => Position::Open,
+            (Some((bytes, space)), _) if !space.fits(bytes, &[]) => GatePosition::Closed,
+            (Some((bytes, space)), _) if space.is_reserved(bytes) => GatePosition::OnlyUrgent,
+            (_, GatePosition::Closed | GatePosition::OnlyUrgent) => GatePosition::Opening(now),
+            (_, GatePosition::Opening(since)) if per_second(now, since).is_some() => self.position,
+            (_, GatePosition::Opening(_) | GatePosition::Open) => GatePosition::Open,
         };
     }
 
     /// Whether chunks do not search because room is short.
     #[must_use]
     pub const fn lacks_room(&self) -> bool {
-        matches!(self.position, Position::Closed | Position::OnlyUrgent)
+        matches!(self.position, GatePosition::Closed | GatePosition::OnlyUrgent)
     }
 
     /// What is left of a budget behind the gate.
@@ -69,13 +74,13 @@ impl Gate {
         let urgent = if budget.only_urgent { budget } else { SearchBudget::FULL };
         let urgent = SearchBudget { only_urgent: true, ..urgent };
         match self.position {
-            Position::Closed => SearchBudget { most_per_second: Some(0), ..urgent },
-            Position::OnlyUrgent => urgent,
-            Position::Opening(since) if !budget.only_urgent => {
+            GatePosition::Closed => SearchBudget { most_per_second: Some(0), ..urgent },
+            GatePosition::OnlyUrgent => urgent,
+            GatePosition::Opening(since) if !budget.only_urgent => {
                 let step = per_second(now, since).unwrap_or(u32::MAX);
                 SearchBudget { per_second: budget.per_second.min(step), ..budget }
             }
-            Position::Opening(_) | Position::Open => budget,
+            GatePosition::Opening(_) | GatePosition::Open => budget,
         }
     }
 }

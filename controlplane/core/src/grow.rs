@@ -8,9 +8,9 @@
 //!
 //! It places nothing (`place.rs`) and does not judge who serves (`plan.rs`).
 
-use crate::apply::{Answer, Refusal};
+use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::Placement;
-use crate::state::{Chunk, Key, Volume, ZoneState};
+use crate::state::{Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX};
@@ -107,13 +107,13 @@ impl ZoneState {
     }
 
     /// Configurations of the chunks that clients are told of, in order.
-    pub fn told_configs(&self, volume: &Volume) -> impl Iterator<Item = &ChunkConfig> {
+    pub fn told_configs(&self, volume: &VolumeRecord) -> impl Iterator<Item = &ChunkConfig> {
         let count = volume.geometry.chunk_count();
         self.volume_configs(volume.id).take_while(move |config| config.chunk.index.0 < count)
     }
 
     /// Configurations of the chunks that a volume grows by, in order.
-    pub fn new_configs(&self, volume: &Volume) -> impl Iterator<Item = &ChunkConfig> {
+    pub fn new_configs(&self, volume: &VolumeRecord) -> impl Iterator<Item = &ChunkConfig> {
         self.volume_configs_from(volume.id, ChunkIndex(volume.geometry.chunk_count()))
     }
 
@@ -123,7 +123,7 @@ impl ZoneState {
     /// It cannot have that size, or not now.
     pub fn check_growth(
         &self,
-        volume: &Volume,
+        volume: &VolumeRecord,
         size_bytes: u64,
     ) -> Result<Option<Geometry>, GrowthRefusal> {
         let has = self.grows_to(volume.id).unwrap_or(volume.geometry.size_bytes());
@@ -152,26 +152,27 @@ impl ZoneState {
         size_bytes: u64,
         placement: &Placement,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?.clone();
-        let Some(to) = self.check_growth(&volume, size_bytes).map_err(Refusal::Growth)? else {
-            return Ok(Answer::Volume { volume });
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?.clone();
+        let Some(to) = self.check_growth(&volume, size_bytes).map_err(CommandRefusal::Growth)?
+        else {
+            return Ok(CommandResult::Volume { volume });
         };
         let had = volume.geometry.chunk_count();
         let more = to.chunk_count().saturating_sub(had) as usize;
         if !self.may_add(0, more) {
-            return Err(Refusal::TooManyVolumes);
+            return Err(CommandRefusal::TooManyVolumes);
         }
         if placement.0.len() != more {
-            return Err(Refusal::Placement);
+            return Err(CommandRefusal::Placement);
         }
         let chunks: Vec<Chunk> = (had..)
             .zip(&placement.0)
             .map(|(index, places)| self.first_chunk(&volume, ChunkIndex(index), places))
             .collect::<Option<_>>()
-            .ok_or(Refusal::Placement)?;
+            .ok_or(CommandRefusal::Placement)?;
         if chunks.is_empty() {
-            return Ok(Answer::Volume { volume: self.resize(volume, to, changed) });
+            return Ok(CommandResult::Volume { volume: self.resize(volume, to, changed) });
         }
         let since_millis = self.clock_millis;
         self.put_growth(GrowthRecord { volume: id, size_bytes: to.size_bytes(), since_millis });
@@ -182,7 +183,7 @@ impl ZoneState {
             changed.insert(Key::Chunk(id));
             self.put_chunk(chunk);
         }
-        Ok(Answer::Volume { volume })
+        Ok(CommandResult::Volume { volume })
     }
 
     /// Every new chunk serves: clients see the new size. Does nothing if the volume grows to
@@ -211,10 +212,15 @@ impl ZoneState {
     }
 
     /// The volume with its new size, of which clients are told from now on.
-    fn resize(&mut self, volume: Volume, to: Geometry, changed: &mut BTreeSet<Key>) -> Volume {
+    fn resize(
+        &mut self,
+        volume: VolumeRecord,
+        to: Geometry,
+        changed: &mut BTreeSet<Key>,
+    ) -> VolumeRecord {
         let had = volume.geometry.size_bytes();
         assert!(to.size_bytes() > had, "{} shrinks", volume.id);
-        let (id, larger) = (volume.id, Volume { geometry: to, ..volume });
+        let (id, larger) = (volume.id, VolumeRecord { geometry: to, ..volume });
         self.recount(id, |state| state.put_volume(larger.clone()));
         changed.insert(Key::Volume(id));
         larger

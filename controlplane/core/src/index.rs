@@ -8,20 +8,20 @@
 
 use crate::command::{NodeRecord, StoreLocation};
 use crate::moves;
-use crate::sharing::SharedChunks;
+use crate::sharing::SharedChunkCounts;
 use crate::stages::{StageCounts, Stages};
 use crate::state::{Chunk, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, NodeId, ReplicaId, StoreId, VolumeId};
 use core::ops::Bound;
-use lacking::Lacking;
+use lacking::MissingReplicas;
 
 mod deletion;
 pub(crate) mod lacking;
 
 /// An order to erase.
-type Erasure = (ChunkId, ReplicaId);
+type EraseOrder = (ChunkId, ReplicaId);
 
 /// What a store holds, by its part in each chunk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -75,15 +75,15 @@ pub(crate) struct Indexes {
     /// Chunks with two replicas in sync in one rack.
     crowded: BTreeSet<ChunkId>,
     /// What chunks lack, added up.
-    lacking: Lacking,
+    lacking: MissingReplicas,
     /// What each store of a node holds.
     held: BTreeMap<(NodeId, StoreId), StoreContent>,
     /// How many chunks each pair of nodes shares.
-    pub(crate) shared: SharedChunks,
+    pub(crate) shared: SharedChunkCounts,
     /// How many replicas of each node could leave it.
     stages: Stages,
     /// What is to be erased on each store of a node.
-    erasing: BTreeMap<(NodeId, StoreId), BTreeSet<Erasure>>,
+    erasing: BTreeMap<(NodeId, StoreId), BTreeSet<EraseOrder>>,
 }
 
 impl Indexes {
@@ -98,9 +98,9 @@ impl Indexes {
             blocked: BTreeSet::new(),
             uneven: BTreeSet::new(),
             crowded: BTreeSet::new(),
-            lacking: Lacking::new(),
+            lacking: MissingReplicas::new(),
             held: BTreeMap::new(),
-            shared: SharedChunks::new(),
+            shared: SharedChunkCounts::new(),
             stages: Stages::new(),
             erasing: BTreeMap::new(),
         }
@@ -318,13 +318,13 @@ impl ZoneState {
     }
 
     /// Replicas to be erased, in order.
-    pub fn erasures(&self) -> impl ExactSizeIterator<Item = Erasure> {
+    pub fn erasures(&self) -> impl ExactSizeIterator<Item = EraseOrder> {
         self.erasures.iter().copied().inspect(|_| look())
     }
 
     /// Those of them that their holders can erase now, store by store. One whose store is away is erased if that comes
     /// back, which may never happen: nobody waits for it.
-    pub fn awaited_erasures(&self) -> impl Iterator<Item = Erasure> {
+    pub fn awaited_erasures(&self) -> impl Iterator<Item = EraseOrder> {
         self.awaited().flatten().copied().inspect(|_| look())
     }
 
@@ -334,26 +334,26 @@ impl ZoneState {
         self.awaited().map(BTreeSet::len).sum()
     }
 
-    fn awaited(&self) -> impl Iterator<Item = &BTreeSet<Erasure>> {
+    fn awaited(&self) -> impl Iterator<Item = &BTreeSet<EraseOrder>> {
         let stores = self.index.erasing.iter();
         let here = stores.filter(|((node, store), _)| !self.is_gone(*node, *store));
         here.map(|(_, of_store)| of_store)
     }
 
     /// Those of them that nobody will ever carry out, as their stores are revoked.
-    pub(crate) fn void_erasures(&self) -> impl Iterator<Item = Erasure> {
+    pub(crate) fn void_erasures(&self) -> impl Iterator<Item = EraseOrder> {
         self.erasures_where(|place| self.is_revoked(place.node, place.store))
     }
 
     /// The same of stores that were given up because they were replaced (`replaced.rs`).
-    pub(crate) fn erasures_given_up(&self) -> impl Iterator<Item = Erasure> {
+    pub(crate) fn erasures_given_up(&self) -> impl Iterator<Item = EraseOrder> {
         self.erasures_where(|place| self.is_given_up(place.store))
     }
 
     fn erasures_where(
         &self,
         is_there: impl Fn(StoreLocation) -> bool,
-    ) -> impl Iterator<Item = Erasure> {
+    ) -> impl Iterator<Item = EraseOrder> {
         let stores = self.index.erasing.iter();
         let there = stores.filter(move |((node, store), _)| {
             is_there(StoreLocation { node: *node, store: *store })
@@ -372,7 +372,7 @@ impl ZoneState {
     }
 
     /// What a node is to erase, store by store.
-    pub fn erasures_on(&self, node: NodeId) -> impl Iterator<Item = Erasure> {
+    pub fn erasures_on(&self, node: NodeId) -> impl Iterator<Item = EraseOrder> {
         self.erasing_on(node).flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
     }
 
@@ -380,8 +380,8 @@ impl ZoneState {
     pub fn awaited_erasures_on(
         &self,
         node: NodeId,
-        from: Bound<Erasure>,
-    ) -> impl Iterator<Item = Erasure> {
+        from: Bound<EraseOrder>,
+    ) -> impl Iterator<Item = EraseOrder> {
         let first = match from {
             Bound::Included((_, replica)) | Bound::Excluded((_, replica)) => replica.store,
             Bound::Unbounded => StoreId(0),
@@ -389,7 +389,7 @@ impl ZoneState {
         let stores = self.awaited_on(node).skip_while(move |(store, _)| *store < first);
         let rest = stores.flat_map(move |(store, of_store)| {
             let from = if store == first { from } else { Bound::Unbounded };
-            of_store.range::<Erasure, _>((from, Bound::<Erasure>::Unbounded))
+            of_store.range::<EraseOrder, _>((from, Bound::<EraseOrder>::Unbounded))
         });
         rest.copied().inspect(|_| look())
     }
@@ -399,11 +399,11 @@ impl ZoneState {
         self.awaited_on(node).map(|(_, of_store)| of_store.len()).sum()
     }
 
-    fn awaited_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<Erasure>)> {
+    fn awaited_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
         self.erasing_on(node).filter(move |(store, _)| !self.is_gone(node, *store))
     }
 
-    fn erasing_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<Erasure>)> {
+    fn erasing_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
         let on = |store| (node, store);
         let stores = self.index.erasing.range(on(StoreId(0))..=on(StoreId(u128::MAX)));
         stores.map(|((_, store), of_store)| (*store, of_store))
@@ -415,7 +415,7 @@ impl ZoneState {
     }
 
     /// Replicas of a volume's chunks that are to be erased.
-    pub fn erasures_of_volume(&self, volume: VolumeId) -> impl Iterator<Item = Erasure> {
+    pub fn erasures_of_volume(&self, volume: VolumeId) -> impl Iterator<Item = EraseOrder> {
         self.erasures_from(ChunkId { volume, index: ChunkIndex(0) })
             .take_while(move |(chunk, _)| chunk.volume == volume)
     }
@@ -426,7 +426,7 @@ impl ZoneState {
         of_chunk.map(|(_, replica)| replica)
     }
 
-    fn erasures_from(&self, chunk: ChunkId) -> impl Iterator<Item = Erasure> {
+    fn erasures_from(&self, chunk: ChunkId) -> impl Iterator<Item = EraseOrder> {
         self.erasures.range((chunk, ReplicaId::default())..).copied().inspect(|_| look())
     }
 
@@ -472,7 +472,7 @@ impl ZoneState {
     }
 
     /// What chunks lack, added up.
-    pub(crate) const fn lacking(&self) -> &Lacking {
+    pub(crate) const fn lacking(&self) -> &MissingReplicas {
         &self.index.lacking
     }
 

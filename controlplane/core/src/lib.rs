@@ -80,6 +80,7 @@ mod proposals;
 pub mod quarantine;
 pub mod quota;
 pub mod remirror;
+pub mod remote_calls;
 pub mod removal;
 pub mod replaced;
 mod reports;
@@ -93,7 +94,6 @@ mod stages;
 pub mod state;
 pub mod verdict;
 mod votes;
-pub mod way;
 
 #[cfg(test)]
 mod tests;

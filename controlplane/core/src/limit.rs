@@ -4,7 +4,7 @@
 //! nodes take replicas while the old ones stayed closed. Here that is one committed record, so it outlives leaders. It
 //! never holds up mirroring, elections or moves. Former replicas return whatever it is, within its rate of copies.
 
-use crate::apply::{Answer, Refusal};
+use crate::apply::{CommandRefusal, CommandResult};
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -64,12 +64,12 @@ impl ZoneState {
         &mut self,
         limit: &RemirrorLimit,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         if let Some(unknown) = limit.closed.iter().find(|node| self.node(**node).is_none()) {
-            return Err(Refusal::UnknownNode(*unknown));
+            return Err(CommandRefusal::UnknownNode(*unknown));
         }
         self.put_limit(limit.clone(), changed);
-        Ok(Answer::Done {})
+        Ok(CommandResult::Done {})
     }
 
     /// A node is removed: another one may get its number.

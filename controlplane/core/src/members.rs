@@ -9,8 +9,8 @@
 //! - Adding and removing are applied with Raft's own change of the same entry, so they are never
 //!   refused here; what can be refused is refused before they are proposed.
 
-use crate::apply::{Answer, Refusal};
-use crate::command::{Action, MemberRecord};
+use crate::apply::{CommandRefusal, CommandResult};
+use crate::command::{MemberRecord, ZoneAction};
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -21,23 +21,24 @@ const CAUSE_BYTES_MAX: usize = 256;
 impl ZoneState {
     pub(crate) fn change_members(
         &mut self,
-        action: &Action,
+        action: &ZoneAction,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         match action {
-            Action::AddMember { token, member, address, before } => {
+            ZoneAction::AddMember { token, member, address, before } => {
                 self.bring_in(before, changed);
                 assert!(!self.members.contains_key(member), "member {member} is added twice");
                 self.put_member(added(*member, address, None), changed);
-                let answer = Answer::Member { member: *member, address: address.clone() };
+                let answer = CommandResult::Member { member: *member, address: address.clone() };
                 self.remember(token.as_ref(), &answer, changed);
                 Ok(answer)
             }
-            Action::RemoveMember { token, member, before } => {
+            ZoneAction::RemoveMember { token, member, before } => {
                 self.bring_in(before, changed);
                 let known = self.members.get(member).cloned();
                 let known = known.unwrap_or_else(|| added(*member, "", None));
-                let answer = Answer::Member { member: *member, address: known.address.clone() };
+                let answer =
+                    CommandResult::Member { member: *member, address: known.address.clone() };
                 self.put_member(
                     MemberRecord { removed: true, lost: String::new(), ..known },
                     changed,
@@ -45,8 +46,10 @@ impl ZoneState {
                 self.remember(token.as_ref(), &answer, changed);
                 Ok(answer)
             }
-            Action::StartMember { member, store } => self.start_member(*member, *store, changed),
-            Action::NoteLost { member, cause, before } => {
+            ZoneAction::StartMember { member, store } => {
+                self.start_member(*member, *store, changed)
+            }
+            ZoneAction::NoteLost { member, cause, before } => {
                 self.bring_in(before, changed);
                 let record = self.living(*member)?.clone();
                 let end = (0..=CAUSE_BYTES_MAX.min(cause.len()))
@@ -54,7 +57,7 @@ impl ZoneState {
                     .find(|end| cause.is_char_boundary(*end));
                 let lost = end.and_then(|end| cause.get(..end)).unwrap_or_default().to_string();
                 self.put_member(MemberRecord { lost, ..record }, changed);
-                Ok(Answer::Done {})
+                Ok(CommandResult::Done {})
             }
             _not_of_members => unreachable!("{action:?} changes no members"),
         }
@@ -64,9 +67,9 @@ impl ZoneState {
     ///
     /// # Errors
     /// If there is no such member, or it has run with another store.
-    pub fn check_start(&self, member: u64, store: u128) -> Result<(), Refusal> {
+    pub fn check_start(&self, member: u64, store: u128) -> Result<(), CommandRefusal> {
         match self.living(member)?.store {
-            Some(known) if known != store => Err(Refusal::MemberRan(member)),
+            Some(known) if known != store => Err(CommandRefusal::MemberRan(member)),
             Some(_) | None => Ok(()),
         }
     }
@@ -76,17 +79,17 @@ impl ZoneState {
         member: u64,
         store: u128,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         self.check_start(member, store)?;
         let record = self.living(member)?.clone();
         self.put_member(MemberRecord { store: Some(store), ..record }, changed);
-        Ok(Answer::Done {})
+        Ok(CommandResult::Done {})
     }
 
-    fn living(&self, member: u64) -> Result<&MemberRecord, Refusal> {
+    fn living(&self, member: u64) -> Result<&MemberRecord, CommandRefusal> {
         match self.members.get(&member) {
-            None => Err(Refusal::UnknownMember(member)),
-            Some(record) if record.removed => Err(Refusal::RemovedMember(member)),
+            None => Err(CommandRefusal::UnknownMember(member)),
+            Some(record) if record.removed => Err(CommandRefusal::RemovedMember(member)),
             Some(record) => Ok(record),
         }
     }

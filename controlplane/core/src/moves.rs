@@ -19,11 +19,11 @@
 //!
 //! Nothing here is remembered: the configurations show what is under way.
 
-use crate::balance::{self, Levels};
+use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
 use crate::observe::{Observations, SILENT_DOUBT_MILLIS, is_down};
-use crate::place::{Space, WantedReplica};
-use crate::plan::{Plan, ProposalJudge, owns};
+use crate::place::{WantedReplica, ZoneSpace};
+use crate::plan::{LeaderPlan, ProposalJudge, owns};
 use crate::stages::{MoveStage, stage};
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
@@ -42,7 +42,7 @@ const TRIES_PER_PLAN: usize = 256;
 const TURN_NANOS: u64 = 50_000_000;
 
 /// How a place is found for a replica that moves.
-type FindPlace<'a> = fn(&mut Space<'a>, &WantedReplica) -> Option<StoreLocation>;
+type FindPlace<'a> = fn(&mut ZoneSpace<'a>, &WantedReplica) -> Option<StoreLocation>;
 
 /// Whether one more is in sync, or will be, than is wanted.
 pub(crate) fn has_spare(config: &ChunkConfig) -> bool {
@@ -99,7 +99,7 @@ pub(crate) fn wanted(
 }
 
 /// That no node can take a replica, with the reason of each.
-pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &Space<'_>) -> String {
+pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> String {
     let rejected = space.rejected(bytes, not);
     let reasons: Vec<String> =
         rejected.iter().map(|rejected| format!("{}: {}", rejected.node, rejected.why)).collect();
@@ -108,7 +108,7 @@ pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &Space<'_>) -> String {
 
 /// Which replica leaves a chunk that has one more in sync than is wanted. None while that is the primary: it agrees to
 /// follow first.
-fn leaver(config: &ChunkConfig, state: &ZoneState, levels: &Levels) -> Option<ReplicaId> {
+fn leaver(config: &ChunkConfig, state: &ZoneState, levels: &FillLevels) -> Option<ReplicaId> {
     let node = balance::leaver(config, None, state, levels)?;
     config.secondaries().find(|replica| replica.node == node)
 }
@@ -128,9 +128,9 @@ pub(crate) fn release(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-    plan: &mut Plan,
+    plan: &mut LeaderPlan,
 ) {
-    let levels = LazyCell::new(|| Levels::of(state, seen));
+    let levels = LazyCell::new(|| FillLevels::of(state, seen));
     for config in state.configs_with_spare() {
         if plan.changes.len() >= CHANGES_PER_COMMAND_MAX {
             return;
@@ -155,7 +155,7 @@ pub(crate) fn release(
 impl<'a> ProposalJudge<'a> {
     /// Begins moves away from drained nodes, then out of crowded racks, then for balance, as many as the
     /// budget allows.
-    pub(crate) fn begin_moves(&mut self, plan: &mut Plan) {
+    pub(crate) fn begin_moves(&mut self, plan: &mut LeaderPlan) {
         let (state, seen) = (self.state, self.seen);
         let allowed = seen.moves_allowed(self.now, self.search);
         if allowed == 0 {
@@ -167,7 +167,7 @@ impl<'a> ProposalJudge<'a> {
                 return;
             }
             let Some(config) = state.config(chunk) else { continue };
-            let take = if drained.is_some() { Space::take_one } else { Space::take_apart };
+            let take = if drained.is_some() { ZoneSpace::take_one } else { ZoneSpace::take_apart };
             let leaves = drained.or_else(|| crowding(config, state).map(|replica| replica.node));
             let Some(node) = leaves else { continue };
             self.begin_move(config, node, take as FindPlace<'a>, &mut busy, plan);
@@ -203,7 +203,7 @@ impl<'a> ProposalJudge<'a> {
         node: NodeId,
         take: FindPlace<'a>,
         busy: &mut BTreeMap<NodeId, usize>,
-        plan: &mut Plan,
+        plan: &mut LeaderPlan,
     ) {
         let has_room = |busy: &BTreeMap<NodeId, usize>, node| {
             busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX

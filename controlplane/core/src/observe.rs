@@ -7,14 +7,14 @@
 use crate::adoption::Adoption;
 use crate::balance::BALANCE_REST;
 use crate::inquiry::Inquiry;
-use crate::place::Placing;
-use crate::proposals::Proposals;
-use crate::remirror::Progress;
+use crate::place::PendingPlacements;
+use crate::proposals::PendingProposals;
+use crate::remirror::RemirrorProgress;
 pub use crate::reports::ReportBody;
 use crate::reports::Reports;
 use crate::state::ZoneState;
 use crate::verdict::has_vote;
-use crate::votes::Tally;
+use crate::votes::VoteTally;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{
@@ -30,7 +30,7 @@ use core::time::Duration;
 
 mod node;
 
-pub use node::{NodeView, ProbeResult, is_down};
+pub use node::{ObservedNode, ProbeResult, is_down};
 
 /// How long a node that was slow counts against the zone's budget of slow nodes (design.md 4.7).
 pub const SLOW_WINDOW: Duration = Duration::from_secs(300);
@@ -75,9 +75,9 @@ pub struct Observations {
     /// Since when it listens without interruption.
     pub listening_since: Time,
     last_tick: Time,
-    nodes: BTreeMap<NodeId, NodeView>,
+    nodes: BTreeMap<NodeId, ObservedNode>,
     /// What they say of each other.
-    tally: Tally,
+    tally: VoteTally,
     /// What each node says of its replicas.
     reports: Reports,
     /// Which chunks have adopted the generation of their volume, by these reports.
@@ -86,13 +86,13 @@ pub struct Observations {
     erased: BTreeSet<(ChunkId, ReplicaId)>,
     /// Chunks whose primary says that it is unfit or still takes over, with that primary and what it says.
     in_doubt: BTreeMap<ChunkId, (ReplicaId, ReplicaState)>,
-    proposals: Proposals,
+    proposals: PendingProposals,
     proposed: BTreeMap<ChunkId, (Epoch, Time)>,
     /// Elections, kept apart: they wait for no other change.
     electing: BTreeMap<ChunkId, (Epoch, Time)>,
     stuck_since: BTreeMap<ChunkId, Time>,
     /// How far chunks are that lack replicas or are being filled.
-    pub remirrors: Progress,
+    pub remirrors: RemirrorProgress,
     /// Primaries that agreed to follow, at which epoch.
     agreed: BTreeMap<ChunkId, (Epoch, ReplicaId)>,
     /// Primaries that were asked to: at which epoch, since when, and when last.
@@ -112,7 +112,7 @@ pub struct Observations {
     /// How many plans were made.
     turn: usize,
     /// What commands that were handed to Raft place, by their index in the log.
-    placing: BTreeMap<u64, Vec<Placing>>,
+    placing: BTreeMap<u64, Vec<PendingPlacements>>,
     /// Clients that have a volume attached: under which generation, and when each called last.
     clients: BTreeMap<VolumeId, (Generation, Time)>,
     /// When somebody asked last where the chunks of a volume are, as readers do that have no attachment.
@@ -132,16 +132,16 @@ impl Observations {
             listening_since: now,
             last_tick: now,
             nodes: BTreeMap::new(),
-            tally: Tally::new(),
+            tally: VoteTally::new(),
             reports: Reports::new(),
             adoption: Adoption::new(),
             erased: BTreeSet::new(),
             in_doubt: BTreeMap::new(),
-            proposals: Proposals::new(),
+            proposals: PendingProposals::new(),
             proposed: BTreeMap::new(),
             electing: BTreeMap::new(),
             stuck_since: BTreeMap::new(),
-            remirrors: Progress::new(),
+            remirrors: RemirrorProgress::new(),
             agreed: BTreeMap::new(),
             asked: BTreeMap::new(),
             slow: BTreeMap::new(),
@@ -197,7 +197,7 @@ impl Observations {
 
     /// A command that places replicas was handed to Raft as this entry: what it takes is taken, though
     /// nothing committed says so yet.
-    pub fn on_placing(&mut self, index: u64, placing: Vec<Placing>) {
+    pub fn on_placing(&mut self, index: u64, placing: Vec<PendingPlacements>) {
         if !placing.is_empty() {
             self.placing.insert(index, placing);
         }
@@ -209,7 +209,7 @@ impl Observations {
     }
 
     /// What is on its way to be placed.
-    pub fn placing(&self) -> impl Iterator<Item = &Placing> {
+    pub fn placing(&self) -> impl Iterator<Item = &PendingPlacements> {
         self.placing.values().flatten()
     }
 
@@ -335,7 +335,7 @@ impl Observations {
     }
 
     /// What nodes say of each other, added up.
-    pub(crate) const fn tally(&self) -> &Tally {
+    pub(crate) const fn tally(&self) -> &VoteTally {
         &self.tally
     }
 
@@ -356,7 +356,7 @@ impl Observations {
 
     /// What is seen of a node.
     #[must_use]
-    pub fn node(&self, node: NodeId) -> Option<&NodeView> {
+    pub fn node(&self, node: NodeId) -> Option<&ObservedNode> {
         self.nodes.get(&node)
     }
 

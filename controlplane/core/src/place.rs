@@ -19,7 +19,7 @@
 use crate::command::{Placement, StoreLocation};
 use crate::observe::Observations;
 use crate::sharing::{Bound, ChunkNodes, PEERS_PER_NODE_MAX, Sharing};
-use crate::state::{Volume, ZoneState};
+use crate::state::{VolumeRecord, ZoneState};
 use crate::verdict::Verdicts;
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -31,13 +31,13 @@ use core::cmp::Reverse;
 use thiserror::Error;
 
 pub mod explain;
-mod given_back;
 pub mod headroom;
-mod placing;
+mod pending;
+mod reclaim;
 mod reserve;
 
-use placing::widened;
-pub use placing::{Placing, placing};
+use pending::widened;
+pub use pending::{PendingPlacements, placing};
 
 /// Nodes that are tried for one place of a chunk before the choice before it is given up: what does not
 /// fit with the first few rarely fits with the next.
@@ -45,7 +45,7 @@ const TRIES_MAX: usize = 4;
 
 /// A node that did not qualify, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rejected {
+pub struct RejectedNode {
     /// The node.
     pub node: NodeId,
     /// In words.
@@ -69,7 +69,7 @@ pub struct NoPlacement {
     /// Nodes that it needs.
     pub wanted: usize,
     /// Every node that did not qualify.
-    pub candidates: Vec<Rejected>,
+    pub candidates: Vec<RejectedNode>,
     /// Free bytes that are kept for lost replicas, if there would be a placement with them; otherwise 0.
     pub headroom_bytes: u64,
     /// Nodes that still have to give back what deleted replicas took, if there would be a placement then; otherwise none.
@@ -91,17 +91,17 @@ pub struct WantedReplica {
 
 /// A store that can take replicas.
 #[derive(Clone, Copy, Debug)]
-struct Room {
+struct StoreSpace {
     store: StoreId,
     capacity: u64,
     free: u64,
     /// Of what is free, replicas cannot have so much (`headroom.rs`).
     headroom: u64,
-    /// So much more will be free soon (`given_back.rs`).
+    /// So much more will be free soon (`reclaim.rs`).
     returning: u64,
 }
 
-impl Room {
+impl StoreSpace {
     /// Bytes that replicas can have.
     const fn left(&self) -> u64 {
         self.free.saturating_sub(self.headroom)
@@ -110,12 +110,12 @@ impl Room {
 
 /// A node as a home.
 #[derive(Clone, Debug)]
-struct Home {
+struct NodeSpace {
     node: NodeId,
     /// Stands for its label.
     rack: usize,
     /// Stores that can take replicas.
-    stores: Vec<Room>,
+    stores: Vec<StoreSpace>,
     /// The one with most left, and how much that is.
     best: Option<(StoreId, u64)>,
     /// Replicas that it has or gets, and how many it may have.
@@ -124,7 +124,7 @@ struct Home {
     is_quarantined: bool,
 }
 
-impl Home {
+impl NodeSpace {
     fn fits(&self, bytes: u64) -> bool {
         self.replicas < self.replicas_max && self.best.is_some_and(|(_, free)| free >= bytes)
     }
@@ -156,18 +156,18 @@ impl Home {
 
 /// Room on the nodes of a zone, less what was claimed meanwhile.
 #[derive(Clone, Debug)]
-pub struct Space<'a> {
+pub struct ZoneSpace<'a> {
     state: &'a ZoneState,
     /// All nodes of the zone, in order; those that are not usable without stores.
-    homes: Vec<Home>,
-    unusable: Vec<Rejected>,
+    homes: Vec<NodeSpace>,
+    unusable: Vec<RejectedNode>,
     peers_max: usize,
     /// On its way, and not in `sharing` yet.
-    placing: Vec<&'a Placing>,
+    placing: Vec<&'a PendingPlacements>,
     sharing: Option<Sharing>,
 }
 
-impl<'a> Space<'a> {
+impl<'a> ZoneSpace<'a> {
     /// The space that this leader knows of.
     #[must_use]
     pub fn of(state: &'a ZoneState, seen: &'a Observations, verdicts: &Verdicts) -> Self {
@@ -181,10 +181,17 @@ impl<'a> Space<'a> {
             let node = record.node;
             let (replicas, replicas_max) = (state.replicas_on(node), usize::MAX);
             let (stores, is_quarantined) = (Vec::new(), state.lacking().holding_back(node) > 0);
-            let mut home =
-                Home { node, rack, stores, best: None, replicas, replicas_max, is_quarantined };
+            let mut home = NodeSpace {
+                node,
+                rack,
+                stores,
+                best: None,
+                replicas,
+                replicas_max,
+                is_quarantined,
+            };
             match why_unusable(node, state, seen, verdicts) {
-                Some(why) => unusable.push(Rejected { node, why }),
+                Some(why) => unusable.push(RejectedNode { node, why }),
                 None => home.stores = free_stores(node, state, seen),
             }
             home.note_best();
@@ -240,11 +247,11 @@ impl<'a> Space<'a> {
     }
 
     /// Why a store that is there cannot hold so much more.
-    fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<Rejected> {
+    fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<RejectedNode> {
         let home = self.homes.get(self.position(place.node)?)?;
         let left = home.stores.iter().find(|room| room.store == place.store)?.left();
         let why = || home.no_room(left, bytes, "last");
-        (left < bytes).then(|| Rejected { node: place.node, why: why() })
+        (left < bytes).then(|| RejectedNode { node: place.node, why: why() })
     }
 
     /// Whether there is a place for one more replica on none of `not`.
@@ -257,7 +264,7 @@ impl<'a> Space<'a> {
     /// where. None has more than `largest` bytes. Of each chunk at most `others` of the nodes have replicas, perhaps
     /// those with most room; the rest can take one until less than `largest` is left on every store.
     pub(crate) fn has_plenty(&self, bytes: u64, largest: u64, others: usize, not: NodeId) -> bool {
-        let takes = |home: &Home| -> u64 {
+        let takes = |home: &NodeSpace| -> u64 {
             home.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
         };
         let homes = self.homes.iter().filter(|home| home.node != not);
@@ -276,7 +283,7 @@ impl<'a> Space<'a> {
         self.take(wanted, RULES.get(..Bound::ALL.len()).unwrap_or_default())
     }
 
-    fn take(&mut self, wanted: &WantedReplica, rules: &[Rule]) -> Option<StoreLocation> {
+    fn take(&mut self, wanted: &WantedReplica, rules: &[PlacementRule]) -> Option<StoreLocation> {
         let mut sharing = self.sharing();
         let mut chosen = self.beside(wanted, &mut sharing);
         let found = self.choose(wanted, rules, &sharing, &chosen);
@@ -290,21 +297,21 @@ impl<'a> Space<'a> {
     }
 
     /// What one more replica has to fit to: those that hold the chunk, and the racks of those that stay.
-    fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> Chosen {
+    fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
         let circle = circle_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
         let racks = apart.filter_map(|at| self.homes.get(at)).map(|home| home.rack).collect();
-        Chosen { circle, racks, ..Chosen::default() }
+        ChunkChoice { circle, racks, ..ChunkChoice::default() }
     }
 
     /// The best node for one more replica, and the first of the rules under which there is one.
     fn choose(
         &self,
         wanted: &WantedReplica,
-        rules: &[Rule],
+        rules: &[PlacementRule],
         sharing: &Sharing,
-        chosen: &Chosen,
-    ) -> Option<(Rule, usize)> {
+        chosen: &ChunkChoice,
+    ) -> Option<(PlacementRule, usize)> {
         let skip = |at: usize| self.homes.get(at).is_none_or(|h| wanted.not.contains(&h.node));
         rules.iter().find_map(|rule| {
             self.next(sharing, chosen, *rule, wanted.bytes, &skip).map(|at| (*rule, at))
@@ -347,15 +354,15 @@ impl<'a> Space<'a> {
     fn next(
         &self,
         sharing: &Sharing,
-        chosen: &Chosen,
-        rule: Rule,
+        chosen: &ChunkChoice,
+        rule: PlacementRule,
         bytes: u64,
         skip: &impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        let may = |(at, home): &(usize, &Home)| {
+        let may = |(at, home): &(usize, &NodeSpace)| {
             !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *home)).is_none()
         };
-        let key = |(at, home): &(usize, &Home)| {
+        let key = |(at, home): &(usize, &NodeSpace)| {
             let room = home.best.map_or(0, |(_, free)| free / bytes.max(1));
             (!home.is_quarantined, room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
         };
@@ -365,7 +372,7 @@ impl<'a> Space<'a> {
     /// Adds a node to what is chosen for a chunk.
     fn widen(
         &self,
-        chosen: &mut Chosen,
+        chosen: &mut ChunkChoice,
         at: usize,
         sharing: &mut Sharing,
     ) -> Option<StoreLocation> {
@@ -382,8 +389,8 @@ impl<'a> Space<'a> {
     /// Chooses the rest of a chunk's homes under a rule; false: what is chosen leads nowhere.
     fn complete(
         &self,
-        chosen: &mut Chosen,
-        rule: Rule,
+        chosen: &mut ChunkChoice,
+        rule: PlacementRule,
         (bytes, copies): (u64, usize),
         sharing: &mut Sharing,
     ) -> bool {
@@ -407,17 +414,17 @@ impl<'a> Space<'a> {
 
     /// Why each node does not qualify for `bytes` more.
     #[must_use]
-    pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> Vec<Rejected> {
+    pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> Vec<RejectedNode> {
         let mut rejected = self.unusable.clone();
         for home in &self.homes {
             let (node, Some((_, free))) = (home.node, home.best) else { continue };
             if not.contains(&node) {
-                rejected.push(Rejected {
+                rejected.push(RejectedNode {
                     node,
                     why: "holds a replica of the chunk, or its primary does not reach it".into(),
                 });
             } else if !home.fits(bytes) {
-                rejected.push(Rejected { node, why: home.no_room(free, bytes, "next") });
+                rejected.push(RejectedNode { node, why: home.no_room(free, bytes, "next") });
             }
         }
         rejected.sort_unstable_by_key(|rejected| rejected.node);
@@ -426,10 +433,10 @@ impl<'a> Space<'a> {
 }
 
 /// Whether racks are kept apart, and how strictly the bound on sharing nodes is kept.
-type Rule = (bool, Bound);
+type PlacementRule = (bool, Bound);
 
 /// From the strictest on: each is used where the one before it finds nothing.
-const RULES: [Rule; 8] = [
+const RULES: [PlacementRule; 8] = [
     (true, Bound::Group),
     (true, Bound::Largest),
     (true, Bound::Pairs),
@@ -442,7 +449,7 @@ const RULES: [Rule; 8] = [
 
 /// What keeps a node that is usable from one more replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Obstacle {
+enum PlacementObstacle {
     /// None of its stores has so much room.
     Room,
     /// Its rack has a replica.
@@ -455,17 +462,17 @@ enum Obstacle {
 /// `explain.rs` tells.
 fn obstacle(
     sharing: &Sharing,
-    chosen: &Chosen,
-    (apart, bound): Rule,
+    chosen: &ChunkChoice,
+    (apart, bound): PlacementRule,
     bytes: u64,
-    (at, home): (usize, &Home),
-) -> Option<Obstacle> {
+    (at, home): (usize, &NodeSpace),
+) -> Option<PlacementObstacle> {
     if !home.fits(bytes) {
-        Some(Obstacle::Room)
+        Some(PlacementObstacle::Room)
     } else if apart && chosen.racks.contains(&home.rack) {
-        Some(Obstacle::Rack)
+        Some(PlacementObstacle::Rack)
     } else if !sharing.allows(bound, &chosen.circle, at) {
-        Some(Obstacle::Sharing)
+        Some(PlacementObstacle::Sharing)
     } else {
         None
     }
@@ -473,7 +480,7 @@ fn obstacle(
 
 /// What is chosen for one chunk so far.
 #[derive(Clone, Debug, Default)]
-struct Chosen {
+struct ChunkChoice {
     homes: Vec<usize>,
     places: Vec<StoreLocation>,
     racks: Vec<usize>,
@@ -516,7 +523,7 @@ fn why_unusable(
 }
 
 /// What is free on each store of a node. One of which nothing was heard yet has no room.
-fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<Room> {
+fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<StoreSpace> {
     let stores = state.node(node).map(|record| record.stores.as_slice()).unwrap_or_default();
     let free = |store: &StoreId| {
         let told = seen.node(node).and_then(|view| view.store(*store));
@@ -525,14 +532,14 @@ fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<Room
         let free = capacity.saturating_sub(promised.max(used));
         let gives_back = state.is_erasing_on(node, *store) || seen.has_erased_lately(node);
         let returning = if gives_back { used.min(capacity).saturating_sub(promised) } else { 0 };
-        Room { store: *store, capacity, free, headroom: 0, returning }
+        StoreSpace { store: *store, capacity, free, headroom: 0, returning }
     };
     stores.iter().map(free).collect()
 }
 
 /// How far the placement of a volume had to give way.
 #[derive(Debug)]
-struct Run {
+struct Relaxations {
     bytes: u64,
     copies: usize,
     /// The rule in use, of [`RULES`].
@@ -541,8 +548,8 @@ struct Run {
     barren: Vec<bool>,
 }
 
-impl Run {
-    fn of(space: &Space<'_>, bytes: u64, copies: usize) -> Self {
+impl Relaxations {
+    fn of(space: &ZoneSpace<'_>, bytes: u64, copies: usize) -> Self {
         // With fewer racks than replicas they cannot be kept apart, which need not be tried node by node.
         let mut racks: Vec<usize> =
             space.homes.iter().filter(|home| home.fits(bytes)).map(|home| home.rack).collect();
@@ -552,15 +559,15 @@ impl Run {
         Self { bytes, copies, rule, barren: vec![false; space.homes.len()] }
     }
 
-    fn chunk(&mut self, space: &Space<'_>, sharing: &mut Sharing) -> Option<Chosen> {
+    fn chunk(&mut self, space: &ZoneSpace<'_>, sharing: &mut Sharing) -> Option<ChunkChoice> {
         while let Some(rule) = RULES.get(self.rule) {
             let barren = &mut self.barren;
-            let start = Chosen::default();
+            let start = ChunkChoice::default();
             while let Some(first) = {
                 let skip = |at: usize| barren.get(at).copied().unwrap_or(true);
                 space.next(sharing, &start, *rule, self.bytes, &skip)
             } {
-                let mut chosen = Chosen::default();
+                let mut chosen = ChunkChoice::default();
                 space.widen(&mut chosen, first, sharing);
                 let size = (self.bytes, self.copies);
                 if space.complete(&mut chosen, *rule, size, sharing) {
@@ -591,7 +598,7 @@ impl Run {
 pub fn place_volume(
     geometry: Geometry,
     copies: usize,
-    space: Space<'_>,
+    space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
     headroom::place(space, |space| place_chunks(0, geometry, copies, space))
 }
@@ -602,21 +609,21 @@ pub fn place_volume(
 /// # Errors
 /// If a chunk finds too few nodes, or a holder of the last one lacks room.
 pub fn place_growth(
-    volume: &Volume,
+    volume: &VolumeRecord,
     to: Geometry,
-    space: Space<'_>,
+    space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
     headroom::place(space, |space| place_more(volume, to, space))
 }
 
 fn place_more(
-    volume: &Volume,
+    volume: &VolumeRecord,
     to: Geometry,
-    mut space: Space<'_>,
+    mut space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
     let (places, bytes) = widened(volume, to, space.state);
     // A holder that is away is no reason: it has its promise, and is made up for elsewhere if it stays so.
-    let short: Vec<Rejected> =
+    let short: Vec<RejectedNode> =
         places.iter().filter_map(|place| space.short_of(*place, bytes)).collect();
     let had = volume.geometry.chunk_count();
     if !short.is_empty() {
@@ -638,22 +645,22 @@ fn place_chunks(
     first: u32,
     geometry: Geometry,
     copies: usize,
-    mut space: Space<'_>,
+    mut space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
     let state = space.state;
     let mut primaries: BTreeMap<NodeId, u32> =
         state.nodes().map(|record| (record.node, state.primaries_on(record.node))).collect();
     let mut sharing = space.sharing();
-    let mut run = Run::of(&space, 0, copies);
+    let mut run = Relaxations::of(&space, 0, copies);
     let mut placement = Vec::new();
     for index in (first..geometry.chunk_count()).map(ChunkIndex) {
         let bytes = ZoneState::chunk_bytes(geometry, index);
         if bytes != run.bytes {
-            run = Run::of(&space, bytes, copies);
+            run = Relaxations::of(&space, bytes, copies);
         }
         let found = space.homes.iter().filter(|home| home.fits(bytes)).take(copies).count();
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
-        let Some(Chosen { mut places, circle, .. }) = chosen else {
+        let Some(ChunkChoice { mut places, circle, .. }) = chosen else {
             return Err(NoPlacement {
                 chunk: index,
                 chunks: geometry.chunk_count(),

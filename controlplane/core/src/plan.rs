@@ -4,13 +4,15 @@
 //! Pure: state and observations in, plan out. Planning twice changes nothing, since every change
 //! is a compare-and-set; what is already on its way is left out.
 
-use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, Evidence, StoreLocation};
+use crate::command::{
+    CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence, StoreLocation,
+};
 use crate::elect::successor;
 use crate::index::in_turn;
 use crate::index::lacking::urgently_missing;
 use crate::moves;
 use crate::observe::{Observations, PROBE_EVERY, SILENT_DOUBT_MILLIS, SLOW_REPLICAS_MAX, is_down};
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::state::ZoneState;
 use crate::verdict::{self, Verdict, Verdicts};
 use crate::votes::votes;
@@ -24,7 +26,7 @@ use core::time::Duration;
 
 /// What to do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct LeaderPlan {
     /// Changes to commit together.
     pub changes: Vec<ChunkChange>,
     /// Proposals that are not carried out, and why.
@@ -53,7 +55,7 @@ pub struct Plan {
     pub(crate) changed: BTreeSet<ChunkId>,
 }
 
-impl Plan {
+impl LeaderPlan {
     /// Whether another change of a chunk is planned, or on its way.
     pub(crate) fn is_busy(&self, config: &ChunkConfig, seen: &Observations) -> bool {
         self.changed.contains(&config.chunk) || seen.is_proposed(config.chunk, config.epoch)
@@ -77,8 +79,8 @@ pub fn plan(
     verdicts: &Verdicts,
     search: SearchBudget,
     peers_per_node_max: usize,
-) -> Plan {
-    let mut plan = Plan::default();
+) -> LeaderPlan {
+    let mut plan = LeaderPlan::default();
     let (space, worse) = (None, BTreeMap::new());
     let mut planner =
         ProposalJudge { now, state, seen, verdicts, search, peers_per_node_max, space, worse };
@@ -105,7 +107,7 @@ pub fn plan(
 /// this epoch, and each has reported that it adopted the epoch durably (design.md section 3). That
 /// holds for those that are away with their store, too: until then they may come back as the best that
 /// is left (decisions/0004). Comes last: it is never urgent.
-fn retire(state: &ZoneState, seen: &Observations, plan: &mut Plan) {
+fn retire(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     let chunks = state.at_rest_with_stale().iter();
     let due = in_turn(chunks, seen.turn(), CHANGES_PER_COMMAND_MAX);
     for config in due.filter_map(|chunk| state.config(chunk)) {
@@ -130,7 +132,7 @@ pub(crate) fn owns(config: &ChunkConfig, replica: ReplicaId, seen: &Observations
 }
 
 /// Finds new volumes whose chunks all serve, and growths whose new chunks do.
-fn find_served(state: &ZoneState, seen: &Observations, plan: &mut Plan) {
+fn find_served(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     for volume in state.creating() {
         match unserved(volume, ChunkIndex(0), state, seen) {
             None => plan.ready.push(volume),
@@ -219,21 +221,21 @@ pub(crate) struct ProposalJudge<'a> {
     pub(crate) verdicts: &'a Verdicts,
     pub(crate) search: SearchBudget,
     peers_per_node_max: usize,
-    space: Option<Space<'a>>,
+    space: Option<ZoneSpace<'a>>,
     /// Of these pairs, whether the others see the first one fail rather than the second: thousands of chunks may ask.
     worse: BTreeMap<(NodeId, NodeId), bool>,
 }
 
 impl<'a> ProposalJudge<'a> {
     /// The room that there is, found out when first needed: mostly nothing is to be placed.
-    pub(crate) fn space(&mut self) -> &mut Space<'a> {
+    pub(crate) fn space(&mut self) -> &mut ZoneSpace<'a> {
         self.space.get_or_insert_with(|| {
-            let space = Space::of(self.state, self.seen, self.verdicts);
+            let space = ZoneSpace::of(self.state, self.seen, self.verdicts);
             space.with_peers_max(self.peers_per_node_max)
         })
     }
 
-    fn judge(&mut self, proposal: &Proposal, plan: &mut Plan) {
+    fn judge(&mut self, proposal: &Proposal, plan: &mut LeaderPlan) {
         let Some(config) = self.state.config(proposal.chunk) else {
             plan.judged.push(proposal.chunk);
             return;
@@ -350,7 +352,7 @@ impl<'a> ProposalJudge<'a> {
         let load = |node| self.state.primaries_on(node);
         let next = successor(self.now, config, load, self.state, self.seen, self.verdicts);
         let primary = next.ok_or("no secondary can take over")?;
-        Ok(ChangeKind::Elect { primary, evidence: Evidence::Unreachable {} })
+        Ok(ChangeKind::Elect { primary, evidence: RemovalEvidence::Unreachable {} })
     }
 
     fn must_be_able_to_follow(&self, node: NodeId) -> Result<(), String> {
@@ -376,21 +378,21 @@ impl<'a> ProposalJudge<'a> {
             return Err("the replica is not an in-sync secondary".into());
         }
         if self.seen.says_unfit(config.chunk, replica, config.epoch) {
-            return removed(Evidence::ReportedGone {});
+            return removed(RemovalEvidence::ReportedGone {});
         }
         if self.state.is_store_gone(replica) {
-            return removed(Evidence::StoreAway {});
+            return removed(RemovalEvidence::StoreAway {});
         }
         // A process that has just started says by its registration which stores it has. Until that is
         // known, a replica that is not there may be away, and whole.
         let is_starting =
             matches!(self.verdicts.get(&replica.node), None | Some(Verdict::Unknown { .. }));
         if reason == RemovalReason::ReportedGone && !is_starting {
-            return removed(Evidence::ReportedGone {});
+            return removed(RemovalEvidence::ReportedGone {});
         }
         let dead = self.verdicts.get(&replica.node).is_some_and(Verdict::is_dead);
         if dead {
-            return removed(Evidence::NodeDead {});
+            return removed(RemovalEvidence::NodeDead {});
         }
         let remaining = config.in_sync.len().saturating_sub(1);
         if remaining < usize::from(config.copies_min) {
@@ -400,7 +402,7 @@ impl<'a> ProposalJudge<'a> {
             ));
         }
         if !self.primary_is_worse(proposer.node, replica.node) {
-            return removed(Evidence::Unreachable {});
+            return removed(RemovalEvidence::Unreachable {});
         }
         match reason {
             RemovalReason::Silent { millis } if millis >= MAKES_WAY_MILLIS => self.succeed(config),

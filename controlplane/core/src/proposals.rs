@@ -15,20 +15,20 @@ use core::ops::Bound;
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Proposals {
-    urgent: Queue,
-    usual: Queue,
+pub(crate) struct PendingProposals {
+    urgent: ProposalQueue,
+    usual: ProposalQueue,
 }
 
 /// Those of one kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Queue {
+struct ProposalQueue {
     waiting: BTreeMap<ChunkId, Proposal>,
     /// The last chunk whose proposal was judged.
     judged: Option<ChunkId>,
 }
 
-impl Queue {
+impl ProposalQueue {
     const fn new() -> Self {
         Self { waiting: BTreeMap::new(), judged: None }
     }
@@ -44,9 +44,9 @@ impl Queue {
     }
 }
 
-impl Proposals {
+impl PendingProposals {
     pub(crate) const fn new() -> Self {
-        Self { urgent: Queue::new(), usual: Queue::new() }
+        Self { urgent: ProposalQueue::new(), usual: ProposalQueue::new() }
     }
 
     /// One more waits, in the place of an earlier one for its chunk, which has this configuration.

@@ -9,7 +9,7 @@
 //!
 //! That is decided here and not where commands are applied, so that members of every release apply them alike.
 
-use crate::command::{Action, TokenUse};
+use crate::command::{TokenUse, ZoneAction};
 use crate::state::{TOKEN_LIFE_MILLIS, TOKENS_MAX, ZoneState};
 
 /// Remembered calls from which on none makes or grows a volume.
@@ -36,11 +36,11 @@ impl ZoneState {
 /// # Errors
 /// After how many milliseconds there is room for it.
 pub fn admit(
-    mut action: Action,
+    mut action: ZoneAction,
     state: &ZoneState,
     at_millis: u64,
     under_way: usize,
-) -> Result<Action, u64> {
+) -> Result<ZoneAction, u64> {
     let is_urgent = is_urgent(&action);
     if let Some(token) = token_of(&mut action)
         && token.is_some()
@@ -56,30 +56,30 @@ pub fn admit(
 }
 
 /// Whether somebody may be without their volume, or their data, until it is carried out.
-const fn is_urgent(action: &Action) -> bool {
+const fn is_urgent(action: &ZoneAction) -> bool {
     match action {
-        Action::Attach { force, .. } => *force,
-        Action::Detach { .. }
-        | Action::Drain { .. }
-        | Action::Salvage { .. }
-        | Action::LimitRemirrors { .. } => true,
+        ZoneAction::Attach { force, .. } => *force,
+        ZoneAction::Detach { .. }
+        | ZoneAction::Drain { .. }
+        | ZoneAction::Salvage { .. }
+        | ZoneAction::LimitRemirrors { .. } => true,
         _can_wait => false,
     }
 }
 
 /// The client token of a call that the state machine may refuse for its number.
-fn token_of(action: &mut Action) -> Option<&mut Option<TokenUse>> {
+fn token_of(action: &mut ZoneAction) -> Option<&mut Option<TokenUse>> {
     match action {
-        Action::CreateVolume { token, .. }
-        | Action::DeleteVolume { token, .. }
-        | Action::Attach { token, .. }
-        | Action::Detach { token, .. }
-        | Action::Salvage { token, .. }
-        | Action::AcknowledgeSalvage { token, .. }
-        | Action::Drain { token, .. }
-        | Action::RemoveNode { token, .. }
-        | Action::LimitRemirrors { token, .. }
-        | Action::GrowVolume { token, .. } => Some(token),
+        ZoneAction::CreateVolume { token, .. }
+        | ZoneAction::DeleteVolume { token, .. }
+        | ZoneAction::Attach { token, .. }
+        | ZoneAction::Detach { token, .. }
+        | ZoneAction::Salvage { token, .. }
+        | ZoneAction::AcknowledgeSalvage { token, .. }
+        | ZoneAction::Drain { token, .. }
+        | ZoneAction::RemoveNode { token, .. }
+        | ZoneAction::LimitRemirrors { token, .. }
+        | ZoneAction::GrowVolume { token, .. } => Some(token),
         _never_refused => None,
     }
 }

@@ -4,10 +4,10 @@
 //! The same words for the same condition: chunks that wait for the same are counted together. Where writes wait, the
 //! words are those of `describe.rs`.
 
-use crate::describe::{Health, Stuck, health};
+use crate::describe::{ChunkHealth, StuckReason, health};
 use crate::moves;
 use crate::observe::Observations;
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::plan::is_urgent;
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
@@ -20,7 +20,7 @@ use core::time::Duration;
 
 mod progress;
 
-pub use progress::Progress;
+pub use progress::RemirrorProgress;
 
 /// How far a chunk is that lacks replicas, or in which one is being filled (design.md section 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,7 +62,7 @@ pub struct RemirrorContext<'a> {
     /// What it thinks of nodes.
     pub verdicts: &'a Verdicts,
     /// Room for more replicas.
-    pub space: &'a Space<'a>,
+    pub space: &'a ZoneSpace<'a>,
     /// What primaries may search for now.
     pub search: SearchBudget,
     /// How long a large interruption still holds back chunks that can wait, unless more nodes are lost.
@@ -78,7 +78,7 @@ impl RemirrorContext<'_> {
         }
         let (state, blocked_on, next_action) =
             if config.learners.is_empty() { self.wait(config) } else { self.fill(config) };
-        if let Some(Stuck { cause, blocked_on, next_action }) = self.stuck(config) {
+        if let Some(StuckReason { cause, blocked_on, next_action }) = self.stuck(config) {
             let cause = format!("writes wait: {cause}");
             return Some(Remirror { state, cause, blocked_on, next_action });
         }
@@ -88,9 +88,9 @@ impl RemirrorContext<'_> {
     /// Why the writes of a chunk wait, if they do. If they wait for replicas alone, and no node can take one, that is
     /// said.
     #[must_use]
-    pub fn stuck(&self, config: &ChunkConfig) -> Option<Stuck> {
+    pub fn stuck(&self, config: &ChunkConfig) -> Option<StuckReason> {
         let health = health(config, self.state, self.seen, self.verdicts);
-        let Health::Stuck(mut stuck) = health else { return None };
+        let ChunkHealth::Stuck(mut stuck) = health else { return None };
         if self.lacks_replicas_alone(config)
             && let (RemirrorState::Parked, away, next_action) = self.wait(config)
         {

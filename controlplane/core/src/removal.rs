@@ -8,7 +8,7 @@
 //!   erase go with it, as nobody is left to carry them out;
 //! - its number is free: a node with empty stores may have it, and is a new one.
 
-use crate::apply::{Answer, Refusal};
+use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::StoreLocation;
 use crate::state::{Key, ZoneState};
 use crate::verdict::{Verdict, Verdicts};
@@ -26,7 +26,7 @@ pub(crate) const NOBODY: NodeId = NodeId(0);
 
 /// One thing that keeps a node in the zone.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Obstacle {
+pub enum RemovalObstacle {
     /// Configurations name it.
     #[error("it holds {copies} replicas, of {}", .volumes.join(", "))]
     Holds {
@@ -56,34 +56,34 @@ pub enum Obstacle {
 ///
 /// # Errors
 /// Everything that keeps it.
-pub fn check(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Result<(), Refusal> {
-    let verdict = verdicts.get(&node).ok_or(Refusal::UnknownNode(node))?;
+pub fn check(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Result<(), CommandRefusal> {
+    let verdict = verdicts.get(&node).ok_or(CommandRefusal::UnknownNode(node))?;
     let mut obstacles = state.obstacles(node);
     if !verdict.is_dead() {
         let cause = match verdict {
             Verdict::Up { cut: false } => "its heartbeats arrive",
             other => other.cause(),
         };
-        obstacles.push(Obstacle::Lives { cause: cause.to_owned() });
+        obstacles.push(RemovalObstacle::Lives { cause: cause.to_owned() });
     }
     refuse_if_any(node, obstacles)
 }
 
-fn refuse_if_any(node: NodeId, obstacles: Vec<Obstacle>) -> Result<(), Refusal> {
-    if obstacles.is_empty() { Ok(()) } else { Err(Refusal::NodeNeeded { node, obstacles }) }
+fn refuse_if_any(node: NodeId, obstacles: Vec<RemovalObstacle>) -> Result<(), CommandRefusal> {
+    if obstacles.is_empty() { Ok(()) } else { Err(CommandRefusal::NodeNeeded { node, obstacles }) }
 }
 
 impl ZoneState {
     /// What is committed that keeps a node in the zone.
-    fn obstacles(&self, node: NodeId) -> Vec<Obstacle> {
+    fn obstacles(&self, node: NodeId) -> Vec<RemovalObstacle> {
         let mut obstacles = Vec::new();
         let copies = self.replicas_on(node);
         if copies > 0 {
-            obstacles.push(Obstacle::Holds { copies, volumes: self.volumes_on(node) });
+            obstacles.push(RemovalObstacle::Holds { copies, volumes: self.volumes_on(node) });
         }
         let chunks = self.unsettled().len();
         if chunks > 0 {
-            obstacles.push(Obstacle::Unsettled { chunks });
+            obstacles.push(RemovalObstacle::Unsettled { chunks });
         }
         obstacles
     }
@@ -109,11 +109,11 @@ impl ZoneState {
         node: NodeId,
         start: StartNumber,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let known = self.nodes.get(&node).ok_or(Refusal::UnknownNode(node))?;
+    ) -> Result<CommandResult, CommandRefusal> {
+        let known = self.nodes.get(&node).ok_or(CommandRefusal::UnknownNode(node))?;
         let mut obstacles = self.obstacles(node);
         if known.start != start {
-            obstacles.push(Obstacle::Returned);
+            obstacles.push(RemovalObstacle::Returned);
         }
         refuse_if_any(node, obstacles)?;
         let unconfirmed: Vec<(ChunkId, ReplicaId)> = self.erasures_on(node).collect();
@@ -134,6 +134,6 @@ impl ZoneState {
         self.forget_closed(node, changed);
         self.nodes.remove(&node);
         changed.insert(Key::Node(node));
-        Ok(Answer::Done {})
+        Ok(CommandResult::Done {})
     }
 }

@@ -12,12 +12,12 @@
 //! - a settled chunk goes on under an epoch above all that the lost members can have given. New replicas
 //!   have their incarnations from epochs, so none of theirs is used again either.
 
-use crate::apply::Refusal;
+use crate::apply::CommandRefusal;
 use crate::change;
-use crate::command::{Action, Command, StoreLocation};
+use crate::command::{StoreLocation, ZoneAction, ZoneCommand};
 use crate::removal::NOBODY;
 use crate::salvage::AtRisk;
-use crate::state::{Attachment, Chunk, Key, Volume, ZoneState};
+use crate::state::{AttachmentRecord, Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -126,8 +126,8 @@ impl ZoneState {
             said.lost.iter().chain(core::iter::once(&said.left)).cloned().collect();
         for (member, _) in &said.lost {
             let before = before.clone();
-            let action = Action::RemoveMember { token: None, member: *member, before };
-            self.apply(&Command { at_millis: said.at_millis, action });
+            let action = ZoneAction::RemoveMember { token: None, member: *member, before };
+            self.apply(&ZoneCommand { at_millis: said.at_millis, action });
         }
         let highest = self.configs().map(|config| config.epoch).max().unwrap_or_default();
         let floor = Epoch(highest.max(self.floor()).0 + EPOCHS_SKIPPED);
@@ -148,10 +148,10 @@ impl ZoneState {
     ///
     /// # Errors
     /// If any of its chunks is not settled.
-    pub fn check_settled(&self, volume: VolumeId) -> Result<(), Refusal> {
+    pub fn check_settled(&self, volume: VolumeId) -> Result<(), CommandRefusal> {
         let at = |index| ChunkId { volume, index: ashlar_types::ChunkIndex(index) };
         let chunks = self.unsettled.range(at(0)..=at(u32::MAX)).count();
-        if chunks > 0 { Err(Refusal::Unsettled { volume, chunks }) } else { Ok(()) }
+        if chunks > 0 { Err(CommandRefusal::Unsettled { volume, chunks }) } else { Ok(()) }
     }
 
     /// Adopts configurations that only nodes had. This settles nothing.
@@ -223,14 +223,15 @@ impl ZoneState {
     /// it since; which client has it is not known, so taking it needs `--force`.
     fn take_over_generation(
         &mut self,
-        volume: Volume,
+        volume: VolumeRecord,
         generation: Generation,
         client: Option<&str>,
         changed: &mut BTreeSet<Key>,
     ) {
         let (id, since_millis) = (volume.id, self.clock_millis);
-        let attachment = client.map(|name| Attachment { client_name: name.into(), since_millis });
-        self.put_volume(Volume { generation, attachment, ..volume });
+        let attachment =
+            client.map(|name| AttachmentRecord { client_name: name.into(), since_millis });
+        self.put_volume(VolumeRecord { generation, attachment, ..volume });
         changed.insert(Key::Volume(id));
         let settled = self.volume_configs(id).filter(|config| self.is_settled(config));
         let next: Vec<Chunk> = settled

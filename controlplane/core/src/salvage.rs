@@ -14,9 +14,9 @@
 //! - what is at risk stays on record until an operator acknowledges it;
 //! - one command salvages all chunks that it names, or none.
 
-use crate::apply::{Answer, Refusal};
+use crate::apply::{CommandRefusal, CommandResult};
 use crate::change;
-use crate::command::{Action, ChunkSalvage, NodeRecord, StoreLocation};
+use crate::command::{ChunkSalvage, NodeRecord, StoreLocation, ZoneAction};
 use crate::removal::NOBODY;
 use crate::state::{Chunk, Key, ZoneState};
 use alloc::collections::BTreeSet;
@@ -135,35 +135,37 @@ impl ZoneState {
     ///
     /// # Errors
     /// The first of the node's stores that is.
-    pub fn check_revoked(&self, node: &NodeRecord) -> Result<(), Refusal> {
+    pub fn check_revoked(&self, node: &NodeRecord) -> Result<(), CommandRefusal> {
         let revoked = self.revoked.iter().find(|place| node.stores.contains(&place.store));
         match revoked.copied() {
             None => Ok(()),
             Some(StoreLocation { node: NOBODY, store }) => {
-                Err(Refusal::NodeRemoved { node: node.node, store })
+                Err(CommandRefusal::NodeRemoved { node: node.node, store })
             }
-            Some(StoreLocation { node, store }) => Err(Refusal::StoreRevoked { node, store }),
+            Some(StoreLocation { node, store }) => {
+                Err(CommandRefusal::StoreRevoked { node, store })
+            }
         }
     }
 
     pub(crate) fn salvage(
         &mut self,
-        action: &Action,
+        action: &ZoneAction,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let Action::Salvage { volume: id, chunks, fenced, by, .. } = action else {
+    ) -> Result<CommandResult, CommandRefusal> {
+        let ZoneAction::Salvage { volume: id, chunks, fenced, by, .. } = action else {
             unreachable!("{action:?} salvages nothing")
         };
-        let volume = self.volumes.get(id).ok_or(Refusal::VolumeNotFound(*id))?;
+        let volume = self.volumes.get(id).ok_or(CommandRefusal::VolumeNotFound(*id))?;
         let generation = volume.generation.next();
         if chunks.is_empty() {
-            return Err(Refusal::NothingToSalvage);
+            return Err(CommandRefusal::NothingToSalvage);
         }
         let fenced: BTreeSet<StoreLocation> = fenced.iter().copied().collect();
         let mut named = BTreeSet::new();
         let mut salvaged = Vec::with_capacity(chunks.len());
         for one in chunks {
-            let refused = |cause| Refusal::Salvage { chunk: one.chunk, cause };
+            let refused = |cause| CommandRefusal::Salvage { chunk: one.chunk, cause };
             let is_first = one.chunk.volume == *id && named.insert(one.chunk);
             let known = self.chunks.get(&one.chunk).filter(|_| is_first);
             let chunk = known.ok_or_else(|| refused(SalvageRefusal::UnknownChunk))?;
@@ -213,7 +215,7 @@ impl ZoneState {
         wanted: &ChunkSalvage,
         fenced: &BTreeSet<StoreLocation>,
         generation: Generation,
-    ) -> Result<Salvaged, SalvageRefusal> {
+    ) -> Result<SalvagedChunk, SalvageRefusal> {
         let old = &chunk.config;
         if wanted.epoch != old.epoch {
             return Err(SalvageRefusal::OtherEpoch { current: old.epoch });
@@ -246,11 +248,11 @@ impl ZoneState {
         let left = old.in_sync.iter().filter(|replica| !is_left(replica));
         let out_of_the_way = left.map(|replica| StoreLocation::of(*replica)).collect();
         let chunk = Chunk { config, readopting: Vec::new() };
-        Ok(Salvaged { chunk, forgotten, out_of_the_way, complete_to })
+        Ok(SalvagedChunk { chunk, forgotten, out_of_the_way, complete_to })
     }
 
-    fn put_salvaged(&mut self, salvaged: Salvaged, by: &str, changed: &mut BTreeSet<Key>) {
-        let Salvaged { chunk, forgotten, complete_to, .. } = salvaged;
+    fn put_salvaged(&mut self, salvaged: SalvagedChunk, by: &str, changed: &mut BTreeSet<Key>) {
+        let SalvagedChunk { chunk, forgotten, complete_to, .. } = salvaged;
         let (id, epoch, primary) = (chunk.config.chunk, chunk.config.epoch, chunk.config.primary);
         for replica in forgotten {
             self.erase(id, replica, changed);
@@ -273,10 +275,10 @@ impl ZoneState {
         &mut self,
         id: VolumeId,
         changed: &mut BTreeSet<Key>,
-    ) -> Result<Answer, Refusal> {
-        let volume = self.volumes.get(&id).ok_or(Refusal::VolumeNotFound(id))?.clone();
+    ) -> Result<CommandResult, CommandRefusal> {
+        let volume = self.volumes.get(&id).ok_or(CommandRefusal::VolumeNotFound(id))?.clone();
         self.forget_salvages(id, changed);
-        Ok(Answer::Volume { volume })
+        Ok(CommandResult::Volume { volume })
     }
 
     /// Nobody needs to know any more what salvages of a volume may have lost.
@@ -290,7 +292,7 @@ impl ZoneState {
 }
 
 /// A chunk after its salvage.
-struct Salvaged {
+struct SalvagedChunk {
     chunk: Chunk,
     /// Replicas that are no longer named and must be erased by their holders.
     forgotten: Vec<ReplicaId>,

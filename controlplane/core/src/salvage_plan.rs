@@ -17,7 +17,7 @@
 use crate::command::{ChunkSalvage, StoreLocation};
 use crate::observe::Observations;
 use crate::salvage::SalvageRefusal;
-use crate::state::{Volume, ZoneState};
+use crate::state::{VolumeRecord, ZoneState};
 use crate::verdict::{Verdict, Verdicts};
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
@@ -117,13 +117,13 @@ pub enum SalvageStep {
     /// No stale replica can take over.
     NoCandidate {
         /// Each of them, and why it cannot.
-        unfit: Vec<(ReplicaId, Unusable)>,
+        unfit: Vec<(ReplicaId, UnusableReason)>,
     },
 }
 
 /// Why a stale replica cannot take over now.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unusable {
+pub enum UnusableReason {
     /// By the rules.
     #[error("{0}")]
     Refused(SalvageRefusal),
@@ -175,7 +175,7 @@ impl SalvagePlan {
 /// # Errors
 /// What is wrong with the request. The plan says whether each chunk can be salvaged.
 pub fn plan_salvage(
-    volume: &Volume,
+    volume: &VolumeRecord,
     request: &SalvageRequest,
     state: &ZoneState,
     seen: &Observations,
@@ -275,7 +275,7 @@ impl SalvagePlanner<'_> {
         let mut unfit = Vec::new();
         for candidate in self.state.salvage_candidates(config) {
             let (primary, complete_to) = (candidate.replica, candidate.complete_to);
-            let by_rule = candidate.unfit.map(Unusable::Refused);
+            let by_rule = candidate.unfit.map(UnusableReason::Refused);
             match by_rule.or_else(|| self.unfit(config.chunk, primary)) {
                 Some(why) => unfit.push((primary, why)),
                 None => {
@@ -288,17 +288,17 @@ impl SalvagePlanner<'_> {
     }
 
     /// Why a stale replica that the rules allow cannot take over now.
-    fn unfit(&self, chunk: ChunkId, replica: ReplicaId) -> Option<Unusable> {
+    fn unfit(&self, chunk: ChunkId, replica: ReplicaId) -> Option<UnusableReason> {
         let node = replica.node;
         if self.request.from.is_some_and(|from| from != node) {
-            return Some(Unusable::NotNamed);
+            return Some(UnusableReason::NotNamed);
         }
         let report = self.seen.report(chunk, replica);
         match report.map(|report| report.state) {
-            Some(ReplicaState::Gone) => return Some(Unusable::Erased),
+            Some(ReplicaState::Gone) => return Some(UnusableReason::Erased),
             // Damaged since it left the in-sync set: what is committed does not know.
             Some(ReplicaState::Suspect) => {
-                return Some(Unusable::Refused(SalvageRefusal::Suspect { node }));
+                return Some(UnusableReason::Refused(SalvageRefusal::Suspect { node }));
             }
             _whole_or_unheard => {}
         }
@@ -306,10 +306,10 @@ impl SalvagePlanner<'_> {
             Some(verdict) if verdict.is_usable() => {}
             verdict => {
                 let cause = verdict.map_or("it never registered", Verdict::cause);
-                return Some(Unusable::NodeDown(cause.to_string()));
+                return Some(UnusableReason::NodeDown(cause.to_string()));
             }
         }
         let told = self.seen.node(node).is_some_and(|view| view.store(replica.store).is_some());
-        (!told).then_some(Unusable::StoreUnheard)
+        (!told).then_some(UnusableReason::StoreUnheard)
     }
 }

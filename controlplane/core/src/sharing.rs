@@ -52,9 +52,9 @@ impl Bound {
 
 /// In how many chunks each pair of nodes is named together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct SharedChunks(BTreeMap<NodeId, BTreeMap<NodeId, u32>>);
+pub(crate) struct SharedChunkCounts(BTreeMap<NodeId, BTreeMap<NodeId, u32>>);
 
-impl SharedChunks {
+impl SharedChunkCounts {
     pub(crate) const fn new() -> Self {
         Self(BTreeMap::new())
     }

@@ -18,7 +18,7 @@
 //! While nodes lead about as many, a plan only compares these numbers, which `index.rs` has. Otherwise it looks at some
 //! chunks in each turn. What a leader remembers is volatile: the next one lets all nodes rest first, and goes on.
 
-use crate::command::{ChangeKind, ChunkChange, Evidence};
+use crate::command::{ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::{Elections, Primaries};
 use crate::observe::{Observations, PROPOSAL_PATIENCE};
 use crate::plan::owns;
@@ -122,7 +122,7 @@ impl Walk {
 
 /// What a leader remembers of hand-overs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Spreading {
+pub struct PrimaryBalancer {
     rests: BTreeMap<NodeId, NodeRest>,
     asked: BTreeMap<ChunkId, HandOver>,
     /// There is one from the beginning until the nodes lead about as many chunks.
@@ -130,7 +130,7 @@ pub struct Spreading {
     pace: Pace,
 }
 
-impl Default for Spreading {
+impl Default for PrimaryBalancer {
     fn default() -> Self {
         Self {
             rests: BTreeMap::new(),
@@ -141,7 +141,7 @@ impl Default for Spreading {
     }
 }
 
-impl Spreading {
+impl PrimaryBalancer {
     /// Primaries to ask now, and elections in the place of those that have agreed. To be called at every plan, as this
     /// is how it learns which nodes were unwell.
     #[must_use]
@@ -231,7 +231,7 @@ impl Spreading {
             };
             let Some(config) = state.config(*chunk).filter(is_as_before) else { return false };
             if seen.has_agreed(config) && !seen.is_proposed(*chunk, config.epoch) {
-                let evidence = Evidence::Agreed { by: config.primary };
+                let evidence = RemovalEvidence::Agreed { by: config.primary };
                 let kind = ChangeKind::Elect { primary: asked.to, evidence };
                 elections.changes.push(ChunkChange { chunk: *chunk, epoch: config.epoch, kind });
             }
@@ -345,7 +345,7 @@ fn choose(mut due: Vec<&ChunkConfig>, mut leads: PrimaryCounts) -> Vec<(&ChunkCo
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Action, Placement, StoreLocation};
+    use crate::command::{Placement, StoreLocation, ZoneAction};
     use crate::index::counted::looks;
     use crate::tests::{FILLED, Zone, beat_of, chunk, record};
     use crate::verdict::judge_all;
@@ -390,7 +390,7 @@ mod tests {
     /// A zone whose leader spreads primaries.
     struct SpreadingZone {
         zone: Zone,
-        spreading: Spreading,
+        spreading: PrimaryBalancer,
     }
 
     impl SpreadingZone {
@@ -398,7 +398,7 @@ mod tests {
         fn of(nodes: u32, holders: &[Holders]) -> Self {
             let mut zone = Zone::of((1..=nodes).map(record));
             create(&mut zone, holders);
-            let mut play = Self { zone, spreading: Spreading::default() };
+            let mut play = Self { zone, spreading: PrimaryBalancer::default() };
             for _ in 0..60 {
                 assert_eq!(play.plan(), Elections::default(), "they rest");
                 play.zone.run(1_000);
@@ -445,7 +445,7 @@ mod tests {
             assert_eq!(changes.len(), asks.len());
             let chunks = changes.iter().map(|change| change.chunk).collect();
             if !changes.is_empty() {
-                let applied = self.zone.apply(Action::Change { changes });
+                let applied = self.zone.apply(ZoneAction::Change { changes });
                 assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
             }
             self.second();
@@ -511,7 +511,7 @@ mod tests {
             |zone| {
                 let config = zone.config(0);
                 let (proposer, replica) = (config.primary, config.in_sync[1]);
-                let evidence = Evidence::Unreachable {};
+                let evidence = RemovalEvidence::Unreachable {};
                 let lost = ChangeKind::RemoveSecondary { proposer, replica, evidence };
                 zone.change(0, lost).unwrap();
             },
@@ -536,7 +536,7 @@ mod tests {
     fn a_node_that_is_not_well_gets_nothing_until_it_has_rested() {
         let drain = |zone: &mut Zone, cancel| {
             let node = NodeId(4);
-            zone.apply(Action::Drain { token: None, node, cancel }).answer.unwrap();
+            zone.apply(ZoneAction::Drain { token: None, node, cancel }).answer.unwrap();
         };
         let cases: [(&str, Event, Event, u32); 5] = [
             ("silent", |zone| zone.stop(4), come_back, 60),
@@ -584,7 +584,7 @@ mod tests {
     fn lose_a_replica(zone: &mut Zone) {
         let config = zone.config(0);
         let replica = config.secondaries().find(|replica| replica.node == NodeId(4)).unwrap();
-        let (proposer, evidence) = (config.primary, Evidence::Unreachable {});
+        let (proposer, evidence) = (config.primary, RemovalEvidence::Unreachable {});
         zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
         zone.change(0, ChangeKind::ReadoptStale { proposer, replica }).unwrap();
     }
@@ -654,9 +654,9 @@ mod tests {
     }
 
     /// Random numbers of a seed.
-    struct Dice(u64);
+    struct Rng(u64);
 
-    impl Dice {
+    impl Rng {
         fn below(&mut self, end: u32) -> u32 {
             let next = self.0.wrapping_mul(6_364_136_223_846_793_005);
             self.0 = next.wrapping_add(1_442_695_040_888_963_407);
@@ -682,10 +682,10 @@ mod tests {
     #[test]
     fn random_zones_become_even_by_hand_overs_that_all_help_and_then_stay_still() {
         for seed in 0..10 {
-            let mut dice = Dice(seed);
-            let nodes = 4 + dice.below(4);
-            let chunks = 30 + dice.below(60);
-            let holders: Vec<Holders> = (0..chunks).map(|_| dice.holders(nodes)).collect();
+            let mut rng = Rng(seed);
+            let nodes = 4 + rng.below(4);
+            let chunks = 30 + rng.below(60);
+            let holders: Vec<Holders> = (0..chunks).map(|_| rng.holders(nodes)).collect();
             let mut play = SpreadingZone::of(nodes, &holders);
             let squares =
                 |play: &SpreadingZone| play.leads().iter().map(|leads| leads * leads).sum::<u32>();
@@ -708,7 +708,7 @@ mod tests {
     fn another_leader_lets_all_rest_and_goes_on() {
         let mut play = SpreadingZone::of(4, &without_fourth(120));
         assert_eq!(play.turn().len(), AT_ONCE as usize);
-        play.spreading = Spreading::default();
+        play.spreading = PrimaryBalancer::default();
         assert_eq!(play.asked_after(), 60);
     }
 

@@ -7,7 +7,7 @@
 
 use crate::moves::{has_spare, no_home, not_homes};
 use crate::observe::Observations;
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::state::ZoneState;
 use crate::verdict::Verdicts;
 use alloc::collections::BTreeMap;
@@ -62,7 +62,7 @@ pub(crate) fn stage(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-    space: &Space<'_>,
+    space: &ZoneSpace<'_>,
 ) -> MoveStage {
     let stage = by_config(config, node);
     if stage != MoveStage::Due {
@@ -77,7 +77,7 @@ pub(crate) fn stage(
 }
 
 /// Whether a move would take the last room, which missing replicas need.
-fn is_kept(bytes: u64, state: &ZoneState, space: &Space<'_>) -> bool {
+fn is_kept(bytes: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
     state.lacking().smallest().is_some() && space.is_reserved(bytes)
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn cause(
     state: &ZoneState,
     seen: &Observations,
     verdicts: &Verdicts,
-    space: &Space<'_>,
+    space: &ZoneSpace<'_>,
 ) -> Option<String> {
     match stage {
         MoveStage::Due | MoveStage::Moving => None,

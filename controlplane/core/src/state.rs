@@ -5,7 +5,7 @@
 //! and a snapshot is the list of all entries in order of key.
 //! Keys stand in `key.rs`; byte 0 of a value is its version, then come the fields (types/src/codec.rs).
 
-use crate::apply::Answer;
+use crate::apply::CommandResult;
 use crate::command::{MemberRecord, NodeRecord, StoreLocation};
 use crate::drain::DrainRecord;
 use crate::grow::GrowthRecord;
@@ -65,7 +65,7 @@ impl ZoneState {
 
 /// A volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
+pub struct VolumeRecord {
     /// Its id.
     pub id: VolumeId,
     /// Its name; may be empty.
@@ -81,14 +81,14 @@ pub struct Volume {
     /// Number of the latest attachment or detachment.
     pub generation: Generation,
     /// Who has it.
-    pub attachment: Option<Attachment>,
+    pub attachment: Option<AttachmentRecord>,
     /// When it was created, milliseconds since 1970.
     pub created_millis: u64,
 }
 
 /// One client's right to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attachment {
+pub struct AttachmentRecord {
     /// What the client calls itself.
     pub client_name: String,
     /// When it was committed, milliseconds since 1970.
@@ -97,7 +97,7 @@ pub struct Attachment {
 
 /// What an operator stated about a volume: whoever had it before this attachment never writes again.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fenced {
+pub struct FenceStatement {
     /// The attachment.
     pub generation: Generation,
     /// Who said so.
@@ -122,25 +122,25 @@ pub struct TokenRecord {
     /// Hash of the request.
     pub request_hash: u128,
     /// What was answered.
-    pub answer: Answer,
+    pub answer: CommandResult,
     /// When it is forgotten, milliseconds since 1970.
     pub expires_millis: u64,
 }
 
 wire_struct! {
-    Volume {
+    VolumeRecord {
         id, name, geometry, copies_wanted, copies_min, ready, generation, attachment,
         created_millis,
     }
-    Attachment { client_name, since_millis }
-    Fenced { generation, by, at_millis }
+    AttachmentRecord { client_name, since_millis }
+    FenceStatement { generation, by, at_millis }
     Chunk { config, readopting }
     TokenRecord { request_hash, answer, expires_millis }
 }
 
 /// Why stored bytes cannot be read as a state.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum StateError {
+pub enum ZoneStateError {
     /// Written by a newer release.
     #[error("stored state has version {found}; this release reads up to {known}")]
     NewerVersion {
@@ -174,7 +174,7 @@ pub struct ZoneState {
     pub(crate) zone: ZoneId,
     /// Latest wall time that a command carried; never goes back.
     pub(crate) clock_millis: u64,
-    pub(crate) volumes: BTreeMap<VolumeId, Volume>,
+    pub(crate) volumes: BTreeMap<VolumeId, VolumeRecord>,
     pub(crate) names: BTreeMap<String, VolumeId>,
     pub(crate) chunks: BTreeMap<ChunkId, Chunk>,
     pub(crate) nodes: BTreeMap<NodeId, NodeRecord>,
@@ -190,7 +190,7 @@ pub struct ZoneState {
     /// What salvages may have lost, until an operator has acknowledged it.
     pub(crate) salvaged: BTreeMap<ChunkId, AtRisk>,
     /// What operators stated about present attachments.
-    pub(crate) fenced: BTreeMap<VolumeId, Fenced>,
+    pub(crate) fenced: BTreeMap<VolumeId, FenceStatement>,
     /// Nodes that are to hold nothing.
     pub(crate) draining: BTreeMap<NodeId, DrainRecord>,
     /// How long requests of volumes wait, in milliseconds: of those where it is not for ever.
@@ -245,12 +245,12 @@ impl ZoneState {
     }
 
     /// All volumes, in order of id.
-    pub fn volumes(&self) -> impl DoubleEndedIterator<Item = &Volume> {
+    pub fn volumes(&self) -> impl DoubleEndedIterator<Item = &VolumeRecord> {
         self.volumes.values()
     }
 
     /// Volumes after `last`, in order of id.
-    pub fn volumes_after(&self, last: Option<VolumeId>) -> impl Iterator<Item = &Volume> {
+    pub fn volumes_after(&self, last: Option<VolumeId>) -> impl Iterator<Item = &VolumeRecord> {
         use core::ops::Bound::{Excluded, Unbounded};
         let from = last.map_or(Unbounded, Excluded);
         self.volumes.range((from, Unbounded)).map(|(_, volume)| volume)
@@ -258,13 +258,13 @@ impl ZoneState {
 
     /// A volume.
     #[must_use]
-    pub fn volume(&self, id: VolumeId) -> Option<&Volume> {
+    pub fn volume(&self, id: VolumeId) -> Option<&VolumeRecord> {
         self.volumes.get(&id)
     }
 
     /// The volume with this id or name.
     #[must_use]
-    pub fn find_volume(&self, id_or_name: &str) -> Option<&Volume> {
+    pub fn find_volume(&self, id_or_name: &str) -> Option<&VolumeRecord> {
         let by_id = id_or_name.parse().ok().and_then(|id: VolumeId| self.volumes.get(&id));
         by_id.or_else(|| self.names.get(id_or_name).and_then(|id| self.volumes.get(id)))
     }
@@ -277,7 +277,7 @@ impl ZoneState {
 
     /// What an operator stated about the volume's present attachment, and no former one.
     #[must_use]
-    pub fn fenced(&self, volume: VolumeId) -> Option<&Fenced> {
+    pub fn fenced(&self, volume: VolumeId) -> Option<&FenceStatement> {
         let present = self.volumes.get(&volume)?.generation;
         self.fenced.get(&volume).filter(|said| said.generation == present)
     }
@@ -532,7 +532,7 @@ impl ZoneState {
     pub fn from_entries<'a>(
         zone: ZoneId,
         entries: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
-    ) -> Result<Self, StateError> {
+    ) -> Result<Self, ZoneStateError> {
         let mut state = Self::new(zone);
         for (key, value) in entries {
             state.load(key, value)?;
@@ -541,18 +541,18 @@ impl ZoneState {
         Ok(state)
     }
 
-    fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), StateError> {
+    fn load(&mut self, key: &[u8], value: &[u8]) -> Result<(), ZoneStateError> {
         let kind = key.first().copied().unwrap_or(0);
         let (version, body) = value.split_first().ok_or(CodecError::Short)?;
         if *version > VALUE_VERSION {
             let (found, known) = (u16::from(*version), u16::from(VALUE_VERSION));
-            return Err(StateError::NewerVersion { found, known });
+            return Err(ZoneStateError::NewerVersion { found, known });
         }
         match kind {
             1 => {
                 let (found, clock_millis) = codec::decode(body)?;
                 if found != self.zone {
-                    return Err(StateError::Zone { found, expected: self.zone });
+                    return Err(ZoneStateError::Zone { found, expected: self.zone });
                 }
                 self.clock_millis = clock_millis;
             }
@@ -601,12 +601,12 @@ impl ZoneState {
             14 => self.put_growth(codec::decode(body)?),
             15 if key.get(1) == Some(&1) => self.limit = Some(codec::decode(body)?),
             15 => self.put_rescue(codec::decode(body)?),
-            other => return Err(StateError::Kind(other)),
+            other => return Err(ZoneStateError::Kind(other)),
         }
         Ok(())
     }
 
-    pub(crate) fn put_volume(&mut self, volume: Volume) {
+    pub(crate) fn put_volume(&mut self, volume: VolumeRecord) {
         if !volume.name.is_empty() {
             self.names.insert(volume.name.clone(), volume.id);
         }
@@ -633,11 +633,11 @@ impl ZoneState {
     ///
     /// # Errors
     /// Damage, a newer version, another zone.
-    pub fn from_snapshot(zone: ZoneId, bytes: &[u8]) -> Result<Self, StateError> {
+    pub fn from_snapshot(zone: ZoneId, bytes: &[u8]) -> Result<Self, ZoneStateError> {
         let mut reader = Reader::new(bytes);
         let found = u16::get(&mut reader)?;
         if found > SNAPSHOT_VERSION {
-            return Err(StateError::NewerVersion { found, known: SNAPSHOT_VERSION });
+            return Err(ZoneStateError::NewerVersion { found, known: SNAPSHOT_VERSION });
         }
         let mut state = Self::new(zone);
         while reader.left() > 0 {

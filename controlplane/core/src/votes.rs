@@ -5,7 +5,7 @@
 //! at what each of them says.
 
 use crate::index::look;
-use crate::observe::{NodeView, Observations, SILENT_VOTE_MILLIS, is_down};
+use crate::observe::{Observations, ObservedNode, SILENT_VOTE_MILLIS, is_down};
 use crate::state::ZoneState;
 use crate::verdict::{has_vote, is_fresh};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -75,13 +75,13 @@ fn voices(voter: NodeId, said: &[PeerEvidence]) -> impl Iterator<Item = (NodeId,
 
 /// Sums of what nodes say.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Tally {
+pub(crate) struct VoteTally {
     about: BTreeMap<NodeId, Votes>,
     /// Whose votes are in the sums: everybody with a vote, and some that had one at the last tick.
     counted: BTreeSet<NodeId>,
 }
 
-impl Tally {
+impl VoteTally {
     pub(crate) const fn new() -> Self {
         Self { about: BTreeMap::new(), counted: BTreeSet::new() }
     }
@@ -127,11 +127,11 @@ impl Tally {
 /// The votes about all nodes at one moment.
 #[derive(Debug)]
 pub(crate) struct Ballot<'a> {
-    tally: &'a Tally,
+    tally: &'a VoteTally,
     /// Whose vote is awaited.
     unheard: BTreeSet<NodeId>,
     /// Whose votes are in the sums and count no more.
-    void: Vec<(NodeId, &'a NodeView)>,
+    void: Vec<(NodeId, &'a ObservedNode)>,
     /// This leader hears none of several nodes whose streams are open: it does not come to listen.
     pub(crate) is_deaf: bool,
 }

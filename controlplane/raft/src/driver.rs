@@ -16,10 +16,12 @@ use crate::compaction::{Compaction, WrittenSnapshot};
 pub use crate::error::{ChangeError, DriverError, ProposeError};
 use crate::keep_alive::keep_alives;
 use crate::logger::logger;
-use crate::message::{self, MemberChange, MessageError, Note, Outgoing, WireSnapshot};
+use crate::message::{
+    self, EncodedMessage, MemberChange, MessageError, SenderStatus, WireSnapshot,
+};
 use crate::persistent::PersistentState;
-use crate::storage::{RaftStorage, Start, StorageError};
-use ashlar_env::dice::Dice;
+use crate::storage::{RaftStorage, StartMode, StorageError};
+use ashlar_env::rng::Rng;
 use ashlar_log::LogOptions;
 use bytes::Bytes;
 use raft::prelude::{Entry, EntryType, Message, MessageType};
@@ -54,7 +56,7 @@ pub struct RaftOptions {
     /// All members' numbers; used only when the zone is new.
     pub voters: Vec<u64>,
     /// Why an empty log may be no loss.
-    pub start: Start,
+    pub start: StartMode,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
     /// Least ticks without a leader before an election; the most are one less than twice as many.
@@ -69,7 +71,7 @@ const ADDED_ABOVE: u64 = 100;
 
 /// A committed entry. Empty ones, which new leaders commit, are passed on too, for their index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Committed {
+pub struct CommittedEntry {
     /// Its position.
     pub index: u64,
     /// Term of the leader that proposed it.
@@ -78,7 +80,7 @@ pub struct Committed {
     pub data: Bytes,
 }
 
-impl From<Entry> for Committed {
+impl From<Entry> for CommittedEntry {
     /// A change of members is carried out already; what the caller applies with it is not.
     fn from(entry: Entry) -> Self {
         let plain = entry.get_entry_type() == EntryType::EntryNormal;
@@ -98,20 +100,20 @@ impl From<Entry> for Committed {
 
 /// The outputs of a step. Everything in here may be sent: what it rests on is persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outbox {
+pub struct RaftOutbox {
     /// For other members, in order.
-    pub messages: Vec<(u64, Outgoing)>,
+    pub messages: Vec<(u64, EncodedMessage)>,
     /// A snapshot that replaces the caller's state, with its index. Comes before `committed`.
     pub snapshot: Option<(u64, Bytes)>,
     /// To be applied, in order.
-    pub committed: Vec<Committed>,
+    pub committed: Vec<CommittedEntry>,
     /// A majority has confirmed the lead; the newest such round.
-    pub confirmed: Option<Confirmed>,
+    pub confirmed: Option<ReadIndex>,
 }
 
 /// This member led when the round began: nothing was committed then that is not known here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Confirmed {
+pub struct ReadIndex {
     /// As [`Driver::confirm_lead`] gave it.
     pub round: u64,
     /// The index that has to be applied before the state is read.
@@ -147,7 +149,7 @@ pub struct RaftStatus {
 /// One member.
 pub struct Driver {
     node: RawNode<RaftStorage>,
-    dice: Box<dyn Dice>,
+    rng: Box<dyn Rng>,
     election_ticks: usize,
     /// By member: ticks since a snapshot went there, without an answer.
     snapshot_waits: BTreeMap<u64, usize>,
@@ -188,7 +190,7 @@ impl Driver {
         options: &RaftOptions,
         state: PersistentState,
         applied: u64,
-        dice: Box<dyn Dice>,
+        rng: Box<dyn Rng>,
     ) -> Result<Self, DriverError> {
         let mut storage = state.storage;
         storage.check_applied(applied)?;
@@ -212,7 +214,7 @@ impl Driver {
         let election_ticks = options.election_ticks;
         let mut driver = Self {
             node,
-            dice,
+            rng,
             election_ticks,
             snapshot_waits: BTreeMap::new(),
             ticks: 0,
@@ -240,7 +242,7 @@ impl Driver {
         let raft = &mut self.node.raft;
         if raft.randomized_election_timeout() >= 2 * self.election_ticks {
             let range = u64::try_from(self.election_ticks).unwrap_or(1);
-            let extra = usize::try_from(self.dice.below(range)).unwrap_or(0);
+            let extra = usize::try_from(self.rng.below(range)).unwrap_or(0);
             raft.set_randomized_election_timeout(self.election_ticks + extra);
         }
     }
@@ -363,7 +365,7 @@ impl Driver {
     }
 
     /// Asks the other members whether this one is still the leader. Returns the number of the
-    /// round, which comes back in [`Outbox::confirmed`] once a majority has confirmed it.
+    /// round, which comes back in [`RaftOutbox::confirmed`] once a majority has confirmed it.
     /// Heartbeats repeat the question. Only for a leader that has committed an entry of its term;
     /// otherwise, or when it stops being the leader, the round is lost.
     pub fn confirm_lead(&mut self) -> u64 {
@@ -374,7 +376,7 @@ impl Driver {
 
     /// See [`crate::keep_alive`].
     #[must_use]
-    pub fn keep_alives(&self) -> Vec<(u64, Outgoing)> {
+    pub fn keep_alives(&self) -> Vec<(u64, EncodedMessage)> {
         keep_alives(&self.node.raft, self.reads)
     }
 
@@ -430,7 +432,7 @@ impl Driver {
     /// Proposes a new member, which is a learner at first. Returns its number, which follows from
     /// the entry's index and so is never used twice, and index and term as [`Self::propose`] does.
     /// The command that `data` makes from the number is applied with the change. The member starts
-    /// with an empty store and [`Start::Join`].
+    /// with an empty store and [`StartMode::Join`].
     ///
     /// # Errors
     /// Not leading; another change is under way.
@@ -579,7 +581,7 @@ impl Driver {
     ///
     /// # Errors
     /// The storage failed: the member must stop. No output of this step was released.
-    pub fn settle(&mut self, out: &mut Outbox) -> Result<(), DriverError> {
+    pub fn settle(&mut self, out: &mut RaftOutbox) -> Result<(), DriverError> {
         while self.node.has_ready() {
             let mut ready = self.node.ready();
             out.confirmed =
@@ -623,11 +625,11 @@ impl Driver {
         Ok(())
     }
 
-    fn release(&self, messages: Vec<Message>, committed: Vec<Entry>, out: &mut Outbox) {
-        let note = Note { committed: self.node.raft.raft_log.committed, reads: self.reads };
+    fn release(&self, messages: Vec<Message>, committed: Vec<Entry>, out: &mut RaftOutbox) {
+        let note = SenderStatus { committed: self.node.raft.raft_log.committed, reads: self.reads };
         let encode = |message: Message| (message.to, message::encode(message, note));
         out.messages.extend(messages.into_iter().map(encode));
-        out.committed.extend(committed.into_iter().map(Committed::from));
+        out.committed.extend(committed.into_iter().map(CommittedEntry::from));
     }
 
     /// Keeps a snapshot of the caller's state at `index`, which it has applied **and made
@@ -745,7 +747,7 @@ impl Driver {
     }
 }
 
-fn confirmed(state: &ReadState) -> Option<Confirmed> {
+fn confirmed(state: &ReadState) -> Option<ReadIndex> {
     let round = u64::from_be_bytes(state.request_ctx.as_slice().try_into().ok()?);
-    Some(Confirmed { round, index: state.index })
+    Some(ReadIndex { round, index: state.index })
 }

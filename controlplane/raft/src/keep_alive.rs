@@ -3,18 +3,18 @@
 //! They are a heartbeat and its answer that say nothing but the term: no commit index, no confirmation of a read. So they
 //! rest on nothing that has to be persisted first, and may be sent any number of times.
 
-use crate::message::{self, Note, Outgoing};
+use crate::message::{self, EncodedMessage, SenderStatus};
 use crate::storage::RaftStorage;
 use raft::prelude::{Message, MessageType};
 use raft::{INVALID_ID, Raft, StateRole};
 
-/// Of a leader to all other members, of a follower to its leader; none during an election. `reads` as in [`Note`].
-pub(crate) fn keep_alives(raft: &Raft<RaftStorage>, reads: u32) -> Vec<(u64, Outgoing)> {
+/// Of a leader to all other members, of a follower to its leader; none during an election. `reads` as in [`SenderStatus`].
+pub(crate) fn keep_alives(raft: &Raft<RaftStorage>, reads: u32) -> Vec<(u64, EncodedMessage)> {
     let encode = |kind: MessageType, to: u64| {
         let mut message = Message::default();
         message.set_msg_type(kind);
         (message.from, message.to, message.term) = (raft.id, to, raft.term);
-        (to, message::encode(message, Note { committed: 0, reads }))
+        (to, message::encode(message, SenderStatus { committed: 0, reads }))
     };
     match raft.state {
         StateRole::Leader => {

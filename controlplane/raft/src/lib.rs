@@ -3,7 +3,7 @@
 //! Input goes in by [`Driver::tick`], [`Driver::step`], [`Driver::propose`]; then
 //! [`Driver::settle`] persists what Raft wants persisted and only after that releases messages and
 //! committed entries. No threads, no clock, no randomness of its own: the same inputs and the same
-//! dice give the same bytes. raft-rs needs std and rolls dice of its own; [`driver`] says how
+//! rng give the same bytes. raft-rs needs std and rolls rng of its own; [`driver`] says how
 //! these are replaced.
 //!
 //! What it does not know: what the entries mean, how messages travel, when to compact.
@@ -20,12 +20,12 @@ mod storage;
 
 pub use compaction::{Compaction, WrittenSnapshot};
 pub use driver::{
-    ChangeError, Committed, Confirmed, Driver, DriverError, Outbox, ProposeError, RaftOptions,
-    RaftStatus,
+    ChangeError, CommittedEntry, Driver, DriverError, ProposeError, RaftOptions, RaftOutbox,
+    RaftStatus, ReadIndex,
 };
-pub use message::{MemberChange, MessageError, Outgoing, PAYLOAD_VERSION};
+pub use message::{EncodedMessage, MemberChange, MessageError, PAYLOAD_VERSION};
 pub use persistent::PersistentState;
-pub use storage::{Start, StorageError};
+pub use storage::{StartMode, StorageError};
 
 #[cfg(test)]
 mod tests;

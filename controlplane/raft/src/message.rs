@@ -83,14 +83,14 @@ pub(crate) struct WireMessage {
     /// say it: of a heartbeat it is only what the receiver is known to have.
     #[prost(uint64, tag = "16")]
     committed: u64,
-    /// As in [`Note`].
+    /// As in [`SenderStatus`].
     #[prost(uint32, tag = "17")]
     reads: u32,
 }
 
 /// What a member says of itself with each message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Note {
+pub(crate) struct SenderStatus {
     /// Last committed entry that it knows.
     pub(crate) committed: u64,
     /// Newest version of what is proposed that it reads; 0 from members of earlier releases.
@@ -248,9 +248,9 @@ impl From<WireSnapshot> for eraft::Snapshot {
 /// The bytes of a message, in two pieces. The second one is the state in a snapshot: a copy of a large one would take
 /// longer than heartbeats can wait.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outgoing(pub [Bytes; 2]);
+pub struct EncodedMessage(pub [Bytes; 2]);
 
-impl Outgoing {
+impl EncodedMessage {
     /// Both pieces as one.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
@@ -259,7 +259,7 @@ impl Outgoing {
     }
 }
 
-impl From<Bytes> for Outgoing {
+impl From<Bytes> for EncodedMessage {
     fn from(bytes: Bytes) -> Self {
         Self([bytes, Bytes::new()])
     }
@@ -277,7 +277,7 @@ fn announce_state(len: usize, head: &mut Vec<u8>) {
 }
 
 /// A message as it travels, with what its sender says of itself.
-pub(crate) fn encode(mut message: eraft::Message, note: Note) -> Outgoing {
+pub(crate) fn encode(mut message: eraft::Message, note: SenderStatus) -> EncodedMessage {
     let mut snapshot = message.has_snapshot().then(|| WireSnapshot::from(message.take_snapshot()));
     let state = snapshot.as_mut().map(|snapshot| std::mem::take(&mut snapshot.data));
     let wire = WireMessage {
@@ -301,7 +301,7 @@ pub(crate) fn encode(mut message: eraft::Message, note: Note) -> Outgoing {
     };
     let mut head = wire.encode_to_vec();
     state.iter().for_each(|state| announce_state(state.len(), &mut head));
-    Outgoing([head.into(), state.unwrap_or_default()])
+    EncodedMessage([head.into(), state.unwrap_or_default()])
 }
 
 /// A message from `peer`, checked, and what `peer` says of itself.
@@ -309,7 +309,7 @@ pub(crate) fn decode(
     me: u64,
     peer: u64,
     bytes: Bytes,
-) -> Result<(eraft::Message, Note), MessageError> {
+) -> Result<(eraft::Message, SenderStatus), MessageError> {
     let wire = WireMessage::decode(bytes)?;
     let kind = exchanged(wire.kind).ok_or(MessageError::Kind(wire.kind))?;
     if wire.to != me || wire.from != peer {
@@ -344,7 +344,7 @@ pub(crate) fn decode(
     message.reject_hint = wire.reject_hint;
     message.context = wire.context;
     message.priority = wire.priority;
-    Ok((message, Note { committed: wire.committed, reads: wire.reads }))
+    Ok((message, SenderStatus { committed: wire.committed, reads: wire.reads }))
 }
 
 /// Kinds that members send each other. Proposals and reads are not forwarded; the rest is local.
@@ -396,7 +396,7 @@ mod tests {
 
     #[test]
     fn messages_survive_the_wire() {
-        let note = Note { committed: 9, reads: 13 };
+        let note = SenderStatus { committed: 9, reads: 13 };
         assert_eq!(decode(2, 1, encode(append(), note).into_bytes()), Ok((append(), note)));
         let mut snapshot = eraft::Message::default();
         snapshot.set_msg_type(MessageType::MsgSnapshot);
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn local_kinds_wrong_addresses_and_gaps_are_refused() {
-        let encode = |message| encode(message, Note::default()).into_bytes();
+        let encode = |message| encode(message, SenderStatus::default()).into_bytes();
         for kind in [MessageType::MsgHup, MessageType::MsgPropose, MessageType::MsgReadIndex] {
             let mut message = append();
             message.set_msg_type(kind);

@@ -1,6 +1,6 @@
 //! What a member has on its disks, before it takes part.
 
-use crate::driver::{Committed, RaftOptions};
+use crate::driver::{CommittedEntry, RaftOptions};
 use crate::storage::{RaftStorage, StorageError};
 use ashlar_env::disk::Disk;
 use bytes::Bytes;
@@ -50,8 +50,8 @@ impl PersistentState {
 
     /// Entries after `applied` that are known to be committed, and those of which that is not known.
     #[must_use]
-    pub fn entries_after(&self, applied: u64) -> (Vec<Committed>, Vec<Committed>) {
-        let entries = self.storage.entries_after(applied).map(Committed::from);
+    pub fn entries_after(&self, applied: u64) -> (Vec<CommittedEntry>, Vec<CommittedEntry>) {
+        let entries = self.storage.entries_after(applied).map(CommittedEntry::from);
         // A single voter has committed what it has stored, and seldom writes down how far that goes.
         let alone = self.storage.voters().len() == 1;
         let commit = if alone { u64::MAX } else { self.storage.commit().max(applied) };

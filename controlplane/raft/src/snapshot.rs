@@ -145,8 +145,8 @@ fn read(file: &dyn DiskFile, name: &str) -> Result<WireSnapshot, StorageError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ashlar_env::dice::SeededDice;
     use ashlar_env::disk::mem::MemDisk;
+    use ashlar_env::rng::SeededRng;
 
     fn snapshot(index: u64) -> WireSnapshot {
         let data = Bytes::from(vec![7; 5_000]);
@@ -161,7 +161,7 @@ mod tests {
             files.write(&snapshot(10)).unwrap();
             disk.stop_after(stop);
             let written = files.write(&snapshot(20)).is_ok();
-            disk.crash(&mut SeededDice::new(stop));
+            disk.crash(&mut SeededRng::new(stop));
             let files = SnapshotFiles::new(Arc::new(disk));
             let found = files.newest().unwrap().unwrap();
             assert!(found == snapshot(20) || (!written && found == snapshot(10)), "stop {stop}");

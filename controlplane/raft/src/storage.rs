@@ -89,7 +89,7 @@ pub enum StorageError {
 
 /// Why an empty log may be no loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Start {
+pub enum StartMode {
     /// It would be one: the member has run before.
     #[default]
     Again,
@@ -99,7 +99,7 @@ pub enum Start {
     Join,
 }
 
-impl Start {
+impl StartMode {
     /// The first start in a new zone, or another one.
     #[must_use]
     pub const fn bootstrap_if(new: bool) -> Self {
@@ -118,7 +118,7 @@ const OFFERED_TICKS: u32 = 40;
 
 /// What the log's state value holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Remembered {
+struct StoredState {
     term: u64,
     vote: u64,
     commit: u64,
@@ -128,7 +128,7 @@ struct Remembered {
     learners: Vec<u64>,
 }
 
-impl Remembered {
+impl StoredState {
     fn encode(&self) -> Vec<u8> {
         let mut out = vec![STATE_VERSION];
         let (base, voters) = (self.base, self.voters.len() as u64);
@@ -171,7 +171,7 @@ impl Remembered {
 pub(crate) struct RaftStorage {
     log: Log,
     files: SnapshotFiles,
-    remembered: Remembered,
+    remembered: StoredState,
     /// All entries after the base; bounded by compaction.
     entries: VecDeque<Entry>,
     /// Bytes of them.
@@ -197,14 +197,14 @@ impl RaftStorage {
         snapshot_disk: Arc<dyn Disk>,
         log_options: LogOptions,
         voters: &[u64],
-        start: Start,
+        start: StartMode,
     ) -> Result<Self, StorageError> {
         let (log, found) = Log::open(log_disk, log_options)?;
         let files = SnapshotFiles::new(snapshot_disk);
         let remembered = match log.state() {
-            Some(state) => Remembered::decode(state)?,
+            Some(state) => StoredState::decode(state)?,
             None if found.new || log.first_index() == log.next_index() => match start {
-                Start::Bootstrap => Remembered {
+                StartMode::Bootstrap => StoredState {
                     term: FIRST_BASE.1,
                     vote: 0,
                     commit: FIRST_BASE.0,
@@ -213,7 +213,7 @@ impl RaftStorage {
                     learners: Vec::new(),
                 },
                 // Below everybody's first entry, so that a snapshot comes first: it says who votes.
-                Start::Join => Remembered {
+                StartMode::Join => StoredState {
                     term: 0,
                     vote: 0,
                     commit: 0,
@@ -221,7 +221,7 @@ impl RaftStorage {
                     voters: Vec::new(),
                     learners: Vec::new(),
                 },
-                Start::Again => return Err(StorageError::Empty),
+                StartMode::Again => return Err(StorageError::Empty),
             },
             None => return Err(StorageError::Empty),
         };
@@ -457,7 +457,7 @@ impl RaftStorage {
         if index < self.members_changed {
             return None;
         }
-        let Remembered { voters, learners, .. } = self.remembered.clone();
+        let StoredState { voters, learners, .. } = self.remembered.clone();
         let snapshot = WireSnapshot { index, term, voters, learners, data: Bytes::new() };
         let keep_from = keep_from.max(self.light_from(index));
         Some(Compaction { files: self.files.clone(), snapshot, keep_from })
@@ -534,7 +534,7 @@ impl RaftStorage {
 
 impl Storage for RaftStorage {
     fn initial_state(&self) -> raft::Result<RaftState> {
-        let Remembered { term, vote, commit, .. } = self.remembered;
+        let StoredState { term, vote, commit, .. } = self.remembered;
         let hard = HardState { term, vote, commit, ..HardState::default() };
         let mut members = ConfState::default();
         members.voters.clone_from(&self.remembered.voters);

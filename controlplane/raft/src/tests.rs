@@ -7,8 +7,8 @@ mod members;
 mod points;
 
 use super::*;
-use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::disk::mem::MemDisk;
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogOptions;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -26,7 +26,7 @@ struct Member {
     /// Was added to a zone that exists.
     joins: bool,
     /// The last confirmation of its lead.
-    confirmed: Option<Confirmed>,
+    confirmed: Option<ReadIndex>,
 }
 
 /// The state as a snapshot: the entries, each with its length.
@@ -68,7 +68,7 @@ impl Member {
     fn start(&mut self, seed: u64) {
         let mut options = options(self.id, self.starts == 0);
         if self.starts == 0 && self.joins {
-            options.start = Start::Join;
+            options.start = StartMode::Join;
         }
         self.starts += 1;
         let state = PersistentState::open(
@@ -82,14 +82,14 @@ impl Member {
             Some((index, data)) => (index, unpack(&data)),
             None => (state.base_index(), Vec::new()),
         };
-        let dice = SeededDice::stream(seed, &format!("{} {}", self.id, self.starts));
-        let driver = Driver::start(&options, state, self.applied, Box::new(dice)).unwrap();
+        let rng = SeededRng::stream(seed, &format!("{} {}", self.id, self.starts));
+        let driver = Driver::start(&options, state, self.applied, Box::new(rng)).unwrap();
         self.driver = Some(driver);
     }
 
     fn settle(&mut self) -> Vec<(u64, Bytes)> {
         let Some(driver) = &mut self.driver else { return Vec::new() };
-        let mut out = Outbox::default();
+        let mut out = RaftOutbox::default();
         driver.settle(&mut out).unwrap();
         self.confirmed = out.confirmed.or(self.confirmed);
         if let Some((index, data)) = out.snapshot {
@@ -113,7 +113,7 @@ fn options(id: u64, bootstrap: bool) -> RaftOptions {
     RaftOptions {
         id,
         voters: vec![1, 2, 3],
-        start: Start::bootstrap_if(bootstrap),
+        start: StartMode::bootstrap_if(bootstrap),
         heartbeat_ticks: 2,
         election_ticks: 10,
         log: LogOptions { segment_bytes: 64 << 10, spare_segments: 1 },
@@ -123,7 +123,7 @@ fn options(id: u64, bootstrap: bool) -> RaftOptions {
 struct Group {
     members: BTreeMap<u64, Member>,
     wire: VecDeque<(u64, u64, Bytes)>,
-    dice: SeededDice,
+    rng: SeededRng,
     seed: u64,
     loss_percent: u64,
     /// Nothing goes to or from these.
@@ -141,7 +141,7 @@ impl Group {
         Self {
             members,
             wire: VecDeque::new(),
-            dice: SeededDice::stream(seed, "wire"),
+            rng: SeededRng::stream(seed, "wire"),
             seed,
             loss_percent: 0,
             cut: Vec::new(),
@@ -159,7 +159,7 @@ impl Group {
                 continue;
             }
             self.trace.extend(&bytes);
-            let lost = self.dice.chance(self.loss_percent, 100);
+            let lost = self.rng.chance(self.loss_percent, 100);
             if !lost && !self.cut.contains(&id) && !self.cut.contains(&to) {
                 self.wire.push_back((id, to, bytes));
             }
@@ -256,8 +256,8 @@ impl Group {
     fn crash(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
         member.driver = None;
-        member.log.crash(&mut self.dice);
-        member.snapshots.crash(&mut self.dice);
+        member.log.crash(&mut self.rng);
+        member.snapshots.crash(&mut self.rng);
     }
 
     fn start(&mut self, id: u64) {
@@ -284,7 +284,7 @@ fn committed_entries_outlive_loss_crashes_and_leader_changes() {
             group.commit();
             let victim = match round % 3 {
                 0 => group.leader().unwrap_or(1),
-                _ => 1 + group.dice.below(3),
+                _ => 1 + group.rng.below(3),
             };
             group.crash(victim);
             group.commit();

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::member::{MemberDisks, MemberOptions};
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::MemStore;
+use ashlar_env::rng::SeededRng;
 use ashlar_log::LogOptions;
 use ashlar_types::message::cluster::{Relayed, ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkId, ChunkIndex, Epoch, Generation, NodeId, ReplicaId, StoreId, VolumeId};
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 
 fn member() -> Member {
     let options = MemberOptions {
@@ -16,7 +16,7 @@ fn member() -> Member {
         raft: RaftOptions {
             id: 1,
             voters: vec![1, 2, 3],
-            start: Start::Bootstrap,
+            start: StartMode::Bootstrap,
             heartbeat_ticks: 2,
             election_ticks: 10,
             log: LogOptions { segment_bytes: 256 << 10, spare_segments: 1 },
@@ -34,12 +34,12 @@ fn member() -> Member {
         snapshots: Arc::new(MemDisk::new()),
         meta: Arc::new(MemStore::new()),
     };
-    let dice = || Box::new(SeededDice::new(1));
-    Member::open(options, disks, dice(), dice()).unwrap()
+    let rng = || Box::new(SeededRng::new(1));
+    Member::open(options, disks, rng(), rng()).unwrap()
 }
 
 /// One that runs and reaches no other, so that it has no leader.
-pub(crate) fn lone_member() -> Handle {
+pub(crate) fn lone_member() -> MemberHandle {
     let ways = OutputChannels { me: 1, dials: mpsc::channel(8).0, probes: mpsc::channel(8).0 };
     start(member(), ways, Drive::Task).unwrap().0
 }
@@ -67,7 +67,8 @@ async fn other_members_hear_of_one_whose_raft_waits_for_the_disk() {
     let ways = OutputChannels { me: 1, dials, probes: mpsc::channel(8).0 };
     let (handle, ended) = start(member, ways, Drive::Thread).unwrap();
     let Dial { peer, mut messages, .. } = dialled.try_recv().unwrap();
-    let (keep_alives, alive) = (raft.keep_alives(), Outgoing::from(Bytes::from_static(b"alive")));
+    let (keep_alives, alive) =
+        (raft.keep_alives(), EncodedMessage::from(Bytes::from_static(b"alive")));
     let (go_on, stalled) = std::sync::mpsc::channel::<RaftInput>();
     let prepared = vec![(peer, alive.clone())];
     // Inputs that do not come keep the lock, as a sync does.
@@ -109,16 +110,16 @@ async fn however_much_nodes_say_calls_have_their_turn() {
         let (nodes, of_nodes) = mpsc::channel(OF_NODES_MAX);
         let mut inbox = Inbox { events, of_nodes };
         for number in 0..4 {
-            let said = Input::NodeSaid { session: SessionKey(number), message: says() };
-            assert!(nodes.try_send(Event::Input(said)).is_ok());
+            let said = MemberInput::NodeSaid { session: SessionKey(number), message: says() };
+            assert!(nodes.try_send(MemberEvent::Input(said)).is_ok());
         }
         let mut batch = Vec::new();
         assert!(inbox.next(Duration::ZERO, &mut batch).await);
         assert_eq!(batch.len(), 2, "some of it is handled together");
         batch.clear();
-        assert!(calls.try_send(Event::Raft).is_ok());
+        assert!(calls.try_send(MemberEvent::Raft).is_ok());
         assert!(inbox.next(Duration::ZERO, &mut batch).await);
-        assert!(matches!(batch[..], [Event::Raft, ..]), "nothing else waits behind the rest");
+        assert!(matches!(batch[..], [MemberEvent::Raft, ..]), "nothing else waits behind the rest");
         drop((calls, nodes));
         batch.clear();
         assert!(!inbox.next(Duration::ZERO, &mut batch).await, "there is nobody left");

@@ -4,14 +4,14 @@
 //! client can write.
 
 use super::calls::{AfterCommit, CallStep, refuse, token, volume_of};
-use super::lead::{Attaching, Pending, leading};
-use super::{CallId, Member, MemberReply, Now, Output, Reply};
+use super::leader::{CommitWaiter, PendingAttach, leading};
+use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::Action;
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::ZoneAction;
 use ashlar_controlplane_core::describe;
-use ashlar_controlplane_core::state::Volume;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::token::{Grant, Rights, TOKEN_LIFE_SECONDS, TokenVerifier};
 use ashlar_proto::v1;
@@ -57,7 +57,7 @@ impl Member {
         }
         let (volume, client_name, force) = (volume.id, name.clone(), request.force);
         let after = stated.map_or(AfterCommit::Adoption, AfterCommit::FenceStatement);
-        Ok(CallStep::Commit(Action::Attach { token, volume, client_name, force }, after))
+        Ok(CallStep::Commit(ZoneAction::Attach { token, volume, client_name, force }, after))
     }
 
     /// A reader beside the attachment (docs/decisions/0021) gets the map and a token to read.
@@ -86,7 +86,12 @@ impl Member {
         Ok(self.with_map(now, volume, reply))
     }
 
-    fn with_map(&self, now: Now, volume: &Volume, reply: v1::AttachVolumeResponse) -> MemberReply {
+    fn with_map(
+        &self,
+        now: Now,
+        volume: &VolumeRecord,
+        reply: v1::AttachVolumeResponse,
+    ) -> MemberReply {
         let (map, chunks) = self.view(now).map(volume);
         let reply = v1::AttachVolumeResponse { map: Some(map), ..reply };
         MemberReply { reply: Reply::AttachVolume(reply), chunks }
@@ -112,21 +117,21 @@ impl Member {
         let volume = self.find(&request.volume)?;
         let generation = Generation(request.generation);
         let Some(attachment) = &volume.attachment else {
-            return Err(errors::refusal(&Refusal::NotAttached, Some(volume.id)));
+            return Err(errors::refusal(&CommandRefusal::NotAttached, Some(volume.id)));
         };
         if generation == Generation(0) && !request.force {
             return Err(attached(volume, &attachment.client_name));
         }
         if generation != Generation(0) && generation != volume.generation {
-            let refusal = Refusal::OtherGeneration { current: volume.generation };
+            let refusal = CommandRefusal::OtherGeneration { current: volume.generation };
             return Err(errors::refusal(&refusal, Some(volume.id)));
         }
         if request.dry_run {
-            let answer = Answer::Volume { volume: volume.clone() };
+            let answer = CommandResult::Volume { volume: volume.clone() };
             return Ok(CallStep::Done(self.detached(now, answer, true)));
         }
         let (volume, force) = (volume.id, request.force);
-        let action = Action::Detach { token, volume, generation, force };
+        let action = ZoneAction::Detach { token, volume, generation, force };
         Ok(CallStep::commit(action, |member, now, answer| member.detached(now, answer, false)))
     }
 
@@ -136,23 +141,28 @@ impl Member {
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),
-        volume: &Volume,
+        volume: &VolumeRecord,
         by: String,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         match self.propose(now, fenced(volume, by)) {
             Ok(index) => {
                 let (term, after) = (self.role.term, AfterCommit::Adoption);
-                let pending = Pending::Call { term, call, after, drains: None, deadline };
+                let pending = CommitWaiter::Call { term, call, after, drains: None, deadline };
                 leading(&mut self.lead).pending.insert(index, Some(pending));
             }
             Err(error) => refuse(call, error, out),
         }
     }
 
-    pub(super) fn wait_for_adoption(&mut self, call: CallId, volume: &Volume, deadline: Time) {
+    pub(super) fn wait_for_adoption(
+        &mut self,
+        call: CallId,
+        volume: &VolumeRecord,
+        deadline: Time,
+    ) {
         let lead = leading(&mut self.lead);
-        lead.attachments.push(Attaching {
+        lead.attachments.push(PendingAttach {
             call,
             volume: volume.id,
             generation: volume.generation,
@@ -163,7 +173,7 @@ impl Member {
 
     /// Answers attach calls whose generation nodes have adopted, or whose attachment has ended
     /// meanwhile.
-    pub(super) fn finish_attachments(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn finish_attachments(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = self.lead.as_mut().filter(|lead| lead.attachments_due) else { return };
         lead.attachments_due = false;
         let waiting = std::mem::take(&mut lead.attachments);
@@ -173,20 +183,24 @@ impl Member {
                 None => still.push(attaching),
                 Some(result) => {
                     let result = Box::new(result);
-                    out.push(Output::Answer { call: attaching.call, result });
+                    out.push(MemberOutput::Answer { call: attaching.call, result });
                 }
             }
         }
         leading(&mut self.lead).attachments = still;
     }
 
-    fn adopted(&self, now: Now, attaching: &Attaching) -> Option<Result<MemberReply, ApiError>> {
+    fn adopted(
+        &self,
+        now: Now,
+        attaching: &PendingAttach,
+    ) -> Option<Result<MemberReply, ApiError>> {
         let lead = self.lead.as_ref()?;
         let Some(volume) = self.state.volume(attaching.volume) else {
             return Some(Err(api_error::not_found(&attaching.volume.to_string())));
         };
         if volume.generation != attaching.generation {
-            let refusal = Refusal::OtherGeneration { current: volume.generation };
+            let refusal = CommandRefusal::OtherGeneration { current: volume.generation };
             return Some(Err(errors::refusal(&refusal, Some(volume.id))));
         }
         let generation = attaching.generation;
@@ -202,7 +216,7 @@ impl Member {
     /// A new token in exchange for one of a reader or of the present attachment, however old. It
     /// has the same rights, as otherwise a client that may only read could renew its token until it
     /// may write.
-    pub(super) fn renewed(&self, now: Now, volume: &Volume, token: &[u8]) -> Option<Vec<u8>> {
+    pub(super) fn renewed(&self, now: Now, volume: &VolumeRecord, token: &[u8]) -> Option<Vec<u8>> {
         let public = self.key.signs(&self.state)?.public();
         let grant = TokenVerifier::from_public(&public)?.read(token).ok()?;
         let present = grant.generation.is_readers()
@@ -215,7 +229,7 @@ impl Member {
     fn token_for(
         &self,
         now: Now,
-        volume: &Volume,
+        volume: &VolumeRecord,
         (generation, rights): (Generation, Rights),
     ) -> Option<Vec<u8>> {
         let signs = self.key.signs(&self.state)?;
@@ -230,7 +244,7 @@ impl Member {
         }))
     }
 
-    pub(super) fn pending_adoption(&self, attaching: &Attaching) -> ApiError {
+    pub(super) fn pending_adoption(&self, attaching: &PendingAttach) -> ApiError {
         let blocked: Vec<String> = match (self.state.volume(attaching.volume), &self.lead) {
             (Some(volume), Some(lead)) => {
                 describe::attach_blocked_on(volume, attaching.generation, &self.state, &lead.seen)
@@ -255,7 +269,7 @@ impl Member {
         .retry_after(Duration::from_secs(1))
     }
 
-    fn detached(&self, now: Now, answer: Answer, dry_run: bool) -> Reply {
+    fn detached(&self, now: Now, answer: CommandResult, dry_run: bool) -> Reply {
         let volume = Some(self.view(now).volume(&volume_of(answer)));
         Reply::DetachVolume(v1::DetachVolumeResponse { volume, dry_run, revision: None })
     }
@@ -276,18 +290,20 @@ fn stated(request: &v1::AttachVolumeRequest) -> Result<Option<String>, ApiError>
 }
 
 /// The action that commits the statement. It is logged too, for later inquiries.
-fn fenced(volume: &Volume, by: String) -> Action {
+fn fenced(volume: &VolumeRecord, by: String) -> ZoneAction {
     let (volume, generation) = (volume.id, volume.generation);
     tracing::warn!(
         %volume, %generation, %by,
         "an operator stated that the previous client is fenced; the attachment does not wait for \
          nodes"
     );
-    Action::StateFenced { volume, generation, by }
+    ZoneAction::StateFenced { volume, generation, by }
 }
 
-pub(super) fn attached(volume: &Volume, client_name: &str) -> ApiError {
-    let refusal =
-        Refusal::Attached { client_name: client_name.to_owned(), generation: volume.generation };
+pub(super) fn attached(volume: &VolumeRecord, client_name: &str) -> ApiError {
+    let refusal = CommandRefusal::Attached {
+        client_name: client_name.to_owned(),
+        generation: volume.generation,
+    };
     errors::refusal(&refusal, Some(volume.id))
 }

@@ -4,15 +4,15 @@
 //! adopted, when its deadline comes, or when this member stops leading. What the single calls do is in
 //! the other files, in functions that `methods.rs` names.
 
-use super::lead::{Pending, leading};
+use super::leader::{CommitWaiter, leading};
 use super::members::PlannedMemberChange;
-use super::{CallId, Member, MemberReply, Now, Output, Reply, Request, view};
+use super::{CallId, Member, MemberOutput, MemberReply, Now, Reply, Request, view};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::{Action, TokenUse, request_hash};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{TokenUse, ZoneAction, request_hash};
 use ashlar_controlplane_core::quota;
-use ashlar_controlplane_core::state::Volume;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::limit::CLIENT_TOKEN_BYTES_MAX;
 use ashlar_types::{NodeId, Time, VolumeId};
@@ -27,18 +27,18 @@ pub(crate) enum CallStep {
     /// The same, with the map of a volume.
     DoneWithMap(MemberReply),
     /// This is committed first.
-    Commit(Action, AfterCommit),
+    Commit(ZoneAction, AfterCommit),
     /// This change of members is committed first.
     ChangeMembers(PlannedMemberChange, AfterCommit),
     /// The attachment was committed before; nodes may still have to adopt it.
-    AwaitAdoption(Volume),
+    AwaitAdoption(VolumeRecord),
 }
 
 impl CallStep {
     /// Commits the action, then replies with what `reply` makes of the answer.
     pub(super) fn commit(
-        action: Action,
-        reply: impl FnOnce(&Member, Now, Answer) -> Reply + Send + 'static,
+        action: ZoneAction,
+        reply: impl FnOnce(&Member, Now, CommandResult) -> Reply + Send + 'static,
     ) -> Self {
         Self::Commit(action, AfterCommit::Reply(Box::new(reply)))
     }
@@ -46,13 +46,13 @@ impl CallStep {
     /// The same for a change of members.
     pub(super) fn change_members(
         planned: PlannedMemberChange,
-        reply: impl FnOnce(&Member, Now, Answer) -> Reply + Send + 'static,
+        reply: impl FnOnce(&Member, Now, CommandResult) -> Reply + Send + 'static,
     ) -> Self {
         Self::ChangeMembers(planned, AfterCommit::Reply(Box::new(reply)))
     }
 }
 
-type MakeReply = Box<dyn FnOnce(&Member, Now, Answer) -> Reply + Send>;
+type MakeReply = Box<dyn FnOnce(&Member, Now, CommandResult) -> Reply + Send>;
 
 /// What follows for a call when its entry is applied.
 pub(crate) enum AfterCommit {
@@ -80,7 +80,7 @@ impl Member {
         now: Now,
         (call, deadline): (CallId, Time),
         request: Request,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         // The call waited too long in the queue: its caller has given up, and would not expect a
         // change.
@@ -117,7 +117,7 @@ impl Member {
         now: Now,
         (call, deadline): (CallId, Time),
         request: &Request,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         let stale = request.may_be_stale().then_some(now);
         match self.begin(now, request) {
@@ -133,7 +133,7 @@ impl Member {
         now: Now,
         (call, deadline): (CallId, Time),
         step: CallStep,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         let proposed = match step {
             CallStep::Done(reply) => return out.push(self.answered(call, reply.into(), None)),
@@ -157,14 +157,14 @@ impl Member {
             Err(error) => refuse(call, error, out),
             Ok((index, after, drains)) => {
                 let term = self.role.term;
-                let pending = Pending::Call { term, call, after, drains, deadline };
+                let pending = CommitWaiter::Call { term, call, after, drains, deadline };
                 leading(&mut self.lead).pending.insert(index, Some(pending));
             }
         }
     }
 
     /// A call as it is committed, if the zone can take it: see [`quota`].
-    fn admit_call(&mut self, now: Now, action: Action) -> Result<Action, ApiError> {
+    fn admit_call(&mut self, now: Now, action: ZoneAction) -> Result<ZoneAction, ApiError> {
         let at_millis = self.command_millis(now);
         let under_way = self.lead.as_ref().map_or(0, |lead| lead.pending.len());
         quota::admit(action, &self.state, at_millis, under_way).map_err(api_error::too_many_calls)
@@ -177,7 +177,7 @@ impl Member {
         wait_millis.map_or(Ok(()), |wait_millis| Err(api_error::too_many_calls(wait_millis)))
     }
 
-    pub(super) fn find(&self, id_or_name: &str) -> Result<&Volume, ApiError> {
+    pub(super) fn find(&self, id_or_name: &str) -> Result<&VolumeRecord, ApiError> {
         if let Some(volume) = self.state.find_volume(id_or_name) {
             return Ok(volume);
         }
@@ -195,7 +195,10 @@ impl Member {
     }
 
     /// The answer of an earlier call with the same token.
-    pub(super) fn replayed(&self, token: Option<&TokenUse>) -> Result<Option<Answer>, ApiError> {
+    pub(super) fn replayed(
+        &self,
+        token: Option<&TokenUse>,
+    ) -> Result<Option<CommandResult>, ApiError> {
         let answer = self.state.replay(token).map_err(|refusal| errors::refusal(&refusal, None))?;
         Ok(answer.cloned())
     }
@@ -205,16 +208,18 @@ impl Member {
         &mut self,
         now: Now,
         (index, term): (u64, u64),
-        answer: Result<Answer, Refusal>,
-        out: &mut Vec<Output>,
+        answer: Result<CommandResult, CommandRefusal>,
+        out: &mut Vec<MemberOutput>,
     ) {
         let pending = leading(&mut self.lead).pending.remove(&index).flatten();
         let Some(pending) = pending else { return };
         match pending {
-            Pending::Node { term: proposed, session } if proposed == term => {
+            CommitWaiter::Node { term: proposed, session } if proposed == term => {
                 self.on_registered(now, session, answer, out);
             }
-            Pending::Call { term: proposed, call, after, deadline, .. } if proposed == term => {
+            CommitWaiter::Call { term: proposed, call, after, deadline, .. }
+                if proposed == term =>
+            {
                 let result = match (answer, after) {
                     (Err(refusal), _) => Err(errors::refusal(&refusal, None)),
                     (Ok(answer), AfterCommit::Reply(reply)) => Ok(reply(self, now, answer)),
@@ -233,23 +238,23 @@ impl Member {
             }
             // An entry of another leader has this index: leadership has changed, which answers all
             // calls.
-            Pending::Node { .. } => {}
-            Pending::Call { call, .. } => {
+            CommitWaiter::Node { .. } => {}
+            CommitWaiter::Call { call, .. } => {
                 let result = Box::new(Err(self.not_leader()));
-                out.push(Output::Answer { call, result });
+                out.push(MemberOutput::Answer { call, result });
             }
         }
     }
 
     /// Answers calls whose deadline has come.
-    pub(super) fn expire(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn expire(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         for pending in lead.pending.values_mut() {
-            if let Some(Pending::Call { call, deadline, .. }) = pending
+            if let Some(CommitWaiter::Call { call, deadline, .. }) = pending
                 && *deadline <= now.time
             {
                 let result = Box::new(Err(api_error::deadline()));
-                out.push(Output::Answer { call: *call, result });
+                out.push(MemberOutput::Answer { call: *call, result });
                 *pending = None;
             }
         }
@@ -259,14 +264,14 @@ impl Member {
         lead.attachments = still;
         for attaching in late {
             let error = self.pending_adoption(&attaching);
-            out.push(Output::Answer { call: attaching.call, result: Box::new(Err(error)) });
+            out.push(MemberOutput::Answer { call: attaching.call, result: Box::new(Err(error)) });
         }
     }
 
     /// The reply to a call. `stale`: it may rest on a state that is behind.
-    fn answered(&self, call: CallId, reply: MemberReply, stale: Option<Now>) -> Output {
+    fn answered(&self, call: CallId, reply: MemberReply, stale: Option<Now>) -> MemberOutput {
         let reply = reply.at_revision(self.revision(stale));
-        Output::Answer { call, result: Box::new(Ok(reply)) }
+        MemberOutput::Answer { call, result: Box::new(Ok(reply)) }
     }
 
     pub(super) fn view(&self, now: Now) -> view::View<'_> {
@@ -275,20 +280,20 @@ impl Member {
 }
 
 /// The volume that a committed change of it was answered with.
-pub(super) fn volume_of(answer: Answer) -> Volume {
+pub(super) fn volume_of(answer: CommandResult) -> VolumeRecord {
     match answer {
-        Answer::Volume { volume } => volume,
+        CommandResult::Volume { volume } => volume,
         other => unreachable!("a change of a volume was answered with {other:?}"),
     }
 }
 
 /// The node that an action begins to drain, or stops draining.
-fn drained_node(action: &Action) -> Option<NodeId> {
-    if let Action::Drain { node, .. } = action { Some(*node) } else { None }
+fn drained_node(action: &ZoneAction) -> Option<NodeId> {
+    if let ZoneAction::Drain { node, .. } = action { Some(*node) } else { None }
 }
 
-pub(super) fn refuse(call: CallId, error: ApiError, out: &mut Vec<Output>) {
-    out.push(Output::Answer { call, result: Box::new(Err(error)) });
+pub(super) fn refuse(call: CallId, error: ApiError, out: &mut Vec<MemberOutput>) {
+    out.push(MemberOutput::Answer { call, result: Box::new(Err(error)) });
 }
 
 /// What binds a client token to a call with these parameters; `None`: the caller gave no token.

@@ -5,11 +5,11 @@
 //! reply: the node with the progress of its drain.
 
 use super::calls::{self, CallStep};
-use super::lead::Pending;
+use super::leader::CommitWaiter;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::command::Action;
+use ashlar_controlplane_core::command::ZoneAction;
 use ashlar_controlplane_core::drain::{self, DrainRefusal, ExpectedMoves};
 use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
@@ -51,7 +51,7 @@ impl Member {
             return Ok(CallStep::Done(self.drain_answer(now, node, expected, true)));
         }
         tracing::info!(%node, cancel, replicas = expected.copies, "a drain is proposed");
-        let action = Action::Drain { token, node, cancel };
+        let action = ZoneAction::Drain { token, node, cancel };
         Ok(CallStep::commit(action, move |member, now, _done| {
             member.drain_answer(now, node, expected, false)
         }))
@@ -63,7 +63,13 @@ impl Member {
             return Err(api_error::just_elected());
         }
         // Two drains that are decided at once might count on the same space.
-        if lead.pending.values().flatten().filter_map(Pending::drains).any(|other| other != node) {
+        if lead
+            .pending
+            .values()
+            .flatten()
+            .filter_map(CommitWaiter::drains)
+            .any(|other| other != node)
+        {
             return Err(api_error::throttled("the drain of another node is being decided"));
         }
         let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);

@@ -20,11 +20,11 @@ const ERASURES_PER_MESSAGE_MAX: usize = 1_024;
 const TOLD_UNASKED_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
 
 /// A replica that is to be erased.
-type Erasure = (ChunkId, ReplicaId);
+type DueErasure = (ChunkId, ReplicaId);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Due {
+pub(super) struct DueOrders {
     /// Chunks that have changed.
     pub(super) configs: BTreeSet<ChunkId>,
     /// Where the node's other chunks go on of which it is to be told; none: there are no more.
@@ -32,12 +32,12 @@ pub(super) struct Due {
     /// While these wait for the node's reports: the last chunk that it has reported, and since when it has not come further.
     reported: Option<(Option<ChunkId>, Time)>,
     /// Replicas that are to be erased since.
-    pub(super) erase: BTreeSet<Erasure>,
+    pub(super) erase: BTreeSet<DueErasure>,
     /// The same of the others that it is to erase.
-    rest_to_erase: Option<Bound<Erasure>>,
+    rest_to_erase: Option<Bound<DueErasure>>,
 }
 
-impl Due {
+impl DueOrders {
     /// Everything that the state has for a node. Orders to erase on a store that is away are sent
     /// when the node registers with that store.
     pub(super) const fn everything() -> Self {
@@ -145,13 +145,13 @@ impl Due {
         state: &ZoneState,
         node: NodeId,
         most: usize,
-    ) -> Vec<Erasure> {
+    ) -> Vec<DueErasure> {
         if !self.erase.is_empty() {
             return first_of(&mut self.erase, most);
         }
         let Some(from) = self.rest_to_erase else { return Vec::new() };
         let orders = state.awaited_erasures_on(node, from);
-        let orders: Vec<Erasure> = orders.take(most).collect();
+        let orders: Vec<DueErasure> = orders.take(most).collect();
         self.rest_to_erase = orders.last().map(|last| Bound::Excluded(*last));
         orders
     }

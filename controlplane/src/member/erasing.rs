@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 const WATCHED_MAX: usize = 1_000;
 
 /// A replica that is to be erased.
-type Erasure = (ChunkId, ReplicaId);
+type PendingErasure = (ChunkId, ReplicaId);
 
 /// Replicas that were to be erased at some moment, and still are.
 #[derive(Debug)]
 pub(super) struct ErasureWatch {
-    waiting: BTreeSet<Erasure>,
+    waiting: BTreeSet<PendingErasure>,
     /// When they became fewer.
     since: Time,
 }
@@ -27,8 +27,8 @@ impl ErasureWatch {
     pub(super) fn look(
         &mut self,
         now: Time,
-        is_awaited: impl Fn(&Erasure) -> bool,
-        awaited: impl Iterator<Item = Erasure>,
+        is_awaited: impl Fn(&PendingErasure) -> bool,
+        awaited: impl Iterator<Item = PendingErasure>,
     ) {
         let before = self.waiting.len();
         self.waiting.retain(is_awaited);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
     use ashlar_types::{ChunkIndex, NodeId, StoreId, VolumeId};
 
-    fn erasure(index: u32) -> Erasure {
+    fn erasure(index: u32) -> PendingErasure {
         let volume: VolumeId = format!("vol-a-{:032x}", 1).parse().unwrap();
         let chunk = ChunkId { volume, index: ChunkIndex(index) };
         (chunk, ReplicaId { node: NodeId(1), store: StoreId(1), ..Default::default() })
@@ -66,7 +66,7 @@ mod tests {
         assert_eq!(watch.stalled_millis(Time::from_millis(9)), 0);
         for second in 0..10 {
             // The first is stuck; each second has one more that is erased in the next.
-            let awaited: BTreeSet<Erasure> = [erasure(0), erasure(second + 1)].into();
+            let awaited: BTreeSet<PendingErasure> = [erasure(0), erasure(second + 1)].into();
             let now = Time::from_millis(u64::from(second) * 1_000);
             watch.look(now, |one| awaited.contains(one), awaited.iter().copied());
         }

@@ -9,10 +9,10 @@ use super::calls::{self, CallStep, volume_of};
 use super::{Member, Now, Reply};
 use crate::errors;
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::{Action, Placement};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{Placement, ZoneAction};
 use ashlar_controlplane_core::place;
-use ashlar_controlplane_core::state::Volume;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::verdict;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -33,10 +33,9 @@ impl Member {
         }
         self.check_quota_of_volumes(now)?;
         let volume = self.find(&request.volume)?;
-        let to = self
-            .state
-            .check_growth(volume, size_bytes)
-            .map_err(|refusal| errors::refusal(&Refusal::Growth(refusal), Some(volume.id)))?;
+        let to = self.state.check_growth(volume, size_bytes).map_err(|refusal| {
+            errors::refusal(&CommandRefusal::Growth(refusal), Some(volume.id))
+        })?;
         let placement = match to {
             Some(to) => self.place_growth(now, volume, to)?,
             // Committed all the same, so that its token is remembered.
@@ -48,11 +47,16 @@ impl Member {
         }
         let volume = volume.id;
         tracing::info!(%volume, size_bytes, chunks = placement.0.len(), "a growth is proposed");
-        let action = Action::GrowVolume { token, volume, size_bytes, placement };
+        let action = ZoneAction::GrowVolume { token, volume, size_bytes, placement };
         Ok(CallStep::commit(action, Self::grown))
     }
 
-    fn place_growth(&self, now: Now, volume: &Volume, to: Geometry) -> Result<Placement, ApiError> {
+    fn place_growth(
+        &self,
+        now: Now,
+        volume: &VolumeRecord,
+        to: Geometry,
+    ) -> Result<Placement, ApiError> {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
         let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
@@ -65,12 +69,12 @@ impl Member {
     fn growth_planned(
         &self,
         now: Now,
-        volume: &Volume,
+        volume: &VolumeRecord,
         to: Geometry,
         placement: &Placement,
     ) -> Reply {
         let nodes: BTreeSet<u32> = placement.0.iter().flatten().map(|place| place.node.0).collect();
-        let planned = Volume { geometry: to, ..volume.clone() };
+        let planned = VolumeRecord { geometry: to, ..volume.clone() };
         Reply::GrowVolume(v1::GrowVolumeResponse {
             volume: Some(self.view(now).volume(&planned)),
             chunks_added: u32::try_from(placement.0.len()).unwrap_or(u32::MAX),
@@ -81,7 +85,7 @@ impl Member {
     }
 
     /// The reply, with the present state of the volume: the growth may be finished by then.
-    fn grown(&self, now: Now, answer: Answer) -> Reply {
+    fn grown(&self, now: Now, answer: CommandResult) -> Reply {
         let then = volume_of(answer);
         let volume = self.state.volume(then.id).unwrap_or(&then);
         let added: Vec<_> = self.state.new_configs(&then).collect();

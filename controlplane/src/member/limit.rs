@@ -6,7 +6,7 @@ use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::api_error;
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::command::{Action, LIMIT_VERSION};
+use ashlar_controlplane_core::command::{LIMIT_VERSION, ZoneAction};
 use ashlar_controlplane_core::limit::{COPY_BYTES_PER_SECOND_MIN, RemirrorLimit};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -41,7 +41,7 @@ impl Member {
             return Ok(CallStep::Done(limited(wanted, true)));
         }
         tracing::info!(?limit, "a limit of re-mirroring is proposed");
-        let action = Action::LimitRemirrors { token, limit };
+        let action = ZoneAction::LimitRemirrors { token, limit };
         Ok(CallStep::commit(action, |member, _now, _done| {
             limited(member.state.remirror_limit(), false)
         }))

@@ -9,12 +9,12 @@
 //! own messages, until it has caught up.
 
 use super::calls::{self, CallStep};
-use super::lead::leading;
-use super::{Member, Now, Output, Reply};
+use super::leader::leading;
+use super::{Member, MemberOutput, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::{Action, Command, TokenUse};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{TokenUse, ZoneAction, ZoneCommand};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::Time;
@@ -38,7 +38,7 @@ const CHANGE_WAIT: Duration = Duration::from_millis(500);
 
 /// The addresses of the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Members {
+pub struct MemberAddresses {
     /// `ip:port` of each.
     pub addresses: BTreeMap<u64, String>,
     /// Former members.
@@ -47,7 +47,7 @@ pub struct Members {
     pub joining: bool,
 }
 
-impl Members {
+impl MemberAddresses {
     /// Whether messages of a member are accepted: from known members, from those that were added
     /// while this one was away, and from all until the zone's state has arrived.
     #[must_use]
@@ -66,8 +66,9 @@ pub(crate) enum PlannedMemberChange {
 
 impl Member {
     /// The addresses of the members, as far as this one knows them.
-    pub(crate) fn members(&self) -> Members {
-        let mut members = Members { joining: self.is_joining(), ..Members::default() };
+    pub(crate) fn members(&self) -> MemberAddresses {
+        let mut members =
+            MemberAddresses { joining: self.is_joining(), ..MemberAddresses::default() };
         for record in self.state.members() {
             if record.removed {
                 members.removed.insert(record.member);
@@ -106,7 +107,7 @@ impl Member {
     }
 
     /// Announces changed addresses of members.
-    pub(super) fn tell_members(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn tell_members(&mut self, out: &mut Vec<MemberOutput>) {
         if std::mem::take(&mut self.members_due) {
             let known = |peer: &u64| self.state.member(*peer).is_some();
             self.heard = std::mem::take(&mut self.heard)
@@ -115,7 +116,7 @@ impl Member {
                 .collect();
             let members = self.members();
             self.raft.refuse(members.removed.clone());
-            out.push(Output::Members(members));
+            out.push(MemberOutput::Members(members));
         }
     }
 
@@ -227,7 +228,7 @@ impl Member {
             return Err(ApiError::new(Reason::RescuePending, text).retry_after(CHANGE_WAIT));
         }
         if request.dry_run {
-            let answer = Answer::Member { member: 0, address: address.clone() };
+            let answer = CommandResult::Member { member: 0, address: address.clone() };
             return Ok(CallStep::Done(self.added(&answer, true)));
         }
         let planned = PlannedMemberChange::Add { token, address: address.clone() };
@@ -246,7 +247,7 @@ impl Member {
             return Ok(CallStep::Done(removed(&answer, false)));
         }
         if self.state.is_removed(member) {
-            return Err(errors::refusal(&Refusal::RemovedMember(member), None));
+            return Err(errors::refusal(&CommandRefusal::RemovedMember(member), None));
         }
         match self.raft.check_remove(member, force) {
             Err(ChangeError::Leads(_)) if request.dry_run => {}
@@ -254,7 +255,7 @@ impl Member {
         }
         if request.dry_run {
             let address = self.members().addresses.remove(&member).unwrap_or_default();
-            return Ok(CallStep::Done(removed(&Answer::Member { member, address }, true)));
+            return Ok(CallStep::Done(removed(&CommandResult::Member { member, address }, true)));
         }
         let planned = PlannedMemberChange::Remove { token, member, force };
         Ok(CallStep::change_members(planned, |_member, _now, answer| removed(&answer, false)))
@@ -268,13 +269,13 @@ impl Member {
     ) -> Result<u64, ApiError> {
         let before = self.before();
         let at_millis = self.command_millis(now);
-        let command = |action: Action| Command { at_millis, action }.encode();
+        let command = |action: ZoneAction| ZoneCommand { at_millis, action }.encode();
         let proposed = match planned {
             PlannedMemberChange::Add { token, address } => self.raft.propose_add(|member| {
-                command(Action::AddMember { token, member, address, before })
+                command(ZoneAction::AddMember { token, member, address, before })
             }),
             PlannedMemberChange::Remove { token, member, force } => {
-                let data = command(Action::RemoveMember { token, member, before });
+                let data = command(ZoneAction::RemoveMember { token, member, before });
                 self.raft.propose_remove(member, force, data)
             }
         };
@@ -291,7 +292,7 @@ impl Member {
             ChangeError::Pending => {
                 ApiError::new(Reason::MemberChangePending, text).retry_after(CHANGE_WAIT)
             }
-            ChangeError::Unknown(id) => errors::refusal(&Refusal::UnknownMember(*id), None),
+            ChangeError::Unknown(id) => errors::refusal(&CommandRefusal::UnknownMember(*id), None),
             ChangeError::Leads(_) if self.raft.hand_over() => {
                 // The same error as without a leader: a member that forwards the call tries the
                 // next leader.
@@ -340,10 +341,10 @@ impl Member {
         }
         let member = request.member;
         if self.state.members().next().is_none() && self.options.addresses.contains_key(&member) {
-            return Err(errors::refusal(&Refusal::MemberRan(member), None));
+            return Err(errors::refusal(&CommandRefusal::MemberRan(member), None));
         }
         self.state.check_start(member, store).map_err(|error| errors::refusal(&error, None))?;
-        let action = Action::StartMember { member, store };
+        let action = ZoneAction::StartMember { member, store };
         Ok(CallStep::commit(action, move |zone_member, _now, _done| zone_member.joined(member)))
     }
 
@@ -357,14 +358,15 @@ impl Member {
         let member = request.member;
         if !self.members().addresses.contains_key(&member) {
             let removed = self.state.is_removed(member);
-            let refusal = if removed { Refusal::RemovedMember } else { Refusal::UnknownMember };
+            let refusal =
+                if removed { CommandRefusal::RemovedMember } else { CommandRefusal::UnknownMember };
             return Err(errors::refusal(&refusal(member), None));
         }
         let cause = if request.cause.is_empty() { "its store is lost" } else { &request.cause };
         if self.state.member(member).is_some_and(|record| record.lost == *cause) {
             return Ok(CallStep::Done(reported()));
         }
-        let action = Action::NoteLost { member, cause: cause.into(), before: self.before() };
+        let action = ZoneAction::NoteLost { member, cause: cause.into(), before: self.before() };
         Ok(CallStep::commit(action, |_member, _now, _done| reported()))
     }
 
@@ -388,7 +390,7 @@ impl Member {
         let member = *member;
         // If the proposal is dropped, it is repeated after as long again.
         *since = now.time;
-        let action = Action::NoteLost { member, cause: String::new(), before: Vec::new() };
+        let action = ZoneAction::NoteLost { member, cause: String::new(), before: Vec::new() };
         self.propose(now, action).is_ok()
     }
 
@@ -401,7 +403,7 @@ impl Member {
         Err(ApiError::new(Reason::UnknownZone, text).with("zone", zone))
     }
 
-    fn added(&self, answer: &Answer, dry_run: bool) -> Reply {
+    fn added(&self, answer: &CommandResult, dry_run: bool) -> Reply {
         let (member, address) = named(answer);
         let others = self.members().addresses.into_iter().filter(|(id, _)| *id != member);
         let join = others.map(|(_, address)| address).collect();
@@ -418,14 +420,14 @@ fn reported() -> Reply {
     Reply::ReportLostMember(v1::ReportLostMemberResponse::default())
 }
 
-fn removed(answer: &Answer, dry_run: bool) -> Reply {
+fn removed(answer: &CommandResult, dry_run: bool) -> Reply {
     let (member, address) = named(answer);
     Reply::RemoveMember(v1::RemoveMemberResponse { member, address, dry_run, revision: None })
 }
 
-fn named(answer: &Answer) -> (u64, String) {
+fn named(answer: &CommandResult) -> (u64, String) {
     match answer {
-        Answer::Member { member, address } => (*member, address.clone()),
+        CommandResult::Member { member, address } => (*member, address.clone()),
         other => unreachable!("a change of members was answered with {other:?}"),
     }
 }

@@ -6,7 +6,7 @@ use super::volumes::{copies_wanted, geometry};
 use super::{CallStep, Member, Now, Reply};
 use crate::errors::api_error;
 use ashlar_controlplane_core::place::explain::{
-    Explained, Explanation, Outcome, explain_chunk, explain_volume,
+    Explanation, NodeExplanation, NodeOutcome, explain_chunk, explain_volume,
 };
 use ashlar_controlplane_core::verdict;
 use ashlar_proto::reason::ApiError;
@@ -56,13 +56,13 @@ impl Member {
         Ok(explain_chunk(config, &lead.seen, space))
     }
 
-    fn explained(&self, explained: Explained) -> v1::ExplainedNode {
-        let Explained { node, outcome, why, free_bytes, copies } = explained;
+    fn explained(&self, explained: NodeExplanation) -> v1::ExplainedNode {
+        let NodeExplanation { node, outcome, why, free_bytes, copies } = explained;
         let outcome = match outcome {
-            Outcome::Holds => v1::PlacementOutcome::Holds,
-            Outcome::Chosen => v1::PlacementOutcome::Chosen,
-            Outcome::Possible => v1::PlacementOutcome::Possible,
-            Outcome::Refused => v1::PlacementOutcome::Refused,
+            NodeOutcome::Holds => v1::PlacementOutcome::Holds,
+            NodeOutcome::Chosen => v1::PlacementOutcome::Chosen,
+            NodeOutcome::Possible => v1::PlacementOutcome::Possible,
+            NodeOutcome::Refused => v1::PlacementOutcome::Refused,
         };
         let rack = self.state.node(node).map(|record| record.rack.clone()).unwrap_or_default();
         v1::ExplainedNode { node: node.0, outcome: outcome.into(), why, rack, free_bytes, copies }

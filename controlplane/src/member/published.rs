@@ -12,8 +12,8 @@
 //! Events are in the same states: those of the times when this member led (`controlplane/core/src/events.rs`).
 
 use super::view::View;
-use super::{Member, Now, Output};
-use ashlar_controlplane_core::events::{Event, EventKind};
+use super::{Member, MemberOutput, Now};
+use ashlar_controlplane_core::events::{EventKind, ZoneEvent};
 use ashlar_controlplane_core::state::Key;
 use ashlar_proto::v1;
 use ashlar_types::{NodeId, Time, VolumeId, ZoneId};
@@ -87,11 +87,11 @@ impl PublishedStates {
     pub(super) fn note_events(
         &mut self,
         (at_unix_millis, revision): (u64, u64),
-        events: Vec<Event>,
+        events: Vec<ZoneEvent>,
     ) {
         // The next published state is the first that has them.
         let since = self.number + 1;
-        for Event { kind, node, volume, text } in events {
+        for ZoneEvent { kind, node, volume, text } in events {
             let value = v1::Event {
                 at_unix_millis,
                 kind: wire_kind(kind).into(),
@@ -164,11 +164,11 @@ impl Member {
     }
 
     /// Publishes the state if that is due.
-    pub(super) fn publish_state(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn publish_state(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         if !self.is_serving() || self.watched.until.is_none_or(|until| until <= now.time) {
             self.watched.changed = None;
             if self.watched.published.take().is_some() {
-                out.push(Output::Published(None));
+                out.push(MemberOutput::Published(None));
             }
             return;
         }
@@ -185,7 +185,7 @@ impl Member {
         let published = Arc::new(self.published(now, before.as_deref()));
         self.watched.published = Some((now.time, Arc::clone(&published)));
         self.watched.changed = Some(BTreeSet::new());
-        out.push(Output::Published(Some(published)));
+        out.push(MemberOutput::Published(Some(published)));
     }
 
     fn published(&self, now: Now, before: Option<&PublishedZone>) -> PublishedZone {

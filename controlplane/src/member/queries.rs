@@ -4,7 +4,7 @@ use super::view::View;
 use super::{CallStep, Member, MemberReply, Now, Reply};
 use crate::errors::api_error;
 use ashlar_controlplane_core::filter::Filter;
-use ashlar_controlplane_core::state::Volume;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 
@@ -83,10 +83,11 @@ impl Member {
             return Err(api_error::invalid("filter", problem));
         }
         let view = View::of_many(now, self);
-        let admits =
-            |volume: &&Volume| filter.admits(volume, &self.state, |volume| view.counts(volume));
+        let admits = |volume: &&VolumeRecord| {
+            filter.admits(volume, &self.state, |volume| view.counts(volume))
+        };
         let mut rest = self.state.volumes_after(after).filter(admits).peekable();
-        let page: Vec<&Volume> = rest.by_ref().take(size).collect();
+        let page: Vec<&VolumeRecord> = rest.by_ref().take(size).collect();
         let last = page.last().filter(|_| rest.peek().is_some());
         let reply = v1::ListVolumesResponse {
             next_page_token: last.map(|volume| volume.id.to_string()).unwrap_or_default(),

@@ -5,7 +5,7 @@
 //! and sends them, by [`SharedRaft::serve`]. What the member has to know waits here until it comes for it.
 //! Without that thread (simulation, tests) the member does all of it, in [`SharedRaft::settle`].
 //!
-//! The member sees its role as of its last [`Turn`], together with the entries of that turn. What it proposes is
+//! The member sees its role as of its last [`RaftBatch`], together with the entries of that turn. What it proposes is
 //! taken only if it still leads in that very term.
 
 use super::MemberError;
@@ -15,8 +15,8 @@ use ashlar_env::disk::DiskError;
 use ashlar_env::task::spawn_thread;
 use ashlar_types::Time;
 use ashlar_zone_raft::{
-    ChangeError, Committed, Compaction, Confirmed, Driver, DriverError, MessageError, Outbox,
-    Outgoing, ProposeError, RaftStatus, StorageError,
+    ChangeError, CommittedEntry, Compaction, Driver, DriverError, EncodedMessage, MessageError,
+    ProposeError, RaftOutbox, RaftStatus, ReadIndex, StorageError,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ pub(crate) enum RaftInput {
 
 /// What the serving thread does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Served {
+pub(crate) enum RaftOutput {
     /// Wait for the next input.
     Quiet,
     /// The same, and the member has something to come for.
@@ -51,7 +51,7 @@ pub(crate) enum Served {
 
 /// How this member stood at its last turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Role {
+pub(super) struct RaftRole {
     pub(super) leader: Option<u64>,
     pub(super) term: u64,
     pub(super) leads: bool,
@@ -59,13 +59,13 @@ pub(super) struct Role {
 
 /// What has come since the last turn.
 #[derive(Debug)]
-pub(super) struct Turn {
-    pub(super) role: Role,
+pub(super) struct RaftBatch {
+    pub(super) role: RaftRole,
     /// For other members; none, if another thread sends them.
-    pub(super) messages: Vec<(u64, Outgoing)>,
+    pub(super) messages: Vec<(u64, EncodedMessage)>,
     pub(super) snapshot: Option<(u64, Bytes)>,
-    pub(super) committed: Vec<Committed>,
-    pub(super) confirmed: Option<Confirmed>,
+    pub(super) committed: Vec<CommittedEntry>,
+    pub(super) confirmed: Option<ReadIndex>,
     /// When the leader was last heard from, and the commit index that it had then.
     pub(super) told: Option<(Time, u64)>,
     pub(super) log: LogSize,
@@ -80,18 +80,18 @@ pub(super) struct LogSize {
     pub(super) snapshot_wanted: bool,
 }
 
-type Send = Box<dyn Fn(u64, Outgoing) + std::marker::Send>;
+type Send = Box<dyn Fn(u64, EncodedMessage) + std::marker::Send>;
 
 /// What the lock guards.
 struct LockedRaft {
     driver: Driver,
     /// What the member has not come for. Its entries are in the log too, which is cut only behind the member.
-    out: Outbox,
+    out: RaftOutbox,
     /// Where messages go, if another thread serves Raft.
     send: Option<Send>,
     keep_alives: KeepAlives,
     /// The role that the member knows.
-    known: Role,
+    known: RaftRole,
     /// Ticks since it came last.
     awaited: u32,
     /// By member, when it was last heard from.
@@ -121,9 +121,9 @@ impl LockedRaft {
         Ok(())
     }
 
-    fn role(&self) -> Role {
+    fn role(&self) -> RaftRole {
         let driver = &self.driver;
-        Role { leader: driver.leader(), term: driver.term(), leads: driver.is_leader() }
+        RaftRole { leader: driver.leader(), term: driver.term(), leads: driver.is_leader() }
     }
 
     /// Persists, then sends, if that is not left to the member.
@@ -155,7 +155,7 @@ impl LockedRaft {
     }
 
     fn has_news(&self) -> bool {
-        let Outbox { messages: _, snapshot, committed, confirmed } = &self.out;
+        let RaftOutbox { messages: _, snapshot, committed, confirmed } = &self.out;
         snapshot.is_some()
             || !committed.is_empty()
             || confirmed.is_some()
@@ -199,10 +199,10 @@ impl SharedRaft {
     pub(super) fn new(driver: Driver) -> Self {
         let raft = Mutex::new(LockedRaft {
             driver,
-            out: Outbox::default(),
+            out: RaftOutbox::default(),
             send: None,
             keep_alives: KeepAlives::default(),
-            known: Role::default(),
+            known: RaftRole::default(),
             awaited: 0,
             heard: BTreeMap::new(),
             told: None,
@@ -226,7 +226,10 @@ impl SharedRaft {
     }
 
     /// From now on another thread calls [`Self::serve`], and messages go this way.
-    pub(crate) fn serve_apart(&self, send: impl Fn(u64, Outgoing) + std::marker::Send + 'static) {
+    pub(crate) fn serve_apart(
+        &self,
+        send: impl Fn(u64, EncodedMessage) + std::marker::Send + 'static,
+    ) {
         self.lock().send = Some(Box::new(send));
     }
 
@@ -236,10 +239,14 @@ impl SharedRaft {
     }
 
     /// Takes what has come from other members, and lets a tick pass.
-    pub(crate) fn serve(&self, inputs: impl IntoIterator<Item = RaftInput>, tick: bool) -> Served {
+    pub(crate) fn serve(
+        &self,
+        inputs: impl IntoIterator<Item = RaftInput>,
+        tick: bool,
+    ) -> RaftOutput {
         let mut raft = self.lock();
         if raft.stopped || raft.failed.is_some() {
-            return Served::Stop;
+            return RaftOutput::Stop;
         }
         for input in inputs {
             match input {
@@ -256,9 +263,9 @@ impl SharedRaft {
         }
         if let Err(error) = raft.settle() {
             raft.failed = Some(error);
-            return Served::News;
+            return RaftOutput::News;
         }
-        if raft.has_news() { Served::News } else { Served::Quiet }
+        if raft.has_news() { RaftOutput::News } else { RaftOutput::Quiet }
     }
 
     /// The member has ended: so does [`Self::serve`]. Waits for a snapshot that is being written.
@@ -291,10 +298,10 @@ impl SharedRaft {
     }
 
     /// Persists what was proposed, and gives what has come since the last turn.
-    pub(super) fn settle(&self) -> Result<Turn, DriverError> {
+    pub(super) fn settle(&self) -> Result<RaftBatch, DriverError> {
         let mut raft = self.lock();
         raft.settle()?;
-        let Outbox { messages, snapshot, committed, confirmed } = std::mem::take(&mut raft.out);
+        let RaftOutbox { messages, snapshot, committed, confirmed } = std::mem::take(&mut raft.out);
         raft.awaited = 0;
         raft.known = raft.role();
         let (role, told) = (raft.known, raft.told);
@@ -304,7 +311,7 @@ impl SharedRaft {
             snapshot_wanted: raft.driver.snapshot_wanted(),
         };
         self.0.taken.fetch_add(1, Ordering::Relaxed);
-        Ok(Turn { role, messages, snapshot, committed, confirmed, told, log })
+        Ok(RaftBatch { role, messages, snapshot, committed, confirmed, told, log })
     }
 
     /// Messages of these members no longer count.

@@ -6,12 +6,12 @@
 //! calls that wait. A read that may be stale is answered at once, with the greatest age that the
 //! state can have.
 
-use super::{CallId, Member, Now, Output, Request};
+use super::{CallId, Member, MemberOutput, Now, Request};
 use crate::errors::api_error;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::Time;
-use ashlar_zone_raft::Confirmed;
+use ashlar_zone_raft::ReadIndex;
 use std::time::Duration;
 
 /// A call whose answer waits.
@@ -30,7 +30,7 @@ pub(super) struct UnconfirmedCalls {
     /// Calls that came after it: the next round is for them.
     next: Vec<WaitingCall>,
     /// The last round that a majority has answered.
-    confirmed: Option<Confirmed>,
+    confirmed: Option<ReadIndex>,
 }
 
 impl UnconfirmedCalls {
@@ -152,8 +152,8 @@ impl Member {
     pub(super) fn answer_sure(
         &mut self,
         now: Now,
-        confirmed: Option<Confirmed>,
-        out: &mut Vec<Output>,
+        confirmed: Option<ReadIndex>,
+        out: &mut Vec<MemberOutput>,
     ) -> bool {
         let Some(lead) = &mut self.lead else { return false };
         lead.unsure.confirmed = confirmed.or(lead.unsure.confirmed);
@@ -166,7 +166,7 @@ impl Member {
     }
 
     /// Answers calls whose deadline comes before the lead is confirmed.
-    pub(super) fn expire_unsure(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn expire_unsure(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         let late = lead.unsure.late(now.time);
         if late.is_empty() {
@@ -178,7 +178,7 @@ impl Member {
         for waiting in late {
             let error = if is_sure { api_error::no_time() } else { api_error::lead_in_doubt() };
             let result = Box::new(Err(error));
-            out.push(Output::Answer { call: waiting.call, result });
+            out.push(MemberOutput::Answer { call: waiting.call, result });
         }
     }
 }

@@ -8,9 +8,9 @@
 //! Where the peer reaches the node by the replication network alone, that may be small, and carries acknowledgements of
 //! writes. So the node is told a little at a time then, of chunks in use first, and nothing that it says to have adopted.
 
-use super::due::Due;
+use super::due::DueOrders;
 use super::sessions::peers;
-use super::{Member, Now, Output, SessionKey};
+use super::{Member, MemberOutput, Now, SessionKey};
 use ashlar_controlplane_core::observe::{HEARTBEAT_TIMEOUT, Observations};
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_controlplane_core::verdict;
@@ -45,7 +45,7 @@ pub(super) struct Relay {
     /// When the node last got what a stream begins with. Not at once: most nodes soon have a stream
     /// again.
     greeted: Time,
-    pub(super) due: Due,
+    pub(super) due: DueOrders,
     /// How fast it is told what follows, over the replication network.
     pace: Pace,
     /// What has changed of volumes that somebody reads or writes.
@@ -62,7 +62,7 @@ impl Relay {
             peer,
             heard: now,
             greeted: now,
-            due: Due::everything(),
+            due: DueOrders::everything(),
             pace: Pace::new(TOLD_PER_SECOND, TOLD_AT_ONCE),
             urgent: BTreeSet::new(),
             later: BTreeSet::new(),
@@ -82,9 +82,14 @@ impl Relay {
     }
 
     /// A message for the node.
-    pub(super) fn message(&self, to: NodeId, term: ControlTerm, message: ControlDown) -> Output {
+    pub(super) fn message(
+        &self,
+        to: NodeId,
+        term: ControlTerm,
+        message: ControlDown,
+    ) -> MemberOutput {
         let message = ControlDown::Relay { to, message: Box::new(message) };
-        Output::Node { session: self.by, term, message }
+        MemberOutput::Node { session: self.by, term, message }
     }
 
     /// Tells the node what is due, as far as there is room. Returns how many messages that took.
@@ -95,7 +100,7 @@ impl Relay {
         state: &ZoneState,
         seen: &Observations,
         room: usize,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) -> usize {
         let said = seen.node(self.peer).and_then(|peer| peer.evidence_about(node));
         if said.is_none_or(|said| said.primary_net != PathState::Up) {
@@ -163,7 +168,7 @@ impl Member {
         &mut self,
         now: Now,
         members: Option<&Vec<String>>,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         let Some(lead) = &mut self.lead else { return };
         let term = ControlTerm(lead.term);

@@ -7,9 +7,9 @@ use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::Refusal;
-use ashlar_controlplane_core::command::Action;
-use ashlar_controlplane_core::removal::Obstacle;
+use ashlar_controlplane_core::apply::CommandRefusal;
+use ashlar_controlplane_core::command::ZoneAction;
+use ashlar_controlplane_core::removal::RemovalObstacle;
 use ashlar_controlplane_core::{removal, verdict};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -41,7 +41,7 @@ impl Member {
             return Ok(CallStep::Done(removed(node, true)));
         }
         tracing::info!(%node, "the removal of a node is proposed");
-        let action = Action::RemoveNode { token, node, start };
+        let action = ZoneAction::RemoveNode { token, node, start };
         Ok(CallStep::commit(action, move |_member, _now, _done| removed(node, false)))
     }
 
@@ -52,9 +52,9 @@ impl Member {
         }
         let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
         removal::check(node, &self.state, &verdicts).map_err(|refusal| {
-            let is_all = |obstacles: &[Obstacle]| matches!(obstacles, [Obstacle::Lives { .. }]);
+            let is_all = |obstacles: &[RemovalObstacle]| matches!(obstacles, [RemovalObstacle::Lives { .. }]);
             let lives_only =
-                matches!(&refusal, Refusal::NodeNeeded { obstacles, .. } if is_all(obstacles));
+                matches!(&refusal, CommandRefusal::NodeNeeded { obstacles, .. } if is_all(obstacles));
             if lives_only && verdict::is_undecided(now.time, node, &lead.seen, &verdicts) {
                 return api_error::nodes_undecided(&[node]);
             }

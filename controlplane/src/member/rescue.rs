@@ -5,15 +5,15 @@
 //! Then, as the leader, it asks the nodes what they hold and commits that chunk by chunk
 //! (`controlplane/core/src/rescue.rs`).
 
-use super::storage::{Opened, open_state, replace_all};
-use super::{Member, MemberDisks, MemberError, MemberOptions, Now, Output};
-use ashlar_controlplane_core::command::{Action, Command, StoreLocation};
+use super::storage::{RecoveredMember, open_state, replace_all};
+use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
+use ashlar_controlplane_core::command::{StoreLocation, ZoneAction, ZoneCommand};
 use ashlar_controlplane_core::rescue::Statement;
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_env::meta::MetaStore;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, StoreId, ZoneId};
-use ashlar_zone_raft::{PersistentState, RaftOptions, Start};
+use ashlar_zone_raft::{PersistentState, RaftOptions, StartMode};
 use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 
@@ -34,7 +34,7 @@ pub struct RescueRequest {
 
 /// What was done, or would be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Rescued {
+pub struct RescueResult {
     /// The zone.
     pub zone: ZoneId,
     /// The member that is left.
@@ -111,10 +111,10 @@ pub fn rescue(
     disks: MemberDisks,
     request: &RescueRequest,
     dry_run: bool,
-) -> Result<Rescued, RescueError> {
+) -> Result<RescueResult, RescueError> {
     let id = options.raft.id;
     // An empty log is a loss here, even if the configuration has `bootstrap` or `join`.
-    let raft = RaftOptions { start: Start::Again, ..options.raft.clone() };
+    let raft = RaftOptions { start: StartMode::Again, ..options.raft.clone() };
     let open = PersistentState::open(&raft, disks.log, disks.snapshots);
     let mut persistent = open.map_err(MemberError::from)?;
     let (mut state, unsure) = known(options.zone, &persistent, disks.meta.as_ref())?;
@@ -129,7 +129,7 @@ pub fn rescue(
     if lost.is_empty() && fenced.is_empty() {
         return Err(RescueError::NothingLost);
     }
-    let rescued = Rescued {
+    let rescued = RescueResult {
         zone: options.zone,
         member: id,
         removed: lost.clone(),
@@ -162,7 +162,7 @@ fn known(
     persistent: &PersistentState,
     meta: &dyn MetaStore,
 ) -> Result<(ZoneState, usize), MemberError> {
-    let Opened { mut state, applied, .. } = open_state(zone, persistent, meta)?;
+    let RecoveredMember { mut state, applied, .. } = open_state(zone, persistent, meta)?;
     let (committed, unsure) = persistent.entries_after(applied);
     let mut left_out = 0;
     let known = committed.into_iter().map(|entry| (entry, true));
@@ -171,8 +171,8 @@ fn known(
             continue;
         }
         let index = entry.index;
-        let command =
-            Command::decode(&entry.data).map_err(|cause| MemberError::Command { index, cause })?;
+        let command = ZoneCommand::decode(&entry.data)
+            .map_err(|cause| MemberError::Command { index, cause })?;
         if is_sure || makes_new(&command.action) {
             state.apply(&command);
         } else {
@@ -182,13 +182,13 @@ fn known(
     Ok((state, left_out))
 }
 
-const fn makes_new(action: &Action) -> bool {
+const fn makes_new(action: &ZoneAction) -> bool {
     matches!(
         action,
-        Action::RegisterNode { .. }
-            | Action::CreateVolume { .. }
-            | Action::MarkReady { .. }
-            | Action::SetZoneKey { .. }
+        ZoneAction::RegisterNode { .. }
+            | ZoneAction::CreateVolume { .. }
+            | ZoneAction::MarkReady { .. }
+            | ZoneAction::SetZoneKey { .. }
     )
 }
 
@@ -234,12 +234,12 @@ fn fenced(
 impl Member {
     /// Asks nodes what they hold and proposes to commit their answers. True if something was
     /// proposed.
-    pub(super) fn continue_settling(&mut self, now: Now, out: &mut Vec<Output>) -> bool {
+    pub(super) fn continue_settling(&mut self, now: Now, out: &mut Vec<MemberOutput>) -> bool {
         let Some(lead) = &mut self.lead else { return false };
         let settled = lead.seen.inquiry.settled(&self.state);
         let found = lead.seen.inquiry.found();
         let active = lead.sessions.values().filter(|session| session.active);
-        let heard: BTreeSet<NodeId> = active.map(super::sessions::Session::node).collect();
+        let heard: BTreeSet<NodeId> = active.map(super::sessions::NodeSession::node).collect();
         for node in heard {
             if let Some(chunks) = lead.seen.inquiry.question(now.time, &self.state, node) {
                 out.extend(lead.message_to(node, ControlDown::TellConfigs(chunks)));
@@ -259,7 +259,7 @@ impl Member {
             unsettled = self.state.unsettled().len(),
             "nodes have reported what they hold of chunks"
         );
-        let proposed = self.propose(now, Action::Settle { chunks: settled, found });
+        let proposed = self.propose(now, ZoneAction::Settle { chunks: settled, found });
         if let (Err(_), Some(lead)) = (&proposed, &mut self.lead) {
             lead.seen.inquiry.again(&of_settled, &of_found);
         }

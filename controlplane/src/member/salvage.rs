@@ -5,17 +5,19 @@
 //! that is repeated with its token gets what is on record, not the plan of the first call.
 
 use super::calls::{self, CallStep, volume_of};
-use super::lead::Lead;
+use super::leader::LeaderState;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::Answer;
-use ashlar_controlplane_core::command::{Action, CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse};
+use ashlar_controlplane_core::apply::CommandResult;
+use ashlar_controlplane_core::command::{
+    CHANGES_PER_COMMAND_MAX, StoreLocation, TokenUse, ZoneAction,
+};
 use ashlar_controlplane_core::salvage::AtRisk;
 use ashlar_controlplane_core::salvage_plan::{
-    self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, Unusable,
+    self, ChunkPlan, SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason,
 };
-use ashlar_controlplane_core::state::{Volume, ZoneState};
+use ashlar_controlplane_core::state::{VolumeRecord, ZoneState};
 use ashlar_controlplane_core::verdict::{self, Verdicts};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -82,14 +84,14 @@ impl Member {
         check_count(chunks.len())?;
         let (volume, fenced) = (volume.id, plan.revoked.into_iter().collect());
         tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "a salvage is proposed");
-        let action = Action::Salvage { token, volume, chunks, fenced, by };
+        let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
         Ok(CallStep::commit(action, |member, now, answer| member.salvaged(now, answer, planned)))
     }
 
     fn planned_salvage(
         &self,
         now: Now,
-        volume: &Volume,
+        volume: &VolumeRecord,
         plan: &SalvagePlan,
     ) -> v1::SalvageVolumeResponse {
         v1::SalvageVolumeResponse {
@@ -101,7 +103,12 @@ impl Member {
     }
 
     /// The reply once the salvage is committed. `planned` is empty if an earlier call committed it.
-    fn salvaged(&self, now: Now, answer: Answer, mut planned: v1::SalvageVolumeResponse) -> Reply {
+    fn salvaged(
+        &self,
+        now: Now,
+        answer: CommandResult,
+        mut planned: v1::SalvageVolumeResponse,
+    ) -> Reply {
         let volume = self.newest(answer);
         if planned.chunks.is_empty() {
             planned.chunks = at_risk(&volume, &self.state).into_iter().map(from_record).collect();
@@ -135,18 +142,23 @@ impl Member {
             };
             return Ok(CallStep::Done(Reply::AcknowledgeRisk(reply)));
         }
-        let action = Action::AcknowledgeSalvage { token, volume: volume.id };
+        let action = ZoneAction::AcknowledgeSalvage { token, volume: volume.id };
         Ok(CallStep::commit(action, |member, now, answer| member.acknowledged(now, answer, risks)))
     }
 
-    fn acknowledged(&self, now: Now, answer: Answer, acknowledged: Vec<v1::ChunkAtRisk>) -> Reply {
+    fn acknowledged(
+        &self,
+        now: Now,
+        answer: CommandResult,
+        acknowledged: Vec<v1::ChunkAtRisk>,
+    ) -> Reply {
         let volume = Some(self.view(now).whole_volume(&self.newest(answer)));
         let reply = v1::AcknowledgeRiskResponse { volume, acknowledged, ..Default::default() };
         Reply::AcknowledgeRisk(reply)
     }
 
     /// The volume of an answer, as it is now; as it was then if it is deleted since.
-    fn newest(&self, answer: Answer) -> Volume {
+    fn newest(&self, answer: CommandResult) -> VolumeRecord {
         let then = volume_of(answer);
         self.state.volume(then.id).cloned().unwrap_or(then)
     }
@@ -159,11 +171,13 @@ impl Member {
 /// It is not clear yet.
 fn check_decided<'a>(
     now: Now,
-    lead: &Lead,
+    lead: &LeaderState,
     verdicts: &Verdicts,
     chunks: impl IntoIterator<Item = &'a ChunkPlan>,
 ) -> Result<(), ApiError> {
-    let is_away = |why: &Unusable| matches!(why, Unusable::NodeDown(_) | Unusable::StoreUnheard);
+    let is_away = |why: &UnusableReason| {
+        matches!(why, UnusableReason::NodeDown(_) | UnusableReason::StoreUnheard)
+    };
     let mut nodes = BTreeSet::new();
     for chunk in chunks {
         match &chunk.step {
@@ -181,7 +195,7 @@ fn check_decided<'a>(
 }
 
 /// What salvages of a volume may have lost, in order of chunk.
-pub(super) fn at_risk(volume: &Volume, state: &ZoneState) -> Vec<v1::ChunkAtRisk> {
+pub(super) fn at_risk(volume: &VolumeRecord, state: &ZoneState) -> Vec<v1::ChunkAtRisk> {
     let record = |index: ChunkIndex, risk: &AtRisk| {
         let (offset_bytes, length_bytes) = range_of(volume, index);
         v1::ChunkAtRisk {
@@ -199,13 +213,13 @@ pub(super) fn at_risk(volume: &Volume, state: &ZoneState) -> Vec<v1::ChunkAtRisk
 }
 
 /// Offset and length of a chunk in its volume, in bytes: the last one may be shorter.
-fn range_of(volume: &Volume, index: ChunkIndex) -> (u64, u64) {
+fn range_of(volume: &VolumeRecord, index: ChunkIndex) -> (u64, u64) {
     let (size, chunk) = (volume.geometry.size_bytes(), volume.geometry.chunk_bytes());
     let offset = u64::from(index.0).saturating_mul(chunk);
     (offset, size.saturating_sub(offset).min(chunk))
 }
 
-fn chunk_of(volume: &Volume, one: &ChunkPlan) -> v1::ChunkSalvage {
+fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan) -> v1::ChunkSalvage {
     let mut chunk = v1::ChunkSalvage { index: one.chunk.index.0, ..Default::default() };
     match &one.step {
         SalvageStep::TakesOver { primary, complete_to, .. } => {

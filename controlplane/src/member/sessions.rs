@@ -5,12 +5,12 @@
 //! the addresses of all nodes, its configurations (except those that it says to have adopted) and its
 //! orders to erase, then every change. A newer stream of a node ends the older one.
 
-use super::due::Due;
-use super::lead::{Lead, Pending, leading};
-use super::{Member, Now, Output, SessionKey};
+use super::due::DueOrders;
+use super::leader::{CommitWaiter, LeaderState, leading};
+use super::{Member, MemberOutput, Now, SessionKey};
 use crate::errors;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::{Action, NodeRecord};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{NodeRecord, ZoneAction};
 use ashlar_controlplane_core::state::{NODES_MAX, ZoneState};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::limit::{STORES_PER_NODE_MAX, is_rack_label};
@@ -36,13 +36,13 @@ const TOLD_AT_ONCE: usize = 128;
 
 /// One stream.
 #[derive(Debug)]
-pub(super) struct Session {
+pub(super) struct NodeSession {
     pub(super) key: SessionKey,
     registration: Registration,
     /// The registration is committed.
     pub(super) active: bool,
     waiting: Vec<ControlUp>,
-    pub(super) due: Due,
+    pub(super) due: DueOrders,
     /// The search budget that the node was sent last.
     search_told: Option<SearchBudget>,
     /// How many messages with configurations or orders to erase its queue takes.
@@ -52,7 +52,7 @@ pub(super) struct Session {
     spare: usize,
 }
 
-impl Session {
+impl NodeSession {
     pub(super) const fn node(&self) -> NodeId {
         self.registration.node
     }
@@ -64,7 +64,7 @@ impl Member {
         now: Now,
         session: SessionKey,
         registration: Registration,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         match self.admit(now, session, &registration) {
             Err(error) => {
@@ -74,17 +74,17 @@ impl Member {
                 } else {
                     tracing::warn!(node = %registration.node, %error, "a node is refused");
                 }
-                out.push(Output::CloseNode { session, error });
+                out.push(MemberOutput::CloseNode { session, error });
             }
             Ok(committed) => {
                 leading(&mut self.lead).sessions.insert(
                     session,
-                    Session {
+                    NodeSession {
                         key: session,
                         registration,
                         active: false,
                         waiting: Vec::new(),
-                        due: Due::default(),
+                        due: DueOrders::default(),
                         search_told: None,
                         room: usize::MAX,
                         spare: usize::MAX,
@@ -128,9 +128,9 @@ impl Member {
             return Ok(true);
         }
         self.check_pending()?;
-        let index = self.propose(now, Action::RegisterNode { node: record })?;
+        let index = self.propose(now, ZoneAction::RegisterNode { node: record })?;
         let term = self.role.term;
-        let pending = Pending::Node { term, session };
+        let pending = CommitWaiter::Node { term, session };
         leading(&mut self.lead).pending.insert(index, Some(pending));
         Ok(false)
     }
@@ -162,7 +162,8 @@ impl Member {
         }
         let lead = leading(&mut self.lead);
         if lost.len() == known.stores.len() && lead.still_speaks(now.time, known.node)? {
-            let refusal = Refusal::NodeTaken { node: known.node, store: known.first_store() };
+            let refusal =
+                CommandRefusal::NodeTaken { node: known.node, store: known.first_store() };
             return Err(errors::refusal(&refusal, None));
         }
         for store in lost {
@@ -240,23 +241,23 @@ impl Member {
         &mut self,
         now: Now,
         session: SessionKey,
-        answer: Result<Answer, Refusal>,
-        out: &mut Vec<Output>,
+        answer: Result<CommandResult, CommandRefusal>,
+        out: &mut Vec<MemberOutput>,
     ) {
         match answer {
             Ok(_) => self.activate(now, session, out),
             Err(refusal) => {
                 let error = errors::refusal(&refusal, None);
                 self.drop_session(now, session);
-                out.push(Output::CloseNode { session, error });
+                out.push(MemberOutput::CloseNode { session, error });
             }
         }
     }
 
-    fn activate(&mut self, now: Now, key: SessionKey, out: &mut Vec<Output>) {
+    fn activate(&mut self, now: Now, key: SessionKey, out: &mut Vec<MemberOutput>) {
         let lead = leading(&mut self.lead);
         // The stream may have ended while its registration was committed.
-        let Some(node) = lead.sessions.get(&key).map(Session::node) else { return };
+        let Some(node) = lead.sessions.get(&key).map(NodeSession::node) else { return };
         let older: Vec<SessionKey> = lead
             .sessions
             .values()
@@ -269,13 +270,13 @@ impl Member {
                 Reason::SessionReplaced,
                 "a newer stream of the same node has taken over",
             );
-            out.push(Output::CloseNode { session, error });
+            out.push(MemberOutput::CloseNode { session, error });
         }
         tracing::info!(%node, "node stream opened");
         lead.seen.on_connected(now.time, node);
         lead.plan_due = true;
         let term = ControlTerm(lead.term);
-        let mut tell = |message| out.push(Output::Node { session: key, term, message });
+        let mut tell = |message| out.push(MemberOutput::Node { session: key, term, message });
         tell(ControlDown::Peers(peers(&self.state)));
         self.key.told(&self.state).into_iter().for_each(&mut tell);
         if let Some(members) = self.changed_addresses() {
@@ -286,7 +287,7 @@ impl Member {
             unreachable!("the stream of {node} is open")
         };
         session.active = true;
-        session.due = Due::for_new_stream(now.time, &self.state, node);
+        session.due = DueOrders::for_new_stream(now.time, &self.state, node);
         lead.relays.remove(&node);
         lead.starts.insert(node, session.registration.start);
         for message in std::mem::take(&mut session.waiting) {
@@ -299,7 +300,7 @@ impl Member {
         now: Now,
         key: SessionKey,
         message: ControlUp,
-        out: &mut Vec<Output>,
+        out: &mut Vec<MemberOutput>,
     ) {
         let Some(lead) = &mut self.lead else { return };
         let Some(session) = lead.sessions.get_mut(&key) else { return };
@@ -309,7 +310,7 @@ impl Member {
             } else {
                 lead.sessions.remove(&key);
                 let error = errors::api_error::throttled("the registration waits for too long");
-                out.push(Output::CloseNode { session: key, error });
+                out.push(MemberOutput::CloseNode { session: key, error });
             }
             return;
         }
@@ -321,7 +322,7 @@ impl Member {
                 let ended: Vec<_> = ended.map(|noted| noted.volume).collect();
                 if !ended.is_empty() {
                     let (term, message) = (ControlTerm(lead.term), ControlDown::Ended(ended));
-                    out.push(Output::Node { session: key, term, message });
+                    out.push(MemberOutput::Node { session: key, term, message });
                 }
                 lead.seen.on_heartbeat(now.time, node, beat);
             }
@@ -363,12 +364,12 @@ impl Member {
     }
 
     /// Ends the streams of nodes that registered a store which was revoked since.
-    fn end_revoked(&mut self, now: Now, out: &mut Vec<Output>) {
+    fn end_revoked(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         if !std::mem::take(&mut lead.revoked_due) {
             return;
         }
-        let refused = |session: &Session| {
+        let refused = |session: &NodeSession| {
             let record = NodeRecord::from(&session.registration);
             let refusal = self.state.check_revoked(&record).err()?;
             Some((session.key, errors::refusal(&refusal, None)))
@@ -376,12 +377,12 @@ impl Member {
         let refused: Vec<_> = lead.sessions.values().filter_map(refused).collect();
         for (session, error) in refused {
             self.drop_session(now, session);
-            out.push(Output::CloseNode { session, error });
+            out.push(MemberOutput::CloseNode { session, error });
         }
     }
 
     /// Sends to all nodes what has changed for them.
-    pub(super) fn flush_sessions(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn flush_sessions(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         self.end_revoked(now, out);
         let members = self.changed_addresses();
         self.greet_relayed(now, members.as_ref(), out);
@@ -393,7 +394,8 @@ impl Member {
         let search = lead.search_budget(now.time, &self.state);
         let most = lead.told_to_each();
         for session in lead.sessions.values_mut().filter(|session| session.active) {
-            let mut tell = |message| out.push(Output::Node { session: session.key, term, message });
+            let mut tell =
+                |message| out.push(MemberOutput::Node { session: session.key, term, message });
             if let Some(peers) = &peers {
                 tell(ControlDown::Peers(peers.clone()));
             }
@@ -419,7 +421,7 @@ impl Member {
     }
 }
 
-impl Lead {
+impl LeaderState {
     /// How many messages each node gets at a time of what is due to it.
     fn told_to_each(&self) -> usize {
         let streams = self.sessions.values().map(|session| &session.due);
@@ -429,7 +431,7 @@ impl Lead {
     }
 }
 
-impl Session {
+impl NodeSession {
     /// Its queue takes so many messages.
     fn share_room(&mut self, messages: usize) {
         self.room = messages.saturating_sub(ROOM_KEPT);

@@ -7,15 +7,15 @@
 
 use super::key::ZoneKey;
 use super::published::PublishedStates;
-use super::raft::{LogSize, Role, SharedRaft};
+use super::raft::{LogSize, RaftRole, SharedRaft};
 use super::reads::KnownCommitted;
 use super::{Member, MemberError, MemberOptions};
 use ashlar_controlplane_core::clock::CommandClock;
 use ashlar_controlplane_core::command::COMMAND_VERSION;
-use ashlar_controlplane_core::state::{Key, StateError, ZoneState};
-use ashlar_env::dice::Dice;
+use ashlar_controlplane_core::state::{Key, ZoneState, ZoneStateError};
 use ashlar_env::disk::Disk;
 use ashlar_env::meta::{MetaBatch, MetaError, MetaStore};
+use ashlar_env::rng::Rng;
 use ashlar_types::ZoneId;
 use ashlar_zone_raft::{Driver, PersistentState};
 use bytes::Bytes;
@@ -54,29 +54,29 @@ pub struct MemberDisks {
 }
 
 impl Member {
-    /// Opens a member; `election_dice` and `id_dice` are streams of their own.
+    /// Opens a member; `election_rng` and `id_rng` are streams of their own.
     ///
     /// # Errors
     /// Damage, a newer version, a lost store ([`ashlar_zone_raft::StorageError::Empty`]).
     pub fn open(
         options: MemberOptions,
         disks: MemberDisks,
-        election_dice: Box<dyn Dice>,
-        id_dice: Box<dyn Dice>,
+        election_rng: Box<dyn Rng>,
+        id_rng: Box<dyn Rng>,
     ) -> Result<Self, MemberError> {
         let persistent = PersistentState::open(&options.raft, disks.log, disks.snapshots)?;
         let meta = disks.meta;
-        let Opened { state, applied, is_stored } =
+        let RecoveredMember { state, applied, is_stored } =
             open_state(options.zone, &persistent, meta.as_ref())?;
         let meta_floor = meta.applied_index().unwrap_or(0);
-        let mut driver = Driver::start(&options.raft, persistent, applied, election_dice)?;
+        let mut driver = Driver::start(&options.raft, persistent, applied, election_rng)?;
         driver.set_reads(COMMAND_VERSION.into());
         let mut watched = PublishedStates::default();
         watched.begin_after(applied);
         Ok(Self {
             options,
             raft: SharedRaft::new(driver),
-            role: Role::default(),
+            role: RaftRole::default(),
             log: LogSize::default(),
             meta,
             state,
@@ -87,7 +87,7 @@ impl Member {
             stored: 0,
             changes: 0,
             draft: None,
-            dice: id_dice,
+            rng: id_rng,
             key: ZoneKey::default(),
             lead: None,
             heard: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl Member {
 }
 
 /// A member's state at its start.
-pub(super) struct Opened {
+pub(super) struct RecoveredMember {
     pub(super) state: ZoneState,
     /// Last entry that is in it.
     pub(super) applied: u64,
@@ -201,18 +201,18 @@ pub(super) fn open_state(
     zone: ZoneId,
     persistent: &PersistentState,
     meta: &dyn MetaStore,
-) -> Result<Opened, MemberError> {
+) -> Result<RecoveredMember, MemberError> {
     let base = persistent.base_index();
     let newest = persistent.newest_snapshot()?;
     let least = newest.as_ref().map_or(base, |(index, _)| base.max(*index));
     match read_state(zone, meta) {
         Ok((state, applied)) if applied >= least => {
             let is_stored = may_be_stored(&state);
-            return Ok(Opened { state, applied, is_stored });
+            return Ok(RecoveredMember { state, applied, is_stored });
         }
         Ok(_) => {}
         // Starting it on another zone's folder is a mistake, not damage.
-        Err(MemberError::State(error @ StateError::Zone { .. })) => return Err(error.into()),
+        Err(MemberError::State(error @ ZoneStateError::Zone { .. })) => return Err(error.into()),
         Err(error) => tracing::warn!(%error, "rebuilding the metadata store"),
     }
     let (state, applied) = match newest {
@@ -222,7 +222,7 @@ pub(super) fn open_state(
         Some(_) | None => return Err(MemberError::StateLost { base }),
     };
     let is_stored = replace_all(&state, applied, meta)?;
-    Ok(Opened { state, applied, is_stored })
+    Ok(RecoveredMember { state, applied, is_stored })
 }
 
 fn may_be_stored(state: &ZoneState) -> bool {

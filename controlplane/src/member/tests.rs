@@ -25,16 +25,16 @@ mod watches;
 
 use super::*;
 use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::MemStore;
+use ashlar_env::rng::SeededRng;
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
     CLUSTER_PROTOCOL_VERSION, Heartbeat, HeldConfig, PathState, PeerEvidence, Relayed,
     ReplicaReport, ReplicaState, ScrubState, StoreState,
 };
 use ashlar_types::{ChunkConfig, ChunkId, Generation, StartNumber, StoreId};
-use ashlar_zone_raft::{RaftStatus, Start};
+use ashlar_zone_raft::{RaftStatus, StartMode};
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
@@ -80,7 +80,7 @@ struct World {
     hosts: BTreeMap<u64, Host>,
     nodes: BTreeMap<u32, Node>,
     wire: VecDeque<(u64, u64, Bytes)>,
-    dice: SeededDice,
+    rng: SeededRng,
     loss_percent: u64,
     next: u64,
     answers: BTreeMap<CallId, Result<Reply, ApiError>>,
@@ -97,7 +97,7 @@ struct World {
     /// A node that nobody reaches by its primary network; the control plane hears it.
     cut_off: Option<u32>,
     /// Whom each member can send to, by its own word.
-    ways: BTreeMap<u64, Members>,
+    ways: BTreeMap<u64, MemberAddresses>,
     /// What watchers were told.
     published_zones: Vec<Option<Arc<PublishedZone>>>,
     /// The metadata stores of members that start take nothing any more.
@@ -115,7 +115,7 @@ impl World {
             hosts: BTreeMap::new(),
             nodes: (1..=NODES).map(|id| (id, Node::default())).collect(),
             wire: VecDeque::new(),
-            dice: SeededDice::stream(seed, "world"),
+            rng: SeededRng::stream(seed, "world"),
             loss_percent: 0,
             next: 1,
             answers: BTreeMap::new(),
@@ -157,13 +157,13 @@ impl World {
         let host = self.hosts.get_mut(&id).unwrap();
         host.starts += 1;
         let (first, joins) = (host.starts == 1, id > 3);
-        let start = if first && joins { Start::Join } else { Start::bootstrap_if(first) };
+        let start = if first && joins { StartMode::Join } else { StartMode::bootstrap_if(first) };
         let (options, disks) = self.opened(id, start);
         let host = self.hosts.get_mut(&id).unwrap();
-        let dice = |purpose: &str| {
-            Box::new(SeededDice::stream(self.seed, &format!("{purpose} {id} {}", host.starts)))
+        let rng = |purpose: &str| {
+            Box::new(SeededRng::stream(self.seed, &format!("{purpose} {id} {}", host.starts)))
         };
-        let member = Member::open(options, disks, dice("elect"), dice("ids"))?;
+        let member = Member::open(options, disks, rng("elect"), rng("ids"))?;
         if self.apart {
             host.sent = Arc::default();
             let sent = Arc::clone(&host.sent);
@@ -176,7 +176,7 @@ impl World {
     }
 
     /// How a member is set up, and what it keeps.
-    fn opened(&self, id: u64, start: Start) -> (MemberOptions, MemberDisks) {
+    fn opened(&self, id: u64, start: StartMode) -> (MemberOptions, MemberDisks) {
         let host = &self.hosts[&id];
         let members = if id > 3 { 0 } else { 3 };
         let options = MemberOptions {
@@ -216,8 +216,8 @@ impl World {
             // No thread outlives its process.
             member.raft.stop();
         }
-        host.log.crash(&mut self.dice);
-        host.snapshots.crash(&mut self.dice);
+        host.log.crash(&mut self.rng);
+        host.snapshots.crash(&mut self.rng);
         host.meta.crash();
         for node in self.nodes.values_mut() {
             node.session = node.session.filter(|(member, _)| *member != id);
@@ -228,7 +228,7 @@ impl World {
         Now { time: Time::from_millis(self.millis), wall_millis: self.millis + self.wall_ahead }
     }
 
-    fn feed(&mut self, id: u64, input: Input) {
+    fn feed(&mut self, id: u64, input: MemberInput) {
         let now = self.now();
         let input = if self.apart { self.serve(id, input) } else { Some(input) };
         let Some(input) = input else { return };
@@ -249,41 +249,41 @@ impl World {
         self.collect(id);
     }
 
-    fn take(&mut self, id: u64, output: Output) {
+    fn take(&mut self, id: u64, output: MemberOutput) {
         match output {
-            Output::Raft { to, bytes } => {
+            MemberOutput::Raft { to, bytes } => {
                 let known = self.ways.get(&id).is_some_and(|w| w.addresses.contains_key(&to));
-                if known && !self.dice.chance(self.loss_percent, 100) {
+                if known && !self.rng.chance(self.loss_percent, 100) {
                     self.wire.push_back((id, to, bytes));
                 }
             }
-            Output::Answer { call, result } => {
+            MemberOutput::Answer { call, result } => {
                 let result = (*result).map(MemberReply::finish);
                 assert!(self.answers.insert(call, result).is_none(), "answered twice");
             }
-            Output::Node { message: ControlDown::Relay { to, message }, .. } => {
+            MemberOutput::Node { message: ControlDown::Relay { to, message }, .. } => {
                 if self.lost_relays > 0 {
                     self.lost_relays -= 1;
                 } else if let Some(node) = self.nodes.get_mut(&to.0) {
                     node.hear(to.0, *message);
                 }
             }
-            Output::Node { session, message, .. } => {
+            MemberOutput::Node { session, message, .. } => {
                 let node = self.nodes.iter_mut().find(|(_, n)| n.session == Some((id, session)));
                 if let Some((number, node)) = node {
                     node.hear(*number, message);
                 }
             }
-            Output::CloseNode { session, .. } => {
+            MemberOutput::CloseNode { session, .. } => {
                 for node in self.nodes.values_mut() {
                     node.session = node.session.filter(|open| *open != (id, session));
                 }
             }
-            Output::Members(members) => {
+            MemberOutput::Members(members) => {
                 self.ways.insert(id, members);
             }
-            Output::Published(published) => self.published_zones.push(published),
-            Output::Probe { .. } | Output::Leader { .. } => {}
+            MemberOutput::Published(published) => self.published_zones.push(published),
+            MemberOutput::Probe { .. } | MemberOutput::Leader { .. } => {}
         }
     }
 
@@ -292,7 +292,7 @@ impl World {
         self.millis += TICK_MILLIS;
         let ids: Vec<u64> = self.hosts.keys().copied().collect();
         for id in ids {
-            self.feed(id, Input::Tick);
+            self.feed(id, MemberInput::Tick);
         }
         self.deliver();
         for number in 1..=NODES {
@@ -315,13 +315,13 @@ impl World {
         }
         let removed = self.ways.get(&to).is_some_and(|members| members.removed.contains(&peer));
         if removed && self.hosts.contains_key(&peer) && !self.deaf.contains(&peer) {
-            return self.feed(peer, Input::ToldRemoved);
+            return self.feed(peer, MemberInput::ToldRemoved);
         }
         let own = self.ways.get(&peer).and_then(|members| members.addresses.get(&peer)).cloned();
         if let Some(address) = own {
-            self.feed(to, Input::PeerAt { peer, address });
+            self.feed(to, MemberInput::PeerAt { peer, address });
         }
-        self.feed(to, Input::Raft { peer, bytes });
+        self.feed(to, MemberInput::Raft { peer, bytes });
     }
 
     fn node_acts(&mut self, number: u32) {
@@ -338,7 +338,7 @@ impl World {
             self.next += 1;
             node.session = Some((leader, session));
             let registration = registration(number);
-            return self.feed(leader, Input::NodeOpened { session, registration });
+            return self.feed(leader, MemberInput::NodeOpened { session, registration });
         };
         let reports = std::mem::take(&mut node.reports);
         let config = |chunk| node.configs.get(&chunk).cloned();
@@ -347,11 +347,11 @@ impl World {
         let quiet = node.silent;
         if !reports.is_empty() && !quiet {
             let message = ControlUp::Replicas(reports);
-            self.feed(member, Input::NodeSaid { session, message });
+            self.feed(member, MemberInput::NodeSaid { session, message });
         }
         if let Some(told) = asked.filter(|_| !quiet) {
             let message = ControlUp::Configs(told);
-            self.feed(member, Input::NodeSaid { session, message });
+            self.feed(member, MemberInput::NodeSaid { session, message });
         }
         if self.millis.is_multiple_of(300) {
             let store = StoreState {
@@ -363,7 +363,7 @@ impl World {
             let peers = self.cut_off.map(|node| evidence(number, node)).unwrap_or_default();
             let beat = Heartbeat { stores: vec![store], peers, ..Default::default() };
             let message = ControlUp::Heartbeat(beat);
-            self.feed(member, Input::NodeSaid { session, message });
+            self.feed(member, MemberInput::NodeSaid { session, message });
         }
     }
 
@@ -380,7 +380,7 @@ impl World {
         }
         ups.push(ControlUp::Replicas(std::mem::take(&mut node.reports)));
         for up in ups {
-            self.feed(member, Input::NodeSaid { session, message: relayed(number, up) });
+            self.feed(member, MemberInput::NodeSaid { session, message: relayed(number, up) });
         }
     }
 
@@ -389,7 +389,7 @@ impl World {
         let node = self.nodes.get_mut(&number).unwrap();
         node.relay = Some(by);
         if let Some((member, session)) = node.session.take() {
-            self.feed(member, Input::NodeClosed { session });
+            self.feed(member, MemberInput::NodeClosed { session });
         }
     }
 
@@ -398,7 +398,7 @@ impl World {
         let host = self.nodes.get_mut(&node.0).unwrap();
         host.dead = true;
         if let Some((member, session)) = host.session.take() {
-            self.feed(member, Input::NodeClosed { session });
+            self.feed(member, MemberInput::NodeClosed { session });
         }
     }
 
@@ -407,9 +407,9 @@ impl World {
         let (now, session) = (self.now(), SessionKey(9_999));
         let member = self.hosts.get_mut(&member).unwrap().member.as_mut().unwrap();
         let mut out = Vec::new();
-        member.handle(now, Input::NodeOpened { session, registration }, &mut out).unwrap();
+        member.handle(now, MemberInput::NodeOpened { session, registration }, &mut out).unwrap();
         out.into_iter().find_map(|output| match output {
-            Output::CloseNode { session: closed, error } if closed == session => Some(error),
+            MemberOutput::CloseNode { session: closed, error } if closed == session => Some(error),
             _ => None,
         })
     }
@@ -459,7 +459,7 @@ impl World {
         let call = CallId(self.next);
         self.next += 1;
         let deadline = Time::from_millis(self.millis + millis);
-        self.feed(member, Input::Call { call, request, deadline });
+        self.feed(member, MemberInput::Call { call, request, deadline });
         call
     }
 
@@ -646,7 +646,7 @@ fn what_was_answered_outlives_crashes_of_one_and_of_all() {
                 world.wire.clear();
                 (1..=3).for_each(|id| world.start(id));
             } else {
-                let victim = 1 + world.dice.below(3);
+                let victim = 1 + world.rng.below(3);
                 world.crash(victim);
                 world.settle();
                 world.start(victim);

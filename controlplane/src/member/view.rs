@@ -1,18 +1,18 @@
 //! The state as operators see it: volumes, maps, nodes, status.
 
-use super::lead::Lead;
+use super::leader::LeaderState;
 use super::{CallStep, Member, MemberOptions, Now, Reply, salvage, sessions};
 use ashlar_controlplane_core::balance::{self, NodeBalance};
 use ashlar_controlplane_core::command::NodeRecord;
-use ashlar_controlplane_core::describe::{self, Counts};
+use ashlar_controlplane_core::describe::{self, HealthCounts};
 use ashlar_controlplane_core::drain;
 use ashlar_controlplane_core::filter::VolumeState;
 use ashlar_controlplane_core::networks::{self, PoorNetwork};
 use ashlar_controlplane_core::observe::Observations;
-use ashlar_controlplane_core::place::Space;
+use ashlar_controlplane_core::place::ZoneSpace;
 use ashlar_controlplane_core::quarantine::quarantine;
 use ashlar_controlplane_core::remirror::RemirrorContext;
-use ashlar_controlplane_core::state::{Attachment, Volume, ZoneState};
+use ashlar_controlplane_core::state::{AttachmentRecord, VolumeRecord, ZoneState};
 use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -75,7 +75,7 @@ impl<'a> View<'a> {
         Self { stuck: view.seen.map(stuck), ..view }
     }
 
-    pub(super) fn counts(&self, volume: &Volume) -> Counts {
+    pub(super) fn counts(&self, volume: &VolumeRecord) -> HealthCounts {
         if let Some(stuck) = &self.stuck {
             return describe::volume_counts_by(volume.id, self.state, stuck);
         }
@@ -84,7 +84,7 @@ impl<'a> View<'a> {
             .unwrap_or_default()
     }
 
-    pub(super) fn volume(&self, volume: &Volume) -> v1::Volume {
+    pub(super) fn volume(&self, volume: &VolumeRecord) -> v1::Volume {
         let (heard_millis_ago, unheard_millis) = self.client_silence(volume);
         let state = match VolumeState::of(volume) {
             VolumeState::InUse => v1::VolumeState::InUse,
@@ -122,13 +122,13 @@ impl<'a> View<'a> {
     }
 
     /// Whether a chunk of a volume is stuck, or its attachment waits.
-    pub(super) fn is_waiting(&self, volume: &Volume) -> bool {
+    pub(super) fn is_waiting(&self, volume: &VolumeRecord) -> bool {
         let waits = |made| self.attach_waits(volume, made).is_some();
         self.counts(volume).stuck > 0 || volume.attachment.as_ref().is_some_and(waits)
     }
 
     /// How long ago the client of an attachment called, or for how long it could have and did not.
-    fn client_silence(&self, volume: &Volume) -> (Option<u64>, u64) {
+    fn client_silence(&self, volume: &VolumeRecord) -> (Option<u64>, u64) {
         let (Some(seen), Some(made)) = (self.seen, &volume.attachment) else { return (None, 0) };
         if let Some(at) = seen.client_heard(volume.id, volume.generation) {
             return (Some(self.millis_since(at)), 0);
@@ -138,7 +138,11 @@ impl<'a> View<'a> {
     }
 
     /// Why an attach call waits, or would. A leader that was just elected does not know.
-    fn attach_waits(&self, volume: &Volume, made: &Attachment) -> Option<v1::AttachmentWaits> {
+    fn attach_waits(
+        &self,
+        volume: &VolumeRecord,
+        made: &AttachmentRecord,
+    ) -> Option<v1::AttachmentWaits> {
         let seen = self.seen.filter(|seen| seen.may_judge(self.now.time))?;
         let stuck = describe::attach_stuck(volume, self.state, seen)?;
         Some(v1::AttachmentWaits {
@@ -150,12 +154,12 @@ impl<'a> View<'a> {
     }
 
     /// The same with the chunks of which salvages may have lost writes.
-    pub(super) fn whole_volume(&self, volume: &Volume) -> v1::Volume {
+    pub(super) fn whole_volume(&self, volume: &VolumeRecord) -> v1::Volume {
         v1::Volume { at_risk: salvage::at_risk(volume, self.state), ..self.volume(volume) }
     }
 
     /// The map of a volume, and the chunks that belong into it (`maps.rs`).
-    pub(super) fn map(&self, volume: &Volume) -> (v1::VolumeMap, Vec<ChunkConfig>) {
+    pub(super) fn map(&self, volume: &VolumeRecord) -> (v1::VolumeMap, Vec<ChunkConfig>) {
         let map = v1::VolumeMap {
             volume: Some(self.whole_volume(volume)),
             generation: volume.generation.0,
@@ -177,7 +181,7 @@ impl<'a> View<'a> {
             .unwrap_or_default();
         let share = |node| shares.as_ref().and_then(|shares| shares.get(&node)).copied();
         let space = self.seen.map(|seen| {
-            Space::of(self.state, seen, &self.verdicts).without_headroom(self.headroom_percent)
+            ZoneSpace::of(self.state, seen, &self.verdicts).without_headroom(self.headroom_percent)
         });
         let headroom = |node| space.as_ref().map_or(0, |space| space.headroom_on(node));
         self.state
@@ -313,7 +317,7 @@ impl<'a> View<'a> {
         }
         longest.sort_unstable();
         let (state, verdicts) = (self.state, &self.verdicts);
-        let space = &Space::of(state, seen, verdicts);
+        let space = &ZoneSpace::of(state, seen, verdicts);
         // Chunks that are stuck may search whatever the limits are.
         let (now, search, interrupted_for) = (self.now.time, SearchBudget::FULL, None);
         let known = RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for };
@@ -335,7 +339,7 @@ impl<'a> View<'a> {
     }
 }
 
-fn interruption(now: Now, lead: &Lead) -> Option<v1::Interruption> {
+fn interruption(now: Now, lead: &LeaderState) -> Option<v1::Interruption> {
     let budget = lead.interruption.budget(now.time);
     let on = lead.interruption.is_on();
     (budget != SearchBudget::FULL).then(|| v1::Interruption {
@@ -379,7 +383,7 @@ fn sum_of(volumes: &[v1::Volume]) -> v1::ChunkCounts {
     sum
 }
 
-fn wire_counts(counts: Counts) -> v1::ChunkCounts {
+fn wire_counts(counts: HealthCounts) -> v1::ChunkCounts {
     v1::ChunkCounts {
         total: counts.total,
         whole: counts.whole,

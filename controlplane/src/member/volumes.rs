@@ -2,14 +2,14 @@
 
 use super::attachments::attached;
 use super::calls::{CallStep, token, volume_of};
-use super::lead::Lead;
+use super::leader::LeaderState;
 use super::{Member, Now, Reply};
 use crate::errors::{self, api_error};
 use crate::methods::TokenNumber;
-use ashlar_controlplane_core::apply::{Answer, Refusal};
-use ashlar_controlplane_core::command::{Action, ErrorAfter, Placement, TokenUse};
+use ashlar_controlplane_core::apply::{CommandRefusal, CommandResult};
+use ashlar_controlplane_core::command::{ErrorAfter, Placement, TokenUse, ZoneAction};
 use ashlar_controlplane_core::place::{self, NoPlacement};
-use ashlar_controlplane_core::state::Volume;
+use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_controlplane_core::verdict::{self, Verdicts};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -45,7 +45,7 @@ impl Member {
         if let Some(taken) = self.state.find_volume(&request.name)
             && !request.name.is_empty()
         {
-            let refusal = Refusal::NameTaken { by: taken.id };
+            let refusal = CommandRefusal::NameTaken { by: taken.id };
             return Err(errors::refusal(&refusal, None));
         }
         self.check_size_of_zone(1, geometry.chunk_count())?;
@@ -56,7 +56,7 @@ impl Member {
             .map_err(|error| self.not_placed(now, lead, &verdicts, &error))?;
         let volume = self.draw_volume_id(now);
         if request.dry_run {
-            let planned = Volume {
+            let planned = VolumeRecord {
                 id: volume,
                 name: request.name.clone(),
                 geometry,
@@ -70,7 +70,7 @@ impl Member {
             return Ok(CallStep::Done(self.planned(now, &planned, &placement, error_after)));
         }
         let name = request.name.clone();
-        let action = Action::CreateVolume {
+        let action = ZoneAction::CreateVolume {
             token,
             volume,
             name,
@@ -88,14 +88,14 @@ impl Member {
         if self.state.may_add(volumes, chunks as usize) {
             return Ok(());
         }
-        Err(errors::refusal(&Refusal::TooManyVolumes, None))
+        Err(errors::refusal(&CommandRefusal::TooManyVolumes, None))
     }
 
     /// There is no lack of space if nodes will have some in a moment, or may have.
     pub(super) fn not_placed(
         &self,
         now: Now,
-        lead: &Lead,
+        lead: &LeaderState,
         verdicts: &Verdicts,
         error: &NoPlacement,
     ) -> ApiError {
@@ -112,7 +112,12 @@ impl Member {
     }
 
     /// Nodes that may have room in a moment, though they cannot be counted on now.
-    pub(super) fn settling_homes(&self, now: Now, lead: &Lead, verdicts: &Verdicts) -> Vec<NodeId> {
+    pub(super) fn settling_homes(
+        &self,
+        now: Now,
+        lead: &LeaderState,
+        verdicts: &Verdicts,
+    ) -> Vec<NodeId> {
         let is_settling = |node: &NodeId| {
             !self.state.is_draining(*node)
                 && verdict::is_settling(now.time, *node, &lead.seen, verdicts)
@@ -124,7 +129,7 @@ impl Member {
     fn planned(
         &self,
         now: Now,
-        volume: &Volume,
+        volume: &VolumeRecord,
         placement: &Placement,
         error_after: ErrorAfter,
     ) -> Reply {
@@ -145,7 +150,7 @@ impl Member {
         const VERSION: u128 = 0x7 << 76;
         const VARIANT: u128 = 0x2 << 62;
         const FIXED: u128 = 0xf << 76 | 0x3 << 62;
-        let random = self.dice.next_u128() >> 48;
+        let random = self.rng.next_u128() >> 48;
         let time = u128::from(self.command_millis(now)) << 80;
         VolumeId { zone: self.options.zone, uuid: (time | random) & !FIXED | VERSION | VARIANT }
     }
@@ -165,14 +170,16 @@ impl Member {
             return Err(attached(volume, &attachment.client_name));
         }
         if request.dry_run {
-            return Ok(CallStep::Done(self.deleted(&Answer::Deleted { volume: volume.id }, true)));
+            return Ok(CallStep::Done(
+                self.deleted(&CommandResult::Deleted { volume: volume.id }, true),
+            ));
         }
         let (volume, force) = (volume.id, request.force);
-        let action = Action::DeleteVolume { token, volume, force };
+        let action = ZoneAction::DeleteVolume { token, volume, force };
         Ok(CallStep::commit(action, |member, _now, answer| member.deleted(&answer, false)))
     }
 
-    fn created(&self, now: Now, answer: Answer) -> Reply {
+    fn created(&self, now: Now, answer: CommandResult) -> Reply {
         let volume = volume_of(answer);
         let configs = self.state.volume_configs(volume.id);
         let nodes: BTreeSet<u32> =
@@ -185,10 +192,10 @@ impl Member {
     }
 
     /// The reply, with the number of replicas that are still to be erased.
-    fn deleted(&self, answer: &Answer, dry_run: bool) -> Reply {
+    fn deleted(&self, answer: &CommandResult, dry_run: bool) -> Reply {
         let id = match answer {
-            Answer::Deleted { volume } => *volume,
-            Answer::Volume { volume } => volume.id,
+            CommandResult::Deleted { volume } => *volume,
+            CommandResult::Volume { volume } => volume.id,
             other => unreachable!("a deletion was answered with {other:?}"),
         };
         let erasing = self.state.erasures_of_volume(id);

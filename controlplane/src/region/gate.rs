@@ -6,10 +6,11 @@
 
 use crate::seam::{Mutex, MutexGuard, PoisonError};
 use ashlar_controlplane_core::bulkhead::{
-    Bulkhead, CallId, Effect, Input, Limits, Outcome, Refusal,
+    Bulkhead, BulkheadCallId, BulkheadEffect, BulkheadInput, BulkheadLimits, BulkheadRefusal,
+    CallOutcome,
 };
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::Time;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,24 +23,24 @@ pub(super) struct ZoneGate(Arc<Mutex<Inner>>);
 #[derive(Debug)]
 struct Inner {
     bulkhead: Bulkhead,
-    dice: SeededDice,
-    asking: BTreeMap<CallId, oneshot::Sender<Result<(), Refusal>>>,
+    rng: SeededRng,
+    asking: BTreeMap<BulkheadCallId, oneshot::Sender<Result<(), BulkheadRefusal>>>,
     probe_at: watch::Sender<Option<Time>>,
     next: u64,
 }
 
 /// A place among the running calls, freed when the pass is dropped.
 #[derive(Debug)]
-pub(super) struct Pass {
+pub(super) struct Permit {
     gate: ZoneGate,
-    call: CallId,
+    call: BulkheadCallId,
 }
 
 impl ZoneGate {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: BulkheadLimits) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             bulkhead: Bulkhead::new(limits),
-            dice: SeededDice::system(),
+            rng: SeededRng::system(),
             asking: BTreeMap::new(),
             probe_at: watch::channel(None).0,
             next: 0,
@@ -47,17 +48,17 @@ impl ZoneGate {
     }
 
     /// Waits for a place until the deadline.
-    pub(super) async fn enter(&self, deadline: Time) -> Result<Pass, Refusal> {
+    pub(super) async fn enter(&self, deadline: Time) -> Result<Permit, BulkheadRefusal> {
         let (sender, answer) = oneshot::channel();
         let call = {
             let mut inner = self.lock();
-            let call = CallId(inner.next);
+            let call = BulkheadCallId(inner.next);
             inner.next += 1;
             inner.asking.insert(call, sender);
-            inner.handle(Input::Ask { call, deadline });
+            inner.handle(BulkheadInput::Ask { call, deadline });
             call
         };
-        let pass = Pass { gate: self.clone(), call };
+        let pass = Permit { gate: self.clone(), call };
         // The bulkhead answers every call; a closed channel cannot come before its answer.
         match answer.await {
             Ok(Ok(())) | Err(_) => Ok(pass),
@@ -71,8 +72,8 @@ impl ZoneGate {
     }
 
     /// Takes the result of a probe.
-    pub(super) fn probed(&self, outcome: Outcome) {
-        self.lock().handle(Input::Probed { outcome });
+    pub(super) fn probed(&self, outcome: CallOutcome) {
+        self.lock().handle(BulkheadInput::Probed { outcome });
     }
 
     /// Since when the breaker is open and no call is made.
@@ -87,15 +88,15 @@ impl ZoneGate {
 }
 
 impl Inner {
-    fn handle(&mut self, input: Input) {
+    fn handle(&mut self, input: BulkheadInput) {
         let now = now();
         let mut effects = Vec::new();
-        self.bulkhead.handle(now, self.dice.next_u64(), input, &mut effects);
+        self.bulkhead.handle(now, self.rng.next_u64(), input, &mut effects);
         for effect in effects {
             let (call, answer) = match effect {
-                Effect::Begin(call) => (call, Ok(())),
-                Effect::Refuse(call, refusal) => (call, Err(refusal)),
-                Effect::ProbeAt(time) => {
+                BulkheadEffect::Begin(call) => (call, Ok(())),
+                BulkheadEffect::Refuse(call, refusal) => (call, Err(refusal)),
+                BulkheadEffect::ProbeAt(time) => {
                     self.probe_at.send_replace(Some(time));
                     continue;
                 }
@@ -108,10 +109,10 @@ impl Inner {
     }
 }
 
-impl Pass {
+impl Permit {
     /// The call has ended.
-    pub(super) fn end(self, outcome: Outcome) {
-        self.gate.lock().handle(Input::Ended { call: self.call, outcome });
+    pub(super) fn end(self, outcome: CallOutcome) {
+        self.gate.lock().handle(BulkheadInput::Ended { call: self.call, outcome });
     }
 
     /// Whether the call may be made once more.
@@ -120,11 +121,11 @@ impl Pass {
     }
 }
 
-impl Drop for Pass {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut inner = self.gate.lock();
         inner.asking.remove(&self.call);
-        inner.handle(Input::Gone { call: self.call });
+        inner.handle(BulkheadInput::Gone { call: self.call });
     }
 }
 

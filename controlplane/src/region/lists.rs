@@ -4,7 +4,7 @@
 //! Volumes are listed in order of id, and an id begins with its zone, so the last id of a page
 //! says where the next one begins.
 
-use super::asking::{GatewayStep, Part};
+use super::fan_out::{GatewayStep, ZoneCall};
 use super::unreachable;
 use crate::errors::api_error;
 use crate::methods::{Reply, Request, wrong_reply};
@@ -57,7 +57,7 @@ impl ListOfAllZones {
         }
     }
 
-    pub(super) fn heard(&self, parts: Vec<Part>) -> GatewayStep {
+    pub(super) fn heard(&self, parts: Vec<ZoneCall>) -> GatewayStep {
         GatewayStep::Done(match &self.request {
             Request::ListVolumes(request) => merge(parts, request.page_size),
             _nodes => nodes(parts),
@@ -78,7 +78,7 @@ fn page_of(
 }
 
 /// Merges the parts in order of zone and cuts them to one page.
-fn merge(parts: Vec<Part>, page_size: u32) -> Result<Reply, Status> {
+fn merge(parts: Vec<ZoneCall>, page_size: u32) -> Result<Reply, Status> {
     let size = if page_size == 0 { PAGE_DEFAULT } else { page_size as usize };
     let mut merged = v1::ListVolumesResponse::default();
     let mut more = false;
@@ -105,7 +105,7 @@ fn merge(parts: Vec<Part>, page_size: u32) -> Result<Reply, Status> {
     Ok(Reply::ListVolumes(merged))
 }
 
-fn nodes(parts: Vec<Part>) -> Result<Reply, Status> {
+fn nodes(parts: Vec<ZoneCall>) -> Result<Reply, Status> {
     let mut merged = v1::ListNodesResponse::default();
     for (zone, part) in parts {
         match part {
@@ -131,7 +131,7 @@ mod tests {
         name.parse().unwrap()
     }
 
-    fn part(name: &str, volumes: u32, next: bool) -> Part {
+    fn part(name: &str, volumes: u32, next: bool) -> ZoneCall {
         let id = |n: u32| format!("vol-{name}-{n:032x}");
         let list = v1::ListVolumesResponse {
             volumes: (0..volumes).map(|n| v1::Volume { id: id(n), ..Default::default() }).collect(),
@@ -141,7 +141,7 @@ mod tests {
         (zone(name), Ok(Reply::ListVolumes(list)))
     }
 
-    fn merged(parts: Vec<Part>, size: u32) -> v1::ListVolumesResponse {
+    fn merged(parts: Vec<ZoneCall>, size: u32) -> v1::ListVolumesResponse {
         match merge(parts, size).unwrap() {
             Reply::ListVolumes(list) => list,
             other => panic!("{other:?}"),

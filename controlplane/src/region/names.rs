@@ -4,10 +4,10 @@
 //! does not answer is ignored, as a failure of one zone must not stop work in another one. Only a
 //! call that cannot be undone then needs the id.
 
-use super::asking::{GatewayStep, Part};
+use super::fan_out::{GatewayStep, ZoneCall};
 use super::unreachable;
 use crate::errors::api_error;
-use crate::methods::{Reply, Request, Target, wrong_reply};
+use crate::methods::{Reply, Request, TargetZone, wrong_reply};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::ZoneId;
@@ -52,7 +52,7 @@ impl ByName {
         GatewayStep::Each(self.zones.iter().map(look).collect())
     }
 
-    pub(super) fn heard(&mut self, mut parts: Vec<Part>) -> GatewayStep {
+    pub(super) fn heard(&mut self, mut parts: Vec<ZoneCall>) -> GatewayStep {
         match self.stage {
             NameStage::Looking => self.looked(parts),
             NameStage::Found => GatewayStep::of_only(parts),
@@ -64,7 +64,7 @@ impl ByName {
         }
     }
 
-    fn looked(&mut self, parts: Vec<Part>) -> GatewayStep {
+    fn looked(&mut self, parts: Vec<ZoneCall>) -> GatewayStep {
         let found = match sort(parts) {
             Ok(found) => found,
             Err(status) => return GatewayStep::Done(Err(status)),
@@ -124,7 +124,7 @@ struct FoundVolumes {
     missing: Vec<v1::UnreachableZone>,
 }
 
-fn sort(parts: Vec<Part>) -> Result<FoundVolumes, Status> {
+fn sort(parts: Vec<ZoneCall>) -> Result<FoundVolumes, Status> {
     let mut found = FoundVolumes::default();
     for (zone, part) in parts {
         match part {
@@ -148,9 +148,9 @@ fn is_not_found(status: &Status) -> bool {
     ApiError::from_status(status).is_some_and(|error| error.reason == Reason::VolumeNotFound)
 }
 
-/// Whether the call needs a volume that is known for certain: see [`Target::Volume`].
+/// Whether the call needs a volume that is known for certain: see [`TargetZone::Volume`].
 fn cannot_be_undone(request: &Request) -> bool {
-    matches!(request.properties().target, Target::Volume { irreversible: true, .. })
+    matches!(request.properties().target, TargetZone::Volume { irreversible: true, .. })
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! Pure. A forwarded call is answered here or refused.
 
-use crate::methods::{Request, Target};
+use crate::methods::{Request, TargetZone};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::{VolumeId, ZoneId};
 
@@ -69,7 +69,7 @@ pub fn route(
         Err(_) => Err(RouteError::Unknown(zone.to_owned())),
     };
     match request.properties().target {
-        Target::Volume { name, .. } => match name.parse::<VolumeId>() {
+        TargetZone::Volume { name, .. } => match name.parse::<VolumeId>() {
             Ok(id) => in_zone(id.zone),
             // No volume can have this name: the member's error says why.
             Err(_) if is_alone || name.is_empty() || name.starts_with("vol-") => {
@@ -77,11 +77,13 @@ pub fn route(
             }
             Err(_) => Ok(CallRoute::Named(name.to_owned())),
         },
-        Target::ZoneOrOwn("") | Target::Own => Ok(CallRoute::Here),
-        Target::NamedZone("") | Target::ZoneOrAll("") if is_alone => Ok(CallRoute::Here),
-        Target::NamedZone("") => Err(RouteError::Unnamed),
-        Target::ZoneOrAll("") => Ok(CallRoute::Everywhere),
-        Target::ZoneOrOwn(zone) | Target::NamedZone(zone) | Target::ZoneOrAll(zone) => named(zone),
+        TargetZone::ZoneOrOwn("") | TargetZone::Own => Ok(CallRoute::Here),
+        TargetZone::NamedZone("") | TargetZone::ZoneOrAll("") if is_alone => Ok(CallRoute::Here),
+        TargetZone::NamedZone("") => Err(RouteError::Unnamed),
+        TargetZone::ZoneOrAll("") => Ok(CallRoute::Everywhere),
+        TargetZone::ZoneOrOwn(zone) | TargetZone::NamedZone(zone) | TargetZone::ZoneOrAll(zone) => {
+            named(zone)
+        }
     }
 }
 

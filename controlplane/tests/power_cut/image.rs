@@ -1,7 +1,7 @@
 //! File systems in images, processes that are stopped on them, and copies that are judged.
 
 use crate::{FOLDER, SUBJECT, find};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
@@ -25,14 +25,14 @@ pub(crate) fn cut_until_lost(subject: &str) -> Option<String> {
 }
 
 fn cut(subject: &str, cuts: usize, enough: usize) -> Vec<String> {
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     let mut lost = Vec::new();
     for cut in 0..cuts {
         if lost.len() >= enough {
             break;
         }
         let file_system = if cut % 2 == 0 { "ext4" } else { "xfs" };
-        match cut_once(subject, file_system, &mut dice) {
+        match cut_once(subject, file_system, &mut rng) {
             Err(why) => {
                 assert!(std::env::var_os("ASHLAR_CI").is_none(), "not judged: {why}");
                 eprintln!("SKIP: {why}");
@@ -70,12 +70,12 @@ fn make(dir: &Path, file_system: &str) -> Result<Mounted, String> {
 fn cut_once(
     subject: &str,
     file_system: &str,
-    dice: &mut SeededDice,
+    rng: &mut SeededRng,
 ) -> Result<Result<u32, String>, String> {
     let dir = folder();
     let mounted = make(dir.path(), file_system)?;
     let writer = Writer::start(subject, &mounted.0);
-    let wanted = 40 + u32::try_from(dice.below(200)).unwrap();
+    let wanted = 40 + u32::try_from(rng.below(200)).unwrap();
     let acknowledged = writer.stop_after(wanted);
     let copy = dir.path().join("copy");
     run(Command::new("cp").arg("--sparse=always").arg(dir.path().join("image")).arg(&copy))

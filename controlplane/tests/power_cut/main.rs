@@ -20,16 +20,16 @@
 mod image;
 
 use ashlar_controlplane::member::{
-    Input, Member, MemberDisks, MemberOptions, Now, Output, SessionKey, TICK_MILLIS,
+    Member, MemberDisks, MemberInput, MemberOptions, MemberOutput, Now, SessionKey, TICK_MILLIS,
 };
 use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
 use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
-use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
 use ashlar_env::meta::{SledOptions, SledStore, SledTuning};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, Registration};
 use ashlar_types::{NodeId, StartNumber, StoreId, Time};
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -84,7 +84,7 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
     zone.member.close().unwrap();
     drop(zone);
     let flips = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 200 } else { 12 };
-    let mut dice = SeededDice::new(12);
+    let mut rng = SeededRng::new(12);
     for case in 0..flips + 2 {
         let folder = dir.path().join(format!("case {case}"));
         copy_folder(&whole, &folder);
@@ -95,8 +95,8 @@ fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
             1 => bytes.truncate(bytes.len() / 2),
             _ => {
                 let used = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-                let at = usize::try_from(dice.below(used as u64)).unwrap();
-                *bytes.get_mut(at).unwrap() ^= 1 << dice.below(8);
+                let at = usize::try_from(rng.below(used as u64)).unwrap();
+                *bytes.get_mut(at).unwrap() ^= 1 << rng.below(8);
             }
         }
         if case > 0 {
@@ -155,7 +155,7 @@ impl Zone {
             raft: RaftOptions {
                 id: 1,
                 voters: vec![1],
-                start: Start::bootstrap_if(new),
+                start: StartMode::bootstrap_if(new),
                 heartbeat_ticks: 2,
                 election_ticks: 10,
                 log: ashlar_log::LogOptions { segment_bytes: 256 << 10, spare_segments: 1 },
@@ -172,15 +172,15 @@ impl Zone {
         let (meta, _) = SledStore::open(&meta).map_err(|error| error.to_string())?;
         let disks =
             MemberDisks { log: disk("log"), snapshots: disk("snapshots"), meta: Arc::new(meta) };
-        let dice = || Box::new(SeededDice::system());
+        let rng = || Box::new(SeededRng::system());
         let member =
-            Member::open(options, disks, dice(), dice()).map_err(|error| error.to_string())?;
+            Member::open(options, disks, rng(), rng()).map_err(|error| error.to_string())?;
         // The parts of the folder are entries of the folder itself.
         std::fs::File::open(folder).and_then(|folder| folder.sync_all()).unwrap();
         Ok(Self { member, millis: 1_000 })
     }
 
-    fn feed(&mut self, input: Input) -> Vec<Output> {
+    fn feed(&mut self, input: MemberInput) -> Vec<MemberOutput> {
         let now = Now { time: Time::from_millis(self.millis), wall_millis: self.millis };
         let mut out = Vec::new();
         self.member.handle(now, input, &mut out).unwrap();
@@ -193,7 +193,7 @@ impl Zone {
                 return;
             }
             self.millis += TICK_MILLIS;
-            self.feed(Input::Tick);
+            self.feed(MemberInput::Tick);
         }
         panic!("the only member never leads");
     }
@@ -212,14 +212,14 @@ impl Zone {
             replication_address: format!("10.{a}.{b}.{c}:2"),
             rack: String::new(),
         };
-        self.feed(Input::NodeOpened { session, registration });
+        self.feed(MemberInput::NodeOpened { session, registration });
         for _ in 0..100 {
             if self.member.state().node(NodeId(n)).is_some() {
-                self.feed(Input::NodeClosed { session });
+                self.feed(MemberInput::NodeClosed { session });
                 return;
             }
             self.millis += TICK_MILLIS;
-            self.feed(Input::Tick);
+            self.feed(MemberInput::Tick);
         }
         panic!("node {n} is never registered");
     }

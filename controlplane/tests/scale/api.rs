@@ -1,17 +1,17 @@
 //! The zone's API, as clients and operators use it: any member answers, and calls are repeated while there is no
 //! leader.
 
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::client::{
-    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member,
+    CallError, CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel,
 };
-use ashlar_proto::reach::Tcp;
+use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS_MAX};
 use std::time::Duration;
 use tonic::{Response, Status};
@@ -29,9 +29,10 @@ pub(crate) struct Api(ControlPlaneClient);
 impl Api {
     /// The API through these members, `ip:port`.
     pub(crate) fn new(addresses: &[String]) -> Self {
-        let member = |address: &String| Member::at(address, &Tcp, CONNECT_WITHIN).unwrap();
+        let member =
+            |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN).unwrap();
         let members = addresses.iter().map(member).collect();
-        Self(ControlPlaneClient::new(members, || SeededDice::system().next_u64()))
+        Self(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
     }
 
     async fn call<T, F, R>(&mut self, call: F) -> Result<T, Status>

@@ -1,7 +1,7 @@
 //! The members of the control plane: processes of their own, which run this very program.
 
 use crate::address::free_address;
-use ashlar_controlplane::{Config, run_blocking};
+use ashlar_controlplane::{MemberSettings, run_blocking};
 use nix::sys::prctl::set_pdeathsig;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -25,7 +25,7 @@ fn process() {
     let Some(config) = std::env::var_os(CONFIG) else { return };
     // However the trial ends, nothing of it stays.
     set_pdeathsig(Signal::SIGKILL).unwrap();
-    run_blocking(Config::load(Path::new(&config)).unwrap()).unwrap();
+    run_blocking(MemberSettings::load(Path::new(&config)).unwrap()).unwrap();
 }
 
 pub(crate) struct Members {

@@ -1,14 +1,14 @@
 //! A zone in one process: members over real gRPC, nodes that adopt and report but store nothing.
 
 use crate::address::free_address;
-use ashlar_controlplane::{Config, RunError, Timing, run};
+use ashlar_controlplane::{MemberSettings, MemberTiming, ServerError, run};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
+use ashlar_proto::deadline::{BoundedChannel, DefaultDeadline};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::{BoundedChannel, DefaultDeadline};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,10 +31,10 @@ pub(crate) struct Zone {
     name: String,
     /// The region map of its members.
     zones: BTreeMap<String, Vec<String>>,
-    timing: Timing,
+    timing: MemberTiming,
     folder: tempfile::TempDir,
     addresses: BTreeMap<u64, String>,
-    members: BTreeMap<u64, (CancellationToken, JoinHandle<Result<(), RunError>>)>,
+    members: BTreeMap<u64, (CancellationToken, JoinHandle<Result<(), ServerError>>)>,
     nodes: BTreeMap<u32, Node>,
     hush: Arc<AtomicBool>,
 }
@@ -91,11 +91,11 @@ pub(crate) async fn is_quick(limit: Duration, measure: impl AsyncFn() -> Duratio
 impl Zone {
     /// Members and nodes, all up.
     pub(crate) async fn start(members: u64, nodes: u32) -> Self {
-        Self::start_with(members, nodes, Timing::default()).await
+        Self::start_with(members, nodes, MemberTiming::default()).await
     }
 
     /// The same with other times and sizes.
-    pub(crate) async fn start_with(members: u64, nodes: u32, timing: Timing) -> Self {
+    pub(crate) async fn start_with(members: u64, nodes: u32, timing: MemberTiming) -> Self {
         let mut zone = Self::prepare("a", members);
         zone.timing = timing;
         zone.go(nodes).await;
@@ -107,7 +107,7 @@ impl Zone {
         Self {
             name: name.into(),
             zones: BTreeMap::new(),
-            timing: Timing::default(),
+            timing: MemberTiming::default(),
             folder: tempfile::tempdir().unwrap(),
             addresses: (1..=members).map(|id| (id, free_address())).collect(),
             members: BTreeMap::new(),
@@ -170,9 +170,9 @@ impl Zone {
     }
 
     /// How a member that the zone began with is configured.
-    pub(crate) fn config(&self, id: u64) -> Config {
+    pub(crate) fn config(&self, id: u64) -> MemberSettings {
         let first = |id: &u64| *id <= 5;
-        Config {
+        MemberSettings {
             zone: self.name.clone(),
             member: id,
             data_dir: self.folder(id),
@@ -193,7 +193,7 @@ impl Zone {
         }
     }
 
-    pub(crate) fn run(&mut self, config: Config) {
+    pub(crate) fn run(&mut self, config: MemberSettings) {
         let stop = CancellationToken::new();
         let (id, token) = (config.member, stop.clone());
         let task = tokio::task::spawn(async move { run(config, token).await });
@@ -201,7 +201,7 @@ impl Zone {
     }
 
     /// How a member ended that nobody told to.
-    pub(crate) async fn ended(&mut self, id: u64) -> Result<(), RunError> {
+    pub(crate) async fn ended(&mut self, id: u64) -> Result<(), ServerError> {
         let (_, task) = self.members.remove(&id).unwrap();
         tokio::time::timeout(PATIENCE, task).await.expect("it ends by itself").unwrap()
     }

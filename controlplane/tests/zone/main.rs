@@ -16,7 +16,7 @@ mod reads;
 mod region;
 mod still;
 
-use ashlar_controlplane::Timing;
+use ashlar_controlplane::MemberTiming;
 use ashlar_proto::convert::NodeMessage;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -258,7 +258,7 @@ async fn the_zone_outlives_its_leader_and_a_restart_of_all() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_that_was_away_for_long_takes_over_a_snapshot() {
-    let timing = Timing { compact_after_entries: 16, ..Timing::default() };
+    let timing = MemberTiming { compact_after_entries: 16, ..MemberTiming::default() };
     let mut zone = Zone::start_with(3, 4, timing).await;
     let leader = zone.status().await.leader;
     let away = (1..=3).find(|id| *id != leader).unwrap();

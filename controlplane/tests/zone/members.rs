@@ -1,7 +1,7 @@
 //! Members come and go over real gRPC: joining, refusal by name, losses that are told.
 
 use super::harness::{Zone, reason, repeat_while};
-use ashlar_controlplane::{Config, RunError};
+use ashlar_controlplane::{MemberSettings, ServerError};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use std::path::PathBuf;
@@ -23,12 +23,12 @@ fn remove(member: u64) -> v1::RemoveMemberRequest {
 }
 
 /// Adds a member at a new address; gives its configuration.
-async fn added(zone: &mut Zone, through: u64) -> Config {
+async fn added(zone: &mut Zone, through: u64) -> MemberSettings {
     let address = zone.new_address();
     let added = zone.cluster(through).add_member(add(&address)).await.unwrap().into_inner();
     assert_eq!(added.address, address);
     zone.note_address(added.member, &address);
-    Config {
+    MemberSettings {
         member: added.member,
         data_dir: zone.folder(added.member),
         listen: address,
@@ -57,7 +57,7 @@ async fn removed(
     repeat_while(Reason::NoQuorum, call).await.unwrap().into_inner()
 }
 
-fn log_of(config: &Config) -> PathBuf {
+fn log_of(config: &MemberSettings) -> PathBuf {
     config.data_dir.join("log")
 }
 
@@ -84,10 +84,10 @@ async fn every_member_is_replaced_and_those_that_are_removed_say_so_and_end() {
     let status = zone.status().await;
     assert!(status.members.len() == 3 && status.members.iter().all(|m| m.id > 100));
     // One that comes back is refused by name.
-    let again = Config { bootstrap: false, ..zone.config(1) };
+    let again = MemberSettings { bootstrap: false, ..zone.config(1) };
     let old = again.member;
     zone.run(again);
-    assert!(matches!(zone.ended(old).await, Err(RunError::Member(_))));
+    assert!(matches!(zone.ended(old).await, Err(ServerError::Member(_))));
     zone.stop().await;
 }
 
@@ -117,14 +117,14 @@ async fn an_added_member_starts_again_on_its_folder_and_never_without_it() {
     std::fs::remove_dir_all(&config.data_dir).unwrap();
     zone.run(config.clone());
     match zone.ended(id).await {
-        Err(RunError::Refused(error)) => assert_eq!(error.reason, Reason::MemberRanBefore),
+        Err(ServerError::Refused(error)) => assert_eq!(error.reason, Reason::MemberRanBefore),
         other => panic!("{other:?}"),
     }
     // Under a number that nobody was given.
-    let nobody = Config { member: 9_999, data_dir: zone.folder(9_999), ..config };
+    let nobody = MemberSettings { member: 9_999, data_dir: zone.folder(9_999), ..config };
     zone.run(nobody);
     match zone.ended(9_999).await {
-        Err(RunError::Refused(error)) => assert_eq!(error.reason, Reason::MemberNotFound),
+        Err(ServerError::Refused(error)) => assert_eq!(error.reason, Reason::MemberNotFound),
         other => panic!("{other:?}"),
     }
     zone.stop().await;

@@ -3,16 +3,16 @@
 use crate::address::free_address;
 use crate::harness::awaited;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
-use ashlar_controlplane::{Drive, MemberEnvironment, RunError, serve};
-use ashlar_env::dice::SeededDice;
+use ashlar_controlplane::{Drive, MemberEnvironment, ServerError, serve};
 use ashlar_env::disk::mem::MemDisk;
-use ashlar_env::meta::{MemStore, MetaBatch, MetaError, MetaStore, Pair};
+use ashlar_env::meta::{KeyValue, MemStore, MetaBatch, MetaError, MetaStore};
+use ashlar_env::rng::SeededRng;
 use ashlar_log::LogOptions;
-use ashlar_proto::reach::Tcp;
+use ashlar_proto::connector::TcpConnector;
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_proto::v1::node_service_client::NodeServiceClient;
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl MetaStore for Hanging {
         self.store.get(key)
     }
 
-    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<Pair>, MetaError> {
+    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, MetaError> {
         self.store.scan_prefix(prefix)
     }
 
@@ -68,7 +68,7 @@ fn member(meta: Arc<Hanging>, address: String) -> Member {
         raft: RaftOptions {
             id: 1,
             voters: vec![1],
-            start: Start::Bootstrap,
+            start: StartMode::Bootstrap,
             heartbeat_ticks: 2,
             election_ticks: 10,
             log: LogOptions { segment_bytes: 1 << 20, spare_segments: 1 },
@@ -82,8 +82,8 @@ fn member(meta: Arc<Hanging>, address: String) -> Member {
         keep_entries: 8,
     };
     let (log, snapshots) = (Arc::new(MemDisk::new()), Arc::new(MemDisk::new()));
-    let dice = || Box::new(SeededDice::new(1));
-    Member::open(options, MemberDisks { log, snapshots, meta }, dice(), dice()).unwrap()
+    let rng = || Box::new(SeededRng::new(1));
+    Member::open(options, MemberDisks { log, snapshots, meta }, rng(), rng()).unwrap()
 }
 
 /// Opens the stream of a node, and gives what it says by.
@@ -110,7 +110,7 @@ struct Stalled {
     address: String,
     meta: Arc<Hanging>,
     shutdown: CancellationToken,
-    server: JoinHandle<Result<(), RunError>>,
+    server: JoinHandle<Result<(), ServerError>>,
     stream: Streaming<v1::NodeDown>,
     _others: Box<dyn Send>,
 }
@@ -121,7 +121,7 @@ impl Stalled {
         let address = listener.local_addr().unwrap().to_string();
         let meta = Arc::new(Hanging::default());
         let member = member(Arc::clone(&meta), address.clone());
-        let (reach, zones) = (Arc::new(Tcp), BTreeMap::new());
+        let (reach, zones) = (Arc::new(TcpConnector), BTreeMap::new());
         let ground = MemberEnvironment { reach, drive: Drive::Thread, zones };
         let (incoming, shutdown) = (TcpListenerStream::new(listener), CancellationToken::new());
         let server = tokio::spawn(serve(member, ground, incoming, shutdown.clone()));

@@ -13,18 +13,18 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::{Disk, DiskError, DiskFile, OpenHow, check_aligned, check_name};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 mod inode;
 pub mod record;
 
 use inode::{Inode, read_pages, write_pages};
-use record::{Operation, Tap};
+use record::{DiskOperation, Tap};
 
 /// The disk. A clone is another handle to the same disk.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk {
-    shared: Arc<Mutex<Shared>>,
+    shared: Arc<Mutex<MemDiskState>>,
 }
 
 /// Which calls a fault hits.
@@ -54,7 +54,7 @@ pub enum Survivors {
 }
 
 #[derive(Clone, Debug)]
-struct Fault {
+struct MemDiskFault {
     on: FaultOn,
     /// Part of the file name; empty matches all files.
     name: String,
@@ -71,7 +71,7 @@ enum FolderChange {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Shared {
+struct MemDiskState {
     inodes: BTreeMap<u64, Inode>,
     next_inode: u64,
     names: BTreeMap<String, u64>,
@@ -82,7 +82,7 @@ struct Shared {
     powered_off: bool,
     changes: u64,
     stop_at: Option<u64>,
-    faults: Vec<Fault>,
+    faults: Vec<MemDiskFault>,
     capacity: Option<u64>,
     refuses_files: bool,
     never_waits: bool,
@@ -98,7 +98,7 @@ impl MemDisk {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Shared> {
+    fn lock(&self) -> MutexGuard<'_, MemDiskState> {
         // Plain data: if another thread panicked with the lock held, tests can still use it.
         self.shared.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -126,7 +126,7 @@ impl MemDisk {
     /// `skip` such calls have succeeded. After a failed sync some of the unsynced writes are lost
     /// and later syncs do not bring them back, as on Linux.
     pub fn fail(&self, on: FaultOn, name: &str, skip: u64, errno: i32) {
-        self.lock().faults.push(Fault { on, name: name.to_owned(), skip, errno });
+        self.lock().faults.push(MemDiskFault { on, name: name.to_owned(), skip, errno });
     }
 
     /// Limits the sum of file sizes to `bytes` (`None`: no limit).
@@ -202,20 +202,20 @@ impl MemDisk {
         !s.pending_names.is_empty() || s.inodes.values().any(Inode::is_unsynced)
     }
 
-    /// Cuts the power and restores it: `dice` picks which unsynced changes survive, all faults are
+    /// Cuts the power and restores it: `rng` picks which unsynced changes survive, all faults are
     /// cleared, and handles opened before become invalid.
-    pub fn crash(&self, dice: &mut dyn Dice) {
-        self.crash_with(Survivors::Any, dice);
+    pub fn crash(&self, rng: &mut dyn Rng) {
+        self.crash_with(Survivors::Any, rng);
     }
 
     /// [`MemDisk::crash`] with a choice of what survives.
-    pub fn crash_with(&self, fate: Survivors, dice: &mut dyn Dice) {
+    pub fn crash_with(&self, fate: Survivors, rng: &mut dyn Rng) {
         let mut s = self.lock();
         let all = count(s.pending_names.len());
         let survivors = match fate {
             Survivors::Nothing => 0,
             Survivors::Everything | Survivors::Torn => all,
-            Survivors::Any => dice.below(all + 1),
+            Survivors::Any => rng.below(all + 1),
         };
         let changes = std::mem::take(&mut s.pending_names);
         for change in changes.iter().take(usize::try_from(survivors).unwrap_or(0)) {
@@ -225,7 +225,7 @@ impl MemDisk {
         let kept: Vec<u64> = s.names.values().copied().collect();
         s.inodes.retain(|id, _| kept.contains(id));
         for inode in s.inodes.values_mut() {
-            inode.crash(fate, dice);
+            inode.crash(fate, rng);
         }
         s.cycle += 1;
         s.powered_off = false;
@@ -234,7 +234,7 @@ impl MemDisk {
     }
 }
 
-impl Shared {
+impl MemDiskState {
     fn find(&self, name: &str) -> Result<u64, DiskError> {
         let missing = || DiskError::NotFound { name: name.to_owned() };
         self.names.get(name).copied().ok_or_else(missing)
@@ -254,7 +254,7 @@ impl Shared {
     }
 
     fn fault(&mut self, on: FaultOn, name: &str, what: &'static str) -> Result<(), DiskError> {
-        let hit = |f: &&mut Fault| f.on == on && name.contains(&f.name);
+        let hit = |f: &&mut MemDiskFault| f.on == on && name.contains(&f.name);
         let mut due = None;
         for (index, fault) in self.faults.iter_mut().enumerate() {
             if !hit(&fault) {
@@ -276,7 +276,7 @@ impl Shared {
     }
 
     /// Passes an operation to the recorder, if there is one.
-    fn record(&self, operation: impl FnOnce() -> Operation) {
+    fn record(&self, operation: impl FnOnce() -> DiskOperation) {
         if let Some(tap) = &self.tap {
             tap.note(operation());
         }
@@ -290,27 +290,27 @@ impl Shared {
     }
 
     fn sync_names(&mut self) {
-        self.record(|| Operation::SyncFolder);
+        self.record(|| DiskOperation::SyncFolder);
         self.durable_names = self.names.clone();
         self.pending_names.clear();
     }
 
     fn write(&mut self, id: u64, offset: u64, bytes: &[u8]) {
-        self.record(|| Operation::Write { file: id, offset, bytes: bytes.into() });
+        self.record(|| DiskOperation::Write { file: id, offset, bytes: bytes.into() });
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.write(offset, bytes);
         }
     }
 
     fn set_size(&mut self, id: u64, size: u64) {
-        self.record(|| Operation::Size { file: id, size });
+        self.record(|| DiskOperation::Size { file: id, size });
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.set_size(size);
         }
     }
 
     fn sync(&mut self, id: u64) {
-        self.record(|| Operation::Sync { file: id });
+        self.record(|| DiskOperation::Sync { file: id });
         if let Some(inode) = self.inodes.get_mut(&id) {
             inode.sync();
         }
@@ -328,7 +328,7 @@ impl Shared {
     }
 
     fn change_names(&mut self, change: FolderChange) {
-        self.record(|| Operation::Folder(change.clone()));
+        self.record(|| DiskOperation::Folder(change.clone()));
         apply_name(&mut self.names, &change);
         self.pending_names.push(change);
     }
@@ -409,7 +409,7 @@ struct MemFile {
 
 impl MemFile {
     /// The disk, if this handle is still valid.
-    fn live(&self) -> Result<MutexGuard<'_, Shared>, DiskError> {
+    fn live(&self) -> Result<MutexGuard<'_, MemDiskState>, DiskError> {
         let s = self.disk.lock();
         if s.powered_off || s.cycle != self.cycle || !s.inodes.contains_key(&self.inode) {
             return Err(DiskError::PoweredOff);

@@ -105,8 +105,8 @@ impl DiskFile for UnsyncedFile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::dice::SeededDice;
     use crate::disk::mem::{MemDisk, Survivors};
+    use crate::rng::SeededRng;
 
     #[test]
     fn a_file_that_is_not_synced_is_lost_and_the_others_are_not() {
@@ -119,7 +119,7 @@ mod tests {
             file.write_durable(&[7; 8], 0).unwrap();
             file.sync_data().unwrap();
         }
-        mem.crash_with(Survivors::Nothing, &mut SeededDice::new(1));
+        mem.crash_with(Survivors::Nothing, &mut SeededRng::new(1));
         let size = |name| mem.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
         assert_eq!((size("journal-1"), size("data")), (0, 8));
     }

@@ -6,22 +6,22 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
-use super::{MetaBatch, MetaError, MetaOp, MetaStore, Pair, check_batch};
+use super::{KeyValue, MetaBatch, MetaError, MetaOp, MetaStore, check_batch};
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct MemStore {
-    state: Mutex<State>,
+    state: Mutex<MemMetaState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
-    now: Content,
-    flushed: Content,
+struct MemMetaState {
+    now: MetaContent,
+    flushed: MetaContent,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Content {
+struct MetaContent {
     map: BTreeMap<Vec<u8>, Vec<u8>>,
     applied: u64,
 }
@@ -39,7 +39,7 @@ impl MemStore {
         state.now = state.flushed.clone();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, MemMetaState> {
         // Plain data that changes only by whole batches, after all checks: it stays consistent if
         // another thread panics with the lock held.
         self.state.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
@@ -51,7 +51,7 @@ impl MetaStore for MemStore {
         Ok(self.lock().now.map.get(key).cloned())
     }
 
-    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<Pair>, MetaError> {
+    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, MetaError> {
         let state = self.lock();
         let from = state.now.map.range(prefix.to_vec()..);
         Ok(from

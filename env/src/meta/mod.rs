@@ -144,7 +144,7 @@ impl MetaBatch {
 }
 
 /// A key with its value.
-pub type Pair = (Vec<u8>, Vec<u8>);
+pub type KeyValue = (Vec<u8>, Vec<u8>);
 
 /// An ordered map with atomic batches. All calls block.
 pub trait MetaStore: Send + Sync + fmt::Debug {
@@ -158,7 +158,7 @@ pub trait MetaStore: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `Damaged`, `NewerVersion`, `Engine`.
-    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<Pair>, MetaError>;
+    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, MetaError>;
 
     /// Makes the batch visible atomically and sets the applied index. Durable after
     /// [`MetaStore::flush`].

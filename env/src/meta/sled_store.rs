@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use super::{MetaBatch, MetaError, MetaOp, MetaStore, OpenedAs, Pair, check_batch, shown};
+use super::{KeyValue, MetaBatch, MetaError, MetaOp, MetaStore, OpenedAs, check_batch, shown};
 use crate::task::{exempt_from_abort, spawn_thread};
 
 const VALUE_VERSION: u8 = 1;
@@ -314,7 +314,7 @@ impl MetaStore for SledStore {
         found.map(|stored| unwrap_value(&key, &stored).map(<[u8]>::to_vec)).transpose()
     }
 
-    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<Pair>, MetaError> {
+    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, MetaError> {
         let mut out = Vec::new();
         for pair in self.db.scan_prefix(stored_key(prefix)) {
             let (key, stored) = pair.map_err(|e| engine("read", &e))?;

@@ -44,7 +44,7 @@ impl AgendaState {
 
 /// See the module. Some of the chunks named may be gone or have another replica.
 #[derive(Debug, Default)]
-pub(crate) struct Agenda {
+pub(crate) struct TickSchedule {
     next: Vec<ChunkId>,
     /// In the order in which they have their turn.
     turns: VecDeque<ChunkId>,
@@ -55,7 +55,7 @@ pub(crate) struct Agenda {
     looks: u64,
 }
 
-impl Agenda {
+impl TickSchedule {
     /// Something has reached the replica.
     pub(crate) fn wake(&mut self, replica: &mut Replica) {
         if replica.due.is_next || !replica.may_be_due() {

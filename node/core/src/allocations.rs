@@ -21,7 +21,7 @@ const _: () = assert!(IO_BLOCKS_MAX <= ROOM_BLOCKS && 2 * PARTS_OF_WRITE_MAX < A
 
 /// Who asks whether a first write may get a position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum AllocationCaller {
     /// A chunk out of turn. It gets only what the queue has left.
     #[default]
     Nobody,
@@ -43,18 +43,18 @@ pub(crate) struct Allocations {
     pub(crate) queue: VecDeque<ChunkId>,
     /// Room has come back since the queue had its turns.
     has_news: bool,
-    pub(crate) turn: Turn,
+    pub(crate) turn: AllocationCaller,
 }
 
 impl Allocations {
     /// Whether a first write to all of these stores may get a position.
     pub(crate) fn lets(&self, mut stores: impl Iterator<Item = StoreId>) -> bool {
-        let is_reserved = self.turn == Turn::Nobody && self.has_news;
+        let is_reserved = self.turn == AllocationCaller::Nobody && self.has_news;
         !is_reserved && stores.all(|store| self.has_room(store))
     }
 
     fn has_room(&self, store: StoreId) -> bool {
-        let writes = if self.turn == Turn::First { 1 } else { 2 };
+        let writes = if self.turn == AllocationCaller::First { 1 } else { 2 };
         let pending = self.pending.get(&store).copied().unwrap_or(0);
         pending + writes * PARTS_OF_WRITE_MAX <= ALLOCATIONS_MAX
     }

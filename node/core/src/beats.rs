@@ -20,7 +20,7 @@ use crate::context::NodeIdentity;
 use crate::erased::forget;
 use crate::lease::{BeatAnswer, EXCEPTIONS_MAX, Exceptions};
 use crate::quality::{Quality, WINDOW};
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::PoorPath;
@@ -171,7 +171,7 @@ struct PeerSpace {
 #[derive(Debug)]
 pub struct BeatCore {
     me: NodeIdentity,
-    timing: Timing,
+    timing: NodeTiming,
     /// When this process began to grant leases.
     started: Time,
     links: BTreeMap<(NodeId, Network), Quality>,
@@ -193,7 +193,7 @@ pub struct BeatCore {
 impl BeatCore {
     /// The beat core of a process that starts now.
     #[must_use]
-    pub const fn new(now: Time, me: NodeIdentity, timing: Timing) -> Self {
+    pub const fn new(now: Time, me: NodeIdentity, timing: NodeTiming) -> Self {
         Self {
             me,
             timing,

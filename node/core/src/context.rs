@@ -1,21 +1,21 @@
 //! What a replica may use while it handles one input: the time, the peers, and ways to act.
 
-use crate::agenda::Agenda;
+use crate::agenda::TickSchedule;
 use crate::allocations::Allocations;
 use crate::copy_pace::{CopyPace, CopyPriority};
 use crate::durable::ReplicaDurable;
-use crate::gate::{Acknowledge, Gate};
+use crate::gate::{Acknowledge, DurabilityGate};
 use crate::lease::Leases;
 use crate::machine::Inspection;
-use crate::networks::Networks;
+use crate::networks::NetworkLimiter;
 use crate::openings::Openings;
-use crate::outbox::{Effect, Endpoint, Outbox, ReadTicket};
+use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::peers::Peers;
 use crate::record::{JournalSeq, Record};
 use crate::search::Searches;
 use crate::shared::SharedChunks;
 use crate::stores::Stores;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use crate::urgency::{FillPlace, Fills};
 use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::message::data::{DataMessage, Network};
@@ -113,7 +113,7 @@ impl Tickets {
 pub(crate) struct NodeContext<'a> {
     pub(crate) now: Time,
     pub(crate) me: NodeIdentity,
-    pub(crate) timing: &'a Timing,
+    pub(crate) timing: &'a NodeTiming,
     pub(crate) peers: &'a Peers,
     pub(crate) leases: &'a mut Leases,
     pub(crate) shared: &'a mut SharedChunks,
@@ -125,13 +125,13 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) openings: &'a mut Openings,
     pub(crate) allocations: &'a mut Allocations,
     pub(crate) in_flight_bytes: &'a mut usize,
-    pub(crate) networks: &'a mut Networks,
+    pub(crate) networks: &'a mut NetworkLimiter,
     pub(crate) searches: &'a mut Searches,
     pub(crate) quiet_changes: &'a mut Pace,
-    pub(crate) agenda: &'a mut Agenda,
+    pub(crate) agenda: &'a mut TickSchedule,
     /// Changes with the leader of the control plane, and with the way to it.
     pub(crate) control_changes: u64,
-    pub(crate) out: &'a mut Outbox,
+    pub(crate) out: &'a mut NodeOutbox,
 }
 
 impl NodeContext<'_> {
@@ -177,13 +177,13 @@ pub(crate) struct Context<'a> {
     pub(crate) me: NodeIdentity,
     /// The replica's store.
     pub(crate) store: StoreId,
-    pub(crate) timing: &'a Timing,
+    pub(crate) timing: &'a NodeTiming,
     pub(crate) peers: &'a Peers,
     pub(crate) leases: &'a mut Leases,
     /// Chunks that this node has in common with each peer.
     pub(crate) shared: &'a mut SharedChunks,
     /// Of that store.
-    pub(crate) gate: &'a mut Gate,
+    pub(crate) gate: &'a mut DurabilityGate,
     pub(crate) tickets: &'a mut Tickets,
     /// Replicas whose report to the control plane has changed.
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,
@@ -198,7 +198,7 @@ pub(crate) struct Context<'a> {
     /// Bytes of content that this node, as primary, has in flight or keeps for learners.
     pub(crate) in_flight_bytes: &'a mut usize,
     /// What waits for them, if their capacity is known.
-    pub(crate) networks: &'a mut Networks,
+    pub(crate) networks: &'a mut NetworkLimiter,
     /// That store has little room left.
     pub(crate) short_of_space: bool,
     /// How many more new homes may be searched for.
@@ -207,7 +207,7 @@ pub(crate) struct Context<'a> {
     pub(crate) quiet_changes: &'a mut Pace,
     /// Changes with the leader of the control plane, and with the way to it.
     pub(crate) control_changes: u64,
-    pub(crate) out: &'a mut Outbox,
+    pub(crate) out: &'a mut NodeOutbox,
 }
 
 impl Context<'_> {
@@ -216,7 +216,7 @@ impl Context<'_> {
         durable.apply(&record);
         assert!(durable.replica.store == self.store, "a record for the journal of another store");
         let (store, seq) = (self.store, self.gate.number(record.may_wait()));
-        self.out.push(Effect::Persist { store, seq, record });
+        self.out.push(NodeEffect::Persist { store, seq, record });
         seq
     }
 
@@ -255,13 +255,13 @@ impl Context<'_> {
 
     /// Sends to a peer once everything journalled so far is durable.
     pub(crate) fn send(&mut self, to: NodeId, message: DataMessage) {
-        self.effect(Effect::Send { to: self.peer(to), message });
+        self.effect(NodeEffect::Send { to: self.peer(to), message });
     }
 
     /// Answers a question that the peer repeats until the answer arrives, once everything journalled so far is
     /// durable.
     pub(crate) fn answer(&mut self, to: NodeId, chunk: ChunkId, message: DataMessage) {
-        let answer = Effect::Send { to: self.peer(to), message };
+        let answer = NodeEffect::Send { to: self.peer(to), message };
         let asks = ReplicaId { node: to, ..ReplicaId::default() };
         if let Some(answer) = self.gate.hold_answer((chunk, asks), answer) {
             self.out.push(answer);
@@ -274,7 +274,7 @@ impl Context<'_> {
     }
 
     /// Any effect, once everything journalled so far is durable.
-    pub(crate) fn effect(&mut self, effect: Effect) {
+    pub(crate) fn effect(&mut self, effect: NodeEffect) {
         if let Some(effect) = self.gate.hold(effect) {
             self.out.push(effect);
         }
@@ -311,7 +311,7 @@ impl Context<'_> {
         message: DataMessage,
     ) {
         let to = network.map_or_else(|| self.peer(to), |network| Endpoint::Peer(to, network));
-        self.out.push(Effect::Send { to, message });
+        self.out.push(NodeEffect::Send { to, message });
     }
 
     /// Acknowledges a prefix to the primary once it is durable.
@@ -322,10 +322,10 @@ impl Context<'_> {
     }
 
     /// The message of an acknowledgement.
-    pub(crate) fn ack_effect(&self, chunk: ChunkId, ack: Acknowledge) -> Effect {
+    pub(crate) fn ack_effect(&self, chunk: ChunkId, ack: Acknowledge) -> NodeEffect {
         let Acknowledge { epoch, lsn, fill, .. } = ack;
         let message = DataMessage::MirrorAck { chunk, epoch, lsn, start: self.me.start, fill };
-        Effect::Send { to: self.peer(ack.to), message }
+        NodeEffect::Send { to: self.peer(ack.to), message }
     }
 
     /// Asks the store for blocks, as the primary of a term.
@@ -355,11 +355,11 @@ impl Context<'_> {
                 PrimaryRead::Survey(_) | PrimaryRead::FillSurvey(..) | PrimaryRead::Parts
             )
         );
-        self.out.push(Effect::Read { store, ticket, chunk, range, survey });
+        self.out.push(NodeEffect::Read { store, ticket, chunk, range, survey });
     }
 
     /// Answers a client.
     pub(crate) fn reply(&mut self, to: crate::outbox::ConnectionId, message: DataMessage) {
-        self.out.push(Effect::Send { to: Endpoint::Client(to), message });
+        self.out.push(NodeEffect::Send { to: Endpoint::Client(to), message });
     }
 }

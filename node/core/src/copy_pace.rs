@@ -1,7 +1,7 @@
 //! How fast a node sends and takes copies for learners: clients come first (design.md section 7).
 //!
 //! - An idle node copies as fast as disks and networks allow. The more requests it has, its own clients' and mirrored
-//!   ones, the less it copies, down to a minimum that it always keeps ([`Timing::copy_bytes_per_second_min`]).
+//!   ones, the less it copies, down to a minimum that it always keeps ([`NodeTiming::copy_bytes_per_second_min`]).
 //! - As a source it sends a copy when that is due. The zone may give it a lower rate.
 //! - As a target it acknowledges a copy when that is due. Sources have few copies in flight, so together they send what it
 //!   takes, however many they are. No acknowledgement is held so long that its copy counts as lost.
@@ -12,7 +12,7 @@
 //!   rate. It may last as long as they do, so its source counts it against nothing else.
 //! - Short copies come first at their source. Replicas that return get these, and are soon whole.
 
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use ashlar_types::message::data::DataMessage;
@@ -101,13 +101,13 @@ impl CopyPace {
     }
 
     /// Bytes in a second that requests leave to copies; `None`: any amount. Half the load leaves four times the minimum.
-    fn left_by_requests(&self, timing: &Timing) -> Option<u64> {
+    fn left_by_requests(&self, timing: &NodeTiming) -> Option<u64> {
         let least = timing.copy_bytes_per_second_min;
         (least > 0 && self.load >= LOAD_MIN)
             .then(|| least.saturating_mul(1_000_000) / (self.load * self.load))
     }
 
-    fn send_rate(&self, priority: CopyPriority, timing: &Timing) -> Option<u64> {
+    fn send_rate(&self, priority: CopyPriority, timing: &NodeTiming) -> Option<u64> {
         let of_zone = Some(self.zone_bytes_per_second).filter(|rate| *rate > 0);
         let left = self.left_by_requests(timing).filter(|_| priority != CopyPriority::Outrun);
         left.into_iter().chain(of_zone).min()
@@ -119,7 +119,7 @@ impl CopyPace {
         now: Time,
         chunk: ChunkId,
         (bytes, priority): (usize, CopyPriority),
-        timing: &Timing,
+        timing: &NodeTiming,
     ) -> bool {
         let ahead = if bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
         let rate = self.send_rate(priority, timing).filter(|_| priority != CopyPriority::Urgent);
@@ -135,7 +135,7 @@ impl CopyPace {
         &mut self,
         now: Time,
         (bytes, priority): (usize, CopyPriority),
-        timing: &Timing,
+        timing: &NodeTiming,
     ) {
         let Some(rate) = self.send_rate(priority, timing) else {
             if priority != CopyPriority::Outrun {
@@ -159,7 +159,7 @@ impl CopyPace {
     }
 
     /// The chunk whose turn it is, if a copy is due.
-    pub(crate) fn next_waiting(&mut self, now: Time, timing: &Timing) -> Option<ChunkId> {
+    pub(crate) fn next_waiting(&mut self, now: Time, timing: &NodeTiming) -> Option<ChunkId> {
         let is_due = self.send_at <= now || self.send_rate(CopyPriority::CanWait, timing).is_none();
         self.waiting.pop_front_if(|_| is_due)
     }
@@ -176,7 +176,7 @@ impl CopyPace {
         now: Time,
         ack: HeldAck,
         (bytes, can_wait): (usize, bool),
-        timing: &Timing,
+        timing: &NodeTiming,
     ) -> Vec<HeldAck> {
         let rate = self.left_by_requests(timing);
         let due = if rate.is_some() { self.take_at.max(now) } else { now };
@@ -221,8 +221,8 @@ mod tests {
         }
     }
 
-    fn timing() -> Timing {
-        Timing { copy_bytes_per_second_min: 10 * COPY as u64, ..Timing::default() }
+    fn timing() -> NodeTiming {
+        NodeTiming { copy_bytes_per_second_min: 10 * COPY as u64, ..NodeTiming::default() }
     }
 
     /// Has so many requests in each of ten seconds, and calls `act` each millisecond.

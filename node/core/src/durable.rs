@@ -36,7 +36,7 @@ pub struct ReplicaDurable {
     /// Writes, and ranges to be overwritten, that are not known to be committed.
     pub uncommitted: Vec<Uncommitted>,
     /// A promotion proposed in this epoch whose outcome is unknown.
-    pub proposal: Option<Proposed>,
+    pub proposal: Option<PendingPromotion>,
     /// The store has lost part of this replica, so neither its state nor its blocks can be relied on. It takes no
     /// part until another incarnation replaces it.
     pub suspect: bool,
@@ -44,7 +44,7 @@ pub struct ReplicaDurable {
 
 /// A promotion proposed and not resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proposed {
+pub struct PendingPromotion {
     /// Epoch that the proposal compares with.
     pub epoch: Epoch,
     /// The learner.
@@ -52,7 +52,7 @@ pub struct Proposed {
 }
 
 wire_struct! {
-    Proposed { epoch, learner }
+    PendingPromotion { epoch, learner }
 }
 
 impl Wire for ReplicaDurable {
@@ -202,7 +202,7 @@ impl ReplicaDurable {
             }
             Record::Committed { lsn, .. } => self.commit(*lsn),
             Record::ProposePromotion { epoch, learner, .. } => {
-                self.proposal = Some(Proposed { epoch: *epoch, learner: *learner });
+                self.proposal = Some(PendingPromotion { epoch: *epoch, learner: *learner });
             }
             Record::Suspect { .. } => self.suspect = true,
             Record::Fill { .. } | Record::Erase { .. } | Record::Refuse { .. } => {}
@@ -241,18 +241,18 @@ const REPLICA_BYTES: usize = 300;
 const ERASED_BYTES: usize = 40;
 
 /// What a checkpoint keeps of an erased replica.
-struct Erased {
+struct Tombstone {
     mark: NodeId,
     chunk: ChunkId,
     epoch: Epoch,
 }
 
 wire_struct! {
-    Erased { mark, chunk, epoch }
+    Tombstone { mark, chunk, epoch }
 }
 
 fn encode_mark(chunk: ChunkId, epoch: Epoch) -> Vec<u8> {
-    encode(&Erased { mark: ERASED, chunk, epoch })
+    encode(&Tombstone { mark: ERASED, chunk, epoch })
 }
 
 /// There may be a million of them, so none makes its buffer longer again and again.
@@ -385,7 +385,7 @@ impl DurableState {
             self.replicas.insert(replica.config.chunk, replica);
             return Ok(());
         }
-        let Erased { chunk, epoch, .. } = decode(bytes)?;
+        let Tombstone { chunk, epoch, .. } = decode(bytes)?;
         match epoch {
             NO_REPLICA => drop(self.replicas.remove(chunk)),
             NOT_ERASED => self.erased_mut().remove(chunk),

@@ -11,13 +11,13 @@
 //!  node: Refuse { chunk 0, upto: ENDED } in the journal of each store
 //! ```
 //! - A volume that the control plane does not know has not ended for that reason alone.
-//! - A volume is not told of at once ([`Timing::ended_asked`]). A leader that was replaced before the volume was made
+//! - A volume is not told of at once ([`NodeTiming::ended_asked`]). A leader that was replaced before the volume was made
 //!   knows that by then, and cannot take it for one that is gone.
 //! - The volume is refused as a whole from then on. A primary that was away may still name its replicas, and a control
 //!   plane that was rescued may ask for it: it must not come back, empty. Restarts keep that for the newest volumes.
 
 use crate::by_chunk::differences;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::NotedVolume;
@@ -149,7 +149,7 @@ pub(crate) struct ErasedReplicas {
 
 impl ErasedReplicas {
     /// What all stores had at the start.
-    pub(crate) fn found(now: Time, notes: ErasedNotes, timing: &Timing) -> Self {
+    pub(crate) fn found(now: Time, notes: ErasedNotes, timing: &NodeTiming) -> Self {
         let mut erased = Self::default();
         notes.ended.iter().for_each(|volume| erased.refuse(*volume));
         for (chunk, upto) in notes.refused {
@@ -159,7 +159,7 @@ impl ErasedReplicas {
     }
 
     /// A replica is erased, or was to be.
-    pub(crate) fn note(&mut self, now: Time, chunk: ChunkId, upto: Epoch, timing: &Timing) {
+    pub(crate) fn note(&mut self, now: Time, chunk: ChunkId, upto: Epoch, timing: &NodeTiming) {
         note_erased(&mut self.notes, chunk, upto);
         if !self.told_at.contains_key(&chunk.volume) {
             self.tell_at(now + timing.ended_asked, chunk.volume);
@@ -197,7 +197,7 @@ impl ErasedReplicas {
     }
 
     /// Volumes that the control plane is to be told of now.
-    pub(crate) fn tell(&mut self, now: Time, timing: &Timing) -> Vec<NotedVolume> {
+    pub(crate) fn tell(&mut self, now: Time, timing: &NodeTiming) -> Vec<NotedVolume> {
         let mut told = Vec::new();
         while told.len() < TOLD_MAX
             && let Some((_, volume)) = self.turns.first().copied().filter(|(at, _)| *at <= now)

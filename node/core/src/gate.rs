@@ -8,7 +8,7 @@
 //! records, not by the questions: an acknowledgement replaces the one before that rests on the same record, and an
 //! answer that is held already is not held twice.
 
-use crate::outbox::Effect;
+use crate::outbox::NodeEffect;
 use crate::record::JournalSeq;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -16,7 +16,7 @@ use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct DurabilityGate {
     numbered: JournalSeq,
     /// The last record that effects may rest on. Later ones may be lost in a crash at no cost.
     needed: JournalSeq,
@@ -36,8 +36,8 @@ pub type AnswerKey = (ChunkId, ReplicaId);
 
 #[derive(Debug)]
 enum HeldEffects {
-    Effect(Effect),
-    Answer(AnswerKey, Effect),
+    Effect(NodeEffect),
+    Answer(AnswerKey, NodeEffect),
     Ack(ChunkId, Acknowledge),
     Own(ChunkId),
     Adopted(ChunkId, Epoch, Generation),
@@ -58,9 +58,9 @@ pub struct Acknowledge {
 
 /// Effects whose records have become durable.
 #[derive(Debug, Default)]
-pub struct Released {
+pub struct ReleasedEffects {
     /// Effects, in order.
-    pub effects: Vec<Effect>,
+    pub effects: Vec<NodeEffect>,
     /// The newest acknowledgement of each chunk.
     pub acks: BTreeMap<ChunkId, Acknowledge>,
     /// Chunks of which this node's own writes have become durable.
@@ -69,7 +69,7 @@ pub struct Released {
     pub adopted: BTreeMap<ChunkId, (Epoch, Generation)>,
 }
 
-impl Gate {
+impl DurabilityGate {
     /// The next record's number. Nothing is held behind a record that may wait for the next group
     /// ([`crate::record::Record::may_wait`]).
     pub fn number(&mut self, may_wait: bool) -> JournalSeq {
@@ -105,7 +105,7 @@ impl Gate {
 
     /// Holds `effect` until all records that it may rest on are durable. Returns it if they already are.
     #[must_use]
-    pub fn hold(&mut self, effect: Effect) -> Option<Effect> {
+    pub fn hold(&mut self, effect: NodeEffect) -> Option<NodeEffect> {
         if self.open() {
             return Some(effect);
         }
@@ -116,7 +116,7 @@ impl Gate {
     /// Like [`Self::hold`], for an answer to a question that is repeated until the answer arrives. An equal
     /// answer that is held already makes the same promise, and leaves no later than this one would.
     #[must_use]
-    pub fn hold_answer(&mut self, key: AnswerKey, answer: Effect) -> Option<Effect> {
+    pub fn hold_answer(&mut self, key: AnswerKey, answer: NodeEffect) -> Option<NodeEffect> {
         if self.open() {
             return Some(answer);
         }
@@ -183,14 +183,14 @@ impl Gate {
     ///
     /// # Panics
     /// If the journal reports a record that was never given to it.
-    pub fn release(&mut self, seq: JournalSeq) -> Released {
+    pub fn release(&mut self, seq: JournalSeq) -> ReleasedEffects {
         assert!(
             seq <= self.numbered,
             "the journal reports {seq:?}, only {:?} exist",
             self.numbered
         );
         self.durable = self.durable.max(seq);
-        let mut released = Released::default();
+        let mut released = ReleasedEffects::default();
         while let Some((_, held)) = self.held.pop_front_if(|(at, _)| *at <= self.durable) {
             self.left += 1;
             match held {
@@ -227,10 +227,10 @@ mod tests {
     use ashlar_types::message::data::{DataMessage, Network};
     use ashlar_types::{BlockRange, ChunkIndex, VolumeId};
 
-    fn answer(chunk: ChunkId, blocks: u32) -> Effect {
+    fn answer(chunk: ChunkId, blocks: u32) -> NodeEffect {
         let (epoch, at, range) = (Epoch(1), Lsn::ZERO, BlockRange::new(0, blocks));
         let message = DataMessage::Recall { chunk, epoch, at, range };
-        Effect::Send { to: Endpoint::Peer(NodeId(2), Network::Primary), message }
+        NodeEffect::Send { to: Endpoint::Peer(NodeId(2), Network::Primary), message }
     }
 
     /// With a search among all that is held, this takes minutes.
@@ -238,8 +238,8 @@ mod tests {
     fn a_hundred_thousand_answers_and_acknowledgements_wait_for_one_record_and_none_twice() {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let chunk = |index| ChunkId { volume, index: ChunkIndex(index) };
-        let mut gate = Gate::default();
-        let hold = |gate: &mut Gate, index, blocks| {
+        let mut gate = DurabilityGate::default();
+        let hold = |gate: &mut DurabilityGate, index, blocks| {
             let key = (chunk(index), ReplicaId::default());
             assert_eq!(gate.hold_answer(key, answer(chunk(index), blocks)), None);
         };

@@ -2,7 +2,7 @@
 
 use crate::beats::BeatNews;
 use crate::outbox::{ConnectionId, Endpoint, ReadTicket};
-use crate::peers::Process;
+use crate::peers::PeerProcess;
 use crate::record::JournalSeq;
 use ashlar_types::message::cluster::Order;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -10,7 +10,7 @@ use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
 
 /// Everything that the data core reacts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum NodeInput {
     /// Time passes; every 50 ms or so. More often is harmless.
     Tick,
     /// A frame arrived. A peer's network is the one that it came over.
@@ -29,7 +29,7 @@ pub enum Input {
         /// Over which network.
         network: Network,
         /// The process at the other end.
-        process: Process,
+        process: PeerProcess,
     },
     /// A dialled connection broke or could not be made.
     LinkDown {

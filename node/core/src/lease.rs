@@ -24,8 +24,8 @@
 
 use crate::beats::BeatOrder;
 use crate::drift::Drift;
-use crate::outbox::Outbox;
-use crate::timing::Timing;
+use crate::outbox::NodeOutbox;
+use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Epoch, NodeId, StartNumber, Time};
@@ -149,7 +149,7 @@ impl Leases {
         answer: BeatAnswer,
         granted: bool,
         except: &[(ChunkId, Epoch)],
-        timing: &Timing,
+        timing: &NodeTiming,
     ) -> bool {
         let BeatAnswer { sent, start, clock } = answer;
         let held = self.held.entry(from).or_default();
@@ -210,7 +210,7 @@ impl Leases {
         peer: NodeId,
         chunk: ChunkId,
         epoch: Epoch,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) -> u64 {
         self.orders += 1;
         let number = self.orders;
@@ -219,7 +219,7 @@ impl Leases {
     }
 
     /// When the last lease that an earlier process of this node granted has expired.
-    pub(crate) fn earlier_grants_end(&self, timing: &Timing) -> Time {
+    pub(crate) fn earlier_grants_end(&self, timing: &NodeTiming) -> Time {
         self.started + timing.lease_granted
     }
 }

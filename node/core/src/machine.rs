@@ -4,7 +4,7 @@
 //! It reads no clock, socket or disk. The shell (`node/src/task.rs`) and the simulator give it inputs and carry out
 //! its effects in order.
 
-use crate::agenda::Agenda;
+use crate::agenda::TickSchedule;
 use crate::allocations::Allocations;
 use crate::beats::BeatNews;
 use crate::context::{Context, NodeContext, NodeIdentity, Tickets};
@@ -12,20 +12,20 @@ use crate::copy_pace::CopyPace;
 use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::{ErasedReplicas, chunks_of};
 use crate::found::FoundReplicas;
-use crate::input::Input;
+use crate::input::NodeInput;
 use crate::lease::Leases;
-use crate::networks::Networks;
+use crate::networks::NetworkLimiter;
 use crate::openings::Openings;
-use crate::outbox::{Alarm, Effect, Endpoint, Outbox};
+use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox};
 use crate::peers::{Peers, RouteChange};
 use crate::primary::Backlog;
 use crate::record::JournalSeq;
 use crate::relay::{Uplink, tell_replicas};
-use crate::replica::{Replica, Replicas, Role};
+use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search::Searches;
 use crate::shared::{SharedChunks, peers_of};
 use crate::stores::Stores;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use crate::urgency::Fills;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -58,7 +58,7 @@ pub(crate) use inspect::Inspection;
 #[derive(Debug)]
 pub struct DataCore {
     me: NodeIdentity,
-    timing: Timing,
+    timing: NodeTiming,
     replicas: Replicas,
     peers: Peers,
     /// Networks that pairs have left while they worked. A new connection over any other unused one concerns no chunk.
@@ -77,7 +77,7 @@ pub struct DataCore {
     allocations: Allocations,
     /// Bytes of content in flight, or kept for learners, of all chunks that this node is primary of.
     in_flight_bytes: usize,
-    networks: Networks,
+    networks: NetworkLimiter,
     searches: Searches,
     /// Bytes that replicas here have received to be filled since the start.
     copied_bytes: u64,
@@ -92,7 +92,7 @@ pub struct DataCore {
     /// Replicas that were erased here or went with their store: they are not created again.
     erased: ErasedReplicas,
     /// Replicas that time may give something to do.
-    agenda: Agenda,
+    agenda: TickSchedule,
     /// The highest Raft term of the control plane that was seen. It need not survive a restart: configurations and
     /// orders to erase are committed, and hold however late they arrive. Everything else a new process hears for the
     /// first time.
@@ -106,9 +106,9 @@ impl DataCore {
     pub fn new(
         now: Time,
         me: NodeIdentity,
-        timing: Timing,
+        timing: NodeTiming,
         recovered: impl IntoIterator<Item = (StoreId, DurableState)>,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) -> Self {
         let mut core = Self {
             me,
@@ -127,7 +127,7 @@ impl DataCore {
             openings: Openings::default(),
             allocations: Allocations::default(),
             in_flight_bytes: 0,
-            networks: Networks::new(&timing),
+            networks: NetworkLimiter::new(&timing),
             searches: Searches::default(),
             copied_bytes: 0,
             quiet_changes: Pace::new(QUIET_CHANGES_PER_SECOND, QUIET_CHANGES_AT_ONCE),
@@ -136,7 +136,7 @@ impl DataCore {
             last_tick: now,
             last_heartbeat: now,
             erased: ErasedReplicas::default(),
-            agenda: Agenda::default(),
+            agenda: TickSchedule::default(),
             control_term: ControlTerm::default(),
             uplink: Uplink::default(),
         };
@@ -167,7 +167,7 @@ impl DataCore {
     fn split<'a>(
         &'a mut self,
         now: Time,
-        out: &'a mut Outbox,
+        out: &'a mut NodeOutbox,
     ) -> (&'a mut Replicas, NodeContext<'a>) {
         let common = NodeContext {
             now,
@@ -198,7 +198,7 @@ impl DataCore {
         &mut self,
         now: Time,
         chunk: ChunkId,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
         act: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) -> bool {
         let (replicas, mut common) = self.split(now, out);
@@ -214,13 +214,13 @@ impl DataCore {
         &mut self,
         now: Time,
         volume: VolumeId,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
         mut act: impl FnMut(&mut crate::primary::Primary, &mut ReplicaDurable, &mut Context<'_>),
     ) {
         let (replicas, mut common) = self.split(now, out);
         for replica in replicas.range_mut(chunks_of(volume)) {
             let store = replica.store();
-            if let Role::Primary(primary) = &mut replica.role {
+            if let ReplicaRole::Primary(primary) = &mut replica.role {
                 common.agenda.note_look();
                 act(primary, &mut replica.durable, &mut common.at(store));
             }
@@ -233,7 +233,7 @@ impl DataCore {
         &mut self,
         now: Time,
         peer: NodeId,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
         mut act: impl FnMut(&mut crate::primary::Primary, &mut ReplicaDurable, &mut Context<'_>),
     ) {
         let shared: Vec<ChunkId> = self.shared.followed_by(peer).collect();
@@ -241,7 +241,7 @@ impl DataCore {
         for chunk in shared {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
-            if let Role::Primary(primary) = &mut replica.role {
+            if let ReplicaRole::Primary(primary) = &mut replica.role {
                 common.agenda.note_look();
                 act(primary, &mut replica.durable, &mut common.at(store));
                 common.agenda.give_turn(replica);
@@ -250,22 +250,22 @@ impl DataCore {
     }
 
     /// Handles one input. Spurious inputs are harmless.
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+    pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         let before = out.len();
-        let is_tick = matches!(input, Input::Tick);
+        let is_tick = matches!(input, NodeInput::Tick);
         match input {
-            Input::Tick => self.on_tick(now, out),
-            Input::Frame { from: Endpoint::Client(connection), message } => {
+            NodeInput::Tick => self.on_tick(now, out),
+            NodeInput::Frame { from: Endpoint::Client(connection), message } => {
                 self.copy_pace.note_request(message.content_bytes());
                 self.on_client(now, connection, message, out);
             }
-            Input::Frame { from: Endpoint::Peer(node, network), message } => {
+            NodeInput::Frame { from: Endpoint::Peer(node, network), message } => {
                 self.peers.heard(now, node, network);
                 self.peers.received(now, node, message.content_bytes());
                 self.on_peer(now, node, message, out);
             }
-            Input::BatchEnd => self.on_batch_end(now, out),
-            Input::LinkUp { node, network, process } => {
+            NodeInput::BatchEnd => self.on_batch_end(now, out),
+            NodeInput::LinkUp { node, network, process } => {
                 self.networks.forget(Endpoint::Peer(node, network));
                 if self.peers.process(node).is_some_and(|former| process.replaces(former)) {
                     self.leases.forget_peer(node);
@@ -281,27 +281,27 @@ impl DataCore {
                     });
                 }
             }
-            Input::LinkDown { node, network, refused } => {
+            NodeInput::LinkDown { node, network, refused } => {
                 self.networks.forget(Endpoint::Peer(node, network));
                 self.peers.unlinked(now, node, network, refused);
             }
-            Input::ClientGone { connection, volume } => {
+            NodeInput::ClientGone { connection, volume } => {
                 self.networks.forget(Endpoint::Client(connection));
                 self.with_primaries_of(now, volume, out, |primary, _, _| {
                     primary.forget_client(connection);
                 });
             }
-            Input::Durable { store, seq } => self.on_durable(now, store, seq, out),
-            Input::StoreFailed { store } => self.on_store_failed(now, store, out),
-            Input::BlocksRead { ticket, content } => self.on_blocks(now, ticket, content, out),
-            Input::Beats(news) => self.on_beats(now, news, out),
-            Input::ControlUp => {
+            NodeInput::Durable { store, seq } => self.on_durable(now, store, seq, out),
+            NodeInput::StoreFailed { store } => self.on_store_failed(now, store, out),
+            NodeInput::BlocksRead { ticket, content } => self.on_blocks(now, ticket, content, out),
+            NodeInput::Beats(news) => self.on_beats(now, news, out),
+            NodeInput::ControlUp => {
                 self.uplink.opened();
                 self.report_everything(out);
             }
-            Input::ControlLost => self.uplink.lost(),
-            Input::Control(order) => self.on_order(now, order, out),
-            Input::Space { store, capacity_bytes, used_bytes } => {
+            NodeInput::ControlLost => self.uplink.lost(),
+            NodeInput::Control(order) => self.on_order(now, order, out),
+            NodeInput::Space { store, capacity_bytes, used_bytes } => {
                 self.on_space(now, store, (capacity_bytes, used_bytes), out);
             }
         }
@@ -387,7 +387,7 @@ impl DataCore {
         self.replicas.get(&chunk).map(|replica| &replica.durable)
     }
 
-    fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut Outbox) {
+    fn on_space(&mut self, now: Time, store: StoreId, space: (u64, u64), out: &mut NodeOutbox) {
         let Some(part) = self.stores.get_mut(store) else { return };
         let was_short = part.is_short_of_space();
         part.space = space;
@@ -396,7 +396,7 @@ impl DataCore {
         }
     }
 
-    fn on_beats(&mut self, now: Time, news: BeatNews, out: &mut Outbox) {
+    fn on_beats(&mut self, now: Time, news: BeatNews, out: &mut NodeOutbox) {
         match news {
             BeatNews::Excepted { number, chunk, until } => {
                 self.with_replica(now, chunk, out, |replica, context| {
@@ -413,14 +413,14 @@ impl DataCore {
                 self.peers.answered(at, node, network);
                 let Some(answer) = answer else { return };
                 if self.leases.on_reply(at, node, answer, granted, &except, &self.timing) {
-                    out.push(Effect::Alarm(Alarm::ClockRunsAhead { node }));
+                    out.push(NodeEffect::Alarm(Alarm::ClockRunsAhead { node }));
                 }
             }
             BeatNews::Measured { node, network, poor } => self.peers.measured(node, network, poor),
         }
     }
 
-    fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut Outbox) {
+    fn on_peer(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
         match &message {
             DataMessage::Relay { .. } | DataMessage::Relayed { .. } => {
                 self.on_relay(now, from, message, out);
@@ -444,13 +444,13 @@ impl DataCore {
             let refusal = PeerRefusal::NotHeld;
             let message = DataMessage::PeerRefused { chunk, refusal };
             let to = Endpoint::Peer(from, self.peers.via(from));
-            out.push(Effect::Send { to, message });
+            out.push(NodeEffect::Send { to, message });
         }
     }
 
     /// Forwards messages of a peer that has no stream to the control plane, and handles those that a peer forwards
     /// here.
-    fn on_relay(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut Outbox) {
+    fn on_relay(&mut self, now: Time, from: NodeId, message: DataMessage, out: &mut NodeOutbox) {
         match message {
             // Without a stream the message is dropped: the peer chooses another relay.
             DataMessage::Relay { store, message } if self.uplink.is_open() => {
@@ -458,7 +458,7 @@ impl DataCore {
                 let process = self.peers.process(from).filter(|_| self.peers.reachable(from));
                 let start = process.map(|process| process.start);
                 let relayed = Relayed { node: from, store, start, message };
-                out.push(Effect::Control(ControlUp::Relayed(relayed)));
+                out.push(NodeEffect::Control(ControlUp::Relayed(relayed)));
             }
             DataMessage::Relayed { order } => {
                 let is_for_shell = matches!(
@@ -467,7 +467,7 @@ impl DataCore {
                 );
                 // With a stream of its own the node hears it there, and may have heard something newer.
                 if is_for_shell && order.term >= self.control_term && !self.uplink.is_open() {
-                    out.push(Effect::Told(order.message.clone()));
+                    out.push(NodeEffect::Told(order.message.clone()));
                 }
                 self.on_order(now, *order, out);
             }
@@ -476,7 +476,7 @@ impl DataCore {
     }
 
     /// The connection to a peer is new. What was sent over the former one may be lost, unless that works still.
-    fn on_route(&mut self, now: Time, change: RouteChange, out: &mut Outbox) {
+    fn on_route(&mut self, now: Time, change: RouteChange, out: &mut NodeOutbox) {
         let RouteChange { node, left } = change;
         self.left_ways.extend(left.map(|network| (node, network)));
         // What still waits for the other network would take longer there. Followers say what they lack.
@@ -490,7 +490,7 @@ impl DataCore {
 
     /// Handles an order of the control plane. Orders of a deposed leader are ignored: their Raft term is lower than one
     /// that was seen. The shell closes the stream to such a leader and finds the new one.
-    fn on_order(&mut self, now: Time, order: Order, out: &mut Outbox) {
+    fn on_order(&mut self, now: Time, order: Order, out: &mut NodeOutbox) {
         if order.term < self.control_term {
             return;
         }
@@ -498,7 +498,7 @@ impl DataCore {
         self.on_control(now, order.message, out);
     }
 
-    fn on_control(&mut self, now: Time, message: ControlDown, out: &mut Outbox) {
+    fn on_control(&mut self, now: Time, message: ControlDown, out: &mut NodeOutbox) {
         match message {
             ControlDown::Configs(configs) => {
                 let is_relayed = !self.uplink.is_open();
@@ -534,7 +534,7 @@ impl DataCore {
             ControlDown::AskToFollow(chunks) => {
                 for (chunk, epoch) in chunks {
                     self.with_replica(now, chunk, out, |replica, context| {
-                        if let Role::Primary(primary) = &mut replica.role {
+                        if let ReplicaRole::Primary(primary) = &mut replica.role {
                             primary.asked_to_follow(epoch, &replica.durable, context);
                         }
                     });
@@ -542,12 +542,12 @@ impl DataCore {
             }
             ControlDown::TellConfigs(chunks) => {
                 let held = chunks.into_iter().filter_map(|chunk| self.held_config(chunk));
-                out.push(Effect::Control(ControlUp::Configs(held.collect())));
+                out.push(NodeEffect::Control(ControlUp::Configs(held.collect())));
             }
             ControlDown::Relay { to, message } => {
                 let order = Box::new(Order { term: self.control_term, message: *message });
                 let to = Endpoint::Peer(to, self.peers.via(to));
-                out.push(Effect::Send { to, message: DataMessage::Relayed { order } });
+                out.push(NodeEffect::Send { to, message: DataMessage::Relayed { order } });
             }
             ControlDown::Ended(volumes) => self.forget_ended(&volumes, out),
             // The shell handles these: it admits clients and connects to members.
@@ -558,7 +558,7 @@ impl DataCore {
         self.report_changes(out);
     }
 
-    fn on_durable(&mut self, now: Time, store: StoreId, seq: JournalSeq, out: &mut Outbox) {
+    fn on_durable(&mut self, now: Time, store: StoreId, seq: JournalSeq, out: &mut NodeOutbox) {
         let Some(part) = self.stores.get_mut(store) else { return };
         let released = part.gate.release(seq);
         for effect in released.effects {
@@ -574,7 +574,7 @@ impl DataCore {
             // If the chunk has moved to another store of this node meanwhile, that is another replica.
             let here = replicas.get_mut(&chunk).filter(|replica| replica.store() == store);
             // It stays on the agenda for as long as it has something in flight.
-            if let Some(Replica { role: Role::Primary(primary), durable, .. }) = here {
+            if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) = here {
                 primary.on_durable(durable, &mut context);
             }
         }
@@ -589,13 +589,13 @@ impl DataCore {
         self.report_changes(out);
     }
 
-    fn on_batch_end(&mut self, now: Time, out: &mut Outbox) {
+    fn on_batch_end(&mut self, now: Time, out: &mut NodeOutbox) {
         let touched = core::mem::take(&mut self.touched);
         let (replicas, mut common) = self.split(now, out);
         for chunk in touched {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
-            if let Role::Primary(primary) = &mut replica.role {
+            if let ReplicaRole::Primary(primary) = &mut replica.role {
                 primary.end_of_batch(&replica.durable, &mut common.at(store));
             }
         }
@@ -607,14 +607,16 @@ impl DataCore {
     }
 
     /// Primaries whose turn it is ask the other replicas what they have.
-    fn begin_next_openings(&mut self, now: Time, out: &mut Outbox) {
+    fn begin_next_openings(&mut self, now: Time, out: &mut NodeOutbox) {
         let (replicas, mut common) = self.split(now, out);
         while let Some(chunk) = common.openings.next(common.timing.openings_max) {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
             let asks = match &mut replica.role {
-                Role::Primary(primary) => primary.on_turn(&replica.durable, &mut common.at(store)),
-                Role::Secondary(_) | Role::Stale | Role::Suspect => false,
+                ReplicaRole::Primary(primary) => {
+                    primary.on_turn(&replica.durable, &mut common.at(store))
+                }
+                ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => false,
             };
             if asks {
                 common.agenda.wake(replica);
@@ -623,7 +625,7 @@ impl DataCore {
     }
 
     /// The connection to a primary is new: answers may have been lost, and are sent again.
-    fn answer_again(&mut self, now: Time, node: NodeId, out: &mut Outbox) {
+    fn answer_again(&mut self, now: Time, node: NodeId, out: &mut NodeOutbox) {
         let shared: Vec<ChunkId> = self.shared.led_by(node).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
@@ -635,7 +637,7 @@ impl DataCore {
     }
 
     /// Reports replicas whose state has changed to the control plane.
-    fn report_changes(&mut self, out: &mut Outbox) {
+    fn report_changes(&mut self, out: &mut NodeOutbox) {
         if self.dirty.is_empty() {
             return;
         }
@@ -647,7 +649,7 @@ impl DataCore {
         tell_replicas(reports, out);
     }
 
-    fn report_everything(&mut self, out: &mut Outbox) {
+    fn report_everything(&mut self, out: &mut NodeOutbox) {
         let reports: Vec<ReplicaReport> = self.replicas.values().map(Replica::report).collect();
         self.dirty.clear();
         tell_replicas(reports, out);

@@ -15,9 +15,9 @@
 //! bounds. A primary that opens a term or repairs a block may ask for the same content again: that waits once. Without
 //! a capacity nothing waits.
 
-use crate::outbox::{Effect, Endpoint, Outbox};
+use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::primary::ON_A_SHARED_LINK_MAX;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::{BTreeMap, VecDeque};
 use ashlar_types::message::cluster::NetworkUse;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -43,13 +43,13 @@ type Flow = (Endpoint, Option<ChunkId>);
 
 /// Both networks; `None`: its capacity is not configured.
 #[derive(Debug)]
-pub(crate) struct Networks {
+pub(crate) struct NetworkLimiter {
     primary: Option<PacedNetwork>,
     replication: Option<PacedNetwork>,
 }
 
-impl Networks {
-    pub(crate) fn new(timing: &Timing) -> Self {
+impl NetworkLimiter {
+    pub(crate) fn new(timing: &NodeTiming) -> Self {
         let paced = |capacity: u64| (capacity > 0).then(|| PacedNetwork::new(capacity));
         Self {
             primary: paced(timing.primary_bytes_per_second),
@@ -101,7 +101,7 @@ impl Networks {
 
     /// Keeps data back that exceeds a ceiling, of the effects that were added since there were so many, and adds what
     /// has waited long enough.
-    pub(crate) fn pace(&mut self, now: Time, from: usize, out: &mut Outbox) {
+    pub(crate) fn pace(&mut self, now: Time, from: usize, out: &mut NodeOutbox) {
         if self.primary.is_none() && self.replication.is_none() {
             return;
         }
@@ -110,7 +110,7 @@ impl Networks {
             for effect in out.take_since(from + leaving) {
                 if self.lets(now, &effect) {
                     out.push(effect);
-                } else if let Effect::Send { to, message } = effect
+                } else if let NodeEffect::Send { to, message } = effect
                     && let Some(network) = self.towards(to)
                 {
                     network.keep(now, to, message);
@@ -137,8 +137,8 @@ impl Networks {
         })
     }
 
-    fn lets(&mut self, now: Time, effect: &Effect) -> bool {
-        let Effect::Send { to, message } = effect else { return true };
+    fn lets(&mut self, now: Time, effect: &NodeEffect) -> bool {
+        let NodeEffect::Send { to, message } = effect else { return true };
         self.towards(*to).is_none_or(|network| network.lets(now, *to, message))
     }
 
@@ -274,9 +274,9 @@ impl PacedNetwork {
     }
 
     /// Adds what may leave now, a message of each flow in turn.
-    fn release(&mut self, now: Time, out: &mut Outbox) {
+    fn release(&mut self, now: Time, out: &mut NodeOutbox) {
         while let Some((to, message)) = self.take_next(now) {
-            out.push(Effect::Send { to, message });
+            out.push(NodeEffect::Send { to, message });
         }
     }
 

@@ -4,10 +4,10 @@
 use crate::beats::{BeatCore, BeatEffect, BeatInput, BeatNews};
 use crate::context::NodeIdentity;
 use crate::durable::DurableState;
-use crate::input::Input;
+use crate::input::NodeInput;
 use crate::machine::DataCore;
-use crate::outbox::{Effect, Endpoint, Outbox};
-use crate::timing::Timing;
+use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
+use crate::timing::NodeTiming;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{NodeId, StoreId, Time};
@@ -30,9 +30,9 @@ impl NodeCore {
     pub fn new(
         now: Time,
         me: NodeIdentity,
-        timing: Timing,
+        timing: NodeTiming,
         recovered: impl IntoIterator<Item = (StoreId, DurableState)>,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) -> Self {
         let data = DataCore::new(now, me, timing, recovered, out);
         let beats = BeatCore::new(now, me, timing);
@@ -46,31 +46,31 @@ impl NodeCore {
     ///
     /// # Panics
     /// On any other input while the data core is stalled: the caller has to keep it.
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Outbox) {
+    pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         assert!(
             !self.stalled || Self::is_for_beats(&input),
             "an input for a core that stands still"
         );
         match input {
-            Input::Frame {
+            NodeInput::Frame {
                 from: Endpoint::Peer(node, network),
                 message: message @ (DataMessage::Beat { .. } | DataMessage::BeatReply { .. }),
             } => self.beat(now, BeatInput::Frame(node, network, message), out),
-            Input::Tick => {
+            NodeInput::Tick => {
                 // The data core runs first, so that this beat reports the exceptions that it settles.
                 if !self.stalled {
-                    self.data.handle(now, Input::Tick, out);
+                    self.data.handle(now, NodeInput::Tick, out);
                     self.exchange(now, out);
                 }
                 self.beat(now, BeatInput::Tick, out);
             }
-            Input::LinkUp { node, network, process } => {
+            NodeInput::LinkUp { node, network, process } => {
                 self.beat(now, BeatInput::LinkUp(node, network), out);
-                self.data.handle(now, Input::LinkUp { node, network, process }, out);
+                self.data.handle(now, NodeInput::LinkUp { node, network, process }, out);
             }
-            Input::LinkDown { node, network, refused } => {
+            NodeInput::LinkDown { node, network, refused } => {
                 self.beat(now, BeatInput::LinkDown(node, network), out);
-                self.data.handle(now, Input::LinkDown { node, network, refused }, out);
+                self.data.handle(now, NodeInput::LinkDown { node, network, refused }, out);
             }
             other => self.data.handle(now, other, out),
         }
@@ -92,11 +92,11 @@ impl NodeCore {
 
     /// Whether an input is allowed while the data core is stalled.
     #[must_use]
-    pub const fn is_for_beats(input: &Input) -> bool {
+    pub const fn is_for_beats(input: &NodeInput) -> bool {
         matches!(
             input,
-            Input::Tick
-                | Input::Frame {
+            NodeInput::Tick
+                | NodeInput::Frame {
                     message: DataMessage::Beat { .. } | DataMessage::BeatReply { .. },
                     ..
                 }
@@ -114,13 +114,13 @@ impl NodeCore {
         self.stalled
     }
 
-    fn beat(&mut self, now: Time, input: BeatInput, out: &mut Outbox) {
+    fn beat(&mut self, now: Time, input: BeatInput, out: &mut NodeOutbox) {
         let mut effects = Vec::new();
         self.beats.handle(now, input, &mut effects);
         for effect in effects {
             match effect {
                 BeatEffect::Send(node, network, message) => {
-                    out.push(Effect::Send { to: Endpoint::Peer(node, network), message });
+                    out.push(NodeEffect::Send { to: Endpoint::Peer(node, network), message });
                 }
                 BeatEffect::Tell(news) => self.news.push(news),
             }
@@ -128,7 +128,7 @@ impl NodeCore {
     }
 
     /// Exchanges messages between the two cores until there are none left.
-    fn exchange(&mut self, now: Time, out: &mut Outbox) {
+    fn exchange(&mut self, now: Time, out: &mut NodeOutbox) {
         loop {
             let orders: Vec<_> = out.drain_orders().collect();
             let news = if self.stalled { Vec::new() } else { core::mem::take(&mut self.news) };
@@ -139,7 +139,7 @@ impl NodeCore {
                 self.beat(now, BeatInput::Order(order), out);
             }
             for news in news {
-                self.data.handle(now, Input::Beats(news), out);
+                self.data.handle(now, NodeInput::Beats(news), out);
             }
         }
     }

@@ -26,7 +26,7 @@ pub enum Endpoint {
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum NodeEffect {
     /// Send a message; if the connection is gone, drop it (the core learns of that by itself).
     Send {
         /// The receiver.
@@ -34,7 +34,7 @@ pub enum Effect {
         /// What.
         message: DataMessage,
     },
-    /// Append a record to the journal of a store; report [`crate::input::Input::Durable`] when it
+    /// Append a record to the journal of a store; report [`crate::input::NodeInput::Durable`] when it
     /// and all before it there are on stable media.
     Persist {
         /// The store of the record's replica.
@@ -127,21 +127,21 @@ const PROPOSALS_MAX: usize = 1_024;
 
 /// Effects in order.
 #[derive(Debug, Default)]
-pub struct Outbox {
-    effects: Vec<Effect>,
+pub struct NodeOutbox {
+    effects: Vec<NodeEffect>,
     /// Where the last proposals are.
     proposals: Option<usize>,
     orders: Vec<BeatOrder>,
 }
 
-impl Outbox {
+impl NodeOutbox {
     /// Adds an effect. Proposals are merged into the message with the proposals before them: when a node is lost,
     /// thousands of chunks make one, and the stream's queue is short. Moving them forward is safe, as the record that
     /// a proposal rests on is durable when the proposal is added.
-    pub fn push(&mut self, mut effect: Effect) {
-        if let Effect::Control(ControlUp::Propose(more)) = &mut effect {
+    pub fn push(&mut self, mut effect: NodeEffect) {
+        if let NodeEffect::Control(ControlUp::Propose(more)) = &mut effect {
             let last = self.proposals.and_then(|at| self.effects.get_mut(at));
-            if let Some(Effect::Control(ControlUp::Propose(proposals))) = last
+            if let Some(NodeEffect::Control(ControlUp::Propose(proposals))) = last
                 && proposals.len() + more.len() <= PROPOSALS_MAX
             {
                 return proposals.append(more);
@@ -163,7 +163,7 @@ impl Outbox {
     }
 
     /// Takes all effects out, in order.
-    pub fn drain(&mut self) -> alloc::vec::Drain<'_, Effect> {
+    pub fn drain(&mut self) -> alloc::vec::Drain<'_, NodeEffect> {
         self.proposals = None;
         self.effects.drain(..)
     }
@@ -174,12 +174,12 @@ impl Outbox {
     }
 
     /// Those that were added since there were so many.
-    pub(crate) fn since(&mut self, len: usize) -> impl Iterator<Item = &mut Effect> {
+    pub(crate) fn since(&mut self, len: usize) -> impl Iterator<Item = &mut NodeEffect> {
         self.effects.iter_mut().skip(len)
     }
 
     /// Takes out those that were added since there were so many.
-    pub(crate) fn take_since(&mut self, len: usize) -> Vec<Effect> {
+    pub(crate) fn take_since(&mut self, len: usize) -> Vec<NodeEffect> {
         self.proposals = self.proposals.filter(|at| *at < len);
         self.effects.split_off(len)
     }

@@ -5,7 +5,7 @@
 //! there and not on the primary one, or while that is much too slow or lossy (`peers/overflow.rs`).
 
 use crate::bulk::Bulk;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{PathState, PeerEvidence, PoorPath, RemovalReason};
@@ -42,13 +42,13 @@ struct Path {
 
 impl Path {
     /// Whether beats over it are answered. Silence before `since` does not count.
-    fn works(&self, now: Time, since: Time, timing: &Timing) -> bool {
+    fn works(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
         let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         self.linked && now.since(self.answered.max(since)) <= patience
     }
 
     /// Whether the first connection over it may still come about.
-    fn is_beginning(&self, now: Time, since: Time, timing: &Timing) -> bool {
+    fn is_beginning(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
         let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         let was_linked = self.answered > Time::ZERO;
         !was_linked && !self.refused && now.since(self.heard.max(since)) <= patience
@@ -78,14 +78,14 @@ pub struct RouteChange {
 
 /// A process of another node, as its hello says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Process {
+pub struct PeerProcess {
     /// Its stores.
     pub stores: Vec<StoreId>,
     /// Its start number.
     pub start: StartNumber,
 }
 
-impl Process {
+impl PeerProcess {
     /// Whether it has no store of a former one: the node was emptied, or is another machine.
     pub(crate) fn replaces(&self, former: &Self) -> bool {
         !self.stores.iter().any(|store| former.stores.contains(store))
@@ -101,7 +101,7 @@ impl Process {
 #[derive(Clone, Debug)]
 struct Peer {
     /// The process at the other end, from its hello.
-    process: Option<Process>,
+    process: Option<PeerProcess>,
     primary: Path,
     replication: Path,
     route: PeerRoute,
@@ -198,7 +198,7 @@ impl Peers {
     }
 
     /// A dialled connection is up.
-    pub fn linked(&mut self, now: Time, node: NodeId, network: Network, process: Process) {
+    pub fn linked(&mut self, now: Time, node: NodeId, network: Network, process: PeerProcess) {
         self.watch(now, node);
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.process = Some(process);
@@ -282,14 +282,14 @@ impl Peers {
 
     /// Whether the peer can relay: it has a stream to the control plane and answers beats.
     #[must_use]
-    pub fn can_relay(&self, now: Time, node: NodeId, timing: &Timing) -> bool {
+    pub fn can_relay(&self, now: Time, node: NodeId, timing: &NodeTiming) -> bool {
         self.peers.get(&node).is_some_and(|peer| {
             peer.has_control && peer.used_path().works(now, self.listening_since, timing)
         })
     }
 
     /// Peers that can be asked to relay.
-    pub fn relays(&self, now: Time, timing: &Timing) -> impl Iterator<Item = NodeId> {
+    pub fn relays(&self, now: Time, timing: &NodeTiming) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied().filter(move |node| self.can_relay(now, *node, timing))
     }
 
@@ -321,7 +321,13 @@ impl Peers {
 
     /// Whether beats over that network are answered.
     #[must_use]
-    pub fn works_over(&self, now: Time, node: NodeId, network: Network, timing: &Timing) -> bool {
+    pub fn works_over(
+        &self,
+        now: Time,
+        node: NodeId,
+        network: Network,
+        timing: &NodeTiming,
+    ) -> bool {
         self.peers.get(&node).is_some_and(|peer| {
             let path = match network {
                 Network::Primary => &peer.primary,
@@ -336,7 +342,7 @@ impl Peers {
     pub fn choose_routes(
         &mut self,
         now: Time,
-        timing: &Timing,
+        timing: &NodeTiming,
         may_overflow: impl Fn(NodeId) -> bool,
     ) -> Vec<RouteChange> {
         let since = self.listening_since;
@@ -389,7 +395,7 @@ impl Peers {
 
     /// The peer's process as of its last hello.
     #[must_use]
-    pub fn process(&self, node: NodeId) -> Option<&Process> {
+    pub fn process(&self, node: NodeId) -> Option<&PeerProcess> {
         self.peers.get(&node).and_then(|peer| peer.process.as_ref())
     }
 
@@ -496,8 +502,8 @@ mod tests {
 
     #[test]
     fn a_peer_that_beats_and_answers_none_is_silent_after_three_seconds() {
-        let (beat, node) = (Timing::default().beat, NodeId(2));
-        let process = Process { stores: Vec::new(), start: StartNumber(1) };
+        let (beat, node) = (NodeTiming::default().beat, NodeId(2));
+        let process = PeerProcess { stores: Vec::new(), start: StartNumber(1) };
         let mut peers = Peers::default();
         peers.linked(Time::from_millis(1_000), node, Network::Primary, process);
         let told = [3_900, 4_000].map(|millis| {
@@ -509,8 +515,8 @@ mod tests {
 
     #[test]
     fn what_is_wrong_with_a_path_is_told_while_it_is_up() {
-        let (beat, node) = (Timing::default().beat, NodeId(2));
-        let process = Process { stores: Vec::new(), start: StartNumber(1) };
+        let (beat, node) = (NodeTiming::default().beat, NodeId(2));
+        let process = PeerProcess { stores: Vec::new(), start: StartNumber(1) };
         let mut peers = Peers::default();
         let at = |seconds| Time::ZERO + Duration::from_secs(seconds);
         peers.linked(at(1), node, Network::Primary, process.clone());
@@ -530,8 +536,8 @@ mod tests {
     /// Every started process would load the smaller network for seconds otherwise.
     #[test]
     fn nodes_that_meet_use_the_primary_network_whichever_is_connected_first() {
-        let (timing, node) = (Timing::default(), NodeId(2));
-        let process = Process { stores: Vec::new(), start: StartNumber(1) };
+        let (timing, node) = (NodeTiming::default(), NodeId(2));
+        let process = PeerProcess { stores: Vec::new(), start: StartNumber(1) };
         let mut peers = Peers::default();
         let began = Time::ZERO + Duration::from_secs(1);
         peers.linked(began, node, Network::Replication, process);

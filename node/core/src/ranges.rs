@@ -51,12 +51,12 @@ pub(crate) fn without(range: BlockRange, union: &[BlockRange]) -> Vec<BlockRange
 
 /// Of each block, the newest write over it.
 #[derive(Debug, Default)]
-pub(crate) struct Newest {
+pub(crate) struct NewestWrites {
     /// First block of a run, the one behind its last, and the write over all of it.
     runs: BTreeMap<u32, (u32, Lsn)>,
 }
 
-impl Newest {
+impl NewestWrites {
     /// Takes in a write that is newer than all before.
     pub(crate) fn note(&mut self, range: BlockRange, lsn: Lsn) {
         self.cut(range.first);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     /// Numbers without an end, the same each time.
-    fn dice() -> impl FnMut(u32) -> u32 {
+    fn rng() -> impl FnMut(u32) -> u32 {
         let mut state = 0x9e37_79b9_u32;
         move |below| {
             state ^= state << 13;
@@ -111,9 +111,9 @@ mod tests {
         }
     }
 
-    fn range(dice: &mut impl FnMut(u32) -> u32) -> BlockRange {
-        let first = dice(BLOCKS);
-        BlockRange::new(first, 1 + dice(BLOCKS - first))
+    fn range(rng: &mut impl FnMut(u32) -> u32) -> BlockRange {
+        let first = rng(BLOCKS);
+        BlockRange::new(first, 1 + rng(BLOCKS - first))
     }
 
     fn blocks(ranges: &[BlockRange]) -> Vec<u32> {
@@ -122,10 +122,10 @@ mod tests {
 
     #[test]
     fn ranges_as_a_whole_say_what_their_blocks_say() {
-        let mut dice = dice();
+        let mut rng = rng();
         for _ in 0..2_000 {
-            let some: Vec<BlockRange> = (0..dice(5)).map(|_| range(&mut dice)).collect();
-            let one = range(&mut dice);
+            let some: Vec<BlockRange> = (0..rng(5)).map(|_| range(&mut rng)).collect();
+            let one = range(&mut rng);
             let whole = union(some.clone());
             let is_in = |block: &u32| some.iter().any(|range| range.contains(*block));
             assert_eq!(blocks(&whole), (0..BLOCKS).filter(is_in).collect::<Vec<_>>());
@@ -138,14 +138,14 @@ mod tests {
 
     #[test]
     fn the_newest_write_of_each_block_is_known() {
-        let mut dice = dice();
+        let mut rng = rng();
         for _ in 0..200 {
-            let (mut newest, mut each) = (Newest::default(), vec![0; BLOCKS as usize]);
+            let (mut newest, mut each) = (NewestWrites::default(), vec![0; BLOCKS as usize]);
             for counter in 1..12 {
-                let written = range(&mut dice);
+                let written = range(&mut rng);
                 newest.note(written, lsn(counter));
                 written.blocks().for_each(|block| each[block as usize] = counter);
-                let (asked, at) = (range(&mut dice), u64::from(dice(12)));
+                let (asked, at) = (range(&mut rng), u64::from(rng(12)));
                 let old = asked.blocks().filter(|block| each[*block as usize] <= at);
                 let expected: Vec<u32> = old.collect();
                 assert_eq!(blocks(&newest.untouched(asked, lsn(at))), expected);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_trim_of_a_whole_chunk_is_one_run() {
-        let mut newest = Newest::default();
+        let mut newest = NewestWrites::default();
         newest.note(BlockRange::new(0, 1 << 24), lsn(1));
         newest.note(BlockRange::new(5, 1), lsn(2));
         assert_eq!(newest.runs.len(), 3);

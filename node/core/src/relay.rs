@@ -15,10 +15,10 @@
 //!   removes them, and after a restart of the node it still has what the process before said.
 //! - Relayed orders carry the Raft term of the leader, like those of a stream.
 
-use crate::outbox::{Effect, Endpoint, Outbox};
+use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::peers::Peers;
 use crate::replica::{Replica, Replicas};
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlUp, ReplicaReport};
@@ -41,8 +41,8 @@ pub(crate) struct Uplink {
     is_open: bool,
     relay: Option<NodeId>,
     /// Reports of unfit replicas ([`Replica::is_unfit`]), and of all.
-    unfit: Round,
-    all: Round,
+    unfit: ReportRound,
+    all: ReportRound,
     /// How often there was another way: what was said over the one before may be lost.
     changes: u64,
 }
@@ -70,7 +70,13 @@ impl Uplink {
     }
 
     /// Chooses the peer that relays. Returns true if it is another one.
-    pub(crate) fn choose(&mut self, now: Time, me: NodeId, peers: &Peers, timing: &Timing) -> bool {
+    pub(crate) fn choose(
+        &mut self,
+        now: Time,
+        me: NodeId,
+        peers: &Peers,
+        timing: &NodeTiming,
+    ) -> bool {
         if self.is_open {
             return false;
         }
@@ -94,7 +100,7 @@ impl Uplink {
         &mut self,
         now: Time,
         replicas: &Replicas,
-        timing: &Timing,
+        timing: &NodeTiming,
     ) -> Vec<ReplicaReport> {
         if self.relay.is_none() {
             return Vec::new();
@@ -109,14 +115,14 @@ impl Uplink {
 
     /// Redirects messages for the control plane to the relay, if there is one. Otherwise the shell drops them, as it
     /// has no stream.
-    pub(crate) fn route(&self, from: usize, store: StoreId, peers: &Peers, out: &mut Outbox) {
+    pub(crate) fn route(&self, from: usize, store: StoreId, peers: &Peers, out: &mut NodeOutbox) {
         let Some(relay) = self.relay else { return };
         let to = Endpoint::Peer(relay, peers.via(relay));
         for effect in out.since(from) {
-            if let Effect::Control(up) = effect {
+            if let NodeEffect::Control(up) = effect {
                 let up = core::mem::replace(up, ControlUp::Replicas(Vec::new()));
                 let message = DataMessage::Relay { store, message: Box::new(up) };
-                *effect = Effect::Send { to, message };
+                *effect = NodeEffect::Send { to, message };
             }
         }
     }
@@ -124,14 +130,14 @@ impl Uplink {
 
 /// Reports that are repeated in turn.
 #[derive(Debug, Default)]
-struct Round {
+struct ReportRound {
     /// Where it goes on; `None`: it is over.
     next: Option<Bound<ChunkId>>,
     /// When another one may begin.
     begins: Time,
 }
 
-impl Round {
+impl ReportRound {
     /// The next reports of the replicas that are wanted. No round begins sooner than `every` so often.
     fn next_reports(
         &mut self,
@@ -155,12 +161,12 @@ impl Round {
 }
 
 /// Reports replicas to the control plane in messages of bounded size. An empty report is sent as well.
-pub(crate) fn tell_replicas(reports: Vec<ReplicaReport>, out: &mut Outbox) {
+pub(crate) fn tell_replicas(reports: Vec<ReplicaReport>, out: &mut NodeOutbox) {
     if reports.len() <= REPORTS_MAX {
-        out.push(Effect::Control(ControlUp::Replicas(reports)));
+        out.push(NodeEffect::Control(ControlUp::Replicas(reports)));
         return;
     }
     for part in reports.chunks(REPORTS_MAX) {
-        out.push(Effect::Control(ControlUp::Replicas(part.to_vec())));
+        out.push(NodeEffect::Control(ControlUp::Replicas(part.to_vec())));
     }
 }

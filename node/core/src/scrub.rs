@@ -10,7 +10,7 @@
 //! A replica that is not in use when it has its turn, as many are just after a start, is read in the rest that follows,
 //! once it is.
 
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
@@ -25,7 +25,7 @@ const LOOKS_MAX: usize = 256;
 
 /// What the scrub finds of a chunk in its store.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Scrubbed {
+pub(crate) enum ScrubResult {
     /// A replica of so many blocks.
     Now(u32),
     /// One that is not in use.
@@ -36,7 +36,7 @@ pub(crate) enum Scrubbed {
 
 /// Which replica is the next of a cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Turn {
+enum ScrubCursor {
     /// The one behind this chunk, or the first.
     After(Option<ChunkId>),
     /// All have had their turn.
@@ -46,7 +46,7 @@ enum Turn {
 /// Where the scrub is, and how much it may read.
 #[derive(Debug)]
 pub(crate) struct Scrub {
-    at: Turn,
+    at: ScrubCursor,
     /// The next blocks to be read.
     next: Option<(ChunkId, u32)>,
     /// The same of replicas that were not in use.
@@ -70,7 +70,7 @@ pub(crate) struct Scrub {
 impl Scrub {
     pub(crate) const fn new(now: Time) -> Self {
         Self {
-            at: Turn::After(None),
+            at: ScrubCursor::After(None),
             next: None,
             postponed: VecDeque::new(),
             reading: false,
@@ -96,12 +96,12 @@ impl Scrub {
     pub(crate) fn state(&self) -> ScrubState {
         let share = self.done.saturating_mul(1_000) / self.used.max(1);
         let share = u32::try_from(share).unwrap_or(u32::MAX).min(999);
-        let done_permille = if self.at == Turn::Over { 1_000 } else { share };
+        let done_permille = if self.at == ScrubCursor::Over { 1_000 } else { share };
         ScrubState { cycles: self.cycles, done_permille, bytes_per_second: self.rate }
     }
 
     /// Time passes: `work` counts what the node has done for others, `used` are the store's bytes.
-    pub(crate) fn on_tick(&mut self, now: Time, work: u64, used: u64, timing: &Timing) {
+    pub(crate) fn on_tick(&mut self, now: Time, work: u64, used: u64, timing: &NodeTiming) {
         let passed = now.since(self.last_tick);
         self.last_tick = now;
         let idle = work == self.seen_work;
@@ -119,9 +119,9 @@ impl Scrub {
         let paid = earned.min(self.owed);
         self.owed -= paid;
         self.budget = self.budget.saturating_add(earned - paid).min(full);
-        if self.at == Turn::Over && now.since(self.began) >= timing.scrub_cycle {
+        if self.at == ScrubCursor::Over && now.since(self.began) >= timing.scrub_cycle {
             self.began = now;
-            (self.at, self.next) = (Turn::After(None), None);
+            (self.at, self.next) = (ScrubCursor::After(None), None);
             self.postponed.clear();
             self.done = 0;
         }
@@ -131,24 +131,24 @@ impl Scrub {
     pub(crate) fn take(
         &mut self,
         after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
-        look: impl Fn(ChunkId) -> Scrubbed,
+        look: impl Fn(ChunkId) -> ScrubResult,
     ) -> Option<(ChunkId, BlockRange)> {
         if self.reading || self.budget < READ_COST {
             return None;
         }
-        let is_resting = self.at == Turn::Over;
+        let is_resting = self.at == ScrubCursor::Over;
         let looks = if is_resting { LOOKS_MAX.min(self.postponed.len() + 1) } else { LOOKS_MAX };
         for _ in 0..looks {
             let (chunk, first) = self.next.take().or_else(|| self.next_replica(&after))?;
             match look(chunk) {
-                Scrubbed::Now(blocks) if first < blocks => {
+                ScrubResult::Now(blocks) if first < blocks => {
                     let range = BlockRange::new(first, SCRUB_BLOCKS.min(blocks - first));
                     self.next = (range.end() < blocks).then_some((chunk, range.end()));
                     self.reading = true;
                     return Some((chunk, range));
                 }
-                Scrubbed::Later => self.postponed.push_back((chunk, first)),
-                Scrubbed::Now(_) | Scrubbed::Never => {}
+                ScrubResult::Later => self.postponed.push_back((chunk, first)),
+                ScrubResult::Now(_) | ScrubResult::Never => {}
             }
         }
         None
@@ -158,9 +158,9 @@ impl Scrub {
         &mut self,
         after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
     ) -> Option<(ChunkId, u32)> {
-        let Turn::After(last) = self.at else { return self.postponed.pop_front() };
+        let ScrubCursor::After(last) = self.at else { return self.postponed.pop_front() };
         let chunk = after(last);
-        self.at = if chunk.is_some() { Turn::After(chunk) } else { Turn::Over };
+        self.at = if chunk.is_some() { ScrubCursor::After(chunk) } else { ScrubCursor::Over };
         self.cycles += u64::from(chunk.is_none());
         chunk.map(|chunk| (chunk, 0))
     }

@@ -4,9 +4,9 @@
 //! only its own replicas. When a store fails, all messages that wait for its journal are dropped with it.
 
 use crate::erased::ENDED;
-use crate::gate::Gate;
+use crate::gate::DurabilityGate;
 use crate::inspections::Inspections;
-use crate::outbox::{Effect, Outbox};
+use crate::outbox::{NodeEffect, NodeOutbox};
 use crate::record::Record;
 use crate::scrub::Scrub;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use ashlar_types::{ChunkId, ChunkIndex, Epoch, StoreId, Time, VolumeId};
 #[derive(Debug)]
 pub(crate) struct StorePart {
     pub(crate) id: StoreId,
-    pub(crate) gate: Gate,
+    pub(crate) gate: DurabilityGate,
     pub(crate) scrub: Scrub,
     pub(crate) inspections: Inspections,
     /// What it can hold and what is taken, in bytes.
@@ -29,19 +29,19 @@ pub(crate) struct StorePart {
 
 impl StorePart {
     /// Erases the replica of a chunk.
-    pub(crate) fn erase(&mut self, chunk: ChunkId, out: &mut Outbox) {
+    pub(crate) fn erase(&mut self, chunk: ChunkId, out: &mut NodeOutbox) {
         let (store, seq) = (self.id, self.gate.number(false));
-        out.push(Effect::Persist { store, seq, record: Record::Erase { chunk } });
+        out.push(NodeEffect::Persist { store, seq, record: Record::Erase { chunk } });
     }
 
     /// Records that a replica which does not exist here was to be erased.
-    pub(crate) fn refuse(&mut self, chunk: ChunkId, upto: Epoch, out: &mut Outbox) {
+    pub(crate) fn refuse(&mut self, chunk: ChunkId, upto: Epoch, out: &mut NodeOutbox) {
         let (store, seq) = (self.id, self.gate.number(false));
-        out.push(Effect::Persist { store, seq, record: Record::Refuse { chunk, upto } });
+        out.push(NodeEffect::Persist { store, seq, record: Record::Refuse { chunk, upto } });
     }
 
     /// Records that a volume has ended: its erased replicas need not be remembered one by one.
-    pub(crate) fn forget(&mut self, volume: VolumeId, out: &mut Outbox) {
+    pub(crate) fn forget(&mut self, volume: VolumeId, out: &mut NodeOutbox) {
         self.refuse(ChunkId { volume, index: ChunkIndex(0) }, ENDED, out);
     }
 
@@ -58,7 +58,7 @@ pub(crate) struct Stores {
 
 impl Stores {
     pub(crate) fn add(&mut self, now: Time, id: StoreId, has_gaps: bool) {
-        let (gate, scrub) = (Gate::default(), Scrub::new(now));
+        let (gate, scrub) = (DurabilityGate::default(), Scrub::new(now));
         let inspections = Inspections::new();
         self.parts.push(StorePart { id, gate, scrub, inspections, space: (0, 0), has_gaps });
     }

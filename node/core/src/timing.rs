@@ -4,7 +4,7 @@ use core::time::Duration;
 
 /// Durations and bounds of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct NodeTiming {
     /// Between two beats to a peer on each network (section 4.4).
     pub beat: Duration,
     /// How long a lease given to a peer binds this node, from the receipt of the beat (section 4.4).
@@ -79,7 +79,7 @@ pub struct Timing {
     pub learner_lag_max: usize,
 }
 
-impl Default for Timing {
+impl Default for NodeTiming {
     fn default() -> Self {
         Self {
             beat: Duration::from_millis(150),

@@ -2,7 +2,7 @@
 //! clients wait, then chunks that could not accept writes, then chunks with a single replica, then the rest.
 
 use crate::primary::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX};
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use ashlar_types::{BLOCK_SIZE, ChunkConfig};
 
 /// How much a chunk needs another replica.
@@ -101,7 +101,7 @@ impl Fills {
     }
 
     /// Bytes that all of them can have on their way at the same time.
-    pub(crate) fn bytes_max(&self, timing: &Timing) -> usize {
+    pub(crate) fn bytes_max(&self, timing: &NodeTiming) -> usize {
         let window = timing.copies_in_flight_max.saturating_mul(timing.copy_blocks) as usize;
         let small: u32 = self.small.iter().sum();
         (small as usize + self.as_urgent(Urgency::Usual) * window) * BLOCK_SIZE

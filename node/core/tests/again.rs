@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown, Order, RemovalReason, SearchBudget};
 use ashlar_types::message::data::{DataMessage, History, Network};
 use ashlar_types::{
@@ -91,9 +91,9 @@ fn whatever_may_change_the_answer_resets_the_backoff() {
     assert!(!resets(begins, |_| ()), "nothing has happened");
     assert!(resets(begins, |hands| adopts(hands, without_3(3))), "another epoch");
     let message = ControlDown::Search(SearchBudget::FULL);
-    let elected = Input::Control(Order { term: ControlTerm(2), message });
+    let elected = NodeInput::Control(Order { term: ControlTerm(2), message });
     assert!(resets(begins, |hands| drop(hands.feed(elected))), "another leader");
-    let stream = |hands: &mut Hands| drop(hands.feed(Input::ControlUp));
+    let stream = |hands: &mut Hands| drop(hands.feed(NodeInput::ControlUp));
     assert!(resets(begins, stream), "what was said before may be lost");
     let restart = |hands: &mut Hands| drop(hands.link_up(3, 2));
     assert!(resets(begins, restart), "another process of the node");
@@ -116,7 +116,7 @@ fn whatever_may_change_the_answer_resets_the_backoff() {
 fn another_change_does_not_wait_for_the_backoff_of_the_last_one() {
     let mut hands = waiting(long_wait());
     for network in [Network::Primary, Network::Replication] {
-        hands.feed(Input::LinkDown { node: NodeId(2), network, refused: true });
+        hands.feed(NodeInput::LinkDown { node: NodeId(2), network, refused: true });
     }
     let (replica, reason) = (replica(2), RemovalReason::Refused);
     let proposed = pass(&mut hands, 250, &[3]);

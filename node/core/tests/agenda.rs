@@ -5,7 +5,7 @@
 
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
-use ashlar_node_core::{ConnectionId, Input, Process, Record};
+use ashlar_node_core::{ConnectionId, NodeInput, PeerProcess, Record};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Stamp};
 use ashlar_types::{
@@ -81,7 +81,7 @@ fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
         let (id, range) = (RequestId(session), BlockRange::new(0, 1));
         hands.client_says(DataMessage::Read { id, stamp, range });
         let volume = stamp.chunk.volume;
-        hands.feed(Input::ClientGone { connection: ConnectionId(1), volume });
+        hands.feed(NodeInput::ClientGone { connection: ConnectionId(1), volume });
         assert!(hands.answer_reads(1).is_empty(), "nobody waits for the answer");
     }
     assert_eq!(hands.core.looks() - before, 20, "one as it comes, and one as it goes");
@@ -139,7 +139,7 @@ fn a_secondary_that_falls_silent_is_proposed_for_removal_after_a_second() {
 fn a_secondary_whose_ports_refuse_is_proposed_for_removal_at_once() {
     let mut hands = rested(serving(config(1)));
     for network in [Network::Primary, Network::Replication] {
-        hands.feed(Input::LinkDown { node: NodeId(3), network, refused: true });
+        hands.feed(NodeInput::LinkDown { node: NodeId(3), network, refused: true });
     }
     hands.tick_after(TICK);
     let (replica, reason) = (replica(3), RemovalReason::Refused);
@@ -177,7 +177,7 @@ fn without_node_3(chunks: u32, secondaries: &[u32], serves: bool) -> Hands {
         assert_eq!(hands.core.unserved(), 0);
     }
     for network in [Network::Primary, Network::Replication] {
-        hands.feed(Input::LinkDown { node: NodeId(3), network, refused: true });
+        hands.feed(NodeInput::LinkDown { node: NodeId(3), network, refused: true });
     }
     hands.tick_after(TICK);
     hands
@@ -233,8 +233,8 @@ fn messages_for_thousands_of_chunks_that_nobody_uses_do_not_make_a_tick_longer()
 fn a_secondary_whose_node_returns_without_its_store_is_proposed_for_removal_at_once() {
     for network in [Network::Primary, Network::Replication] {
         let mut hands = rested(serving(config(1)));
-        let process = Process { stores: vec![StoreId(77)], start: StartNumber(2) };
-        hands.feed(Input::LinkUp { node: NodeId(3), network, process });
+        let process = PeerProcess { stores: vec![StoreId(77)], start: StartNumber(2) };
+        hands.feed(NodeInput::LinkUp { node: NodeId(3), network, process });
         hands.tick_after(TICK);
         let (replica, reason) = (replica(3), RemovalReason::ReportedGone);
         assert_eq!(hands.proposed, [Change::RemoveSecondary { replica, reason }]);
@@ -338,7 +338,7 @@ fn a_lost_copy_is_sought_and_taken_back_in_time() {
         ..config(epoch)
     };
     let network = Network::Primary;
-    hands.feed(Input::LinkDown { node: NodeId(3), network, refused: false });
+    hands.feed(NodeInput::LinkDown { node: NodeId(3), network, refused: false });
     hands.feed(order(ControlDown::Configs(vec![two(2)])));
     hands.sync();
     pass(&mut hands, 595_000, &[2]);

@@ -5,8 +5,8 @@
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, DataCore, Effect, Endpoint, Input,
-    JournalSeq, NodeIdentity, Outbox, Timing,
+    BeatCore, BeatEffect, BeatInput, BeatNews, BeatOrder, DataCore, Endpoint, JournalSeq,
+    NodeEffect, NodeIdentity, NodeInput, NodeOutbox, NodeTiming,
 };
 use ashlar_types::message::cluster::{Change, ControlDown, PoorPath};
 use ashlar_types::message::data::{DataMessage, Network};
@@ -31,7 +31,7 @@ struct Beats(BeatCore);
 
 impl Beats {
     fn new() -> Self {
-        let mut core = BeatCore::new(at(1_000), me(1), Timing::default());
+        let mut core = BeatCore::new(at(1_000), me(1), NodeTiming::default());
         core.handle(at(1_000), BeatInput::LinkUp(NodeId(2), Network::Primary), &mut vec![]);
         Self(core)
     }
@@ -174,29 +174,31 @@ struct Alone {
 
 impl Alone {
     fn new() -> Self {
-        let mut out = Outbox::default();
+        let mut out = NodeOutbox::default();
         let found = [(StoreId(2), DurableState::default())];
-        let core = DataCore::new(at(1_000), me(2), Timing::default(), found, &mut out);
+        let core = DataCore::new(at(1_000), me(2), NodeTiming::default(), found, &mut out);
         let mut alone = Self { core, newest: JournalSeq(0), orders: vec![] };
         alone.feed(1_000, order(ControlDown::Configs(vec![config(1)])));
         alone
     }
 
     /// Whether an adoption is confirmed by it; all records become durable.
-    fn feed(&mut self, now: u64, input: Input) -> bool {
+    fn feed(&mut self, now: u64, input: NodeInput) -> bool {
         let mut confirmed = false;
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
-            let mut out = Outbox::default();
+            let mut out = NodeOutbox::default();
             self.core.handle(at(now), input, &mut out);
             self.orders.extend(out.drain_orders());
             for effect in out.drain() {
                 match effect {
-                    Effect::Persist { store, seq, .. } => {
+                    NodeEffect::Persist { store, seq, .. } => {
                         self.newest = seq;
-                        inputs.push(Input::Durable { store, seq });
+                        inputs.push(NodeInput::Durable { store, seq });
                     }
-                    Effect::Send { message: DataMessage::Collected { .. }, .. } => confirmed = true,
+                    NodeEffect::Send { message: DataMessage::Collected { .. }, .. } => {
+                        confirmed = true
+                    }
                     _ => {}
                 }
             }
@@ -218,20 +220,20 @@ fn an_adoption_is_not_confirmed_before_the_beats_grant_no_more() {
     let of = term(2, 1);
     let collect = DataMessage::Collect { config: Box::new(taken), term: of };
     let from = Endpoint::Peer(NodeId(3), Network::Primary);
-    assert!(!alone.feed(9_000, Input::Frame { from, message: collect }));
+    assert!(!alone.feed(9_000, NodeInput::Frame { from, message: collect }));
     let number = alone.orders.iter().find_map(|order| match order {
         BeatOrder::Except { number, peer: NodeId(1), .. } => Some(*number),
         _ => None,
     });
     let number = number.expect("the former primary must be excepted");
-    assert!(!alone.feed(60_000, Input::Tick), "the beats may still grant");
+    assert!(!alone.feed(60_000, NodeInput::Tick), "the beats may still grant");
     let news = |number, until| {
-        Input::Beats(BeatNews::Excepted { number, chunk: chunk(), until: at(until) })
+        NodeInput::Beats(BeatNews::Excepted { number, chunk: chunk(), until: at(until) })
     };
     assert!(!alone.feed(60_010, news(number - 1, 0)), "an earlier order");
     assert!(!alone.feed(60_020, news(number, 60_400)), "an earlier grant stands");
-    assert!(!alone.feed(60_399, Input::Tick));
-    assert!(alone.feed(60_400, Input::Tick));
+    assert!(!alone.feed(60_399, NodeInput::Tick));
+    assert!(alone.feed(60_400, NodeInput::Tick));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
 use ashlar_types::message::data::{DataMessage, History, Network, Stamp};
 use ashlar_types::{
@@ -21,7 +21,7 @@ const CAPACITY: u64 = 10_000_000;
 
 /// A serving primary on such a network.
 fn on_a_network_with_a_ceiling() -> Hands {
-    TIMING.set(Some(Timing { primary_bytes_per_second: CAPACITY, ..Timing::default() }));
+    TIMING.set(Some(NodeTiming { primary_bytes_per_second: CAPACITY, ..NodeTiming::default() }));
     serving(config(1))
 }
 
@@ -205,14 +205,15 @@ fn a_replica_whose_disk_hangs_is_slow_while_data_of_other_chunks_waits_for_its_n
 fn answer_reads_with_data(hands: &mut Hands) -> Sent {
     let mut sent = vec![];
     for (ticket, range) in std::mem::take(&mut hands.reads) {
-        sent.extend(hands.feed(Input::BlocksRead { ticket, content: Some(content(range)) }));
+        sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content: Some(content(range)) }));
     }
     sent
 }
 
 #[test]
 fn a_learner_is_sent_copies_while_writes_wait_for_room() {
-    let timing = Timing { copy_blocks: 4, primary_bytes_per_second: CAPACITY, ..Timing::default() };
+    let timing =
+        NodeTiming { copy_blocks: 4, primary_bytes_per_second: CAPACITY, ..NodeTiming::default() };
     TIMING.set(Some(timing));
     let in_sync = vec![replica(1), replica(2)];
     let mut hands = serving(ChunkConfig { in_sync, learners: vec![replica(3)], ..config(1) });
@@ -232,7 +233,7 @@ fn a_learner_is_sent_copies_while_writes_wait_for_room() {
 #[test]
 fn content_that_a_primary_asks_for_again_while_it_waits_is_sent_once() {
     // 64 KiB take longer than what may leave at once.
-    let timing = Timing { primary_bytes_per_second: CAPACITY / 8, ..Timing::default() };
+    let timing = NodeTiming { primary_bytes_per_second: CAPACITY / 8, ..NodeTiming::default() };
     TIMING.set(Some(timing));
     let (chunk, epoch, term, range) = (chunk(), Epoch(1), term(1, 1), BlockRange::new(0, 16));
     let recall = DataMessage::Recall { chunk, epoch, at: Lsn::opening(term), range };

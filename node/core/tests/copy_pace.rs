@@ -1,7 +1,7 @@
 //! Copies give way to requests at both of their ends, and keep to the rate of the zone (`src/copy_pace.rs`).
 
 use crate::common::{Hands, TIMING, beat, block, chunk, config, order, replica, serving, write};
-use ashlar_node_core::{Input, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming};
 use ashlar_types::message::cluster::{ControlDown, SearchBudget};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, NodeId};
@@ -61,11 +61,11 @@ fn write_ahead(source: &mut Hands) {
 
 /// Blocks that node 1 sends its learner in two seconds, where a node that is fully loaded copies 8 a second.
 fn copied(scene: Scene) -> u32 {
-    TIMING.set(Some(Timing {
+    TIMING.set(Some(NodeTiming {
         copy_bytes_per_second_min: 8 * BLOCK,
         copy_blocks: 1,
         learner_lag_max: 4,
-        ..Timing::default()
+        ..NodeTiming::default()
     }));
     let in_sync = (1..=if scene.has_one_replica { 1 } else { 2 }).map(replica).collect();
     let filled = ChunkConfig { blocks: BLOCKS, in_sync, learners: vec![replica(4)], ..config(2) };
@@ -91,7 +91,7 @@ fn copied(scene: Scene) -> u32 {
         for (ticket, _) in
             source.reads.extract_if(.., |(_, range)| range.count > 1).collect::<Vec<_>>()
         {
-            sent.extend(source.feed(Input::BlocksRead { ticket, content: None }));
+            sent.extend(source.feed(NodeInput::BlocksRead { ticket, content: None }));
         }
         sent.extend(source.answer_reads(1));
         let copies = sent.iter().filter(|(_, one)| matches!(one, DataMessage::Copy { .. }));

@@ -5,7 +5,7 @@
 
 use crate::common::{Hands, beat, chunk, config, following, order, replica};
 use ashlar_node_core::durable::DurableState;
-use ashlar_node_core::{Effect, Input, Outbox};
+use ashlar_node_core::{NodeEffect, NodeInput, NodeOutbox};
 use ashlar_types::message::cluster::{ControlDown, ControlUp, HeldConfig, NotedVolume};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, Epoch, VolumeId};
@@ -16,7 +16,7 @@ const HEARTBEAT: Duration = Duration::from_millis(300);
 /// Node 2 with a stream, and a replica erased.
 fn erased() -> Hands {
     let (mut hands, _) = following();
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     hands.feed(order(ControlDown::Erase(vec![(chunk(), replica(2))])));
     hands.sync();
     hands
@@ -47,7 +47,7 @@ fn the_control_plane_is_told_of_volumes_with_notes_again_and_again() {
     pass(&mut hands, Duration::from_secs(120));
     assert_eq!(hands.noted, [noted; 3]);
     // Without a stream there would be no answer.
-    hands.feed(Input::ControlLost);
+    hands.feed(NodeInput::ControlLost);
     pass(&mut hands, Duration::from_secs(120));
     assert_eq!(hands.noted.len(), 3);
 }
@@ -96,17 +96,17 @@ fn a_volume_that_has_ended_does_not_come_back_after_a_restart() {
     hands.link_up(1, 1);
     assert!(!comes_back(&mut hands), "by a primary that was away");
     // A control plane that was rescued, and does not know that the volume was deleted, asks for all of its chunks.
-    let mut out = Outbox::default();
+    let mut out = NodeOutbox::default();
     let asked = order(ControlDown::TellConfigs(vec![chunk(), second]));
     hands.core.handle(hands.now, asked, &mut out);
     let told = out.drain().find_map(|effect| match effect {
-        Effect::Control(ControlUp::Configs(held)) => Some(held),
+        NodeEffect::Control(ControlUp::Configs(held)) => Some(held),
         _other => None,
     });
     let gone = |chunk| HeldConfig { chunk, config: None, erased: true };
     assert_eq!(told, Some(vec![gone(chunk()), gone(second)]));
     // It is not asked about again.
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     pass(&mut hands, Duration::from_secs(30));
     assert_eq!(hands.noted, []);
 }
@@ -125,7 +125,7 @@ fn a_replica_that_is_here_keeps_the_notes_of_its_volume() {
 #[test]
 fn volumes_that_come_and_go_leave_little() {
     let (mut hands, _) = Hands::new(2, 1, DurableState::default());
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     let mut kept = 0;
     for uuid in 2..5_000 {
         let volume = VolumeId { uuid, ..chunk().volume };

@@ -6,7 +6,7 @@
 use crate::common::{
     Hands, beat, block, chunk, config, lsn, mirror, order, refusal, replica, serving, term, write,
 };
-use ashlar_node_core::{Input, Record, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{
@@ -252,7 +252,7 @@ fn another(index: u32) -> ChunkConfig {
 
 #[test]
 fn a_primary_that_is_erased_in_the_middle_of_a_fill_leaves_its_place_to_others() {
-    let fills = u32::try_from(Timing::default().fills_max).unwrap();
+    let fills = u32::try_from(NodeTiming::default().fills_max).unwrap();
     // Large enough to take a place.
     let another = |index| ChunkConfig { blocks: 1_024, ..another(index) };
     let (mut hands, _) = Hands::with(1, another(0));
@@ -329,7 +329,7 @@ fn kept(primary: &Hands) -> usize {
 
 #[test]
 fn what_is_kept_for_a_learner_is_bounded_in_number_and_a_lagging_fill_starts_over() {
-    let most = Timing::default().learner_lag_max;
+    let most = NodeTiming::default().learner_lag_max;
     let mut primary = serving(one_block());
     let (learner, _) = Hands::with(4, one_block());
     assert!(opens_a_fill(&second_of(&mut primary)));
@@ -474,7 +474,7 @@ fn a_learner_that_does_not_answer_is_asked_less_and_less_often() {
 #[test]
 fn writes_that_are_not_committed_cut_no_fill_off() {
     let chunk_bytes_max = 16 * ashlar_types::BLOCK_SIZE;
-    crate::common::TIMING.set(Some(Timing { chunk_bytes_max, ..Timing::default() }));
+    crate::common::TIMING.set(Some(NodeTiming { chunk_bytes_max, ..NodeTiming::default() }));
     let mut primary = serving(one_block());
     let base = Lsn::opening(term(1, 1));
     primary.ack_of(4, base, Some(base));
@@ -515,7 +515,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
         for (ticket, range) in std::mem::take(&mut hands.reads) {
             let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
             let content = Some(BlockData { range, sums, data: Bytes::new() });
-            hands.feed(Input::BlocksRead { ticket, content });
+            hands.feed(NodeInput::BlocksRead { ticket, content });
         }
         let reading: u32 = hands.reads.iter().map(|(_, range)| range.count).sum();
         most = most.max(reading);
@@ -537,7 +537,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
 /// Two learners open nothing; the others are filled at once, when it is their turn.
 #[test]
 fn learners_that_hang_do_not_pass_the_places_on_among_themselves() {
-    crate::common::TIMING.set(Some(Timing { fills_max: 1, ..Timing::default() }));
+    crate::common::TIMING.set(Some(NodeTiming { fills_max: 1, ..NodeTiming::default() }));
     let mut hands = many(8, 1_024);
     let mut filled = 0;
     for _ in 0..550 {

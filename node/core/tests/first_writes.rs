@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, Stamp};
 use ashlar_types::{
@@ -34,7 +34,7 @@ fn ack(hands: &mut Hands, peer: u32, index: u32, counter: u64) -> Sent {
     let lsn = Lsn { counter, ..Lsn::opening(term(1, 1)) };
     let mut sent =
         hands.peer_says(peer, DataMessage::MirrorAck { chunk, epoch, lsn, start, fill: None });
-    sent.extend(hands.feed(Input::BatchEnd));
+    sent.extend(hands.feed(NodeInput::BatchEnd));
     sent
 }
 
@@ -205,7 +205,7 @@ fn a_primary_that_is_replaced_gives_its_share_back() {
     let (epoch, primary) = (Epoch(2), replica(2));
     let next = ChunkConfig { epoch, elected: epoch, primary, ..config_of(0, [2, 3]) };
     hands.feed(order(ControlDown::Configs(vec![next])));
-    assert_eq!(begun(&hands.feed(Input::BatchEnd)), [1; 5]);
+    assert_eq!(begun(&hands.feed(NodeInput::BatchEnd)), [1; 5]);
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn writes_to_parts_that_had_content_before_the_term_go_on_once_the_store_has_sai
         let sums =
             Sums::Mixed(range.blocks().map(|block| (block % 256 == 9).then_some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
-        sent.extend(hands.feed(Input::BlocksRead { ticket, content }));
+        sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
     }
     assert_eq!(begun(&sent).len(), 32 - AT_ONCE);
 }

@@ -1,7 +1,7 @@
 //! A primary that is asked to follow another: it agrees if it is of use, and stays in sync.
 
 use crate::common::{Hands, block, chunk, config, lsn, order, replica, serving, term, write};
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown, ReplicaState};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{ChunkConfig, Epoch, NodeId};
@@ -19,7 +19,7 @@ fn a_primary_agrees_while_it_reaches_every_other_replica_in_sync() {
     assert_eq!(ask(&mut hands, 1), [Change::Follow]);
     let (node, refused) = (NodeId(3), true);
     for network in [Network::Primary, Network::Replication] {
-        hands.feed(Input::LinkDown { node, network, refused });
+        hands.feed(NodeInput::LinkDown { node, network, refused });
     }
     assert_eq!(ask(&mut hands, 1), [], "writes would wait for it");
     let (mut secondary, _) = Hands::with(2, config(1));

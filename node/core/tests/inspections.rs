@@ -6,7 +6,7 @@ use crate::common::{
     Hands, block, chunk, config, following, lsn, mirror, order, replica, serving, stamp, term,
     without_2_in_sync,
 };
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
@@ -132,7 +132,7 @@ fn damage_is_told_to_whoever_asks_and_to_nobody_else() {
     let (mut hands, _) = settled();
     hands.client_says(inspect(1, written()));
     let (ticket, _) = hands.reads.remove(0);
-    let sent = hands.feed(Input::BlocksRead { ticket, content: None });
+    let sent = hands.feed(NodeInput::BlocksRead { ticket, content: None });
     assert_eq!(refused(&sent), Some(Refusal::Unreadable(written())));
     assert_eq!(sent.len(), 1, "{sent:?}");
 }
@@ -141,7 +141,7 @@ fn damage_is_told_to_whoever_asks_and_to_nobody_else() {
 fn a_store_that_fails_meanwhile_leaves_no_request_without_an_answer() {
     let (mut hands, _) = settled();
     assert_eq!(refused(&hands.client_says(inspect(1, written()))), None);
-    let sent = hands.feed(Input::StoreFailed { store: replica(2).store });
+    let sent = hands.feed(NodeInput::StoreFailed { store: replica(2).store });
     assert_eq!(refused(&sent), Some(Refusal::UnknownChunk));
 }
 
@@ -168,7 +168,7 @@ fn a_damaged_range_is_read_no_faster_than_a_whole_one() {
     let mut reads = 0;
     while refused(&hands.client_says(inspect(1, BlockRange::new(0, 16)))).is_none() {
         let (ticket, _) = hands.reads.remove(0);
-        hands.feed(Input::BlocksRead { ticket, content: None });
+        hands.feed(NodeInput::BlocksRead { ticket, content: None });
         reads += 1;
     }
     // Each costs 17 blocks.

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Process};
+use ashlar_node_core::{NodeInput, PeerProcess};
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Network, Stamp};
 use ashlar_types::{
@@ -67,8 +67,13 @@ fn leased() -> (Hands, u64) {
 fn leases_of_a_node_that_was_emptied_count_although_its_start_number_is_lower() {
     for (former_store, counts) in [(77, true), (2, false)] {
         let (mut hands, number) = beating();
-        let former = Process { stores: vec![StoreId(former_store)], start: StartNumber(1 << 32) };
-        hands.feed(Input::LinkUp { node: NodeId(2), network: Network::Primary, process: former });
+        let former =
+            PeerProcess { stores: vec![StoreId(former_store)], start: StartNumber(1 << 32) };
+        hands.feed(NodeInput::LinkUp {
+            node: NodeId(2),
+            network: Network::Primary,
+            process: former,
+        });
         hands.peer_says(2, grant(number, 1 << 32, &[]));
         hands.link_up(2, 1);
         let (number, _) = beat_to(&hands.tick_after(Duration::from_millis(150)), 2).unwrap();
@@ -108,7 +113,7 @@ fn a_lease_counts_from_the_sending_of_its_beat_and_is_looked_at_after_the_conten
     // A reply that was long on its way renews from the sending of the beat, not from now.
     hands.peer_says(2, grant(number, 1, &[]));
     hands.peer_says(3, grant(number, 1, &[]));
-    let sent = hands.feed(Input::BatchEnd);
+    let sent = hands.feed(NodeInput::BatchEnd);
     assert!(!is_read(&sent));
 }
 

@@ -2,7 +2,7 @@
 
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
-use ashlar_node_core::{Input, Record, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::ReplicaState;
 use ashlar_types::message::data::{DataMessage, History, Stamp};
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, Lsn, NodeId, RequestId, StartNumber};
@@ -54,7 +54,7 @@ fn nth(index: u32) -> ChunkId {
 /// A node that leads many chunks, has just started, and is connected to nodes 2 and 3. Some chunks have a replica on
 /// node 4 instead of node 3, which is away. Gives what the others are sent.
 fn started(is_with_4: fn(u32) -> bool) -> (Hands, Sent) {
-    TIMING.set(Some(Timing { openings_max: AT_ONCE, ..Timing::default() }));
+    TIMING.set(Some(NodeTiming { openings_max: AT_ONCE, ..NodeTiming::default() }));
     let mut found = DurableState::default();
     let (before, base) = (term(1, 1), Lsn::ZERO);
     for index in 0..CHUNKS {
@@ -70,7 +70,7 @@ fn started(is_with_4: fn(u32) -> bool) -> (Hands, Sent) {
     hands.sync();
     let mut sent = hands.link_up(2, 1);
     sent.extend(hands.link_up(3, 1));
-    sent.extend(hands.feed(Input::BatchEnd));
+    sent.extend(hands.feed(NodeInput::BatchEnd));
     (hands, sent)
 }
 
@@ -112,7 +112,7 @@ fn pass_turn(hands: &mut Hands, asked: &mut Sent) {
         sent.extend(hands.peer_says(peer, beat()));
     }
     sent.extend(hands.sync());
-    sent.extend(hands.feed(Input::BatchEnd));
+    sent.extend(hands.feed(NodeInput::BatchEnd));
     later.extend(sent);
     *asked = later;
 }

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::{Hands, chunk, config};
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{ControlDown, Order};
 use ashlar_types::{ControlTerm, Epoch};
 
@@ -16,7 +16,7 @@ fn an_order_of_a_lower_term_of_the_control_plane_is_refused() {
     let (mut hands, _) = Hands::with(2, config(1));
     let says = |term, epoch| {
         let message = ControlDown::Configs(vec![config(epoch)]);
-        Input::Control(Order { term: ControlTerm(term), message })
+        NodeInput::Control(Order { term: ControlTerm(term), message })
     };
     hands.feed(says(5, 2));
     assert_eq!(adopted(&hands), Epoch(2));

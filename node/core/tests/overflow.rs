@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Endpoint, Input, Timing};
+use ashlar_node_core::{Endpoint, NodeInput, NodeTiming};
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{NodeId, StartNumber, Time};
 use std::collections::VecDeque;
@@ -30,13 +30,16 @@ struct Pair {
 
 impl Pair {
     fn new(primary_bytes_per_second: u64, replication_bytes_per_second: u64) -> Self {
-        let timing =
-            Timing { primary_bytes_per_second, replication_bytes_per_second, ..Timing::default() };
+        let timing = NodeTiming {
+            primary_bytes_per_second,
+            replication_bytes_per_second,
+            ..NodeTiming::default()
+        };
         TIMING.set(Some(timing));
         let mut hands = serving(config(1));
         for peer in [2, 3] {
             let (node, network) = (NodeId(peer), Network::Replication);
-            hands.feed(Input::LinkUp { node, network, process: process(peer, 1) });
+            hands.feed(NodeInput::LinkUp { node, network, process: process(peer, 1) });
         }
         Self { hands, tick: 0, late: VecDeque::new(), writes: 0, load: 1, moves: 0 }
     }
@@ -46,7 +49,7 @@ impl Pair {
         let (start, clock, granted, except) = (StartNumber(1), Time::ZERO, false, vec![]);
         let answer = DataMessage::BeatReply { number, start, clock, granted, except };
         for message in [beat(), answer] {
-            self.hands.feed(Input::Frame { from, message });
+            self.hands.feed(NodeInput::Frame { from, message });
         }
     }
 

@@ -4,7 +4,7 @@
 
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
-use ashlar_node_core::{Effect, Endpoint, Input, Outbox, Record};
+use ashlar_node_core::{Endpoint, NodeEffect, NodeInput, NodeOutbox, Record};
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Order, Relayed, ReplicaState,
 };
@@ -67,11 +67,11 @@ fn tells_all(ups: &[(u32, ControlUp)]) -> usize {
 #[test]
 fn without_a_stream_a_peer_that_has_one_and_answers_is_asked() {
     let mut hands = serving(config(1));
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     let sent = pass(&mut hands, 40, &[(2, true), (3, true)]);
     assert!(relayed(&sent).is_empty(), "it has a stream");
     pass(&mut hands, 4, &[(2, false), (3, false)]);
-    hands.feed(Input::ControlLost);
+    hands.feed(NodeInput::ControlLost);
     let sent = pass(&mut hands, 40, &[(2, false), (3, false)]);
     assert!(relayed(&sent).is_empty(), "nobody could hand it on");
     let ups = relayed(&pass(&mut hands, 40, &[(2, false), (3, true)]));
@@ -88,7 +88,7 @@ fn without_a_stream_a_peer_that_has_one_and_answers_is_asked() {
     // Nobody notices what is lost on the way: everything is told again every 3 s.
     let ups = relayed(&pass(&mut hands, 180, &[(3, true)]));
     assert_eq!(tells_all(&ups), 3, "in 9 s");
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     assert!(relayed(&pass(&mut hands, 20, &[(3, true)])).is_empty());
 }
 
@@ -172,7 +172,7 @@ fn a_configuration_that_is_told_although_it_is_adopted_is_answered_by_a_report()
 #[test]
 fn what_a_primary_proposes_goes_through_the_peer() {
     let mut hands = serving(config(1));
-    hands.feed(Input::ControlLost);
+    hands.feed(NodeInput::ControlLost);
     pass(&mut hands, 4, &[(2, true), (3, true)]);
     let sent = pass(&mut hands, 40, &[(2, true)]);
     let removes = |up: &ControlUp| match up {
@@ -192,19 +192,19 @@ fn a_node_hands_on_only_while_it_has_a_stream_and_both_ways() {
         let message = Box::new(ControlUp::Propose(vec![]));
         let message = DataMessage::Relay { store: StoreId(3), message };
         let from = Endpoint::Peer(NodeId(3), Network::Primary);
-        let mut out = Outbox::default();
-        hands.core.handle(hands.now, Input::Frame { from, message }, &mut out);
+        let mut out = NodeOutbox::default();
+        hands.core.handle(hands.now, NodeInput::Frame { from, message }, &mut out);
         out.drain().collect::<Vec<_>>()
     };
     assert!(says(&mut hands).is_empty(), "it would end here");
-    hands.feed(Input::ControlUp);
+    hands.feed(NodeInput::ControlUp);
     let message = Box::new(ControlUp::Propose(vec![]));
     let expected =
         Relayed { node: NodeId(3), store: StoreId(3), start: Some(StartNumber(1)), message };
-    assert_eq!(says(&mut hands), [Effect::Control(ControlUp::Relayed(expected))]);
+    assert_eq!(says(&mut hands), [NodeEffect::Control(ControlUp::Relayed(expected))]);
     let message = ControlDown::AskToFollow(vec![(chunk(), Epoch(1))]);
     let relay = ControlDown::Relay { to: NodeId(3), message: Box::new(message.clone()) };
-    let sent = hands.feed(Input::Control(Order { term: ControlTerm(7), message: relay }));
+    let sent = hands.feed(NodeInput::Control(Order { term: ControlTerm(7), message: relay }));
     let order = Box::new(Order { term: ControlTerm(7), message });
     assert_eq!(sent, [(NodeId(3), DataMessage::Relayed { order })], "under the leader's term");
 }
@@ -231,10 +231,10 @@ fn addresses_that_a_peer_hands_on_are_for_the_shell_unless_an_earlier_leader_say
         let message = ControlDown::Members(vec!["127.0.0.9:7".into()]);
         let order = Box::new(Order { term: ControlTerm(term), message });
         let from = Endpoint::Peer(NodeId(2), Network::Primary);
-        let mut out = Outbox::default();
-        let relayed = Input::Frame { from, message: DataMessage::Relayed { order } };
+        let mut out = NodeOutbox::default();
+        let relayed = NodeInput::Frame { from, message: DataMessage::Relayed { order } };
         hands.core.handle(hands.now, relayed, &mut out);
-        out.drain().any(|effect| matches!(effect, Effect::Told(ControlDown::Members(_))))
+        out.drain().any(|effect| matches!(effect, NodeEffect::Told(ControlDown::Members(_))))
     };
     assert!(told(3));
     assert!(!told(2));

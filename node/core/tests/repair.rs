@@ -5,7 +5,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Record};
+use ashlar_node_core::{NodeInput, Record};
 use ashlar_types::message::cluster::{ControlDown, ReplicaState};
 use ashlar_types::message::data::{
     DataMessage, History, Network, PeerRefusal, Refusal, Uncommitted,
@@ -30,7 +30,7 @@ fn answer(hands: &mut Hands, bad: &[u32]) -> Sent {
         for (ticket, range) in reads {
             let readable = !range.blocks().any(|block| bad.contains(&block));
             let content = readable.then(|| filled(range, 9));
-            sent.extend(hands.feed(Input::BlocksRead { ticket, content }));
+            sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
         }
     }
     panic!("it reads for ever");
@@ -178,7 +178,7 @@ fn an_answer_to_an_earlier_question_does_not_undo_a_later_write() {
     answer(&mut hands, &[5]);
     // Node 2 does not answer: node 3 is asked.
     let (node, network, refused) = (NodeId(2), Network::Primary, false);
-    hands.feed(Input::LinkDown { node, network, refused });
+    hands.feed(NodeInput::LinkDown { node, network, refused });
     let sent = hands.tick_after(Duration::from_millis(250));
     assert_eq!(recalls(&sent), [(3, first, BlockRange::new(5, 1))]);
     hands.peer_says(3, recalled(first, 5, 9));

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, Network, PeerRefusal, Uncommitted};
 use ashlar_types::{
@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// Pieces of four blocks, so that the chunk has some.
 fn small_pieces() {
-    TIMING.set(Some(Timing { copy_blocks: 4, ..Timing::default() }));
+    TIMING.set(Some(NodeTiming { copy_blocks: 4, ..NodeTiming::default() }));
 }
 
 fn without_3(epoch: u64) -> ChunkConfig {
@@ -187,7 +187,7 @@ fn three_of_four_copied(hands: &mut Hands) -> Lsn {
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
-        hands.feed(Input::BlocksRead { ticket, content });
+        hands.feed(NodeInput::BlocksRead { ticket, content });
     }
     let left = hands.reads.iter().position(|(_, range)| range.first == 8).unwrap();
     let left = hands.reads.remove(left);
@@ -210,7 +210,7 @@ fn a_fill_that_is_cut_off_goes_on_where_it_was() {
     let base = three_of_four_copied(&mut hands);
     // The last piece cannot be read here; node 2 has it.
     let (ticket, _) = hands.reads.pop().unwrap();
-    hands.feed(Input::BlocksRead { ticket, content: None });
+    hands.feed(NodeInput::BlocksRead { ticket, content: None });
     hands.answer_reads(1);
     hands.sync();
     let last = hands.core.durable(chunk()).unwrap().last;
@@ -226,7 +226,7 @@ fn what_differed_when_a_replica_left_is_copied_once() {
     let mut hands = serving(config(1));
     let last = three_of_four_copied(&mut hands);
     let (ticket, _) = hands.reads.pop().unwrap();
-    hands.feed(Input::BlocksRead { ticket, content: None });
+    hands.feed(NodeInput::BlocksRead { ticket, content: None });
     hands.answer_reads(1);
     hands.sync();
     let repaired = hands.core.durable(chunk()).unwrap().last;
@@ -343,7 +343,7 @@ fn much_to_copy() -> Hands {
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
-        hands.feed(Input::BlocksRead { ticket, content });
+        hands.feed(NodeInput::BlocksRead { ticket, content });
     }
     hands
 }
@@ -536,7 +536,7 @@ fn a_learner_that_has_much_is_waited_for_when_its_node_is_cut_off_but_not_for_ev
 fn a_learner_whose_process_has_ended_is_not_waited_for() {
     let mut hands = third_replica_is_filled(false);
     for network in [Network::Primary, Network::Replication] {
-        hands.feed(Input::LinkDown { node: NodeId(3), network, refused: true });
+        hands.feed(NodeInput::LinkDown { node: NodeId(3), network, refused: true });
     }
     let given_up = Change::RemoveLearner { replica: replica(3) };
     assert!(seconds_of(&mut hands, 3, &[2]).contains(&given_up));

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Endpoint, Input};
+use ashlar_node_core::{Endpoint, NodeInput};
 use ashlar_types::message::cluster::Change;
 use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{Lsn, NodeId, StartNumber, Time};
@@ -27,8 +27,8 @@ fn pass(hands: &mut Hands, ticks: u32, answers: &[(u32, Network)]) -> Vec<(NodeI
             let (granted, clock, except) = (false, Time::ZERO, vec![]);
             let message = DataMessage::BeatReply { number, start, clock, granted, except };
             let from = Endpoint::Peer(NodeId(*peer), *network);
-            hands.feed(Input::Frame { from, message: beat() });
-            hands.feed(Input::Frame { from, message });
+            hands.feed(NodeInput::Frame { from, message: beat() });
+            hands.feed(NodeInput::Frame { from, message });
         }
     }
     all
@@ -47,7 +47,7 @@ const ALL: [(u32, Network); 4] = [
 fn on_two_networks() -> Hands {
     let mut hands = serving(config(1));
     for peer in [2, 3] {
-        hands.feed(Input::LinkUp {
+        hands.feed(NodeInput::LinkUp {
             node: NodeId(peer),
             network: Network::Replication,
             process: process(peer, 1),
@@ -84,7 +84,7 @@ fn a_pair_without_its_primary_network_mirrors_over_the_other_one() {
         fill: None,
     };
     let from = Endpoint::Peer(NodeId(3), Network::Replication);
-    assert!(is_done(&hands.feed(Input::Frame { from, message }), 1));
+    assert!(is_done(&hands.feed(NodeInput::Frame { from, message }), 1));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn a_pair_returns_to_its_primary_network_when_it_has_been_good_for_a_while() {
 fn a_broken_primary_connection_moves_the_pair_at_the_next_tick() {
     let mut hands = on_two_networks();
     let (node, network) = (NodeId(3), Network::Primary);
-    hands.feed(Input::LinkDown { node, network, refused: false });
+    hands.feed(NodeInput::LinkDown { node, network, refused: false });
     hands.client_says(write(1, 1, block(0, 1)));
     hands.sync();
     assert_eq!(over(&hands, 3), None);
@@ -170,7 +170,7 @@ fn a_return_to_the_primary_network_overtakes_nothing_and_sends_nothing_twice() {
         _ => None,
     });
     let from = Endpoint::Peer(NodeId(3), Network::Replication);
-    let sent = hands.feed(Input::Frame { from, message: question.unwrap() });
+    let sent = hands.feed(NodeInput::Frame { from, message: question.unwrap() });
     assert_eq!(mirrored_to_3(&sent), [2]);
     assert_eq!(over(&hands, 3), Some(Network::Primary));
     assert_eq!(mirrored_to_3(&hands.client_says(write(3, 1, block(0, 1)))), [3]);
@@ -181,12 +181,12 @@ fn a_return_does_not_wait_for_a_connection_that_breaks() {
     let by_tick = |hands: &mut Hands| hands.tick_after(TICK);
     let anew = |hands: &mut Hands| {
         let process = process(3, 1);
-        hands.feed(Input::LinkUp { node: NodeId(3), network: Network::Replication, process })
+        hands.feed(NodeInput::LinkUp { node: NodeId(3), network: Network::Replication, process })
     };
     for next in [by_tick as fn(&mut Hands) -> _, anew] {
         let (mut hands, _) = returning();
         let (node, network) = (NodeId(3), Network::Replication);
-        hands.feed(Input::LinkDown { node, network, refused: false });
+        hands.feed(NodeInput::LinkDown { node, network, refused: false });
         let sent = next(&mut hands);
         let sent = lacks(&mut hands, &sent, (3, Network::Primary), Lsn::opening(term(1, 1)));
         assert_eq!(mirrored_to_3(&sent), [1, 2]);

@@ -5,7 +5,7 @@
 #![allow(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Record, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming, Record};
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{
@@ -29,7 +29,7 @@ fn answer(hands: &mut Hands, fill: Option<u8>) -> Sent {
     let mut sent = vec![];
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let content = fill.map(|fill| filled(range, fill));
-        sent.extend(hands.feed(Input::BlocksRead { ticket, content }));
+        sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
     }
     sent
 }
@@ -55,10 +55,10 @@ fn large(epoch: u64) -> ChunkConfig {
 }
 
 fn scrub_at(bytes_per_second: u64, cycle: Duration) {
-    let scrub = Timing {
+    let scrub = NodeTiming {
         scrub_bytes_per_second: bytes_per_second,
         scrub_cycle: cycle,
-        ..Timing::default()
+        ..NodeTiming::default()
     };
     TIMING.set(Some(scrub));
 }
@@ -136,7 +136,7 @@ fn a_node_with_work_scrubs_only_as_fast_as_the_cycle_needs() {
     scrub_at(64 * MIB, Duration::from_secs(1_000));
     let mut hands = serving(ChunkConfig { blocks: 1 << 16, ..config(1) });
     let store = StoreId(u128::from(hands.node));
-    hands.feed(Input::Space { store, capacity_bytes: 1 << 40, used_bytes: 500 * MIB });
+    hands.feed(NodeInput::Space { store, capacity_bytes: 1 << 40, used_bytes: 500 * MIB });
     let mut blocks = 0;
     for id in 0..100 {
         hands.client_says(write(id, 1, block(9, 1)));
@@ -267,7 +267,7 @@ fn holes_and_zeros_are_different_contents() {
                 let mut hands = serving(config(1));
                 hands.tick_after(millis(1_000));
                 let (ticket, _) = hands.reads.remove(0);
-                let sent = hands.feed(Input::BlocksRead { ticket, content: Some(content) });
+                let sent = hands.feed(NodeInput::BlocksRead { ticket, content: Some(content) });
                 compares(&sent)[0].3
             })
             .collect();

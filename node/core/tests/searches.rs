@@ -1,7 +1,7 @@
 //! Searches for a new home: bounded when there is none (design.md section 7, I6).
 
 use crate::common::{Hands, block, chunk, config, order, replica, serving, stamp, write};
-use ashlar_node_core::{Endpoint, Input};
+use ashlar_node_core::{Endpoint, NodeInput};
 use ashlar_types::message::cluster::{Change, ControlDown, SearchBudget, SearchTime};
 use ashlar_types::message::data::{DataMessage, Network, Stamp};
 use ashlar_types::{
@@ -103,7 +103,7 @@ fn in_a_large_interruption_only_a_chunk_with_one_copy_left_searches() {
         let mut hands = serving(config);
         hands.feed(order(ControlDown::Search(budget)));
         for _ in 0..400 {
-            hands.feed(Input::Frame { from: beat_of(2), message: heard() });
+            hands.feed(NodeInput::Frame { from: beat_of(2), message: heard() });
             hands.tick_after(TICK);
         }
         searches(&hands.proposed)
@@ -126,7 +126,7 @@ fn chunks_with_one_copy_left_get_the_next_search() {
     hands.feed(order(ControlDown::Configs((1..=4).map(alone).collect())));
     for _ in 0..80 {
         hands.sync();
-        hands.feed(Input::Frame { from: beat_of(2), message: heard() });
+        hands.feed(NodeInput::Frame { from: beat_of(2), message: heard() });
         hands.tick_after(TICK);
     }
     // The first one may be made before the others have opened their terms.
@@ -183,7 +183,7 @@ fn chunks_of_which_one_copy_answers_do_not_wait_behind_those_with_two() {
         _other => false,
     };
     let before = (0..60).find_map(|_| {
-        hands.feed(Input::Frame { from: beat_of(2), message: heard() });
+        hands.feed(NodeInput::Frame { from: beat_of(2), message: heard() });
         hands.tick_after(TICK);
         hands.proposed.iter().position(is_of_last)
     });

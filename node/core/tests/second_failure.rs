@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::Timing;
+use ashlar_node_core::NodeTiming;
 use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, History, Uncommitted};
 use ashlar_types::{
@@ -47,7 +47,7 @@ fn adopts(hands: &mut Hands, config: ChunkConfig) {
 /// What node 2 reads for node 3, which says that it has `history`. It was a secondary when these
 /// configurations came; a write over one more piece came under each.
 fn copied(configs: &[ChunkConfig], history: History) -> Vec<BlockRange> {
-    TIMING.set(Some(Timing { copy_blocks: 4, ..Timing::default() }));
+    TIMING.set(Some(NodeTiming { copy_blocks: 4, ..NodeTiming::default() }));
     let (mut hands, first) = following();
     hands.peer_says(1, mirror(1, lsn(first, 1), block(0, 1)));
     hands.sync();
@@ -120,7 +120,7 @@ fn it_is_filled_with_everything_if_a_configuration_was_not_seen() {
 #[test]
 fn it_is_filled_with_everything_if_the_next_primary_did_not_know_what_was_committed() {
     let read = |is_told: bool| {
-        TIMING.set(Some(Timing { copy_blocks: 4, ..Timing::default() }));
+        TIMING.set(Some(NodeTiming { copy_blocks: 4, ..NodeTiming::default() }));
         let of = term(1, 1);
         let filled = ChunkConfig {
             in_sync: vec![replica(1), replica(3)],

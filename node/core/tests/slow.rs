@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Process, Timing};
+use ashlar_node_core::{NodeInput, NodeTiming, PeerProcess};
 use ashlar_types::message::cluster::{Change, ControlDown, RemovalReason};
 use ashlar_types::message::data::{DataMessage, History, Network, Uncommitted};
 use ashlar_types::{BlockRange, ChunkConfig, RequestId, StartNumber, StoreId};
@@ -143,7 +143,8 @@ fn each_relapse_doubles_the_rest() {
 #[test]
 fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
     // A window as short as that of `ashlar dev`: it would be over long before.
-    TIMING.set(Some(Timing { readopt_window: Duration::from_secs(1), ..Timing::default() }));
+    TIMING
+        .set(Some(NodeTiming { readopt_window: Duration::from_secs(1), ..NodeTiming::default() }));
     let mut hands = serving(config(1));
     write_at(&mut hands, true, &[2]);
     pass(&mut hands, 1_100);
@@ -151,7 +152,7 @@ fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
     remove_3(&mut hands, 2);
     // It cannot be reached, so it is not taken back.
     let (node, network) = (ashlar_types::NodeId(3), Network::Primary);
-    hands.feed(Input::LinkDown { node, network, refused: false });
+    hands.feed(NodeInput::LinkDown { node, network, refused: false });
     hands.proposed.clear();
     pass(&mut hands, 295_000);
     assert_eq!(hands.proposed, []);
@@ -162,15 +163,16 @@ fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
 /// With another disk it comes back without the replica.
 #[test]
 fn a_copy_that_was_lost_to_slowness_and_then_with_its_disk_is_not_waited_for() {
-    TIMING.set(Some(Timing { readopt_window: Duration::from_secs(1), ..Timing::default() }));
+    TIMING
+        .set(Some(NodeTiming { readopt_window: Duration::from_secs(1), ..NodeTiming::default() }));
     let mut hands = serving(config(1));
     write_at(&mut hands, true, &[2]);
     pass(&mut hands, 1_100);
     remove_3(&mut hands, 2);
     let (node, network) = (ashlar_types::NodeId(3), Network::Primary);
-    hands.feed(Input::LinkDown { node, network, refused: false });
-    let process = Process { stores: vec![StoreId(33)], start: StartNumber(2) };
-    hands.feed(Input::LinkUp { node, network, process });
+    hands.feed(NodeInput::LinkDown { node, network, refused: false });
+    let process = PeerProcess { stores: vec![StoreId(33)], start: StartNumber(2) };
+    hands.feed(NodeInput::LinkUp { node, network, process });
     hands.proposed.clear();
     pass(&mut hands, 3_000);
     assert_eq!(hands.proposed.first(), Some(&Change::SeekLearner));
@@ -266,7 +268,7 @@ fn a_secondary_is_not_slow_while_its_acknowledgement_may_wait_behind_a_block_for
     hands.client_says(DataMessage::Read { id: RequestId(9), stamp: stamp(1), range });
     // The read fails, and so does that of the repair: node 2 is asked.
     while let Some((ticket, _)) = hands.reads.pop() {
-        hands.feed(Input::BlocksRead { ticket, content: None });
+        hands.feed(NodeInput::BlocksRead { ticket, content: None });
     }
     write_at(&mut hands, true, &[3]);
     pass(&mut hands, 8_000);

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use crate::common::*;
-use ashlar_node_core::{Input, Record};
+use ashlar_node_core::{NodeInput, Record};
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, NotReady, Refusal};
 use ashlar_types::{
@@ -19,7 +19,7 @@ const CAPACITY: u64 = 1 << 30;
 fn says_room(hands: &mut Hands, used_bytes: u64) {
     let capacity_bytes = CAPACITY;
     let store = StoreId(u128::from(hands.node));
-    hands.feed(Input::Space { store, capacity_bytes, used_bytes });
+    hands.feed(NodeInput::Space { store, capacity_bytes, used_bytes });
 }
 
 fn says_short(hands: &mut Hands, peer: u32, short: bool) {
@@ -95,7 +95,7 @@ fn surveyed(hands: &mut Hands, written: u32) -> Vec<(NodeId, DataMessage)> {
     assert_eq!(hands.reads, []);
     let sums = Sums::Mixed(range.blocks().map(|at| (at == written).then_some(0)).collect());
     let content = Some(BlockData { range, sums, data: Bytes::new() });
-    hands.feed(Input::BlocksRead { ticket, content })
+    hands.feed(NodeInput::BlocksRead { ticket, content })
 }
 
 /// A chunk of four parts, with a secondary whose store is full.
@@ -176,7 +176,7 @@ fn a_learner_takes_no_content_while_its_store_is_full() {
 fn peers_hear_at_once_that_a_store_is_full() {
     let mut hands = serving(config(1));
     let (capacity_bytes, used_bytes) = (CAPACITY, CAPACITY + 1);
-    let sent = hands.feed(Input::Space { store: StoreId(1), capacity_bytes, used_bytes });
+    let sent = hands.feed(NodeInput::Space { store: StoreId(1), capacity_bytes, used_bytes });
     let says_so = |m: &DataMessage| matches!(m, DataMessage::Beat { short_of_space, .. } if short_of_space == &[StoreId(1)]);
     assert!(is_sent(&sent, 2, says_so));
 }

@@ -10,8 +10,8 @@
 
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    Alarm, ConnectionId, Effect, Endpoint, Input, JournalSeq, NodeCore, NodeIdentity, Outbox,
-    Process, Record, Timing,
+    Alarm, ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity, NodeInput,
+    NodeOutbox, NodeTiming, PeerProcess, Record,
 };
 use ashlar_types::message::cluster::{ControlDown, ControlUp, Heartbeat, Order, ReplicaReport};
 use ashlar_types::message::data::{DataMessage, Network, PeerRefusal, Refusal, Stamp};
@@ -124,9 +124,9 @@ impl Hands {
     fn new(found: impl IntoIterator<Item = (StoreId, DurableState)>) -> Self {
         let me =
             NodeIdentity { zone: "a".parse().unwrap(), node: NodeId(1), start: StartNumber(2) };
-        let mut out = Outbox::default();
+        let mut out = NodeOutbox::default();
         let now = Time::from_millis(1_000);
-        let core = NodeCore::new(now, me, Timing::default(), found, &mut out);
+        let core = NodeCore::new(now, me, NodeTiming::default(), found, &mut out);
         let mut hands = Self {
             core,
             now,
@@ -139,60 +139,64 @@ impl Hands {
         hands.take(out);
         for peer in 2..=4 {
             let stores = vec![StoreId(u128::from(peer))];
-            let process = Process { stores, start: StartNumber(5) };
+            let process = PeerProcess { stores, start: StartNumber(5) };
             let network = Network::Primary;
-            hands.feed(Input::LinkUp { node: NodeId(peer), network, process });
+            hands.feed(NodeInput::LinkUp { node: NodeId(peer), network, process });
         }
         hands
     }
 
-    fn take(&mut self, mut out: Outbox) -> Vec<DataMessage> {
+    fn take(&mut self, mut out: NodeOutbox) -> Vec<DataMessage> {
         let mut sent = vec![];
         for effect in out.drain() {
             match effect {
-                Effect::Send { message, .. } => sent.push(message),
-                Effect::Persist { store, seq, record } => {
+                NodeEffect::Send { message, .. } => sent.push(message),
+                NodeEffect::Persist { store, seq, record } => {
                     let newest = self.newest.entry(store).or_default();
                     assert_eq!(seq.0, newest.0 + 1, "{store}: records are numbered without gaps");
                     *newest = seq;
                     self.journals.entry(store).or_default().push(record);
                 }
-                Effect::Control(ControlUp::Replicas(reports)) => self.reported.extend(reports),
-                Effect::Control(ControlUp::Heartbeat(beat)) => self.heartbeat = beat,
-                Effect::Control(
+                NodeEffect::Control(ControlUp::Replicas(reports)) => self.reported.extend(reports),
+                NodeEffect::Control(ControlUp::Heartbeat(beat)) => self.heartbeat = beat,
+                NodeEffect::Control(
                     ControlUp::Propose(_) | ControlUp::Relayed(_) | ControlUp::Configs(_),
                 )
-                | Effect::Read { .. } => {}
-                Effect::VolumeLeft(_) | Effect::Told(_) => {}
-                Effect::Alarm(alarm) => self.alarms.push(alarm),
+                | NodeEffect::Read { .. } => {}
+                NodeEffect::VolumeLeft(_) | NodeEffect::Told(_) => {}
+                NodeEffect::Alarm(alarm) => self.alarms.push(alarm),
             }
         }
         sent
     }
 
-    fn feed(&mut self, input: Input) -> Vec<DataMessage> {
-        let mut out = Outbox::default();
+    fn feed(&mut self, input: NodeInput) -> Vec<DataMessage> {
+        let mut out = NodeOutbox::default();
         self.core.handle(self.now, input, &mut out);
         self.take(out)
     }
 
     fn told(&mut self, message: ControlDown) -> Vec<DataMessage> {
-        self.feed(Input::Control(Order { term: ControlTerm(1), message }))
+        self.feed(NodeInput::Control(Order { term: ControlTerm(1), message }))
     }
 
     fn peer_says(&mut self, peer: u32, message: DataMessage) -> Vec<DataMessage> {
-        self.feed(Input::Frame { from: Endpoint::Peer(NodeId(peer), Network::Primary), message })
+        self.feed(NodeInput::Frame {
+            from: Endpoint::Peer(NodeId(peer), Network::Primary),
+            message,
+        })
     }
 
     fn client_says(&mut self, message: DataMessage) -> Vec<DataMessage> {
-        let mut sent = self.feed(Input::Frame { from: Endpoint::Client(ConnectionId(1)), message });
-        sent.extend(self.feed(Input::BatchEnd));
+        let mut sent =
+            self.feed(NodeInput::Frame { from: Endpoint::Client(ConnectionId(1)), message });
+        sent.extend(self.feed(NodeInput::BatchEnd));
         sent
     }
 
     fn sync(&mut self, store: StoreId) -> Vec<DataMessage> {
         let seq = self.newest.get(&store).copied().unwrap_or_default();
-        self.feed(Input::Durable { store, seq })
+        self.feed(NodeInput::Durable { store, seq })
     }
 
     /// What a start would find on a store.
@@ -240,7 +244,7 @@ fn a_failed_store_says_nothing_more_and_the_others_go_on() {
     let mut hands = following();
     hands.peer_says(2, mirror(0, 1));
     hands.peer_says(2, mirror(1, 1));
-    let sent = hands.feed(Input::StoreFailed { store: A });
+    let sent = hands.feed(NodeInput::StoreFailed { store: A });
     assert_eq!(acks(&sent), [], "what was not durable is never acknowledged");
     let not_held = DataMessage::PeerRefused { chunk: chunk(0), refusal: PeerRefusal::NotHeld };
     assert!(sent.contains(&not_held), "the primary hears it at once: {sent:?}");
@@ -253,10 +257,10 @@ fn a_failed_store_says_nothing_more_and_the_others_go_on() {
     hands.peer_says(2, mirror(1, 2));
     assert_eq!(acks(&hands.sync(B)), [(1, 2)]);
     // Spurious repetition is harmless.
-    hands.feed(Input::StoreFailed { store: A });
+    hands.feed(NodeInput::StoreFailed { store: A });
     assert_eq!(hands.alarms.len(), 1);
     hands.now = hands.now + Duration::from_secs(1);
-    hands.feed(Input::Tick);
+    hands.feed(NodeInput::Tick);
     let told: Vec<StoreId> = hands.heartbeat.stores.iter().map(|store| store.store).collect();
     assert_eq!(told, [B]);
 }
@@ -265,7 +269,7 @@ fn a_failed_store_says_nothing_more_and_the_others_go_on() {
 fn a_configuration_of_before_makes_no_replica_again_after_the_store_has_failed() {
     let mut hands = following();
     let old = config(0, 1, &[theirs(2), ours(A, 1), theirs(3)]);
-    hands.feed(Input::StoreFailed { store: A });
+    hands.feed(NodeInput::StoreFailed { store: A });
     hands.told(ControlDown::Configs(vec![old]));
     assert!(hands.core.config(chunk(0)).is_none(), "the store is not there");
     // Nor does one that names the other store, under an epoch that was adopted before.
@@ -294,10 +298,10 @@ fn a_primary_on_a_failed_store_sends_its_clients_on() {
         hands.sync(B);
     }
     hands.now = hands.now + Duration::from_secs(1);
-    hands.feed(Input::Tick);
+    hands.feed(NodeInput::Tick);
     hands.client_says(write(0, 1));
     hands.client_says(write(1, 2));
-    let sent = hands.feed(Input::StoreFailed { store: A });
+    let sent = hands.feed(NodeInput::StoreFailed { store: A });
     let refused = |id| move |message: &DataMessage| matches!(message, DataMessage::Refused { id: of, .. } if *of == RequestId(id));
     assert!(sent.iter().any(refused(1)), "{sent:?}");
     let sent = hands.client_says(write(0, 3));
@@ -357,10 +361,10 @@ fn a_replica_that_comes_to_another_store_leaves_nothing_on_the_former_one() {
 fn shortage_of_space_is_of_one_store() {
     let mut hands = following();
     let (capacity_bytes, used_bytes) = (1 << 30, (1 << 30) + 1);
-    hands.feed(Input::Space { store: B, capacity_bytes, used_bytes });
-    hands.feed(Input::Space { store: A, capacity_bytes, used_bytes: 5 });
+    hands.feed(NodeInput::Space { store: B, capacity_bytes, used_bytes });
+    hands.feed(NodeInput::Space { store: A, capacity_bytes, used_bytes: 5 });
     hands.now = hands.now + Duration::from_secs(1);
-    let sent = hands.feed(Input::Tick);
+    let sent = hands.feed(NodeInput::Tick);
     let short = sent.iter().find_map(|message| match message {
         DataMessage::Beat { short_of_space, .. } => Some(short_of_space.clone()),
         _ => None,
@@ -413,7 +417,7 @@ fn a_collect_is_answered_behind_the_right_journal() {
     hands.peer_says(3, DataMessage::Collect { config, term: later });
     // The lease that was granted to the former primary is waited for.
     hands.now = hands.now + Duration::from_secs(2);
-    let mut sent = hands.feed(Input::Tick);
+    let mut sent = hands.feed(NodeInput::Tick);
     sent.extend(hands.sync(B));
     let collected = |sent: &[DataMessage]| {
         sent.iter().any(|message| matches!(message, DataMessage::Collected { .. }))

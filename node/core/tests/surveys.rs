@@ -2,7 +2,7 @@
 //! proved to be one.
 
 use crate::common::{Hands, block, chunk, config, lsn, serving, stamp, term, write};
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::limit::SURVEY_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{BlockData, BlockRange, NodeId, RequestId, Sums};
@@ -18,7 +18,7 @@ fn found(hands: &mut Hands) -> Vec<(NodeId, DataMessage)> {
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = range.blocks().map(|block| (block % 2 == 1).then_some(0)).collect();
         let content = Some(BlockData { range, sums: Sums::Mixed(sums), data: Bytes::new() });
-        sent.extend(hands.feed(Input::BlocksRead { ticket, content }));
+        sent.extend(hands.feed(NodeInput::BlocksRead { ticket, content }));
     }
     sent
 }

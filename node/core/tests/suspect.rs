@@ -6,8 +6,8 @@
 
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    Alarm, ConnectionId, Effect, Endpoint, Input, JournalSeq, NodeCore, NodeIdentity, Outbox,
-    Process, Record, Timing,
+    Alarm, ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity, NodeInput,
+    NodeOutbox, NodeTiming, PeerProcess, Record,
 };
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, Order, ReplicaReport, ReplicaState,
@@ -78,10 +78,10 @@ impl Hands {
     fn new(node: u32, recovered: DurableState) -> Self {
         let me =
             NodeIdentity { zone: "a".parse().unwrap(), node: NodeId(node), start: StartNumber(2) };
-        let mut out = Outbox::default();
+        let mut out = NodeOutbox::default();
         let now = Time::from_millis(1_000);
         let found = [(StoreId(u128::from(node)), recovered)];
-        let core = NodeCore::new(now, me, Timing::default(), found, &mut out);
+        let core = NodeCore::new(now, me, NodeTiming::default(), found, &mut out);
         let mut hands = Self {
             node,
             core,
@@ -94,41 +94,44 @@ impl Hands {
         };
         hands.take(out);
         for peer in (1..=4).filter(|peer| *peer != node) {
-            hands.feed(Input::LinkUp {
+            hands.feed(NodeInput::LinkUp {
                 node: NodeId(peer),
                 network: Network::Primary,
-                process: Process { stores: vec![StoreId(u128::from(peer))], start: StartNumber(1) },
+                process: PeerProcess {
+                    stores: vec![StoreId(u128::from(peer))],
+                    start: StartNumber(1),
+                },
             });
         }
         hands
     }
 
-    fn take(&mut self, mut out: Outbox) -> Vec<DataMessage> {
+    fn take(&mut self, mut out: NodeOutbox) -> Vec<DataMessage> {
         let mut sent = vec![];
         for effect in out.drain() {
             match effect {
-                Effect::Send { message, .. } => sent.push(message),
-                Effect::Persist { seq, record, .. } => {
+                NodeEffect::Send { message, .. } => sent.push(message),
+                NodeEffect::Persist { seq, record, .. } => {
                     self.newest = seq;
                     self.journal.push(record);
                 }
-                Effect::Control(ControlUp::Propose(proposals)) => {
+                NodeEffect::Control(ControlUp::Propose(proposals)) => {
                     self.proposed.extend(proposals.into_iter().map(|p| p.change));
                 }
-                Effect::Control(ControlUp::Replicas(reports)) => self.reported.extend(reports),
-                Effect::Control(
+                NodeEffect::Control(ControlUp::Replicas(reports)) => self.reported.extend(reports),
+                NodeEffect::Control(
                     ControlUp::Heartbeat(_) | ControlUp::Relayed(_) | ControlUp::Configs(_),
                 )
-                | Effect::Read { .. } => {}
-                Effect::VolumeLeft(_) | Effect::Told(_) => {}
-                Effect::Alarm(alarm) => self.alarms.push(alarm),
+                | NodeEffect::Read { .. } => {}
+                NodeEffect::VolumeLeft(_) | NodeEffect::Told(_) => {}
+                NodeEffect::Alarm(alarm) => self.alarms.push(alarm),
             }
         }
         sent
     }
 
-    fn feed(&mut self, input: Input) -> Vec<DataMessage> {
-        let mut out = Outbox::default();
+    fn feed(&mut self, input: NodeInput) -> Vec<DataMessage> {
+        let mut out = NodeOutbox::default();
         self.core.handle(self.now, input, &mut out);
         self.take(out)
     }
@@ -136,27 +139,27 @@ impl Hands {
     /// What a peer says, and all that follows once the journal has synced.
     fn peer_says(&mut self, peer: u32, message: DataMessage) -> Vec<DataMessage> {
         let from = Endpoint::Peer(NodeId(peer), Network::Primary);
-        let mut sent = self.feed(Input::Frame { from, message });
+        let mut sent = self.feed(NodeInput::Frame { from, message });
         sent.extend(self.sync());
         sent
     }
 
     fn client_says(&mut self, message: DataMessage) -> Vec<DataMessage> {
         let from = Endpoint::Client(ConnectionId(1));
-        let mut sent = self.feed(Input::Frame { from, message });
-        sent.extend(self.feed(Input::BatchEnd));
+        let mut sent = self.feed(NodeInput::Frame { from, message });
+        sent.extend(self.feed(NodeInput::BatchEnd));
         sent
     }
 
     fn control_says(&mut self, message: ControlDown) -> Vec<DataMessage> {
-        let mut sent = self.feed(Input::Control(Order { term: ControlTerm(1), message }));
+        let mut sent = self.feed(NodeInput::Control(Order { term: ControlTerm(1), message }));
         sent.extend(self.sync());
         sent
     }
 
     fn sync(&mut self) -> Vec<DataMessage> {
         let store = StoreId(u128::from(self.node));
-        self.feed(Input::Durable { store, seq: self.newest })
+        self.feed(NodeInput::Durable { store, seq: self.newest })
     }
 
     fn state(&self) -> ReplicaState {
@@ -255,7 +258,7 @@ fn a_suspect_primary_collects_nothing_and_serves_nothing() {
         hands.peer_says(peer, DataMessage::Collected { chunk, epoch, term: of, history });
     }
     hands.now = hands.now + Duration::from_secs(1);
-    let sent = hands.feed(Input::Tick);
+    let sent = hands.feed(NodeInput::Tick);
     assert!(sent.iter().all(|m| matches!(m, DataMessage::Beat { .. })), "{sent:?}");
     let read = DataMessage::Read { id: RequestId(1), stamp: stamp(), range: BlockRange::new(0, 1) };
     let sent = hands.client_says(read);
@@ -372,7 +375,7 @@ fn removals(hands: &mut Hands) -> Vec<ReplicaId> {
             },
         );
     }
-    hands.feed(Input::Tick);
+    hands.feed(NodeInput::Tick);
     let removal = |change: &Change| match change {
         Change::RemoveSecondary { replica, .. } => Some(*replica),
         _ => None,

@@ -2,7 +2,7 @@
 //! lives, so writes wait until another replica is filled and promoted. That must not wait for the writes in turn.
 
 use crate::common::*;
-use ashlar_node_core::Input;
+use ashlar_node_core::NodeInput;
 use ashlar_types::message::cluster::{Change, ControlDown};
 use ashlar_types::message::data::{DataMessage, History, Network};
 use ashlar_types::{BlockRange, ChunkConfig, Lsn, NodeId, ReplicaId, RequestId, StartNumber};
@@ -119,7 +119,7 @@ fn another_home_is_sought_at_once_only_while_a_client_waits_for_the_secondary() 
     let searches = |request: Option<DataMessage>| {
         let mut hands = serving(in_sync(1, &[1, 2, 3], &[]));
         let (node, network, refused) = (NodeId(3), Network::Primary, false);
-        hands.feed(Input::LinkDown { node, network, refused });
+        hands.feed(NodeInput::LinkDown { node, network, refused });
         let stale = vec![(replica(3), Default::default())];
         adopts(&mut hands, ChunkConfig { stale, ..in_sync(2, &[1, 2], &[]) });
         if let Some(request) = request {

@@ -7,10 +7,10 @@
 
 use super::connection::read_to_end;
 use super::hello::{self, HelloError};
-use super::{DiallerNumber, Net, NetEvent, name, tune};
-use ashlar_env::dice::{Dice, SeededDice};
+use super::{DiallerNumber, NetContext, NetEvent, name, tune};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
-use ashlar_node_core::Process;
+use ashlar_node_core::PeerProcess;
 use ashlar_types::NodeId;
 use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::message::cluster::PeerAddress;
@@ -44,7 +44,7 @@ pub(crate) struct Sources {
 /// All outgoing connections of a node.
 #[derive(Debug)]
 pub(crate) struct Diallers {
-    net: Net,
+    net: NetContext,
     sources: Sources,
     last: u64,
     running: BTreeMap<(NodeId, Network), Dialler>,
@@ -59,7 +59,7 @@ struct Dialler {
 }
 
 impl Diallers {
-    pub(crate) fn new(net: Net, sources: Sources) -> Self {
+    pub(crate) fn new(net: NetContext, sources: Sources) -> Self {
         Self { net, sources, last: 0, running: BTreeMap::new() }
     }
 
@@ -112,7 +112,7 @@ impl Diallers {
             Network::Primary => self.sources.primary,
             Network::Replication => self.sources.replication,
         };
-        let target = Target { number, peer, network, address, source };
+        let target = DialTarget { number, peer, network, address, source };
         let task =
             spawn_named("dial", keep_connected(self.net.clone(), target, Arc::clone(&reconnect)));
         Dialler { number, address, reconnect, _task: task.abort_on_drop() }
@@ -133,7 +133,7 @@ impl Diallers {
 
 /// Where a dialler connects to.
 #[derive(Clone, Copy, Debug)]
-struct Target {
+struct DialTarget {
     number: DiallerNumber,
     peer: NodeId,
     network: Network,
@@ -141,9 +141,9 @@ struct Target {
     source: IpAddr,
 }
 
-async fn keep_connected(net: Net, target: Target, reconnect: Arc<Notify>) {
+async fn keep_connected(net: NetContext, target: DialTarget, reconnect: Arc<Notify>) {
     let mut backoff = Backoff::new(REDIAL);
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     let mut last_error = None;
     loop {
         let number = target.number;
@@ -181,7 +181,7 @@ async fn keep_connected(net: Net, target: Target, reconnect: Arc<Notify>) {
                 }
             }
         }
-        let wait = backoff.next_wait(dice.next_u64());
+        let wait = backoff.next_wait(rng.next_u64());
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             () = reconnect.notified() => {}
@@ -207,7 +207,10 @@ impl DialError {
     }
 }
 
-async fn connect(net: &Net, target: Target) -> Result<(Arc<TcpStream>, Process), DialError> {
+async fn connect(
+    net: &NetContext,
+    target: DialTarget,
+) -> Result<(Arc<TcpStream>, PeerProcess), DialError> {
     let socket = if target.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
         .map_err(DialError::Connect)?;
     // Bind to this node's address on that network, so that the host routes the connection there and
@@ -222,7 +225,7 @@ async fn connect(net: &Net, target: Target) -> Result<(Arc<TcpStream>, Process),
     Ok((Arc::new(stream), process))
 }
 
-fn log_end(target: Target, end: &str) {
+fn log_end(target: DialTarget, end: &str) {
     tracing::info!(
         node = target.peer.0,
         network = name(target.network),
@@ -232,7 +235,7 @@ fn log_end(target: Target, end: &str) {
 }
 
 /// Logs a failure when it differs from the previous one, not for every attempt.
-fn log_failure(target: Target, error: &DialError, last: &mut Option<String>) {
+fn log_failure(target: DialTarget, error: &DialError, last: &mut Option<String>) {
     let text = error.to_string();
     if last.as_ref() != Some(&text) {
         tracing::info!(

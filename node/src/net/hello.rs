@@ -3,9 +3,9 @@
 //! Limited in time and size, so that a connection that sends nothing, or too much, costs little.
 
 use super::connection::{ReadEnd, read_some};
-use super::{Attachment, Net, Remote, name};
+use super::{ClientAttachment, NetContext, Remote, name};
 use ashlar_env::clock::{Clock, SystemClock};
-use ashlar_node_core::{NodeIdentity, Process};
+use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_frame};
 use ashlar_types::NodeId;
 use ashlar_types::limit::STORES_PER_NODE_MAX;
@@ -78,7 +78,7 @@ impl HelloError {
 /// If there is no valid hello, or the connection is refused; the other side has then been told.
 pub(crate) async fn receive(
     stream: &TcpStream,
-    net: &Net,
+    net: &NetContext,
     network: Network,
     full: bool,
     input: &mut BytesMut,
@@ -107,7 +107,7 @@ pub(crate) async fn receive(
         }
         Ok(remote) => {
             let version = DATA_PROTOCOL_VERSION;
-            let (node, Process { stores, start }) = (me.node, net.process());
+            let (node, PeerProcess { stores, start }) = (me.node, net.process());
             let welcome = HelloReply::Welcome { version, node, stores, start };
             send(stream, &Frame::HelloReply(welcome)).await?;
             Ok(remote)
@@ -116,21 +116,21 @@ pub(crate) async fn receive(
 }
 
 /// Whether the number of stores is valid.
-fn is_valid(process: &Process) -> bool {
+fn is_valid(process: &PeerProcess) -> bool {
     (1..=STORES_PER_NODE_MAX).contains(&process.stores.len())
 }
 
 /// Identifies the other side; a client proves its right by its token.
-async fn identify(role: HelloRole, net: &Net) -> Result<Remote, HelloRefusal> {
+async fn identify(role: HelloRole, net: &NetContext) -> Result<Remote, HelloRefusal> {
     match role {
         HelloRole::Client { volume, generation, session, token } => {
             let now = SystemClock.wall_millis() / 1_000;
             let admitted = net.admission.admit((volume, generation), &token, now).await;
             let rights = admitted.map_err(HelloRefusal::Token)?;
-            Ok(Remote::Client(Attachment { volume, generation, session, rights }))
+            Ok(Remote::Client(ClientAttachment { volume, generation, session, rights }))
         }
         HelloRole::Node { node, stores, start, network, lane } => {
-            Ok(Remote::Node { node, network, lane, process: Process { stores, start } })
+            Ok(Remote::Node { node, network, lane, process: PeerProcess { stores, start } })
         }
     }
 }
@@ -162,18 +162,18 @@ fn check(
 /// If the peer does not answer, refuses, or is another node.
 pub(crate) async fn introduce(
     stream: &TcpStream,
-    net: &Net,
+    net: &NetContext,
     peer: NodeId,
     network: Network,
-) -> Result<Process, HelloError> {
-    let (me, Process { stores, start }) = (net.me, net.process());
+) -> Result<PeerProcess, HelloError> {
+    let (me, PeerProcess { stores, start }) = (net.me, net.process());
     let role = HelloRole::Node { node: me.node, stores, start, network, lane: net.lane };
     let hello = Hello { version: DATA_PROTOCOL_VERSION, zone: me.zone, role };
     send(stream, &Frame::Hello(hello)).await?;
     let mut input = BytesMut::with_capacity(256);
     match first_frame(stream, &mut input).await? {
         Frame::HelloReply(HelloReply::Welcome { node, stores, start, .. }) if node == peer => {
-            let process = Process { stores, start };
+            let process = PeerProcess { stores, start };
             if !is_valid(&process) {
                 return Err(HelloError::Invalid("the peer's answer names no store, or too many"));
             }

@@ -4,7 +4,7 @@
 //! are refused with a reply if that is cheap, and closed otherwise.
 
 use super::connection::{Credit, read_frames};
-use super::{BeatConnection, ConnectionNumber, Net, NetEvent, Remote, hello, name, tune};
+use super::{BeatConnection, ConnectionNumber, NetContext, NetEvent, Remote, hello, name, tune};
 use ashlar_env::task::spawn_named;
 use ashlar_types::message::data::{Lane, Network};
 use bytes::BytesMut;
@@ -23,7 +23,7 @@ const REFUSALS_MAX: usize = 32;
 const NO_FILES_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts connections of one network until the task is cancelled.
-pub(crate) async fn serve(listener: TcpListener, network: Network, net: Net) {
+pub(crate) async fn serve(listener: TcpListener, network: Network, net: NetContext) {
     let open = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let refusing = Arc::new(Semaphore::new(REFUSALS_MAX));
     loop {
@@ -56,7 +56,7 @@ async fn handle_connection(
     network: Network,
     permit: OwnedSemaphorePermit,
     full: bool,
-    net: Net,
+    net: NetContext,
 ) {
     tune(&stream);
     let mut input = BytesMut::with_capacity(1024);

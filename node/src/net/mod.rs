@@ -17,7 +17,7 @@ pub(crate) mod table;
 
 use crate::admission::Admission;
 use crate::startup_gate::StartupGate;
-use ashlar_node_core::{NodeIdentity, Process};
+use ashlar_node_core::{NodeIdentity, PeerProcess};
 use ashlar_proto::token::Rights;
 use ashlar_types::message::data::{DataMessage, Lane, Network};
 use ashlar_types::{Generation, NodeId, SessionId, StoreId, VolumeId};
@@ -53,7 +53,7 @@ pub(crate) enum NetEvent {
         connection: ConnectionNumber,
         stream: Arc<TcpStream>,
         credit: Arc<Credit>,
-        attachment: Attachment,
+        attachment: ClientAttachment,
     },
     /// Another node has connected; its frames follow. This node never sends on the connection.
     PeerOpen {
@@ -61,7 +61,7 @@ pub(crate) enum NetEvent {
         stream: Arc<TcpStream>,
         node: NodeId,
         network: Network,
-        process: Process,
+        process: PeerProcess,
     },
     /// Frames from an accepted connection, in order.
     Frames { connection: ConnectionNumber, messages: Vec<DataMessage> },
@@ -74,7 +74,7 @@ pub(crate) enum NetEvent {
         dialler: DiallerNumber,
         connection: ConnectionNumber,
         stream: Arc<TcpStream>,
-        process: Process,
+        process: PeerProcess,
     },
     /// A connection attempt failed; `refused`: no process is listening.
     DialFailed { dialler: DiallerNumber, refused: bool },
@@ -82,7 +82,7 @@ pub(crate) enum NetEvent {
 
 /// The attachment of a client's connection, as stated in its hello and proven by its token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Attachment {
+pub(crate) struct ClientAttachment {
     pub(crate) volume: VolumeId,
     pub(crate) generation: Generation,
     pub(crate) session: SessionId,
@@ -92,8 +92,8 @@ pub(crate) struct Attachment {
 /// The other side of an accepted connection.
 #[derive(Debug)]
 pub(crate) enum Remote {
-    Client(Attachment),
-    Node { node: NodeId, network: Network, lane: Lane, process: Process },
+    Client(ClientAttachment),
+    Node { node: NodeId, network: Network, lane: Lane, process: PeerProcess },
 }
 
 /// An accepted heartbeat connection, on its way from the listener to the heartbeat thread.
@@ -104,7 +104,7 @@ pub(crate) struct BeatConnection {
     pub(crate) input: BytesMut,
     pub(crate) node: NodeId,
     pub(crate) network: Network,
-    pub(crate) process: Process,
+    pub(crate) process: PeerProcess,
     /// Counts it among the open connections.
     pub(crate) permit: OwnedSemaphorePermit,
 }
@@ -116,7 +116,7 @@ pub(crate) struct DiallerNumber(pub(crate) u64);
 
 /// What all tasks of the networks share.
 #[derive(Clone, Debug)]
-pub(crate) struct Net {
+pub(crate) struct NetContext {
     /// This node's identity.
     pub(crate) me: NodeIdentity,
     /// Its working stores.
@@ -134,7 +134,7 @@ pub(crate) struct Net {
     numbers: Arc<AtomicU64>,
 }
 
-impl Net {
+impl NetContext {
     pub(crate) fn new(
         me: NodeIdentity,
         stores: watch::Receiver<Vec<StoreId>>,
@@ -153,8 +153,8 @@ impl Net {
     }
 
     /// This process, as it is described in hellos now.
-    pub(crate) fn process(&self) -> Process {
-        Process { stores: self.stores.borrow().clone(), start: self.me.start }
+    pub(crate) fn process(&self) -> PeerProcess {
+        PeerProcess { stores: self.stores.borrow().clone(), start: self.me.start }
     }
 
     pub(crate) fn number(&self) -> ConnectionNumber {

@@ -15,9 +15,9 @@ use super::connection::{
 };
 use super::dial::Diallers;
 use super::padding::padding;
-use super::{Attachment, ConnectionNumber, DiallerNumber, NetEvent, name};
+use super::{ClientAttachment, ConnectionNumber, DiallerNumber, NetEvent, name};
 use ashlar_env::tcp::SentPackets;
-use ashlar_node_core::{ConnectionId, Endpoint, Input, Process};
+use ashlar_node_core::{ConnectionId, Endpoint, NodeInput, PeerProcess};
 use ashlar_proto::token::Rights;
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::message::cluster::PeerAddress;
@@ -41,7 +41,7 @@ pub(crate) struct ConnectionTable {
     events: mpsc::Sender<NetEvent>,
     clients: BTreeMap<ConnectionNumber, Client>,
     /// Accepted from peers: this node only reads from them.
-    accepted: BTreeMap<ConnectionNumber, Accepted>,
+    accepted: BTreeMap<ConnectionNumber, InboundPeer>,
     /// Opened by this node: it only writes to them.
     links: BTreeMap<(NodeId, Network), Outbound>,
     /// Connections with frames to flush.
@@ -53,7 +53,7 @@ struct Client {
     outbound: Outbound,
     credit: Arc<Credit>,
     /// The attachment that the connection belongs to.
-    attachment: Attachment,
+    attachment: ClientAttachment,
     /// Credit used by each unanswered request.
     unanswered: BTreeMap<RequestId, usize>,
     /// Credit to return once the answers have been sent.
@@ -61,11 +61,11 @@ struct Client {
 }
 
 #[derive(Debug)]
-struct Accepted {
+struct InboundPeer {
     stream: Arc<TcpStream>,
     node: NodeId,
     network: Network,
-    process: Process,
+    process: PeerProcess,
 }
 
 impl Drop for Client {
@@ -74,7 +74,7 @@ impl Drop for Client {
     }
 }
 
-impl Drop for Accepted {
+impl Drop for InboundPeer {
     fn drop(&mut self) {
         hang_up(&self.stream);
     }
@@ -93,16 +93,16 @@ impl ConnectionTable {
     }
 
     /// Applies a new list of the zone's nodes.
-    pub(crate) fn update_peers(&mut self, peers: &[PeerAddress], inputs: &mut Vec<Input>) {
+    pub(crate) fn update_peers(&mut self, peers: &[PeerAddress], inputs: &mut Vec<NodeInput>) {
         for (node, network) in self.diallers.update(peers) {
             if self.links.remove(&(node, network)).is_some() {
-                inputs.push(Input::LinkDown { node, network, refused: false });
+                inputs.push(NodeInput::LinkDown { node, network, refused: false });
             }
         }
     }
 
     /// Handles a network event; adds the resulting inputs of the core to `inputs`.
-    pub(crate) fn on_event(&mut self, event: NetEvent, inputs: &mut Vec<Input>) {
+    pub(crate) fn on_event(&mut self, event: NetEvent, inputs: &mut Vec<NodeInput>) {
         match event {
             NetEvent::Frames { connection, messages } => {
                 self.on_frames(connection, messages, inputs);
@@ -115,7 +115,7 @@ impl ConnectionTable {
                 self.clients.insert(connection, client);
             }
             NetEvent::PeerOpen { connection, stream, node, network, process } => {
-                self.on_peer_open(connection, Accepted { stream, node, network, process });
+                self.on_peer_open(connection, InboundPeer { stream, node, network, process });
             }
             NetEvent::Writable { connection } => self.on_writable(connection, inputs),
             NetEvent::Closed { connection } => self.on_closed(connection, inputs),
@@ -124,7 +124,7 @@ impl ConnectionTable {
             }
             NetEvent::DialFailed { dialler, refused } => {
                 if let Some((node, network)) = self.diallers.peer_of(dialler) {
-                    inputs.push(Input::LinkDown { node, network, refused });
+                    inputs.push(NodeInput::LinkDown { node, network, refused });
                 }
             }
         }
@@ -134,19 +134,19 @@ impl ConnectionTable {
         &mut self,
         connection: ConnectionNumber,
         messages: Vec<DataMessage>,
-        inputs: &mut Vec<Input>,
+        inputs: &mut Vec<NodeInput>,
     ) {
         if let Some(peer) = self.accepted.get(&connection) {
             let from = Endpoint::Peer(peer.node, peer.network);
-            inputs.extend(messages.into_iter().map(|message| Input::Frame { from, message }));
+            inputs.extend(messages.into_iter().map(|message| NodeInput::Frame { from, message }));
             return;
         }
         let Some(client) = self.clients.get_mut(&connection) else { return };
         let from = Endpoint::Client(ConnectionId(connection.0));
         for message in messages {
             match client.admit(&message) {
-                Admitted::Yes => inputs.push(Input::Frame { from, message }),
-                Admitted::TooMany(id, bytes) => {
+                RequestAdmission::Yes => inputs.push(NodeInput::Frame { from, message }),
+                RequestAdmission::TooMany(id, bytes) => {
                     client.owed += bytes;
                     let refusal = Refusal::BadRequest;
                     match client.outbound.push(&DataMessage::Refused { id, refusal }) {
@@ -156,7 +156,7 @@ impl ConnectionTable {
                         Err(_) => break,
                     }
                 }
-                Admitted::Never(problem) => {
+                RequestAdmission::Never(problem) => {
                     tracing::warn!(
                         connection = connection.0,
                         problem,
@@ -169,7 +169,7 @@ impl ConnectionTable {
         }
     }
 
-    fn on_peer_open(&mut self, connection: ConnectionNumber, new: Accepted) {
+    fn on_peer_open(&mut self, connection: ConnectionNumber, new: InboundPeer) {
         let known = self
             .accepted
             .iter()
@@ -192,8 +192,8 @@ impl ConnectionTable {
         dialler: DiallerNumber,
         connection: ConnectionNumber,
         stream: Arc<TcpStream>,
-        process: Process,
-        inputs: &mut Vec<Input>,
+        process: PeerProcess,
+        inputs: &mut Vec<NodeInput>,
     ) {
         let Some((node, network)) = self.diallers.peer_of(dialler) else {
             hang_up(&stream);
@@ -202,7 +202,7 @@ impl ConnectionTable {
         let events = self.events.clone();
         let link = Outbound::new(connection, stream, PEER_OUTBOUND_BYTES_MAX, events);
         self.links.insert((node, network), link);
-        inputs.push(Input::LinkUp { node, network, process });
+        inputs.push(NodeInput::LinkUp { node, network, process });
     }
 
     fn link_of(&self, connection: ConnectionNumber) -> Option<Endpoint> {
@@ -213,7 +213,7 @@ impl ConnectionTable {
         linked.map(|((node, network), _)| Endpoint::Peer(*node, *network))
     }
 
-    fn on_closed(&mut self, connection: ConnectionNumber, inputs: &mut Vec<Input>) {
+    fn on_closed(&mut self, connection: ConnectionNumber, inputs: &mut Vec<NodeInput>) {
         if self.accepted.remove(&connection).is_none()
             && let Some(link) = self.link_of(connection)
         {
@@ -221,7 +221,7 @@ impl ConnectionTable {
         }
     }
 
-    fn on_writable(&mut self, connection: ConnectionNumber, inputs: &mut Vec<Input>) {
+    fn on_writable(&mut self, connection: ConnectionNumber, inputs: &mut Vec<NodeInput>) {
         let Some(link) = self.link_of(connection) else { return };
         let outcome = match link {
             Endpoint::Client(_) => self.clients.get_mut(&connection).map(Client::on_writable),
@@ -235,7 +235,12 @@ impl ConnectionTable {
     }
 
     /// Queues a message; drops it if the connection is gone.
-    pub(crate) fn send(&mut self, to: Endpoint, message: &DataMessage, inputs: &mut Vec<Input>) {
+    pub(crate) fn send(
+        &mut self,
+        to: Endpoint,
+        message: &DataMessage,
+        inputs: &mut Vec<NodeInput>,
+    ) {
         let outcome = match to {
             Endpoint::Client(ConnectionId(number)) => {
                 let Some(client) = self.clients.get_mut(&ConnectionNumber(number)) else { return };
@@ -257,7 +262,7 @@ impl ConnectionTable {
     pub(crate) fn pad(
         &mut self,
         is_meant: impl Fn(NodeId, Network) -> bool,
-        inputs: &mut Vec<Input>,
+        inputs: &mut Vec<NodeInput>,
     ) {
         let meant = self.links.iter().filter(|((node, network), _)| is_meant(*node, *network));
         let padded = meant.filter_map(|(to, link)| Some((*to, padding(link.segment_bytes()?)?)));
@@ -268,7 +273,7 @@ impl ConnectionTable {
 
     /// Writes the queued messages, with one vectored write per connection if the socket accepts it
     /// all.
-    pub(crate) fn flush(&mut self, inputs: &mut Vec<Input>) {
+    pub(crate) fn flush(&mut self, inputs: &mut Vec<NodeInput>) {
         let mut touched = core::mem::take(&mut self.touched);
         for to in touched.drain(..) {
             let outcome = match to {
@@ -293,7 +298,7 @@ impl ConnectionTable {
         links.filter_map(|((node, network), link)| Some((*node, *network, link.sent_packets()?)))
     }
 
-    fn close_failed(&mut self, link: Endpoint, error: &SendError, inputs: &mut Vec<Input>) {
+    fn close_failed(&mut self, link: Endpoint, error: &SendError, inputs: &mut Vec<NodeInput>) {
         match (link, error) {
             (Endpoint::Peer(node, network), _) => {
                 tracing::warn!(
@@ -309,17 +314,17 @@ impl ConnectionTable {
         self.close(link, inputs);
     }
 
-    fn close(&mut self, link: Endpoint, inputs: &mut Vec<Input>) {
+    fn close(&mut self, link: Endpoint, inputs: &mut Vec<NodeInput>) {
         match link {
             Endpoint::Client(connection) => {
                 if let Some(client) = self.clients.remove(&ConnectionNumber(connection.0)) {
                     let volume = client.attachment.volume;
-                    inputs.push(Input::ClientGone { connection, volume });
+                    inputs.push(NodeInput::ClientGone { connection, volume });
                 }
             }
             Endpoint::Peer(node, network) => {
                 if self.links.remove(&(node, network)).is_some() {
-                    inputs.push(Input::LinkDown { node, network, refused: false });
+                    inputs.push(NodeInput::LinkDown { node, network, refused: false });
                 }
             }
         }
@@ -327,7 +332,7 @@ impl ConnectionTable {
 }
 
 /// What to do with a client's request.
-enum Admitted {
+enum RequestAdmission {
     Yes,
     /// Too many requests are unanswered: refuse this one. With its number and the credit that it
     /// used.
@@ -337,26 +342,26 @@ enum Admitted {
 }
 
 impl Client {
-    fn admit(&mut self, message: &DataMessage) -> Admitted {
+    fn admit(&mut self, message: &DataMessage) -> RequestAdmission {
         let (Some(id), Some(bytes)) = (request_id(message), request_bytes(message)) else {
-            return Admitted::Yes;
+            return RequestAdmission::Yes;
         };
         if self.unanswered.contains_key(&id) {
-            return Admitted::Never("it reused the number of an unanswered request");
+            return RequestAdmission::Never("it reused the number of an unanswered request");
         }
         if !self.is_allowed(message) {
-            return Admitted::Never("its attachment does not allow the request");
+            return RequestAdmission::Never("its attachment does not allow the request");
         }
         if self.unanswered.len() >= REQUESTS_PER_CONNECTION_MAX {
-            return Admitted::TooMany(id, bytes);
+            return RequestAdmission::TooMany(id, bytes);
         }
         self.unanswered.insert(id, bytes);
-        Admitted::Yes
+        RequestAdmission::Yes
     }
 
     /// Whether the request matches the attachment and rights of the connection.
     fn is_allowed(&self, message: &DataMessage) -> bool {
-        let Attachment { volume, generation, session, rights } = self.attachment;
+        let ClientAttachment { volume, generation, session, rights } = self.attachment;
         match message {
             DataMessage::Read { stamp, .. }
             | DataMessage::Survey { stamp, .. }

@@ -28,7 +28,7 @@ use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
 use super::outgrown::{StateFiles, may_pass};
 use super::overlay::{BlockContent, ChunkLayer, SumRun};
 use super::place::{Bits, Claims};
-use super::shared::{ApplyJob, Shared, State};
+use super::shared::{ApplyJob, LockedState, StoreShared};
 use super::{Reporter, StoreEvent, StoreFailure};
 
 /// Operations per batch: enough to keep the engine busy, few enough to report progress.
@@ -43,7 +43,7 @@ const STATE_PROGRESS: u64 = 500;
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Applier {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) shared: Arc<StoreShared>,
     pub(crate) super_file: Arc<dyn DiskFile>,
     pub(crate) superblock: Superblock,
     pub(crate) state_files: StateFiles,
@@ -65,14 +65,14 @@ pub(crate) struct SlotWork {
 /// The slots of one part of a chunk, as planned so far.
 #[derive(Debug, Default)]
 struct SlotPart {
-    slots: Vec<Touched>,
+    slots: Vec<DirtySlot>,
     /// Blocks to be written to one of the slots.
     writes: Vec<(BlockRange, BlockContent)>,
 }
 
 /// One slot of the part.
 #[derive(Debug)]
-struct Touched {
+struct DirtySlot {
     slot: u32,
     blocks: SlotBlocks,
     changed: bool,
@@ -83,14 +83,14 @@ impl SlotPart {
     fn known(map: &SlotMap, chunk: ChunkId, index: u32) -> Self {
         let slots = map.get(chunk, index).iter();
         let slots =
-            slots.map(|m| Touched { slot: m.slot, blocks: m.blocks.clone(), changed: false });
+            slots.map(|m| DirtySlot { slot: m.slot, blocks: m.blocks.clone(), changed: false });
         Self { slots: slots.collect(), writes: Vec::new() }
     }
 
     /// The entry of this slot; adds one if necessary.
-    fn slot(&mut self, slot: u32) -> Option<&mut Touched> {
+    fn slot(&mut self, slot: u32) -> Option<&mut DirtySlot> {
         if !self.slots.iter().any(|t| t.slot == slot) {
-            self.slots.push(Touched { slot, blocks: SlotBlocks::default(), changed: false });
+            self.slots.push(DirtySlot { slot, blocks: SlotBlocks::default(), changed: false });
         }
         self.slots.iter_mut().find(|t| t.slot == slot)
     }
@@ -136,7 +136,7 @@ impl SlotPart {
                 }
             }
         }
-        for Touched { slot, blocks, .. } in self.slots.into_iter().filter(|t| t.changed) {
+        for DirtySlot { slot, blocks, .. } in self.slots.into_iter().filter(|t| t.changed) {
             let change = SlotChange { chunk, index, slot, blocks };
             let writes = if most.is_none_or(|most| most == slot) {
                 std::mem::take(&mut writes)
@@ -161,7 +161,7 @@ impl Applier {
     }
 
     /// Whether all reads that were resolved before the job was taken have ended.
-    pub(crate) fn earlier_reads_done(state: &State) -> bool {
+    pub(crate) fn earlier_reads_done(state: &LockedState) -> bool {
         state.reading.get(state.parity ^ 1).is_none_or(|n| *n == 0)
     }
 

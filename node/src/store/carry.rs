@@ -17,12 +17,12 @@ use ashlar_node_core::record::Record;
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Sums};
 
-use super::Numbered;
+use super::NumberedRecord;
 use super::commit::group_limit;
 use super::format::{SLOT_BLOCKS, as_u32, as_u64, as_usize};
 use super::map::slots_of;
 use super::overlay::{BlockContent, SumRun};
-use super::shared::State;
+use super::shared::LockedState;
 
 /// Most bytes that may be carried over, for this size of journal and of a checkpoint: an eighth of
 /// the journal, or less if the space below does not suffice. When a period ends, it may use three
@@ -44,10 +44,10 @@ const _: () =
 /// Number of blocks in memory for each part of a chunk that has no slot.
 type BlocksWithoutSlot = BTreeMap<(ChunkId, u32), u32>;
 
-impl State {
+impl LockedState {
     /// Whether content for which there are no slots may be accepted: together with what is already
     /// carried over, it must stay below the limit.
-    pub(super) fn may_carry(&self, records: &[Numbered]) -> bool {
+    pub(super) fn may_carry(&self, records: &[NumberedRecord]) -> bool {
         let contents = records.iter().filter_map(|(_, record)| record.content());
         let bytes: usize = contents.map(|content| content.data.len()).sum();
         let least = least_of(self.without_slot(self.periods.len()), self.map.overfull());

@@ -22,9 +22,9 @@ use ashlar_node_core::record::{JournalSeq, Record};
 
 use super::carry::carried_max;
 use super::format::{ENTRY_HEAD, GROUP_HEAD, GroupKind, PAGE, as_u32, as_u64};
-use super::journal::{GROUP_BYTES, Journal, Staged};
-use super::place::{Queued, write_placed};
-use super::shared::{ApplyJob, Shared};
+use super::journal::{GROUP_BYTES, Journal, StagedGroup};
+use super::place::{QueuedRecord, write_placed};
+use super::shared::{ApplyJob, StoreShared};
 use super::{Reporter, StoreEvent, StoreFailure};
 
 /// Most bytes of replica states in one group of a checkpoint.
@@ -54,7 +54,7 @@ pub(crate) enum CommitStep {
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Committer {
-    shared: Arc<Shared>,
+    shared: Arc<StoreShared>,
     journal: Journal,
     data: Arc<dyn DiskFile>,
     engine: IoEngine,
@@ -62,7 +62,7 @@ pub(crate) struct Committer {
     state: DurableState,
     reporter: Reporter,
     /// Records taken from the queue and not written yet.
-    batch: Vec<Queued>,
+    batch: Vec<QueuedRecord>,
     batch_last: JournalSeq,
     /// Whether the large writes of the batch are durable in the data file.
     batch_placed: bool,
@@ -98,7 +98,7 @@ impl Committer {
     /// `data` is a separate descriptor, see [`write_placed`]. `outgrown`: the state is in files of
     /// its own.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<StoreShared>,
         journal: Journal,
         (data, engine): (Arc<dyn DiskFile>, IoEngine),
         (state, outgrown): (DurableState, bool),
@@ -224,7 +224,7 @@ impl Committer {
             self.batch_placed = true;
         }
         self.write_group(&staged)?;
-        for Queued { record, .. } in &self.batch {
+        for QueuedRecord { record, .. } in &self.batch {
             self.state.apply(record);
             self.small_records += usize::from(record.content().is_none());
             // The state grows by less than four times the fields of a record.
@@ -257,7 +257,7 @@ impl Committer {
 
     /// Writes a staged group, durably. After a failure nothing is tried again: two threads may write,
     /// and the other one may come here before the failure is known to it.
-    fn write_group(&mut self, staged: &Staged) -> Result<(), StoreFailure> {
+    fn write_group(&mut self, staged: &StagedGroup) -> Result<(), StoreFailure> {
         if self.failure.is_none() {
             self.failure = self.journal.write(staged).err().map(StoreFailure::from);
         }
@@ -297,7 +297,7 @@ impl Committer {
         self.journal.used()
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
+    pub(crate) fn shared(&self) -> &Arc<StoreShared> {
         &self.shared
     }
 
@@ -307,7 +307,8 @@ impl Committer {
             return;
         }
         let mut state = self.shared.lock();
-        for Queued { record, slots, .. } in self.batch.iter().filter(|q| !q.slots.is_empty()) {
+        for QueuedRecord { record, slots, .. } in self.batch.iter().filter(|q| !q.slots.is_empty())
+        {
             if let Some(content) = record.content() {
                 state.settle(record.chunk(), content.range, slots);
             }
@@ -375,7 +376,7 @@ impl Committer {
         group_limit(self.journal.size())
     }
 
-    fn has_room(&self, staged: &Staged) -> bool {
+    fn has_room(&self, staged: &StagedGroup) -> bool {
         let after = self.room_for(self.checkpoint_bound);
         self.journal.fits(staged) && self.journal.room_after(staged) >= after
     }
@@ -451,7 +452,7 @@ impl Committer {
     fn carry_on(&mut self, whole: u64) -> Result<u64, StoreFailure> {
         let records = self.shared.lock().carry();
         let seq = self.written;
-        let again = |record| Queued { seq, record, slots: Vec::new() };
+        let again = |record| QueuedRecord { seq, record, slots: Vec::new() };
         let (limit, mut bytes, mut carried) = (self.group_limit() / 2, 0, 0);
         let mut group = Vec::new();
         let mut records = records.into_iter().map(again).peekable();

@@ -48,14 +48,14 @@ const _: () = assert!(SLOT_BYTES == SLOT_BLOCKS as u64 * BLOCK_SIZE as u64);
 
 /// Why bytes are not a valid structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unreadable {
+pub(crate) enum DecodeFailure {
     /// A wrong magic, a checksum mismatch, another store's id, or invalid fields.
     Damaged,
     /// Intact, but written by a newer release, with this version.
     Newer(u32),
 }
 
-impl From<CodecError> for Unreadable {
+impl From<CodecError> for DecodeFailure {
     fn from(_: CodecError) -> Self {
         Self::Damaged
     }
@@ -125,12 +125,12 @@ impl Superblock {
         sealed(&body)
     }
 
-    pub(crate) fn decode(page: &[u8]) -> Result<Self, Unreadable> {
+    pub(crate) fn decode(page: &[u8]) -> Result<Self, DecodeFailure> {
         let mut reader = Reader::new(opened(page, &SUPER_MAGIC)?);
         match u32::get(&mut reader)? {
             VERSION_MIN..=VERSION => Ok(Self::get(&mut reader)?),
-            newer if newer > VERSION => Err(Unreadable::Newer(newer)),
-            _ => Err(Unreadable::Damaged),
+            newer if newer > VERSION => Err(DecodeFailure::Newer(newer)),
+            _ => Err(DecodeFailure::Damaged),
         }
     }
 }
@@ -360,15 +360,15 @@ fn sealed(body: &[u8]) -> AlignedBuf {
 }
 
 /// Checks magic and CRC of `bytes`, and returns what follows them.
-fn opened<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Result<&'a [u8], Unreadable> {
+fn opened<'a>(bytes: &'a [u8], magic: &[u8; 8]) -> Result<&'a [u8], DecodeFailure> {
     if bytes.first_chunk() != Some(magic) {
-        return Err(Unreadable::Damaged);
+        return Err(DecodeFailure::Damaged);
     }
-    let stored = bytes.get(CRC_AT..12).ok_or(Unreadable::Damaged)?;
+    let stored = bytes.get(CRC_AT..12).ok_or(DecodeFailure::Damaged)?;
     if stored != crc_of(bytes).to_le_bytes() {
-        return Err(Unreadable::Damaged);
+        return Err(DecodeFailure::Damaged);
     }
-    bytes.get(12..).ok_or(Unreadable::Damaged)
+    bytes.get(12..).ok_or(DecodeFailure::Damaged)
 }
 
 /// CRC32C of `bytes`, with the four bytes at [`CRC_AT`] taken as zero.
@@ -449,7 +449,7 @@ mod tests {
         for at in [0, 9, 13, 40, 100, 4000] {
             let mut bad = page.to_vec();
             bad[at] ^= 1;
-            assert_eq!(Superblock::decode(&bad), Err(Unreadable::Damaged), "byte {at}");
+            assert_eq!(Superblock::decode(&bad), Err(DecodeFailure::Damaged), "byte {at}");
         }
         let outgrown = Superblock {
             state: Some(StateEnd { copy: 1, whole: 4096, end: 8192, number: 3, chain: 7 }),
@@ -468,7 +468,7 @@ mod tests {
         newer[12] = NEWER;
         let crc = crc_of(&newer);
         newer[8..12].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(Superblock::decode(&newer), Err(Unreadable::Newer(u32::from(NEWER))));
+        assert_eq!(Superblock::decode(&newer), Err(DecodeFailure::Newer(u32::from(NEWER))));
         let mut older = page.to_vec();
         older[12] = 1;
         let crc = crc_of(&older);

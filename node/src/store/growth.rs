@@ -14,7 +14,7 @@ use ashlar_env::disk::DiskError;
 
 use super::format::{PAGE, SLOT_BYTES, as_u64};
 use super::map::SlotMap;
-use super::shared::{Shared, State};
+use super::shared::{LockedState, StoreShared};
 use super::{NoSpace, Reporter, StoreEvent};
 
 /// Slots by which the data file grows at a time (256 MiB); a step takes about a millisecond.
@@ -39,12 +39,12 @@ pub(crate) struct Growth {
     pub(super) failed: bool,
 }
 
-impl Shared {
+impl StoreShared {
     /// Makes space for `more` slots. If the file has to grow, wakes the growth thread and refuses
     /// the records until it has. `kept`: the records may use the slots that are kept in reserve.
     pub(super) fn make_room(
         &self,
-        state: &mut State,
+        state: &mut LockedState,
         more: u32,
         kept: bool,
     ) -> Result<(), NoSpace> {
@@ -72,7 +72,7 @@ impl Shared {
     }
 
     /// Lets the file grow before the remaining slots are used up.
-    pub(super) fn grow_ahead(&self, state: &mut State) {
+    pub(super) fn grow_ahead(&self, state: &mut LockedState) {
         let (grown, capacity) = (state.map.grown(), state.map.capacity());
         let ahead = if grown < capacity { GROW_AHEAD_SLOTS } else { LEAST_SLOTS };
         if grown > 0 && !state.growth.failed {
@@ -80,7 +80,7 @@ impl Shared {
         }
     }
 
-    fn want_growth(&self, state: &mut State, more: u32) {
+    fn want_growth(&self, state: &mut LockedState, more: u32) {
         let slots = steps(&state.map, more);
         if slots > state.map.grown() && slots > state.growth.wanted {
             state.growth.wanted = slots;
@@ -89,7 +89,7 @@ impl Shared {
     }
 
     /// Notes that the file system is full; the thread then tries again periodically.
-    pub(super) fn expect_no_room(&self, state: &mut State) {
+    pub(super) fn expect_no_room(&self, state: &mut LockedState) {
         state.growth.failed = true;
         self.want_growth(state, 0);
     }
@@ -165,7 +165,7 @@ fn steps(map: &SlotMap, more: u32) -> u32 {
 }
 
 /// The growth thread; ends together with the journal thread.
-pub(super) fn grow_thread(shared: &Shared, reporter: &Reporter) {
+pub(super) fn grow_thread(shared: &StoreShared, reporter: &Reporter) {
     let mut state = shared.lock();
     while !state.finished && state.failed.is_none() {
         let may_begin = match (state.growth.wanted, state.growth.failed) {

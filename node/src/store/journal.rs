@@ -27,8 +27,8 @@ use super::format::{
     first_bad, put, slice,
 };
 use super::map::slots_of;
-use super::place::Queued;
-use super::scan::Scanned;
+use super::place::QueuedRecord;
+use super::scan::JournalScan;
 
 /// Target size of a group, except for a single larger record. 1 MiB takes less than half a
 /// millisecond to write; more would only delay its first record.
@@ -119,11 +119,11 @@ impl Journal {
 
     /// Encodes records into the group buffer. The result tells how much of the ring the group will
     /// use, including the unused end that it may have to skip.
-    pub(crate) fn stage_records(&mut self, records: &[Queued]) -> Staged {
+    pub(crate) fn stage_records(&mut self, records: &[QueuedRecord]) -> StagedGroup {
         self.head.clear();
         self.head.resize(GROUP_HEAD, 0);
         let mut blocks = 0usize;
-        for Queued { record, slots, .. } in records {
+        for QueuedRecord { record, slots, .. } in records {
             let at = self.head.len();
             self.head.resize(at + ENTRY_HEAD, 0);
             record.put_fields(&mut self.head);
@@ -145,7 +145,7 @@ impl Journal {
     }
 
     /// Encodes one part of a checkpoint.
-    pub(crate) fn stage_checkpoint(&mut self, part: &[Vec<u8>], kind: GroupKind) -> Staged {
+    pub(crate) fn stage_checkpoint(&mut self, part: &[Vec<u8>], kind: GroupKind) -> StagedGroup {
         self.head.clear();
         self.head.resize(GROUP_HEAD, 0);
         for bytes in part {
@@ -159,7 +159,7 @@ impl Journal {
 
     /// Copies header and entries into the group buffer, and the contents that the file does not
     /// accept where they are. Returns the parts of the group.
-    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<Part> {
+    fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<GroupPart> {
         let contents = contents.filter(|content| !content.is_empty());
         let is_accepted = |content: &Bytes| accepts(&*self.file, content);
         let mut at = self.head.len().next_multiple_of(PAGE);
@@ -172,24 +172,29 @@ impl Journal {
         if let Some(padding) = self.group.get_mut(self.head.len()..at) {
             padding.fill(0);
         }
-        let mut parts = vec![Part::Buffered(0..at)];
+        let mut parts = vec![GroupPart::Buffered(0..at)];
         for content in contents {
             if is_accepted(content) {
-                parts.push(Part::Shared(content.clone()));
+                parts.push(GroupPart::Shared(content.clone()));
                 continue;
             }
             put(&mut self.group, at, content);
             let end = at + content.len();
             match parts.last_mut() {
-                Some(Part::Buffered(before)) => before.end = end,
-                _shared => parts.push(Part::Buffered(at..end)),
+                Some(GroupPart::Buffered(before)) => before.end = end,
+                _shared => parts.push(GroupPart::Buffered(at..end)),
             }
             at = end;
         }
         parts
     }
 
-    fn staged(&self, entries: u32, (blocks, parts): (usize, Vec<Part>), kind: GroupKind) -> Staged {
+    fn staged(
+        &self,
+        entries: u32,
+        (blocks, parts): (usize, Vec<GroupPart>),
+        kind: GroupKind,
+    ) -> StagedGroup {
         let Cursor { end, number, chain } = self.cursor;
         let mut head = GroupHead {
             head_bytes: as_u32(self.head.len()),
@@ -207,11 +212,11 @@ impl Journal {
         if into + head.len() > self.size {
             head.position = end - into + self.size;
         }
-        Staged { head, parts }
+        StagedGroup { head, parts }
     }
 
     /// Whether the staged group can be written without overwriting what replay needs.
-    pub(crate) fn fits(&self, staged: &Staged) -> bool {
+    pub(crate) fn fits(&self, staged: &StagedGroup) -> bool {
         staged.end() - self.tail <= self.size
     }
 
@@ -221,17 +226,17 @@ impl Journal {
     }
 
     /// Bytes left in the ring after the staged group.
-    pub(crate) fn room_after(&self, staged: &Staged) -> u64 {
+    pub(crate) fn room_after(&self, staged: &StagedGroup) -> u64 {
         (self.tail + self.size).saturating_sub(staged.end())
     }
 
     /// Writes the staged group, durably.
-    pub(crate) fn write(&mut self, staged: &Staged) -> Result<(), DiskError> {
+    pub(crate) fn write(&mut self, staged: &StagedGroup) -> Result<(), DiskError> {
         let head = &staged.head;
         let chain = head.seal(&mut self.group);
         let parts = staged.parts.iter().map(|part| match part {
-            Part::Buffered(range) => self.group.get(range.clone()).unwrap_or_default(),
-            Part::Shared(content) => content,
+            GroupPart::Buffered(range) => self.group.get(range.clone()).unwrap_or_default(),
+            GroupPart::Shared(content) => content,
         });
         let parts: Vec<&[u8]> = parts.collect();
         debug_assert_eq!(as_u64(parts.iter().map(|part| part.len()).sum()), head.len());
@@ -245,21 +250,21 @@ impl Journal {
 
 /// A group in the buffer that is not written yet.
 #[derive(Debug)]
-pub(crate) struct Staged {
+pub(crate) struct StagedGroup {
     head: GroupHead,
-    parts: Vec<Part>,
+    parts: Vec<GroupPart>,
 }
 
 /// A part of a group that is to be written.
 #[derive(Debug)]
-enum Part {
+enum GroupPart {
     /// These bytes of the group buffer.
     Buffered(Range<usize>),
     /// Content that stays where it has arrived.
     Shared(Bytes),
 }
 
-impl Staged {
+impl StagedGroup {
     /// Position after the group.
     pub(crate) fn end(&self) -> u64 {
         self.head.position + self.head.len()
@@ -268,7 +273,7 @@ impl Staged {
 
 /// Items found by a replay.
 #[derive(Debug)]
-pub(crate) enum Replayed {
+pub(crate) enum ReplayedItem {
     /// The state of one replica in the checkpoint.
     Replica(Vec<u8>),
     /// A record.
@@ -282,10 +287,10 @@ pub(crate) enum Replayed {
 /// Receives what a replay finds.
 pub(crate) trait Replayer {
     /// Handles the next item.
-    fn take(&mut self, item: Replayed) -> Result<(), OpenError>;
+    fn take(&mut self, item: ReplayedItem) -> Result<(), OpenError>;
 
     /// Whether an item only repeats content that earlier items have brought as journalled data.
-    fn has(&self, item: &Replayed) -> bool;
+    fn has(&self, item: &ReplayedItem) -> bool;
 }
 
 /// Result of a replay.
@@ -305,7 +310,7 @@ pub(crate) struct ReplayEnd {
 /// Reads the journal from `mark` on, and passes on its items in order. `is_known`: the state at
 /// `mark` is not in the journal.
 pub(super) fn replay(
-    Scanned { content, heads }: Scanned,
+    JournalScan { content, heads }: JournalScan,
     store: StoreId,
     (mark, is_known): (Mark, bool),
     to: &mut dyn Replayer,
@@ -321,7 +326,7 @@ pub(super) fn replay(
     let mut parts_left = (is_known || mark.number == 1).then_some(0);
     while let Some((head, entries, crc)) = ring.next(&cursor) {
         let Some(items) = ring.items(&head, &entries) else { break };
-        let damaged = items.iter().any(|item| matches!(item, Replayed::Damaged(_)));
+        let damaged = items.iter().any(|item| matches!(item, ReplayedItem::Damaged(_)));
         if damaged && ring.intact_after(head.number).is_none() {
             // The last group is torn, so nothing in it was durable. Its header must be wiped: after
             // the groups before it have been wiped, it would look like the rest of a gap.
@@ -387,7 +392,7 @@ pub(crate) fn wipe(file: &dyn DiskFile, size: u64, left_over: &[u64]) -> Result<
 }
 
 /// Decodes a record whose content is in `count` slots.
-fn placed(fields: &[u8], count: u32) -> Option<Replayed> {
+fn placed(fields: &[u8], count: u32) -> Option<ReplayedItem> {
     let mut fields = Reader::new(fields);
     let record = Record::get_apart(&mut fields, Bytes::new()).ok()?;
     let content = record.content()?;
@@ -400,7 +405,7 @@ fn placed(fields: &[u8], count: u32) -> Option<Replayed> {
     let slots: Vec<u32> =
         (0..count).map(|_| fields.array().ok().map(u32::from_le_bytes)).collect::<Option<_>>()?;
     fields.finish().ok()?;
-    Some(Replayed::Placed(record, slots))
+    Some(ReplayedItem::Placed(record, slots))
 }
 
 fn after(head: &GroupHead, crc: u32) -> Cursor {
@@ -438,7 +443,7 @@ impl Ring {
     }
 
     /// The items of a group; `None` if an entry is invalid.
-    fn items(&self, head: &GroupHead, entries: &Range<usize>) -> Option<Vec<Replayed>> {
+    fn items(&self, head: &GroupHead, entries: &Range<usize>) -> Option<Vec<ReplayedItem>> {
         let mut reader = Reader::new(self.content.get(entries.clone())?);
         let at = as_usize(head.position % self.size);
         let mut payload = at + as_usize(u64::from(head.head_bytes)).next_multiple_of(PAGE);
@@ -449,7 +454,7 @@ impl Ring {
             let blocks = u32::from_le_bytes(reader.array().ok()?);
             let fields = reader.take(as_usize(u64::from(len))).ok()?;
             if head.kind != GroupKind::Records {
-                items.push(Replayed::Replica(fields.to_vec()));
+                items.push(ReplayedItem::Replica(fields.to_vec()));
                 continue;
             }
             if blocks & PLACED != 0 {
@@ -470,8 +475,8 @@ impl Ring {
                 first_bad(&content.data, sums)
             });
             items.push(match bad {
-                None => Replayed::Record(record),
-                Some(_) => Replayed::Damaged(record),
+                None => ReplayedItem::Record(record),
+                Some(_) => ReplayedItem::Damaged(record),
             });
         }
         reader.finish().ok()?;

@@ -28,7 +28,7 @@ mod room;
 
 /// A slot in use.
 #[derive(Clone, Debug)]
-pub(crate) struct Mapped {
+pub(crate) struct MappedSlot {
     pub(crate) slot: u32,
     pub(crate) blocks: SlotBlocks,
 }
@@ -46,7 +46,7 @@ pub(crate) struct PageState {
 #[derive(Debug, Default)]
 pub(crate) struct SlotMap {
     /// Slots by chunk and part; lists are never empty, and the blocks of their slots never overlap.
-    chunks: BTreeMap<ChunkId, BTreeMap<u32, Vec<Mapped>>>,
+    chunks: BTreeMap<ChunkId, BTreeMap<u32, Vec<MappedSlot>>>,
     /// Parts of chunks that lie in more than one slot.
     split: BTreeSet<(ChunkId, u32)>,
     /// Number of slots of these parts, not counting one for each part.
@@ -71,7 +71,7 @@ pub(crate) struct SlotMap {
 
 /// Additional results of loading the map.
 #[derive(Debug, Default)]
-struct Loading {
+struct LoadFindings {
     /// For each slot in use, the checkpoint that wrote its page.
     written: BTreeMap<u32, u64>,
     damaged: Vec<DamagedPage>,
@@ -105,7 +105,7 @@ impl SlotMap {
     ) -> Result<Self, OpenError> {
         const PAGES_AT_ONCE: usize = 512;
         let mut map = Self::new(sb.capacity_slots);
-        let mut loading = Loading { suspects: *suspects, ..Loading::default() };
+        let mut loading = LoadFindings { suspects: *suspects, ..LoadFindings::default() };
         let mut slot = 0u32;
         let mut buf = AlignedBuf::zeroed(PAGES_AT_ONCE * PAGE);
         let used = u64::from(sb.slots_used) * 2 * as_u64(PAGE);
@@ -156,7 +156,7 @@ impl SlotMap {
     }
 
     /// Loads the newer intact copy of a slot's page that a complete checkpoint wrote.
-    fn load_slot(&mut self, slot: u32, pair: &[u8], sb: &Superblock, loading: &mut Loading) {
+    fn load_slot(&mut self, slot: u32, pair: &[u8], sb: &Superblock, loading: &mut LoadFindings) {
         let intact = pair
             .chunks(PAGE)
             .zip(0u8..)
@@ -191,7 +191,7 @@ impl SlotMap {
                 self.free.insert(slot);
             }
             Some((chunk, index)) => {
-                let mapped = Mapped { slot, blocks: page.blocks };
+                let mapped = MappedSlot { slot, blocks: page.blocks };
                 self.place(chunk, index, mapped, page.checkpoint, loading);
             }
         }
@@ -203,16 +203,16 @@ impl SlotMap {
         &mut self,
         chunk: ChunkId,
         index: u32,
-        mapped: Mapped,
+        mapped: MappedSlot,
         checkpoint: u64,
-        loading: &mut Loading,
+        loading: &mut LoadFindings,
     ) {
         loading.written.insert(mapped.slot, checkpoint);
         let present = mapped.blocks.present();
         let slots = self.chunks.entry(chunk).or_default().entry(index).or_default();
         let before = slots.len();
         slots.push(mapped);
-        let twice = |m: &&Mapped| m.blocks.present().meets(present);
+        let twice = |m: &&MappedSlot| m.blocks.present().meets(present);
         let mut rivals: Vec<u32> = slots.iter().filter(twice).map(|m| m.slot).collect();
         rivals.sort_by_key(|slot| loading.written.get(slot).copied());
         // The slot with the latest page stays.
@@ -248,7 +248,7 @@ impl SlotMap {
     }
 
     /// The slots of one part of a chunk; empty if it has no content.
-    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> &[Mapped] {
+    pub(crate) fn get(&self, chunk: ChunkId, index: u32) -> &[MappedSlot] {
         self.chunks.get(&chunk).and_then(|slots| slots.get(&index)).map_or(&[], Vec::as_slice)
     }
 
@@ -274,7 +274,7 @@ impl SlotMap {
     }
 
     /// All slots of a chunk, with the index of their part.
-    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = (u32, &Mapped)> {
+    pub(crate) fn of_chunk(&self, chunk: ChunkId) -> impl Iterator<Item = (u32, &MappedSlot)> {
         let parts = self.chunks.get(&chunk).into_iter().flatten();
         parts.flat_map(|(index, slots)| slots.iter().map(|mapped| (*index, mapped)))
     }
@@ -413,7 +413,7 @@ impl SlotMap {
         slots.retain(|m| m.slot != slot);
         let emptied = blocks.is_empty();
         if !emptied {
-            slots.push(Mapped { slot, blocks });
+            slots.push(MappedSlot { slot, blocks });
         }
         let holds = slots.len();
         if slots.is_empty() {

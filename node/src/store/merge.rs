@@ -12,10 +12,10 @@ use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
 
 use super::apply::{Applier, SlotWork};
 use super::format::{SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_bad};
-use super::map::{Mapped, SlotChange};
+use super::map::{MappedSlot, SlotChange};
 use super::overlay::{BlockContent, SumRun};
 use super::place::add_claim;
-use super::shared::State;
+use super::shared::LockedState;
 
 /// Parts merged by one checkpoint: at most 16 MiB to read and to write.
 const PARTS_MAX: usize = 32;
@@ -23,8 +23,8 @@ const PARTS_MAX: usize = 32;
 /// A part to be merged, and its largest slot.
 struct MergePlan {
     part: (ChunkId, u32),
-    into: Mapped,
-    from: Vec<Mapped>,
+    into: MappedSlot,
+    from: Vec<MappedSlot>,
 }
 
 impl Applier {
@@ -87,7 +87,7 @@ impl Applier {
 
 /// Chooses parts that the checkpoint does not touch and that have no claims, and claims the blocks
 /// that they will use.
-fn plan(state: &mut State, touched: &BTreeSet<(ChunkId, u32)>) -> Vec<MergePlan> {
+fn plan(state: &mut LockedState, touched: &BTreeSet<(ChunkId, u32)>) -> Vec<MergePlan> {
     let is_quiet = |part: &(ChunkId, u32)| {
         let slots = state.map.get(part.0, part.1);
         !touched.contains(part) && !slots.iter().any(|m| state.has_claim(m.slot))

@@ -87,7 +87,7 @@ pub struct Owner {
 
 /// An open store and its state.
 #[derive(Debug)]
-pub struct Opened {
+pub struct OpenedStore {
     /// The handle.
     pub store: Store,
     /// State of the replicas according to the journal.
@@ -189,7 +189,7 @@ pub enum StoreFailure {
 
 /// Space in slots of 1 MiB. If `used_slots` exceeds `total_slots`, new writes must wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Space {
+pub struct StoreUsage {
     /// Slots that the zone may reserve.
     pub total_slots: u32,
     /// Slots in use, or reserved for content in memory.
@@ -250,7 +250,7 @@ pub enum StoreEvent {
     /// Results of reads from the disk.
     Read(Vec<ReadDone>),
     /// The available space has changed.
-    Space(Space),
+    Space(StoreUsage),
     /// The store has stopped; reported once. Records not reported as durable may or may not
     /// survive.
     Failed(StoreFailure),
@@ -260,7 +260,7 @@ pub enum StoreEvent {
 pub type Events = Arc<dyn Fn(StoreEvent) + Send + Sync>;
 
 /// A record with its number.
-pub type Numbered = (JournalSeq, Record);
+pub type NumberedRecord = (JournalSeq, Record);
 
 /// The event callback, with a `Debug` implementation.
 #[derive(Clone)]

@@ -15,23 +15,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 use std::sync::Arc;
 
-use ashlar_env::dice::Dice;
 use ashlar_env::disk::{AlignedBuf, Disk, DiskError, DiskFile, IoEngine, OpenHow, write_zeros};
+use ashlar_env::rng::Rng;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::Record;
 use ashlar_types::{ChunkId, ReplicaId, StartNumber, StoreId};
 
 use super::apply::{Applier, write_superblock};
 use super::commit::Committer;
-use super::format::{PAGE, SLOT_BYTES, Superblock, Unreadable, VERSION, as_u64};
-use super::journal::{Cursor, Journal, ReplayEnd, Replayed, Replayer, replay, wipe};
+use super::format::{DecodeFailure, PAGE, SLOT_BYTES, Superblock, VERSION, as_u64};
+use super::journal::{Cursor, Journal, ReplayEnd, ReplayedItem, Replayer, replay, wipe};
 use super::map::{SlotMap, slots_of};
 use super::outgrown::{STATE, StateFiles, read_state};
 use super::overlay::Layer;
 use super::place::{Bits, Claims, add_claim, void_claims};
-use super::reader::Reader;
-use super::scan::{Scanned, groups_from};
-use super::shared::{Shared, note_record};
+use super::reader::StoreReader;
+use super::scan::{JournalScan, groups_from};
+use super::shared::{StoreShared, note_record};
 use super::suspects::Suspects;
 use super::{OpenError, Owner, Reporter, StoreOptions};
 
@@ -50,11 +50,11 @@ const DATA: &str = "data";
 
 /// The components of an open store.
 #[derive(Debug)]
-pub(crate) struct Parts {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct StoreComponents {
+    pub(crate) shared: Arc<StoreShared>,
     pub(crate) committer: Committer,
     pub(crate) applier: Applier,
-    pub(crate) reader: Reader,
+    pub(crate) reader: StoreReader,
     pub(crate) state: DurableState,
     pub(crate) superblock: Superblock,
     pub(crate) new: bool,
@@ -66,13 +66,13 @@ pub(crate) fn open(
     disk: &Arc<dyn Disk>,
     options: &StoreOptions,
     owner: Owner,
-    dice: &mut dyn Dice,
+    rng: &mut dyn Rng,
     reporter: &Reporter,
-) -> Result<Parts, OpenError> {
-    match open_found(disk, options, owner, dice, reporter) {
+) -> Result<StoreComponents, OpenError> {
+    match open_found(disk, options, owner, rng, reporter) {
         Err(damage @ OpenError::Damaged { .. }) => {
             move_aside(&**disk, &damage)?;
-            open_found(disk, options, owner, dice, reporter)
+            open_found(disk, options, owner, rng, reporter)
         }
         other => other,
     }
@@ -115,14 +115,14 @@ fn open_found(
     shared_disk: &Arc<dyn Disk>,
     options: &StoreOptions,
     owner: Owner,
-    dice: &mut dyn Dice,
+    rng: &mut dyn Rng,
     reporter: &Reporter,
-) -> Result<Parts, OpenError> {
+) -> Result<StoreComponents, OpenError> {
     let disk = &**shared_disk;
     let names = disk.list()?;
     let new = !names.iter().any(|n| n == SUPER);
     if new {
-        create(disk, options, owner, dice, &names)?;
+        create(disk, options, owner, rng, &names)?;
     }
     let super_file = disk.open(SUPER, OpenHow::EXISTING.direct())?;
     let mut superblock = read_superblock(&*super_file)?;
@@ -161,10 +161,11 @@ fn open_found(
 
     replayed.end_checkpoint();
     let ReplayEnd { cursor, .. } = end;
-    let Replay { mut state, replicas, layer, claims, small_records, .. } = replayed;
+    let JournalReplay { mut state, replicas, layer, claims, small_records, .. } = replayed;
     suspects.mark(&mut state);
     let journal_bytes = superblock.journal_bytes;
-    let shared = Shared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);
+    let shared =
+        StoreShared::new(data_file, map_file, map, replicas, (layer, claims), journal_bytes);
     // Checkpoint the marks soon: until then a crash would also mark replicas that are created
     // later.
     shared.lock().checkpoint_wanted = suspects.is_open();
@@ -193,8 +194,8 @@ fn open_found(
         spare: Vec::new(),
         reporter: reporter.clone(),
     };
-    let reader = Reader { shared: shared.clone(), engine: IoEngine::start(options.engine)? };
-    Ok(Parts { shared, committer, applier, reader, state, superblock, new })
+    let reader = StoreReader { shared: shared.clone(), engine: IoEngine::start(options.engine)? };
+    Ok(StoreComponents { shared, committer, applier, reader, state, superblock, new })
 }
 
 /// Reads the journal, and the state at its beginning if that is not in it. One waits for the disk and the other for the
@@ -203,7 +204,7 @@ fn read_journal_and_state(
     disk: &dyn Disk,
     file: &dyn DiskFile,
     sb: &Superblock,
-) -> Result<(Scanned, Option<DurableState>), OpenError> {
+) -> Result<(JournalScan, Option<DurableState>), OpenError> {
     if file.size()? < sb.journal_bytes {
         let why = "the file is truncated";
         return Err(OpenError::Damaged { what: "journal", at: file.size()?, why });
@@ -225,11 +226,12 @@ fn read_journal_and_state(
 
 /// Replays the journal. `outgrown`: the state at its beginning, if it is not in the journal.
 fn replay_journal(
-    scanned: Scanned,
+    scanned: JournalScan,
     sb: &Superblock,
     outgrown: Option<&DurableState>,
-) -> Result<(Replay, ReplayEnd), OpenError> {
-    let mut replayed = Replay { state: outgrown.cloned().unwrap_or_default(), ..Replay::default() };
+) -> Result<(JournalReplay, ReplayEnd), OpenError> {
+    let mut replayed =
+        JournalReplay { state: outgrown.cloned().unwrap_or_default(), ..JournalReplay::default() };
     let mark = Cursor { end: sb.tail, number: sb.tail_number, chain: sb.tail_chain };
     let end = replay(scanned, sb.store, (mark, outgrown.is_some()), &mut replayed)?;
     Ok((replayed, end))
@@ -237,7 +239,7 @@ fn replay_journal(
 
 /// Collects the result of a replay.
 #[derive(Debug, Default)]
-struct Replay {
+struct JournalReplay {
     state: DurableState,
     replicas: BTreeMap<ChunkId, ReplicaId>,
     layer: Layer,
@@ -250,7 +252,7 @@ struct Replay {
     damaged: BTreeSet<ChunkId>,
 }
 
-impl Replay {
+impl JournalReplay {
     /// At the first record, notes which replicas the checkpoint contained.
     fn end_checkpoint(&mut self) {
         if !self.in_records {
@@ -261,19 +263,19 @@ impl Replay {
     }
 }
 
-impl Replayer for Replay {
-    fn has(&self, item: &Replayed) -> bool {
+impl Replayer for JournalReplay {
+    fn has(&self, item: &ReplayedItem) -> bool {
         // Of all records with content, only these do not advance the position.
-        matches!(item, Replayed::Record(Record::Fill { chunk, data }) if self.layer.has(*chunk, data))
+        matches!(item, ReplayedItem::Record(Record::Fill { chunk, data }) if self.layer.has(*chunk, data))
     }
 
-    fn take(&mut self, item: Replayed) -> Result<(), OpenError> {
+    fn take(&mut self, item: ReplayedItem) -> Result<(), OpenError> {
         match item {
-            Replayed::Replica(bytes) => self.state.load(&bytes).map_err(|_| {
+            ReplayedItem::Replica(bytes) => self.state.load(&bytes).map_err(|_| {
                 let why = "the state of a replica is invalid";
                 OpenError::Damaged { what: "journal", at: 0, why }
             }),
-            Replayed::Record(record) => {
+            ReplayedItem::Record(record) => {
                 self.end_checkpoint();
                 self.small_records += usize::from(record.content().is_none());
                 note_record(&mut self.layer, &mut self.replicas, &record, &[]);
@@ -284,7 +286,7 @@ impl Replayer for Replay {
                 self.state.apply(&record);
                 Ok(())
             }
-            Replayed::Placed(record, slots) => {
+            ReplayedItem::Placed(record, slots) => {
                 self.end_checkpoint();
                 let range = record.content().map(|content| content.range);
                 let parts = range.into_iter().flat_map(slots_of);
@@ -296,7 +298,7 @@ impl Replayer for Replay {
                 self.state.apply(&record);
                 Ok(())
             }
-            Replayed::Damaged(record) => {
+            ReplayedItem::Damaged(record) => {
                 self.end_checkpoint();
                 self.damaged.insert(record.chunk());
                 self.state.apply(&record);
@@ -307,7 +309,7 @@ impl Replayer for Replay {
 }
 
 /// Reserves slots, and space in the data file, for the replayed content.
-fn restore_reservations(shared: &Shared) -> Result<(), OpenError> {
+fn restore_reservations(shared: &StoreShared) -> Result<(), OpenError> {
     let mut state = shared.lock();
     let reserved = state.reservations();
     state.map.set_reserved(reserved);
@@ -339,7 +341,7 @@ fn create(
     disk: &dyn Disk,
     options: &StoreOptions,
     owner: Owner,
-    dice: &mut dyn Dice,
+    rng: &mut dyn Rng,
     names: &[String],
 ) -> Result<(), OpenError> {
     let journal_bytes = options.journal_bytes;
@@ -365,7 +367,7 @@ fn create(
     disk.open(DATA, OpenHow::CREATE.direct())?.sync_data()?;
     let superblock = Superblock {
         sequence: 0,
-        store: StoreId(dice.next_u128()),
+        store: StoreId(rng.next_u128()),
         zone: owner.zone,
         node: owner.node,
         start: StartNumber(0),
@@ -401,10 +403,10 @@ fn read_superblock(file: &dyn DiskFile) -> Result<Superblock, OpenError> {
                     found = Some(sb);
                 }
             }
-            Err(Unreadable::Newer(version)) => {
+            Err(DecodeFailure::Newer(version)) => {
                 return Err(OpenError::NewerVersion { version, supported: VERSION });
             }
-            Err(Unreadable::Damaged) => {}
+            Err(DecodeFailure::Damaged) => {}
         }
     }
     let why = "both copies are damaged";

@@ -23,7 +23,7 @@ use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId, Sums};
 
 use super::format::{SLOT_BLOCKS, as_u64, as_usize, slice};
 use super::map::slots_of;
-use super::shared::State;
+use super::shared::LockedState;
 
 /// Smallest size of a large write in blocks (256 KiB; less in tests). Below it a second sync costs
 /// more than writing the data twice, see the measurements in docs/decisions/0001-store.md.
@@ -103,7 +103,7 @@ pub(crate) fn void_claims(claims: &mut Claims, chunk: ChunkId) {
 
 /// A record waiting to be journalled.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct QueuedRecord {
     pub(crate) seq: JournalSeq,
     pub(crate) record: Record,
     /// The slots of a large write, one for each part of the range; empty if the content is
@@ -111,7 +111,7 @@ pub(crate) struct Queued {
     pub(crate) slots: Vec<u32>,
 }
 
-impl Queued {
+impl QueuedRecord {
     /// Bytes to be written to the data file before the record is journalled.
     pub(crate) fn placed_bytes(&self) -> u64 {
         if self.slots.is_empty() {
@@ -130,7 +130,7 @@ pub(crate) struct NewClaim {
     pub(super) fresh: bool,
 }
 
-impl State {
+impl LockedState {
     /// Claims blocks for the content of a large record; `None` if it is small, or has to be
     /// journalled.
     pub(crate) fn place(&mut self, record: &Record, made: &mut Vec<NewClaim>) -> Option<Vec<u32>> {
@@ -276,7 +276,7 @@ impl State {
 pub(crate) fn write_placed(
     file: &std::sync::Arc<dyn DiskFile>,
     engine: &mut IoEngine,
-    batch: &[Queued],
+    batch: &[QueuedRecord],
 ) -> Result<(), DiskError> {
     let mut ops = Vec::new();
     for queued in batch.iter().filter(|queued| !queued.slots.is_empty()) {

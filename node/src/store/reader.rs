@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use ashlar_env::disk::{IoBuf, IoEngine, IoOp, RecycledBuf};
-use ashlar_node_core::Line;
+use ashlar_node_core::LogLine;
 use ashlar_types::limit::SURVEY_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Sums};
 use bytes::Bytes;
 
 use super::format::{as_usize, first_bad};
 use super::overlay::BlockContent;
-use super::shared::{Piece, Shared};
+use super::shared::{ReadSection, StoreShared};
 use crate::log_line::log_line;
 
 use super::{ReadDone, ReadError, ReadRequest};
@@ -22,19 +22,19 @@ const IN_MEMORY_BLOCKS: u32 = 64;
 #[derive(Debug)]
 pub(crate) struct ReadJob {
     pub(crate) request: ReadRequest,
-    pub(crate) pieces: Vec<(BlockRange, Piece)>,
+    pub(crate) pieces: Vec<(BlockRange, ReadSection)>,
     /// See `State::reading`.
     pub(crate) parity: usize,
 }
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Reader {
-    pub(crate) shared: Arc<Shared>,
+pub(crate) struct StoreReader {
+    pub(crate) shared: Arc<StoreShared>,
     pub(crate) engine: IoEngine,
 }
 
-impl Reader {
+impl StoreReader {
     /// Takes all waiting jobs. From memory nothing is read side by side, so there it takes only what stays in the
     /// processor's cache until it is verified. That is sent while the next jobs are read.
     pub(crate) fn take(&self) -> Vec<ReadJob> {
@@ -55,7 +55,7 @@ impl Reader {
         let mut ops = Vec::new();
         for (job, tag) in jobs.iter().zip(0u64..) {
             for (range, piece) in &job.pieces {
-                if let Piece::Disk { offset, .. } = piece {
+                if let ReadSection::Disk { offset, .. } = piece {
                     let buf = RecycledBuf::new(as_usize(u64::from(range.count)) * BLOCK_SIZE);
                     let mut op = IoOp::new(self.shared.data.clone(), *offset, IoBuf::Read(buf));
                     op.tag = (tag << 32) | u64::from(range.first);
@@ -73,7 +73,7 @@ impl Reader {
 }
 
 /// These jobs use the data file no more, so a checkpoint may overwrite their places.
-pub(super) fn note_ended(shared: &Shared, jobs: &[ReadJob]) {
+pub(super) fn note_ended(shared: &StoreShared, jobs: &[ReadJob]) {
     let mut state = shared.lock();
     for job in jobs {
         if let Some(count) = state.reading.get_mut(job.parity) {
@@ -93,7 +93,7 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
     let (chunk, ticket) = (job.request.chunk, job.request.ticket);
     let mut failed = None;
     for (range, piece) in &mut job.pieces {
-        let Piece::Disk { sums, .. } = piece else { continue };
+        let ReadSection::Disk { sums, .. } = piece else { continue };
         let Some(op) = read.next() else { break };
         if let Err(cause) = op.result {
             failed = failed.or(Some(ReadError::Disk { chunk, range: *range, cause }));
@@ -102,13 +102,13 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
         if let Some(bad) = first_bad(&op.buf, sums.iter().copied()) {
             let first = range.first + super::format::as_u32(bad);
             let range = BlockRange::new(first, range.end() - first);
-            log_line!(Line::Damaged, %chunk, %range);
+            log_line!(LogLine::Damaged, %chunk, %range);
             failed = failed.or(Some(ReadError::Damaged { chunk, range }));
             continue;
         }
         let sums = std::mem::take(sums);
         let sums = super::overlay::SumRun::of(&sums);
-        *piece = Piece::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
+        *piece = ReadSection::Memory(BlockContent::Data { sums, bytes: op.buf.into_bytes() });
     }
     let result = failed.map_or_else(|| Ok(assemble(job.request.range, &job.pieces)), Err);
     ReadDone { ticket, result }
@@ -117,15 +117,15 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
 /// Which blocks of the range have data; needs no disk access. If the request is longer than usual,
 /// the answer covers either the leading holes or the usual length, and the caller continues from
 /// there.
-pub(crate) fn survey(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> BlockData {
-    let has_data = |piece: &Piece| !piece.is_hole();
+pub(crate) fn survey(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) -> BlockData {
+    let has_data = |piece: &ReadSection| !piece.is_hole();
     let first = pieces.iter().take_while(|(_, piece)| !has_data(piece));
     let hole = first.map(|(part, _)| part.count).sum();
     if hole == range.count || (range.count > SURVEY_BLOCKS_MAX && hole >= SURVEY_BLOCKS_MAX) {
         return BlockData::holes(BlockRange::new(range.first, hole));
     }
     let range = BlockRange::new(range.first, range.count.min(SURVEY_BLOCKS_MAX));
-    let mark = |(part, piece): &(BlockRange, Piece)| {
+    let mark = |(part, piece): &(BlockRange, ReadSection)| {
         std::iter::repeat_n(has_data(piece).then_some(0), as_usize(u64::from(part.count)))
     };
     let marks = pieces.iter().flat_map(mark).take(as_usize(u64::from(range.count)));
@@ -133,12 +133,12 @@ pub(crate) fn survey(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> Block
 }
 
 /// Joins pieces, all of them in memory and in order, to the content of the whole range.
-pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> BlockData {
+pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) -> BlockData {
     let memory = pieces.iter().filter_map(|(range, piece)| match piece {
-        Piece::Memory(content) => Some((range, content)),
-        Piece::Disk { .. } => None,
+        ReadSection::Memory(content) => Some((range, content)),
+        ReadSection::Disk { .. } => None,
     });
-    if let [(_, Piece::Memory(BlockContent::Data { sums, bytes }))] = pieces {
+    if let [(_, ReadSection::Memory(BlockContent::Data { sums, bytes }))] = pieces {
         // The most frequent case: no copy.
         let sums = (0..as_usize(u64::from(range.count))).map(|nth| sums.get(nth)).collect();
         return BlockData { range, sums: Sums::Full(sums), data: bytes.clone() };
@@ -148,7 +148,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, Piece)]) -> Blo
     for (part, content) in memory {
         match content {
             BlockContent::Hole => all.extend(part.blocks().map(|_| None)),
-            // Never occurs: `Piece::of` turns it into data or a disk read.
+            // Never occurs: `ReadSection::of` turns it into data or a disk read.
             BlockContent::Placed { .. } => {}
             BlockContent::Data { sums, bytes } => {
                 all.extend((0..part.blocks().count()).map(|nth| Some(sums.get(nth))));
@@ -186,11 +186,11 @@ mod tests {
     #[test]
     fn a_long_survey_tells_how_far_there_are_holes_and_no_more() {
         let hole =
-            |first, count| (BlockRange::new(first, count), Piece::Memory(BlockContent::Hole));
+            |first, count| (BlockRange::new(first, count), ReadSection::Memory(BlockContent::Hole));
         let data = |first| {
             let sums = crate::store::overlay::SumRun::of(&[1]);
             let bytes = Bytes::from(vec![0; BLOCK_SIZE]);
-            (BlockRange::new(first, 1), Piece::Memory(BlockContent::Data { sums, bytes }))
+            (BlockRange::new(first, 1), ReadSection::Memory(BlockContent::Data { sums, bytes }))
         };
         let all = BlockRange::new(0, 100_000);
         assert_eq!(survey(all, &[hole(0, 60_000), hole(60_000, 40_000)]), BlockData::holes(all));

@@ -17,7 +17,7 @@ use ashlar_types::{BLOCK_SIZE, Time};
 
 use super::format::as_u32;
 use super::reader::{ReadJob, finish, note_ended};
-use super::shared::{Piece, Shared};
+use super::shared::{ReadSection, StoreShared};
 use super::{Reporter, StoreEvent};
 use crate::seam::{Mutex, MutexGuard, PoisonError};
 
@@ -38,14 +38,14 @@ pub struct RingReader {
     clock: Arc<dyn Clock>,
     /// In nanoseconds of the clock.
     rests_until: AtomicU64,
-    shared: Arc<Shared>,
+    shared: Arc<StoreShared>,
     reporter: Reporter,
 }
 
 impl RingReader {
     /// `None` if the data file is in memory or in the page cache, or if the host refuses io_uring.
     pub(super) fn new(
-        shared: Arc<Shared>,
+        shared: Arc<StoreShared>,
         reporter: Reporter,
         clock: Arc<dyn Clock>,
     ) -> Option<Self> {
@@ -59,8 +59,8 @@ impl RingReader {
     /// Offset and length of what a job needs from the disk, if that is one small piece.
     pub(super) fn place_of(job: &ReadJob) -> Option<(u64, u32)> {
         let mut places = job.pieces.iter().filter_map(|(range, piece)| match piece {
-            Piece::Disk { offset, .. } => Some((*offset, range.count * as_u32(BLOCK_SIZE))),
-            Piece::Memory(_) => None,
+            ReadSection::Disk { offset, .. } => Some((*offset, range.count * as_u32(BLOCK_SIZE))),
+            ReadSection::Memory(_) => None,
         });
         let is_small = job.request.range.count <= BLOCKS_MAX;
         is_small.then(|| places.next().filter(|_| places.next().is_none())).flatten()

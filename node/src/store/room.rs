@@ -19,19 +19,19 @@ use ashlar_types::{BlockData, BlockRange, Sums};
 
 use super::format::as_u32;
 use super::place::NewClaim;
-use super::shared::{Shared, State};
-use super::{NoSpace, Numbered, Space};
+use super::shared::{LockedState, StoreShared};
+use super::{NoSpace, NumberedRecord, StoreUsage};
 
 /// Number of checkpoints to wait for erased data to be freed before the capacity is exceeded.
 const RECLAIM_CHECKPOINTS_MAX: u64 = 2;
 
-impl Shared {
+impl StoreShared {
     /// Reserves slots for the records that have none, if the data file has enough. `places`: the
     /// slots of large records; `made`: the claims made for these.
     pub(super) fn reserve(
         &self,
-        state: &mut State,
-        records: &[Numbered],
+        state: &mut LockedState,
+        records: &[NumberedRecord],
         (places, made): (&[Vec<u32>], &[NewClaim]),
         kept: bool,
     ) -> Result<(), NoSpace> {
@@ -81,21 +81,21 @@ impl Shared {
     }
 }
 
-impl State {
+impl LockedState {
     /// Available space, as reported to the control plane. More used than total means that writes
     /// must wait (`ashlar_types::limit::is_short_of_space`): the file system is full, and only the
     /// reserve is left, or not even space for the state of the replicas.
-    pub(crate) fn space(&self) -> Space {
+    pub(crate) fn space(&self) -> StoreUsage {
         let (map, capacity) = (&self.map, self.map.capacity());
         if self.lacks_state_room {
             let total_slots = capacity.clamp(1, u32::MAX - 1);
-            return Space { total_slots, used_slots: total_slots + 1 };
+            return StoreUsage { total_slots, used_slots: total_slots + 1 };
         }
         // Content that temporarily lies in two slots counts once.
         let twice = map.extra().saturating_add(self.lent());
         let used_slots = map.wanted().saturating_sub(twice);
         if !self.growth.failed {
-            return Space { total_slots: capacity, used_slots: used_slots.min(capacity) };
+            return StoreUsage { total_slots: capacity, used_slots: used_slots.min(capacity) };
         }
         let total_slots = map.grown().saturating_sub(map.kept()).clamp(1, capacity.max(1));
         let used_slots = if map.lacks(1) {
@@ -103,7 +103,7 @@ impl State {
         } else {
             used_slots.min(total_slots)
         };
-        Space { total_slots, used_slots }
+        StoreUsage { total_slots, used_slots }
     }
 
     /// Slots left of the capacity, or of the space in the file system if that is less.

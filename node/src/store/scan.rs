@@ -14,7 +14,7 @@ const READ_BYTES: usize = if cfg!(test) { 3 * PAGE } else { 8 << 20 };
 
 /// What was read of a journal.
 #[derive(Debug)]
-pub(super) struct Scanned {
+pub(super) struct JournalScan {
     /// All of it, with zeros wherever no wanted group can be.
     pub(super) content: Bytes,
     /// Offsets of the pages that look like the header of a wanted group, in order.
@@ -26,7 +26,7 @@ pub(super) fn groups_from(
     file: &dyn DiskFile,
     size: u64,
     (store, number): (StoreId, u64),
-) -> Result<Scanned, DiskError> {
+) -> Result<JournalScan, DiskError> {
     // Pages of it that are never written take no memory.
     let mut journal = vec![0; as_usize(size)];
     let mut buffer = AlignedBuf::zeroed(READ_BYTES);
@@ -47,5 +47,5 @@ pub(super) fn groups_from(
             at += as_u64(PAGE);
         }
     }
-    Ok(Scanned { content: journal.into(), heads })
+    Ok(JournalScan { content: journal.into(), heads })
 }

@@ -16,9 +16,9 @@ use super::growth::Growth;
 use super::journal::{Mark, entry_len};
 use super::map::{SlotMap, slots_of};
 use super::overlay::{BlockContent, Layer, resolve};
-use super::place::{Claims, NewClaim, PLACED_BYTES, Queued, void_claims};
+use super::place::{Claims, NewClaim, PLACED_BYTES, QueuedRecord, void_claims};
 use super::reader::ReadJob;
-use super::{NoSpace, Numbered, ReadRequest, StoreFailure};
+use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
 use crate::seam::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
 
 /// Records that may wait for others are written once this many bytes of them are queued.
@@ -34,16 +34,16 @@ const AT_ONCE_BYTES_MAX: u64 = 512 << 10;
 
 /// Shared by all threads of a store.
 #[derive(Debug)]
-pub(crate) struct Shared {
-    state: Mutex<State>,
+pub(crate) struct StoreShared {
+    state: Mutex<LockedState>,
     /// Wakes the journal thread: records, a completed checkpoint, shutdown.
-    pub(crate) journal_wake: Wake,
+    pub(crate) journal_wake: ThreadWaker,
     /// Wakes the apply thread: a job, the end of the last old read, shutdown.
-    pub(crate) apply_wake: Wake,
+    pub(crate) apply_wake: ThreadWaker,
     /// Wakes the read thread.
-    pub(crate) read_wake: Wake,
+    pub(crate) read_wake: ThreadWaker,
     /// Wakes the growth thread: more slots are needed, or shutdown.
-    pub(super) grow_wake: Wake,
+    pub(super) grow_wake: ThreadWaker,
     pub(crate) data: Arc<dyn DiskFile>,
     pub(crate) map_file: Arc<dyn DiskFile>,
     /// Size of the queued records, in worst-case journal bytes, at which the newest layer is
@@ -53,14 +53,17 @@ pub(crate) struct Shared {
 
 /// Wakes a single waiting thread; costs no system call while that thread is busy.
 #[derive(Debug, Default)]
-pub(crate) struct Wake {
+pub(crate) struct ThreadWaker {
     condition: Condvar,
     waiting: AtomicBool,
 }
 
-impl Wake {
-    /// Waits for [`Wake::notify`]; may return early.
-    pub(crate) fn wait<'s>(&self, state: MutexGuard<'s, State>) -> MutexGuard<'s, State> {
+impl ThreadWaker {
+    /// Waits for [`ThreadWaker::notify`]; may return early.
+    pub(crate) fn wait<'s>(
+        &self,
+        state: MutexGuard<'s, LockedState>,
+    ) -> MutexGuard<'s, LockedState> {
         // The flag is set under the lock that also protects the awaited change, so the notifier
         // sees it.
         self.waiting.store(true, Ordering::Relaxed);
@@ -69,12 +72,12 @@ impl Wake {
         state
     }
 
-    /// Like [`Wake::wait`], but with a time-out; returns `true` if it has passed.
+    /// Like [`ThreadWaker::wait`], but with a time-out; returns `true` if it has passed.
     pub(crate) fn wait_for<'s>(
         &self,
-        state: MutexGuard<'s, State>,
+        state: MutexGuard<'s, LockedState>,
         time: Duration,
-    ) -> (MutexGuard<'s, State>, bool) {
+    ) -> (MutexGuard<'s, LockedState>, bool) {
         self.waiting.store(true, Ordering::Relaxed);
         let waited = self.condition.wait_timeout(state, time);
         let (state, outcome) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -119,10 +122,10 @@ pub(crate) struct ApplyJob {
     pub(crate) expected: u64,
 }
 
-/// See [`Shared`].
+/// See [`StoreShared`].
 #[derive(Debug)]
-pub(crate) struct State {
-    pub(crate) queue: VecDeque<Queued>,
+pub(crate) struct LockedState {
+    pub(crate) queue: VecDeque<QueuedRecord>,
     /// Worst-case journal size of the queued records, and of those that must not wait.
     queue_bytes: u64,
     urgent_bytes: u64,
@@ -189,7 +192,7 @@ fn journal_cost(record: &Record, slots: &[u32]) -> u64 {
     as_u64(if is_short { 2 * len } else { PAGE + len.next_multiple_of(PAGE) })
 }
 
-impl Shared {
+impl StoreShared {
     pub(crate) fn new(
         data: Arc<dyn DiskFile>,
         map_file: Arc<dyn DiskFile>,
@@ -201,7 +204,7 @@ impl Shared {
         let mut period = Period::new(layer, claims);
         // It is not known any more whether replayed records erased or trimmed anything.
         period.frees = !period.layer.chunks.is_empty();
-        let state = State {
+        let state = LockedState {
             queue: VecDeque::new(),
             queue_bytes: 0,
             urgent_bytes: 0,
@@ -236,24 +239,28 @@ impl Shared {
         };
         Self {
             state: Mutex::new(state),
-            journal_wake: Wake::default(),
-            apply_wake: Wake::default(),
-            read_wake: Wake::default(),
-            grow_wake: Wake::default(),
+            journal_wake: ThreadWaker::default(),
+            apply_wake: ThreadWaker::default(),
+            read_wake: ThreadWaker::default(),
+            grow_wake: ThreadWaker::default(),
             data,
             map_file,
             queue_limit: journal_bytes / 4,
         }
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LockedState> {
         // A panic while the lock is held aborts the process (`env::task`).
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends records, all or none. They are readable at once and durable later. `kept`: they may
     /// use the reserve. Returns whether the journal is to be written, or its thread woken.
-    pub(crate) fn append(&self, records: &mut Vec<Numbered>, kept: bool) -> Result<bool, NoSpace> {
+    pub(crate) fn append(
+        &self,
+        records: &mut Vec<NumberedRecord>,
+        kept: bool,
+    ) -> Result<bool, NoSpace> {
         let mut state = self.lock();
         let state = &mut *state;
         if state.failed.is_some() {
@@ -283,7 +290,7 @@ impl Shared {
                 state.urgent_bytes += cost;
             }
             state.last = seq;
-            state.queue.push_back(Queued { seq, record, slots });
+            state.queue.push_back(QueuedRecord { seq, record, slots });
             // Claims belong to the newest period, so it must stay open until their records are in
             // it.
             if state.newest_bytes > self.queue_limit && made.is_empty() {
@@ -299,12 +306,17 @@ impl Shared {
     }
 
     /// Claims blocks for the large ones among records that are appended together.
-    fn place(&self, state: &mut State, records: &[Numbered]) -> (Vec<Vec<u32>>, Vec<NewClaim>) {
+    fn place(
+        &self,
+        state: &mut LockedState,
+        records: &[NumberedRecord],
+    ) -> (Vec<Vec<u32>>, Vec<NewClaim>) {
         let (used, mut made) = (state.map.used(), Vec::new());
         // A batch that adopts or erases a replica changes the ownership of slots, so claim nothing
         // for it.
-        let replaces =
-            |(_, record): &Numbered| matches!(record, Record::Adopt { .. } | Record::Erase { .. });
+        let replaces = |(_, record): &NumberedRecord| {
+            matches!(record, Record::Adopt { .. } | Record::Erase { .. })
+        };
         if records.iter().any(replaces) {
             return (vec![Vec::new(); records.len()], made);
         }
@@ -325,7 +337,7 @@ impl Shared {
     }
 
     /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the disk.
-    pub(crate) fn begin_read(state: &mut State, request: ReadRequest) -> Resolved {
+    pub(crate) fn begin_read(state: &mut LockedState, request: ReadRequest) -> ResolvedRead {
         let mut pieces = Vec::new();
         if request.survey {
             // A long survey ends at the first data, because others are waiting for the lock.
@@ -336,37 +348,37 @@ impl Shared {
                     break;
                 }
             }
-            return Resolved::Memory(super::reader::survey(request.range, &pieces));
+            return ResolvedRead::Memory(super::reader::survey(request.range, &pieces));
         }
         state.locate(request.chunk, request.range, &mut pieces);
-        if pieces.iter().any(|(_, piece)| matches!(piece, Piece::Disk { .. })) {
+        if pieces.iter().any(|(_, piece)| matches!(piece, ReadSection::Disk { .. })) {
             let parity = state.parity;
             if let Some(count) = state.reading.get_mut(parity) {
                 *count += 1;
             }
-            return Resolved::Disk(ReadJob { request, pieces, parity });
+            return ResolvedRead::Disk(ReadJob { request, pieces, parity });
         }
-        Resolved::Memory(super::reader::assemble(request.range, &pieces))
+        ResolvedRead::Memory(super::reader::assemble(request.range, &pieces))
     }
 }
 
-/// Result of [`Shared::begin_read`].
+/// Result of [`StoreShared::begin_read`].
 #[derive(Debug)]
-pub(crate) enum Resolved {
+pub(crate) enum ResolvedRead {
     Memory(BlockData),
     Disk(ReadJob),
 }
 
 /// A section of a read.
 #[derive(Debug)]
-pub(crate) enum Piece {
+pub(crate) enum ReadSection {
     /// The content is in memory.
     Memory(BlockContent),
     /// The content is at `offset` of the data file; one checksum per block.
     Disk { offset: u64, sums: Vec<u32> },
 }
 
-impl Piece {
+impl ReadSection {
     pub(super) const fn is_hole(&self) -> bool {
         matches!(self, Self::Memory(BlockContent::Hole))
     }
@@ -386,16 +398,21 @@ impl Piece {
     }
 }
 
-impl State {
+impl LockedState {
     /// Where to read the content of a range.
-    fn locate(&self, chunk: ChunkId, range: BlockRange, pieces: &mut Vec<(BlockRange, Piece)>) {
+    fn locate(
+        &self,
+        chunk: ChunkId,
+        range: BlockRange,
+        pieces: &mut Vec<(BlockRange, ReadSection)>,
+    ) {
         let mut parts = Vec::new();
         let layers = self.periods.iter().rev().map(|p| &*p.layer);
         resolve(layers, chunk, range, &mut parts);
         pieces.reserve(parts.len());
         for (range, content) in parts {
             match content {
-                Some(content) => pieces.push((range, Piece::of(content, range))),
+                Some(content) => pieces.push((range, ReadSection::of(content, range))),
                 None => self.locate_on_disk(chunk, range, pieces),
             }
         }
@@ -474,7 +491,7 @@ impl State {
     }
 
     /// Takes records for one group: up to `limit` bytes, and not beyond the end of a period.
-    pub(crate) fn take(&mut self, limit: u64, out: &mut Vec<Queued>) -> Option<JournalSeq> {
+    pub(crate) fn take(&mut self, limit: u64, out: &mut Vec<QueuedRecord>) -> Option<JournalSeq> {
         // The oldest period that is not being applied yet.
         let first = usize::from(self.is_applying());
         let boundary = self.periods.get(first).and_then(|p| p.closed_at);
@@ -512,14 +529,14 @@ impl State {
         &self,
         chunk: ChunkId,
         range: BlockRange,
-        out: &mut Vec<(BlockRange, Piece)>,
+        out: &mut Vec<(BlockRange, ReadSection)>,
     ) {
         for (index, part) in slots_of(range) {
             let start = index * super::format::SLOT_BLOCKS;
             let mapped = self.map.get(chunk, index);
             if mapped.is_empty() {
                 let hole = BlockRange::new(start + part.first, part.count);
-                out.push((hole, Piece::Memory(BlockContent::Hole)));
+                out.push((hole, ReadSection::Memory(BlockContent::Hole)));
                 continue;
             }
             // Each block with its slot and checksum.
@@ -532,9 +549,9 @@ impl State {
                     let block = u64::from(*slot) * u64::from(super::format::SLOT_BLOCKS)
                         + u64::from(*first);
                     let sums = run.iter().filter_map(|(_, found)| Some((*found)?.1)).collect();
-                    Piece::Disk { offset: block * as_u64(BLOCK_SIZE), sums }
+                    ReadSection::Disk { offset: block * as_u64(BLOCK_SIZE), sums }
                 } else {
-                    Piece::Memory(BlockContent::Hole)
+                    ReadSection::Memory(BlockContent::Hole)
                 };
                 out.push((BlockRange::new(start + first, count), piece));
             }

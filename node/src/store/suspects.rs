@@ -7,7 +7,7 @@
 //! again.
 
 use crate::log_line::log_line;
-use ashlar_node_core::Line;
+use ashlar_node_core::LogLine;
 use ashlar_node_core::durable::{DurableState, ReplicaDurable};
 use ashlar_node_core::record::Record;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
@@ -82,7 +82,7 @@ impl Suspects {
             .map(|(chunk, _)| *chunk)
             .collect();
         for chunk in concerned {
-            log_line!(Line::LostPart, %chunk);
+            log_line!(LogLine::LostPart, %chunk);
             state.apply(&Record::Suspect { chunk });
         }
         if self.has_gaps {

@@ -14,17 +14,17 @@ mod stored;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::disk::{AlignedBuf, Disk};
+use ashlar_env::rng::SeededRng;
 use ashlar_types::{
     BLOCK_SIZE, ChunkConfig, ChunkIndex, Epoch, Generation, Incarnation, ReplicaId, Sums, VolumeId,
 };
 use bytes::Bytes;
 
 use super::commit::CommitStep;
-use super::open::{self, Parts};
-use super::shared::{ApplyJob, Resolved, Shared};
+use super::open::{self, StoreComponents};
+use super::shared::{ApplyJob, ResolvedRead, StoreShared};
 use super::*;
 
 /// A size of `few` for each change, of `many` with `ASHLAR_NIGHTLY` set.
@@ -135,7 +135,7 @@ impl Model {
 
 /// An open store without its threads.
 struct Rig {
-    parts: Parts,
+    parts: StoreComponents,
     events: Arc<Mutex<Vec<StoreEvent>>>,
     next: u64,
     /// A checkpoint that found no space for the state of the replicas.
@@ -151,8 +151,8 @@ impl Rig {
         let events = Arc::new(Mutex::new(Vec::new()));
         let sink = events.clone();
         let reporter = Reporter(Arc::new(move |e| sink.lock().unwrap().push(e)));
-        let mut dice = SeededDice::new(1);
-        let parts = open::open(&handle(disk), options, owner(), &mut dice, &reporter)?;
+        let mut rng = SeededRng::new(1);
+        let parts = open::open(&handle(disk), options, owner(), &mut rng, &reporter)?;
         Ok(Self { parts, events, next: 1, waiting: None })
     }
 
@@ -245,14 +245,15 @@ impl Rig {
         let range = BlockRange::new(first, count);
         let request = ReadRequest { ticket: 5, chunk: chunk(n), range, survey: false };
         let survey = ReadRequest { survey: true, ..request };
-        let Resolved::Memory(surveyed) = Shared::begin_read(&mut self.parts.shared.lock(), survey)
+        let ResolvedRead::Memory(surveyed) =
+            StoreShared::begin_read(&mut self.parts.shared.lock(), survey)
         else {
             panic!("a survey needs the disk")
         };
-        let resolved = Shared::begin_read(&mut self.parts.shared.lock(), request);
+        let resolved = StoreShared::begin_read(&mut self.parts.shared.lock(), request);
         let data = match resolved {
-            Resolved::Memory(data) => data,
-            Resolved::Disk(job) => self.parts.reader.run(vec![job]).remove(0).result?,
+            ResolvedRead::Memory(data) => data,
+            ResolvedRead::Disk(job) => self.parts.reader.run(vec![job]).remove(0).result?,
         };
         assert_eq!(data.range, range);
         assert_eq!(data.check(), Ok(()));

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ashlar_env::clock::Clock;
-use ashlar_env::dice::Dice;
 use ashlar_env::disk::{Disk, DiskError, IoEngine, RealDisk};
-use ashlar_node_core::Line;
+use ashlar_env::rng::Rng;
+use ashlar_node_core::LogLine;
 
 use crate::log_line::log_line;
 use crate::seam::{JoinHandle, Mutex, MutexGuard, PoisonError, spawn_thread};
@@ -15,13 +15,13 @@ use crate::seam::{JoinHandle, Mutex, MutexGuard, PoisonError, spawn_thread};
 use super::apply::Applier;
 use super::commit::{CommitStep, Committer};
 use super::growth::{RETRY_INTERVAL, grow_thread};
-use super::open::{self, Parts};
-use super::reader::Reader;
+use super::open::{self, StoreComponents};
+use super::reader::StoreReader;
 use super::ring_reader::RingReader;
-use super::shared::{ApplyJob, GROUP_DELAY_MAX, Resolved, Shared};
+use super::shared::{ApplyJob, GROUP_DELAY_MAX, ResolvedRead, StoreShared};
 use super::{
-    Events, NoSpace, Numbered, OpenError, Opened, Owner, ReadDone, ReadRequest, Reporter, Space,
-    StoreEvent, StoreFailure, StoreOptions,
+    Events, NoSpace, NumberedRecord, OpenError, OpenedStore, Owner, ReadDone, ReadRequest,
+    Reporter, StoreEvent, StoreFailure, StoreOptions, StoreUsage,
 };
 
 /// Pause between two steps of a verification, which limits it to 80 MiB/s.
@@ -39,7 +39,7 @@ const SEAL_AFTER: Duration = Duration::from_millis(200);
 /// A running store. Dropping it writes what is queued, then stops the threads.
 #[derive(Debug)]
 pub struct Store {
-    shared: Arc<Shared>,
+    shared: Arc<StoreShared>,
     /// Of the journal thread, unless a caller writes to a journal in memory.
     committer: Arc<Mutex<Committer>>,
     writes_at_once: bool,
@@ -61,14 +61,14 @@ impl Store {
         folder: &Path,
         options: StoreOptions,
         owner: Owner,
-        dice: &mut dyn Dice,
+        rng: &mut dyn Rng,
         events: Events,
-    ) -> Result<Opened, OpenError> {
+    ) -> Result<OpenedStore, OpenError> {
         let disk = Arc::new(RealDisk::open(folder)?);
-        Self::open(disk, options, owner, dice, events)
+        Self::open(disk, options, owner, rng, events)
     }
 
-    /// Opens or creates the store on `disk`. `dice` provides the id of a new store.
+    /// Opens or creates the store on `disk`. `rng` provides the id of a new store.
     ///
     /// # Errors
     /// See [`OpenError`].
@@ -76,12 +76,12 @@ impl Store {
         disk: Arc<dyn Disk>,
         options: StoreOptions,
         owner: Owner,
-        dice: &mut dyn Dice,
+        rng: &mut dyn Rng,
         events: Events,
-    ) -> Result<Opened, OpenError> {
+    ) -> Result<OpenedStore, OpenError> {
         let reporter = Reporter(events);
-        let parts = open::open(&disk, &options, owner, dice, &reporter)?;
-        let Parts { shared, committer, applier, reader, state, superblock, new } = parts;
+        let parts = open::open(&disk, &options, owner, rng, &reporter)?;
+        let StoreComponents { shared, committer, applier, reader, state, superblock, new } = parts;
         let writes_at_once = committer.never_waits();
         let committer = Arc::new(Mutex::new(committer));
         let mut store = Self {
@@ -102,7 +102,7 @@ impl Store {
         store.start("store-grow", move || grow_thread(&grower, &r))?;
         store.start("store-read", move || read_thread(reader, &reporter))?;
         let (id, start) = (superblock.store, superblock.start);
-        Ok(Opened { store, state, id, start, new })
+        Ok(OpenedStore { store, state, id, start, new })
     }
 
     fn start(&mut self, name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), OpenError> {
@@ -117,7 +117,7 @@ impl Store {
     ///
     /// # Errors
     /// [`NoSpace`]: none was accepted, and `records` is unchanged. Otherwise it is empty on return.
-    pub fn append(&self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    pub fn append(&self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         self.append_as(records, false)
     }
 
@@ -126,7 +126,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::append`].
-    pub fn append_kept(&self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    pub fn append_kept(&self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         self.append_as(records, true)
     }
 
@@ -137,7 +137,7 @@ impl Store {
         self.writes_at_once
     }
 
-    fn append_as(&self, records: &mut Vec<Numbered>, kept: bool) -> Result<(), NoSpace> {
+    fn append_as(&self, records: &mut Vec<NumberedRecord>, kept: bool) -> Result<(), NoSpace> {
         if records.is_empty() || !self.shared.append(records, kept)? {
             return Ok(());
         }
@@ -180,15 +180,15 @@ impl Store {
         let ring = self.ring.as_ref();
         let mut state = self.shared.lock();
         for request in requests {
-            match Shared::begin_read(&mut state, request) {
-                Resolved::Memory(data) => {
+            match StoreShared::begin_read(&mut state, request) {
+                ResolvedRead::Memory(data) => {
                     done.push(ReadDone { ticket: request.ticket, result: Ok(data) });
                 }
-                Resolved::Disk(job) if request.range.count <= blocks_left => {
+                ResolvedRead::Disk(job) if request.range.count <= blocks_left => {
                     blocks_left -= request.range.count;
                     at_once.push(job);
                 }
-                Resolved::Disk(job) => {
+                ResolvedRead::Disk(job) => {
                     if let Some((offset, len)) = ring.and(RingReader::place_of(&job)) {
                         for_ring.push((job, offset, len));
                     } else {
@@ -206,20 +206,20 @@ impl Store {
             ring.begin(for_ring);
         }
         if !at_once.is_empty() {
-            let mut reader = Reader { shared: self.shared.clone(), engine: IoEngine::Inline };
+            let mut reader = StoreReader { shared: self.shared.clone(), engine: IoEngine::Inline };
             done.append(&mut reader.run(at_once));
         }
         done
     }
 
     #[cfg(test)]
-    pub(super) const fn shared(&self) -> &Arc<Shared> {
+    pub(super) const fn shared(&self) -> &Arc<StoreShared> {
         &self.shared
     }
 
     /// Space for data.
     #[must_use]
-    pub fn space(&self) -> Space {
+    pub fn space(&self) -> StoreUsage {
         self.shared.lock().space()
     }
 
@@ -272,18 +272,18 @@ impl Drop for Store {
     }
 }
 
-fn is_unlinked(shared: &Shared) -> bool {
+fn is_unlinked(shared: &StoreShared) -> bool {
     let file = shared.data.fd().and_then(|fd| nix::sys::stat::fstat(fd).ok());
     file.is_some_and(|file| file.st_nlink == 0)
 }
 
 /// Records the failure, and reports it once.
-fn fail(shared: &Shared, reporter: &Reporter, failure: StoreFailure) {
+fn fail(shared: &StoreShared, reporter: &Reporter, failure: StoreFailure) {
     let mut state = shared.lock();
     if state.failed.is_some() {
         return;
     }
-    log_line!(Line::StoreEnds, error = %failure);
+    log_line!(LogLine::StoreEnds, error = %failure);
     state.failed = Some(failure.clone());
     drop(state);
     shared.journal_wake.notify();
@@ -323,7 +323,7 @@ fn journal_thread(committer: &Mutex<Committer>, reporter: &Reporter) {
 
 /// Waits until the running checkpoint has come further. Returns `false` if the store is shutting
 /// down while that waits for space: what is still queued was never reported as durable.
-fn wait_for_apply(shared: &Shared) -> bool {
+fn wait_for_apply(shared: &StoreShared) -> bool {
     let mut state = shared.lock();
     let seen = state.progress;
     while state.is_applying() && state.failed.is_none() && state.progress == seen {
@@ -337,7 +337,7 @@ fn wait_for_apply(shared: &Shared) -> bool {
 
 /// Waits for work of the journal thread, and seals the journal if there is none for a while.
 /// Returns `false` when the store is shutting down.
-fn idle(committer: &Mutex<Committer>, shared: &Shared) -> Result<bool, StoreFailure> {
+fn idle(committer: &Mutex<Committer>, shared: &StoreShared) -> Result<bool, StoreFailure> {
     let mut state = shared.lock();
     while !state.journal_has_work() {
         let groups = state.groups;
@@ -437,7 +437,7 @@ fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result
     Ok(())
 }
 
-fn read_thread(mut reader: Reader, reporter: &Reporter) {
+fn read_thread(mut reader: StoreReader, reporter: &Reporter) {
     let shared = reader.shared.clone();
     loop {
         let mut state = shared.lock();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// How far the node is.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Start {
+pub(super) struct StartPhase {
     began: Time,
     /// Chunks that it led then.
     chunks: usize,
@@ -15,7 +15,7 @@ pub(super) struct Start {
     half: Option<Duration>,
 }
 
-impl Start {
+impl StartPhase {
     /// `None` if there is nothing to serve.
     pub(super) fn new(now: Time, unserved: usize) -> Option<Self> {
         (unserved > 0).then_some(Self { began: now, chunks: unserved, first: None, half: None })
@@ -54,8 +54,8 @@ mod tests {
     #[test]
     fn a_start_is_over_when_all_chunks_are_served() {
         let at = Time::from_millis;
-        assert_eq!(Start::new(at(1_000), 0), None);
-        let mut start = Start::new(at(1_000), 10).unwrap();
+        assert_eq!(StartPhase::new(at(1_000), 0), None);
+        let mut start = StartPhase::new(at(1_000), 10).unwrap();
         assert!(!start.note(at(1_050), 10));
         assert!(!start.note(at(1_100), 9));
         assert!(!start.note(at(1_150), 5));

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::admission::Admission;
-use crate::net::Net;
+use crate::net::NetContext;
 use crate::net::dial::{Diallers, Sources};
 use crate::startup_gate;
 use ashlar_env::clock::ManualClock;
 use ashlar_env::disk::DiskError;
 use ashlar_node_core::record::Record;
-use ashlar_node_core::{ConnectionId, Endpoint, JournalSeq, NodeIdentity, Timing};
+use ashlar_node_core::{ConnectionId, Endpoint, JournalSeq, NodeIdentity, NodeTiming};
 use ashlar_types::ControlTerm;
 use ashlar_types::message::data::{DataMessage, Stamp};
 use ashlar_types::{
@@ -37,7 +37,7 @@ struct Scripted {
 }
 
 impl Storage for Scripted {
-    fn append(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         let has_blocks = records.iter().any(|(_, record)| record.content().is_some());
         if self.full && has_blocks {
             return Err(NoSpace::Full { needed: 1, room: 0 });
@@ -52,7 +52,7 @@ impl Storage for Scripted {
         Ok(())
     }
 
-    fn append_kept(&mut self, records: &mut Vec<Numbered>) -> Result<(), NoSpace> {
+    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         let blocks: usize =
             records.iter().filter_map(|(_, r)| r.content()).map(BlockData::data_blocks).sum();
         if blocks > self.kept {
@@ -70,8 +70,8 @@ impl Storage for Scripted {
         Vec::new()
     }
 
-    fn space(&self) -> Space {
-        Space { total_slots: 4, used_slots: 1 }
+    fn space(&self) -> StoreUsage {
+        StoreUsage { total_slots: 4, used_slots: 1 }
     }
 
     fn give_back(&mut self) {}
@@ -104,7 +104,7 @@ fn alone(index: u32) -> ChunkConfig {
 }
 
 struct Rig {
-    machine: Machine<Scripted>,
+    machine: NodeLoop<Scripted>,
     clock: Arc<ManualClock>,
     next: u64,
 }
@@ -122,7 +122,7 @@ impl Rig {
         let sources = Sources { primary: ip, replication: ip };
         let table = ConnectionTable::new(
             Diallers::new(
-                Net::new(
+                NetContext::new(
                     me,
                     stores,
                     Arc::new(Admission::empty()),
@@ -134,10 +134,10 @@ impl Rig {
             ),
             events,
         );
-        let mut out = Outbox::default();
+        let mut out = NodeOutbox::default();
         let state = ashlar_node_core::durable::DurableState::default();
         let found = [(StoreId(5), state)];
-        let core = DataCore::new(Time::ZERO, me, Timing::default(), found, &mut out);
+        let core = DataCore::new(Time::ZERO, me, NodeTiming::default(), found, &mut out);
         let clock = Arc::new(ManualClock::new(0));
         let stores = vec![StoreQueue::new(0, StoreId(5), Scripted::default())];
         let links = Links {
@@ -147,7 +147,7 @@ impl Rig {
             admission: Arc::new(Admission::empty()),
             relayed: mpsc::channel(1).0,
         };
-        let machine = Machine::new(core, out, clock.clone(), links, stores);
+        let machine = NodeLoop::new(core, out, clock.clone(), links, stores);
         let mut rig = Self { machine, clock, next: 0 };
         let configs = ControlDown::Configs(vec![alone(0), alone(1)]);
         rig.machine.on_control(ControlEvent::Down(order(configs)));
@@ -177,13 +177,13 @@ impl Rig {
         };
         let message = message(RequestId(self.next), stamp);
         let from = Endpoint::Client(ConnectionId(1));
-        self.machine.inputs.push(Input::Frame { from, message });
+        self.machine.inputs.push(NodeInput::Frame { from, message });
         self.machine.round();
     }
 
     fn write(&mut self, index: u32) {
         // As another node's primary would, which has not heard yet that the store is full.
-        let space = Input::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
+        let space = NodeInput::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
         self.machine.inputs.push(space);
         let block = vec![7; BLOCK_SIZE];
         let sums = Sums::Full(vec![crc32c::crc32c(&block)]);

@@ -22,13 +22,13 @@ const TOLD_AT_ONCE_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(super) struct ToControl {
     stream: Option<mpsc::Sender<v1::NodeUp>>,
-    waiting: Waiting,
+    waiting: PendingReports,
 }
 
 impl ToControl {
     /// A stream is open. What waited for the one before is said anew.
     pub(super) fn open(&mut self, stream: mpsc::Sender<v1::NodeUp>) {
-        *self = Self { stream: Some(stream), waiting: Waiting::default() };
+        *self = Self { stream: Some(stream), waiting: PendingReports::default() };
     }
 
     /// The stream has ended.
@@ -75,7 +75,7 @@ impl ToControl {
 
 /// The newest of everything that waits.
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingReports {
     heartbeat: Option<Heartbeat>,
     /// None at all is said, too: then the node has no replica.
     reports: Option<BTreeMap<(ChunkId, ReplicaId), ReplicaReport>>,
@@ -95,7 +95,7 @@ struct Waiting {
     last_relayed: Option<NodeId>,
 }
 
-impl Waiting {
+impl PendingReports {
     fn is_empty(&self) -> bool {
         self.heartbeat.is_none() && self.has_only_beats()
     }
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn everything_has_its_turn_while_the_rest_goes_on_changing() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingReports::default();
         let mut said = vec![];
         for epoch in 1..=24 {
             waiting.put(ControlUp::Heartbeat(Heartbeat::default()));
@@ -326,7 +326,7 @@ mod tests {
 
     #[test]
     fn what_was_asked_for_and_the_newest_proposal_of_a_chunk_both_wait() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingReports::default();
         let follow = |epoch| match proposal(epoch) {
             ControlUp::Propose(mut proposals) => {
                 proposals[0].change = Change::Follow;
@@ -344,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_heartbeat_names_the_volumes_of_the_one_that_it_replaces() {
-        let mut waiting = Waiting::default();
+        let mut waiting = PendingReports::default();
         let noted = |index, upto| {
             let volume = VolumeId { uuid: index, ..chunk(0).volume };
             NotedVolume { volume, upto: Epoch(upto) }

@@ -6,8 +6,8 @@
 //! there too.
 
 use super::{PATIENCE, acknowledge, judge, judged, open_log_on, sized, value};
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
+use ashlar_env::rng::SeededRng;
 use ashlar_log::Log;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,9 +19,9 @@ const CUTS_MAX: usize = 12;
 
 /// Cuts power until something is lost.
 fn must_lose(subject: &str) {
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     for cut in 0..CUTS_MAX {
-        let Some(outcome) = judged(subject, cut, &mut dice) else { return };
+        let Some(outcome) = judged(subject, cut, &mut rng) else { return };
         if let Err(lost) = outcome {
             eprintln!("as it must, at cut {}: {lost}", cut + 1);
             return;

@@ -29,11 +29,13 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::disk::{Disk, EngineChoice, RealDisk};
 use ashlar_env::meta::{MetaBatch, MetaStore, OpenedAs, SledOptions, SledStore, SledTuning};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::{Log, LogOptions};
-use ashlar_node::store::{Events, Opened, Owner, ReadRequest, Store, StoreEvent, StoreOptions};
+use ashlar_node::store::{
+    Events, OpenedStore, Owner, ReadRequest, Store, StoreEvent, StoreOptions,
+};
 use ashlar_node_core::record::{JournalSeq, Record};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, NodeId, Sums, VolumeId,
@@ -76,10 +78,10 @@ fn sized(ci: usize, nightly: usize) -> usize {
 
 /// Cuts power several times while `subject` writes, and expects no loss.
 fn judge(subject: &str, cuts: usize) {
-    let mut dice = SeededDice::system();
+    let mut rng = SeededRng::system();
     let mut lost = Vec::new();
     for cut in 0..cuts {
-        let Some(outcome) = judged(subject, cut, &mut dice) else { return };
+        let Some(outcome) = judged(subject, cut, &mut rng) else { return };
         lost.extend(outcome.err());
     }
     assert!(lost.is_empty(), "{lost:?}");
@@ -87,9 +89,9 @@ fn judge(subject: &str, cuts: usize) {
 
 /// One cut, on each of the file systems in turn: how much was kept, or what was lost; nothing where it
 /// cannot be tried.
-fn judged(subject: &str, cut: usize, dice: &mut SeededDice) -> Option<Result<u64, String>> {
+fn judged(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64, String>> {
     let file_system = if cut.is_multiple_of(2) { "ext4" } else { "xfs" };
-    match cut_once(subject, file_system, dice) {
+    match cut_once(subject, file_system, rng) {
         Cut::NotPossible(why) => {
             let ci = std::env::var_os("ASHLAR_CI").is_some();
             assert!(!ci, "not judged, where it must be: {why}");
@@ -197,7 +199,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
-fn cut_once(subject: &str, file_system: &str, dice: &mut SeededDice) -> Cut {
+fn cut_once(subject: &str, file_system: &str, rng: &mut SeededRng) -> Cut {
     let memory = Path::new("/dev/shm");
     let dir = if memory.is_dir() {
         tempfile::tempdir_in(memory).unwrap()
@@ -214,7 +216,7 @@ fn cut_once(subject: &str, file_system: &str, dice: &mut SeededDice) -> Cut {
         Err(why) => return Cut::NotPossible(why),
     };
     let writer = Writer::start(subject, &mounted.0);
-    let acknowledged = writer.stop_after(100 + dice.below(3000));
+    let acknowledged = writer.stop_after(100 + rng.below(3000));
     run(Command::new("cp").arg("--sparse=always").arg(&image).arg(&copy)).unwrap();
     drop(writer);
     drop(mounted);
@@ -324,7 +326,7 @@ fn find_in_log(folder: &Path, acknowledged: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn open_store(disk: Arc<dyn Disk>, events: Events) -> Result<Opened, String> {
+fn open_store(disk: Arc<dyn Disk>, events: Events) -> Result<OpenedStore, String> {
     let owner = Owner { zone: "a".parse().unwrap(), node: NodeId(1) };
     let options = StoreOptions {
         journal_bytes: 16 << 20,
@@ -332,8 +334,8 @@ fn open_store(disk: Arc<dyn Disk>, events: Events) -> Result<Opened, String> {
         engine: EngineChoice::Auto,
         ..StoreOptions::default()
     };
-    let mut dice = SeededDice::new(1);
-    Store::open(disk, options, owner, &mut dice, events).map_err(|error| error.to_string())
+    let mut rng = SeededRng::new(1);
+    Store::open(disk, options, owner, &mut rng, events).map_err(|error| error.to_string())
 }
 
 fn chunk() -> ChunkId {

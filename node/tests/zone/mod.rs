@@ -17,7 +17,7 @@
 pub mod client;
 pub mod control;
 
-use ashlar_node::{Config, RunError, run_until};
+use ashlar_node::{NodeError, NodeSettings, run_until};
 use ashlar_types::message::cluster::{PathState, Registration, ReplicaState};
 use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Generation, Incarnation, NodeId, ReplicaId, VolumeId,
@@ -61,11 +61,11 @@ pub fn chunk(index: u32) -> ChunkId {
 /// A running node.
 pub struct Node {
     stop: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<Result<(), RunError>>>,
+    thread: Option<JoinHandle<Result<(), NodeError>>>,
 }
 
 impl Node {
-    pub fn start(config: Config) -> Self {
+    pub fn start(config: NodeSettings) -> Self {
         let (stop, stopped) = oneshot::channel::<()>();
         let thread = std::thread::Builder::new()
             .name(format!("node-{}", config.node.0))
@@ -78,13 +78,13 @@ impl Node {
         Self { stop: Some(stop), thread: Some(thread) }
     }
 
-    pub fn stop(&mut self) -> Result<(), RunError> {
+    pub fn stop(&mut self) -> Result<(), NodeError> {
         drop(self.stop.take());
         self.thread.take().map_or(Ok(()), |thread| thread.join().unwrap())
     }
 
     /// Waits for a node that ends by itself.
-    pub fn join(&mut self) -> Result<(), RunError> {
+    pub fn join(&mut self) -> Result<(), NodeError> {
         until("the node to end", || self.thread.as_ref().unwrap().is_finished().then_some(()));
         self.thread.take().unwrap().join().unwrap()
     }
@@ -100,7 +100,7 @@ impl Drop for Node {
 pub struct Zone {
     pub control: Option<ControlPlane>,
     pub nodes: BTreeMap<u32, Node>,
-    configs: BTreeMap<u32, Config>,
+    configs: BTreeMap<u32, NodeSettings>,
     _folder: tempfile::TempDir,
 }
 
@@ -114,7 +114,7 @@ pub fn free_address(ip: &str) -> SocketAddr {
 }
 
 /// Of a node 1 that has its control plane to itself.
-pub fn lone_config(test: u8, folder: &std::path::Path, control: &[String]) -> Config {
+pub fn lone_config(test: u8, folder: &std::path::Path, control: &[String]) -> NodeSettings {
     format!(
         "zone = \"t\"\nnode = 1\ndata_dir = {folder:?}\nprimary_address = \"{}\"\n\
          replication_address = \"{}\"\ncontrol = {control:?}\njournal_bytes = {}\n\
@@ -172,7 +172,7 @@ impl Zone {
         self.configs[&node].data_dir.join("store")
     }
 
-    pub fn config(&self, node: u32) -> &Config {
+    pub fn config(&self, node: u32) -> &NodeSettings {
         &self.configs[&node]
     }
 

@@ -3,7 +3,7 @@
 //! Small frames share a buffer, so that one read takes many. The blocks of a large frame are read into a buffer of
 //! their own, which the caller provides. If that is aligned, they go to a disk from there, and are never copied.
 
-use super::{Frame, FrameError, Header, message};
+use super::{Frame, FrameError, FrameHeader, message};
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::{self, IoSliceMut};
 
@@ -60,7 +60,7 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         if self.large.is_some() {
             return Ok(None);
         }
-        let Some(header) = Header::at(&self.shared)? else { return Ok(None) };
+        let Some(header) = FrameHeader::at(&self.shared)? else { return Ok(None) };
         self.was_large = header.data_bytes >= LARGE_BYTES;
         let Some(arrived) = self.shared.len().checked_sub(header.head_bytes()) else {
             return Ok(None);

@@ -4,10 +4,10 @@ use crate::april::zone::KEPT_FOR;
 use crate::april::{April, CUT_AT, SHIFTED_AT, Sample};
 use crate::client::attached::FIRST;
 use crate::client::connections::wire_to;
-use crate::faults::{Fault, both_ways};
-use crate::net::{Host, Impairment, Wire};
+use crate::faults::{SimFault, both_ways};
+use crate::net::{Impairment, SimHost, SimWire};
 use crate::node::SimNode;
-use crate::scenario::Aim;
+use crate::scenario::StepTarget;
 use crate::world::World;
 use ashlar_types::message::cluster::ReplicaState;
 use ashlar_types::message::data::Network;
@@ -25,16 +25,16 @@ impl World {
         let until_healed = Duration::from_secs(april.healed_at() - second.min(april.healed_at()));
         match second {
             SHIFTED_AT => {
-                self.april.struck = self.aim(Aim::Third, 0);
+                self.april.struck = self.aim(StepTarget::Third, 0);
                 let wires = self.wires_of_struck(Network::Primary);
-                self.strike(Fault::Cut { wires, length: until_healed });
+                self.strike(SimFault::Cut { wires, length: until_healed });
                 let wires = self.wires_of_struck(Network::Replication);
                 let length = Duration::from_secs(CUT_AT - SHIFTED_AT);
-                self.strike(Fault::Impair { wires, impairment: SLOW, length });
+                self.strike(SimFault::Impair { wires, impairment: SLOW, length });
             }
             CUT_AT => {
                 let wires = self.wires_of_struck(Network::Replication);
-                self.strike(Fault::Cut { wires, length: until_healed });
+                self.strike(SimFault::Cut { wires, length: until_healed });
             }
             _nothing_new => {}
         }
@@ -44,9 +44,9 @@ impl World {
     }
 
     /// Wires between the struck nodes and everyone, also among each other. Clients use the primary network alone.
-    fn wires_of_struck(&self, network: Network) -> Vec<Wire> {
+    fn wires_of_struck(&self, network: Network) -> Vec<SimWire> {
         let clients = self.client_hosts().filter(|_| network == Network::Primary);
-        let all: Vec<Host> = self.aim(Aim::Peers, 0).into_iter().chain(clients).collect();
+        let all: Vec<SimHost> = self.aim(StepTarget::Peers, 0).into_iter().chain(clients).collect();
         let mut wires = Vec::new();
         for node in &self.april.struck {
             for other in all.iter().filter(|other| *other != node) {
@@ -96,10 +96,10 @@ impl World {
 
     /// Whether clients reach the primary of a chunk, and the primary all whose acknowledgement a write needs.
     fn would_acknowledge(&self, config: &ChunkConfig) -> bool {
-        let primary = Host::Node(config.primary.node);
+        let primary = SimHost::Node(config.primary.node);
         let follows = |replica: ReplicaId| {
-            let to = Host::Node(replica.node);
-            let is_open = |network| !self.net.is_cut(Wire { from: primary, to, network });
+            let to = SimHost::Node(replica.node);
+            let is_open = |network| !self.net.is_cut(SimWire { from: primary, to, network });
             self.nodes.get(&replica.node).is_some_and(SimNode::is_up)
                 && (is_open(Network::Primary) || is_open(Network::Replication))
         };

@@ -6,10 +6,10 @@
 //! but the headroom (`control/member.rs`), and nothing is drawn.
 
 use crate::april::Protections;
-use crate::faults::Fault;
-use crate::net::Host;
-use crate::world::{Event, World};
-use ashlar_env::dice::Dice;
+use crate::faults::SimFault;
+use crate::net::SimHost;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::Rng;
 use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{ControlDown, Order, SearchBudget};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub(crate) struct AprilZone {
     /// Members that ended by themselves. Nothing in this outage is a reason for that.
     pub(crate) failed_members: u64,
     /// The nodes that lose their networks.
-    pub(super) struck: Vec<Host>,
+    pub(super) struck: Vec<SimHost>,
 }
 
 impl AprilZone {
@@ -74,11 +74,11 @@ impl World {
     }
 
     fn may_crash(&mut self, node: NodeId, one_in: u64) {
-        if self.april.protections.safe_close || !self.fault_dice.chance(1, one_in) {
+        if self.april.protections.safe_close || !self.fault_rng.chance(1, one_in) {
             return;
         }
         self.april.crashes += 1;
-        let crash = Fault::Crash { node, away: CRASHED_FOR };
-        self.schedule_in(Duration::ZERO, Event::Fault(crash));
+        let crash = SimFault::Crash { node, away: CRASHED_FOR };
+        self.schedule_in(Duration::ZERO, SimEvent::Fault(crash));
     }
 }

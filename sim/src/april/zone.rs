@@ -2,7 +2,7 @@
 
 use crate::april::April;
 use crate::node::blocks::Block;
-use crate::run::Options;
+use crate::run::SimOptions;
 use crate::world::World;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::{BLOCK_SIZE, ChunkConfig};
@@ -22,7 +22,7 @@ const TRIED_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 impl World {
     /// Creates all volumes.
-    pub(crate) fn fill_zone(&mut self, april: April, options: &Options) -> Result<(), String> {
+    pub(crate) fn fill_zone(&mut self, april: April, options: &SimOptions) -> Result<(), String> {
         // Whatever it logs is allowed: without protections there is enough to complain about.
         self.lines_allowed.push(String::new());
         self.watch.rest(april.volumes.max(1).ilog2());

@@ -2,7 +2,7 @@
 //! and networks are shared: no client may see anything of what another one writes.
 
 use crate::client::SimClient;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_types::{NodeId, SessionId, VolumeId};
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut, Index, IndexMut};
@@ -14,7 +14,7 @@ pub(crate) const FIRST: usize = 0;
 
 /// A client with its volume.
 #[derive(Debug)]
-pub(crate) struct Attached {
+pub(crate) struct AttachedClient {
     pub(crate) client: SimClient,
     /// Name of its volume.
     pub(crate) name: String,
@@ -31,33 +31,33 @@ pub(crate) struct Attached {
 
 /// All clients, by number. None is ever removed, so a number always has its client.
 #[derive(Debug, Default)]
-pub(crate) struct Clients(Vec<Attached>);
+pub(crate) struct SimClients(Vec<AttachedClient>);
 
-impl Deref for Clients {
-    type Target = [Attached];
+impl Deref for SimClients {
+    type Target = [AttachedClient];
 
-    fn deref(&self) -> &[Attached] {
+    fn deref(&self) -> &[AttachedClient] {
         &self.0
     }
 }
 
-impl DerefMut for Clients {
-    fn deref_mut(&mut self) -> &mut [Attached] {
+impl DerefMut for SimClients {
+    fn deref_mut(&mut self) -> &mut [AttachedClient] {
         &mut self.0
     }
 }
 
-impl Index<usize> for Clients {
-    type Output = Attached;
+impl Index<usize> for SimClients {
+    type Output = AttachedClient;
 
-    fn index(&self, number: usize) -> &Attached {
+    fn index(&self, number: usize) -> &AttachedClient {
         let Some(client) = self.0.get(number) else { unreachable!("there is no client {number}") };
         client
     }
 }
 
-impl IndexMut<usize> for Clients {
-    fn index_mut(&mut self, number: usize) -> &mut Attached {
+impl IndexMut<usize> for SimClients {
+    fn index_mut(&mut self, number: usize) -> &mut AttachedClient {
         let client = self.0.get_mut(number);
         let Some(client) = client else { unreachable!("there is no client {number}") };
         client
@@ -68,7 +68,7 @@ impl World {
     /// Adds a client that has attached its volume, and starts its workload.
     pub(crate) fn attached(&mut self, name: String, volume: VolumeId, client: SimClient) {
         let (number, process) = (self.clients.len(), 0);
-        self.clients.0.push(Attached {
+        self.clients.0.push(AttachedClient {
             client,
             name,
             volume,
@@ -77,7 +77,7 @@ impl World {
             process,
             ticking: false,
         });
-        let work = Event::Work { client: number, process };
+        let work = SimEvent::Work { client: number, process };
         self.schedule_in(Duration::from_millis(1), work);
     }
 

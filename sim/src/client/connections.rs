@@ -4,12 +4,12 @@ use crate::client::attached::FIRST;
 use crate::client::completions;
 use crate::client::observer::is_observers;
 use crate::faults::pause::LOOK_AGAIN;
-use crate::net::{Host, Wire};
+use crate::net::{SimHost, SimWire};
 use crate::node::{SimNode, WriteMark, mark_of};
 use crate::operator::former::is_former;
-use crate::scenario::Moment;
-use crate::world::{Event, World};
-use ashlar_client_core::{Effect, Input, Outbox};
+use crate::scenario::ProtocolTrigger;
+use crate::world::{SimEvent, World};
+use ashlar_client_core::{ClientEffect, ClientInput, ClientOutbox};
 use ashlar_node_core as node;
 use ashlar_node_core::ConnectionId;
 use ashlar_types::message::data::{DataMessage, Network};
@@ -21,7 +21,7 @@ const HELLO_WITHIN: Duration = Duration::from_secs(3);
 
 /// A request that was sent to a node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct SentRequest {
     chunk: ChunkId,
     at: Time,
     /// The content of a write.
@@ -31,8 +31,8 @@ pub(crate) struct Asked {
 }
 
 /// The wire from a client to a node.
-pub(crate) const fn wire_to(client: usize, node: NodeId) -> Wire {
-    Wire { from: Host::Client(client), to: Host::Node(node), network: Network::Primary }
+pub(crate) const fn wire_to(client: usize, node: NodeId) -> SimWire {
+    SimWire { from: SimHost::Client(client), to: SimHost::Node(node), network: Network::Primary }
 }
 
 impl World {
@@ -48,7 +48,7 @@ impl World {
             _neither => return,
         };
         let zeroes = matches!(message, DataMessage::Write { data, .. } if data.data_blocks() == 0);
-        let asked = Asked { chunk, at: self.now, write, zeroes };
+        let asked = SentRequest { chunk, at: self.now, write, zeroes };
         self.asked.insert((connection, id.0), asked);
     }
 
@@ -69,7 +69,7 @@ impl World {
         if asked_by.is_none() && !is_observers(connection) {
             return;
         }
-        self.judge_answer(id, connection, &message);
+        self.check_answer(id, connection, &message);
         self.note_answered(connection.0, &message);
         let Some((client, back)) = asked_by else {
             self.answer_observer(message);
@@ -82,7 +82,7 @@ impl World {
     }
 
     /// Checks a node's answer against the answers of other nodes.
-    fn judge_answer(&mut self, id: NodeId, connection: ConnectionId, message: &DataMessage) {
+    fn check_answer(&mut self, id: NodeId, connection: ConnectionId, message: &DataMessage) {
         let (DataMessage::WriteDone { id: request } | DataMessage::ReadDone { id: request, .. }) =
             message
         else {
@@ -99,13 +99,13 @@ impl World {
         let Some(node) = self.nodes.get(&id) else { return };
         match asked.write.map(|mark| node.position(asked.chunk, mark)) {
             Some(Some(lsn)) => {
-                self.judge.node_acknowledges(self.now, asked.chunk, lsn, id);
-                self.moment(asked.chunk, Moment::Committed);
+                self.checker.node_acknowledges(self.now, asked.chunk, lsn, id);
+                self.moment(asked.chunk, ProtocolTrigger::Committed);
             }
             Some(None) => {}
             None => {
                 let term = node.end(asked.chunk).term;
-                self.judge.node_answers_read(self.now, asked.at, asked.chunk, term, id);
+                self.checker.node_answers_read(self.now, asked.at, asked.chunk, term, id);
             }
         }
     }
@@ -125,9 +125,9 @@ impl World {
         let up = self.nodes.get(&node).is_some_and(SimNode::is_up);
         let cannot = self.lacks_descriptor(forth.from);
         let open = up && !cannot && !self.net.is_dark(self.now, forth) && !self.is_off(node);
-        let mute = open && self.is_mute(Host::Node(node));
+        let mute = open && self.is_mute(SimHost::Node(node));
         if mute && self.now.since(since) < HELLO_WITHIN {
-            let again = Event::ClientDial { client, process, node, session, since };
+            let again = SimEvent::ClientDial { client, process, node, session, since };
             self.schedule_in(LOOK_AGAIN, again);
         } else if open && !mute {
             self.end_client_connection(client, node);
@@ -136,16 +136,16 @@ impl World {
             let known = &mut self.clients[client];
             known.sessions.insert(node, (session, there, here));
             known.last_sessions.insert(node, session);
-            self.client_input(client, Input::LinkUp { node, session });
+            self.client_input(client, ClientInput::LinkUp { node, session });
         } else {
-            self.client_input(client, Input::LinkDown { node, session });
+            self.client_input(client, ClientInput::LinkDown { node, session });
         }
     }
 
     pub(crate) fn client_link_lost(&mut self, client: usize, node: NodeId, session: SessionId) {
         if self.session(client, node).is_some_and(|(known, ..)| known == session) {
             self.end_client_connection(client, node);
-            self.client_input(client, Input::LinkDown { node, session });
+            self.client_input(client, ClientInput::LinkDown { node, session });
         }
     }
 
@@ -167,7 +167,7 @@ impl World {
         self.net.disconnect(wire_to(client, node).back(), false);
         let (life, volume) = (self.life(node), self.clients[client].volume);
         let connection = ConnectionId(there);
-        self.carry_out(Event::ClientGone { node, life, connection, volume });
+        self.carry_out(SimEvent::ClientGone { node, life, connection, volume });
     }
 
     /// Ends all connections of a client.
@@ -186,27 +186,27 @@ impl World {
         volume: VolumeId,
     ) {
         if self.lives(node, life) {
-            self.input(node, node::Input::ClientGone { connection, volume });
+            self.input(node, node::NodeInput::ClientGone { connection, volume });
         }
     }
 
     /// Gives a client's core an input, and carries out the effects.
-    pub(crate) fn client_input(&mut self, client: usize, input: Input) {
-        let mut out = Outbox::new();
+    pub(crate) fn client_input(&mut self, client: usize, input: ClientInput) {
+        let mut out = ClientOutbox::new();
         let now = self.now;
         self.clients[client].client.handle(now, input, &mut out);
         self.client_effects(client, out);
     }
 
-    fn client_effects(&mut self, client: usize, mut out: Outbox) {
+    fn client_effects(&mut self, client: usize, mut out: ClientOutbox) {
         let known = &mut self.clients[client];
         let process = known.process;
         for (op, result) in completions(&mut out) {
-            known.client.completed(self.now, op, result, &mut self.judge);
+            known.client.completed(self.now, op, result, &mut self.checker);
         }
         for effect in out {
             match effect {
-                Effect::Send { node, session, message } => {
+                ClientEffect::Send { node, session, message } => {
                     let known = self.session(client, node).filter(|(s, ..)| *s == session);
                     if let Some((_, there, _)) = known {
                         self.note_request(&message);
@@ -217,19 +217,19 @@ impl World {
                         self.transmit(wire_to(client, node), message);
                     }
                 }
-                Effect::Connect { node, session } => {
-                    let wait = self.net.delay(&mut self.dice);
+                ClientEffect::Connect { node, session } => {
+                    let wait = self.net.delay(&mut self.rng);
                     let since = self.now;
-                    let dial = Event::ClientDial { client, process, node, session, since };
+                    let dial = SimEvent::ClientDial { client, process, node, session, since };
                     self.schedule_in(wait, dial);
                 }
-                Effect::Disconnect { node, session } => {
+                ClientEffect::Disconnect { node, session } => {
                     if self.session(client, node).is_some_and(|(known, ..)| known == session) {
                         self.end_client_connection(client, node);
                     }
                 }
-                Effect::RefreshMap => self.refresh_map(client),
-                Effect::Complete { .. } => {}
+                ClientEffect::RefreshMap => self.refresh_map(client),
+                ClientEffect::Complete { .. } => {}
             }
         }
         let known = &mut self.clients[client];
@@ -237,7 +237,7 @@ impl World {
             && let Some(wake) = known.client.next_wake(self.now)
         {
             known.ticking = true;
-            self.schedule(wake, Event::ClientTick { client, process });
+            self.schedule(wake, SimEvent::ClientTick { client, process });
         }
     }
 
@@ -245,7 +245,7 @@ impl World {
     pub(crate) fn client_ticks(&mut self, client: usize, process: u64) {
         if self.is_process(client, process) {
             self.clients[client].ticking = false;
-            self.client_input(client, Input::Tick);
+            self.client_input(client, ClientInput::Tick);
         }
     }
 
@@ -253,11 +253,11 @@ impl World {
         if !self.is_process(client, process) {
             return;
         }
-        let (known, mut out) = (&mut self.clients[client], Outbox::new());
-        known.client.work(self.now, &mut self.judge, &mut out);
+        let (known, mut out) = (&mut self.clients[client], ClientOutbox::new());
+        known.client.work(self.now, &mut self.checker, &mut out);
         let pace = known.client.pace();
         self.client_effects(client, out);
         let wait = self.draw(pace);
-        self.schedule_in(wait, Event::Work { client, process });
+        self.schedule_in(wait, SimEvent::Work { client, process });
     }
 }

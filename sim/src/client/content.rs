@@ -5,7 +5,7 @@
 //! there, however many unaligned writes went over it: a neighbour of the written bytes that was lost shows an
 //! older write than it must, and a torn cell shows none.
 
-use crate::judge::{CELL_BORDERS, CELLS, Versions};
+use crate::checker::{CELL_BORDERS, CELLS, CellVersions};
 use ashlar_types::BLOCK_SIZE;
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -125,9 +125,9 @@ impl WrittenContent {
     pub(crate) fn versions_of(
         &self,
         block: u64,
-        floor: &Versions,
+        floor: &CellVersions,
         content: Option<&Bytes>,
-    ) -> Option<Versions> {
+    ) -> Option<CellVersions> {
         self.versions_in(block, 0..CELLS, floor, content.map(Bytes::as_ref))
     }
 
@@ -136,9 +136,9 @@ impl WrittenContent {
         &self,
         block: u64,
         cells: Range<usize>,
-        floor: &Versions,
+        floor: &CellVersions,
         content: Option<&[u8]>,
-    ) -> Option<Versions> {
+    ) -> Option<CellVersions> {
         let mut versions = *floor;
         let mut rest = content.unwrap_or_default();
         for cell in cells {

@@ -7,11 +7,11 @@
 //! (docs/decisions/0021): a reader must see all acknowledged writes, whatever becomes of the attachment. It has a
 //! host of its own that reaches every node, also those that are cut off from the client.
 
+use crate::checker::{BlockKey, CELLS, CellVersions};
 use crate::client::attached::FIRST;
-use crate::judge::{Block, CELLS, Versions};
 use crate::node::SimNode;
-use crate::world::{Event, World};
-use ashlar_env::dice::Dice;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::Rng;
 use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
 use ashlar_types::message::data::{DataMessage, Stamp};
@@ -32,7 +32,7 @@ const HOT_BLOCKS: u64 = 12;
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     last: u64,
-    unanswered: BTreeMap<u64, (Block, Versions)>,
+    unanswered: BTreeMap<u64, (BlockKey, CellVersions)>,
 }
 
 /// Whether a connection is the observer's.
@@ -44,13 +44,13 @@ impl World {
     /// Reads from a node that believes itself to be primary, and schedules the next read.
     pub(crate) fn observe(&mut self) {
         let wait = self.draw(ASK_MAX);
-        self.schedule_in(wait, Event::Observe);
-        let block = self.dice.below(HOT_BLOCKS);
-        let delay = self.net.delay(&mut self.dice);
+        self.schedule_in(wait, SimEvent::Observe);
+        let block = self.rng.below(HOT_BLOCKS);
+        let delay = self.net.delay(&mut self.rng);
         // With a single client nothing is drawn, so that seeds behave as they did before there were several.
         let client = match self.clients.len() as u64 {
             0 | 1 => FIRST,
-            count => usize::try_from(self.dice.below(count)).unwrap_or(FIRST),
+            count => usize::try_from(self.rng.below(count)).unwrap_or(FIRST),
         };
         if self.clients[client].client.resting {
             return;
@@ -58,7 +58,7 @@ impl World {
         let Some((to, message)) = self.question(client, block) else { return };
         let life = self.life(to);
         self.note_asked(CONNECTIONS + life, &message);
-        self.schedule_in(delay, Event::Observed { node: to, life, message });
+        self.schedule_in(delay, SimEvent::Observed { node: to, life, message });
     }
 
     /// A read of a block, and one of the nodes that believe themselves to be primary of its chunk.
@@ -72,7 +72,7 @@ impl World {
             Some((*id, config.epoch))
         };
         let primaries: Vec<_> = self.nodes.iter().filter_map(own).collect();
-        let at = usize::try_from(self.dice.below(primaries.len().max(1) as u64)).ok()?;
+        let at = usize::try_from(self.rng.below(primaries.len().max(1) as u64)).ok()?;
         let (to, epoch) = *primaries.get(at)?;
         let session = *known.last_sessions.get(&to)?;
         let range = BlockRange::new(u32::try_from(block % blocks).ok()?, 1);
@@ -81,8 +81,8 @@ impl World {
         let generation =
             if observer.last.is_multiple_of(2) { Generation::READER } else { generation };
         let stamp = Stamp { chunk, epoch, generation, session };
-        let block = Block { client, number: block };
-        observer.unanswered.insert(observer.last, (block, self.judge.read_floor(block)));
+        let block = BlockKey { client, number: block };
+        observer.unanswered.insert(observer.last, (block, self.checker.read_floor(block)));
         if observer.unanswered.len() > UNANSWERED_MAX {
             observer.unanswered.pop_first();
         }
@@ -93,16 +93,16 @@ impl World {
     pub(crate) fn observed(&mut self, node: NodeId, life: u64, message: DataMessage) {
         if self.lives(node, life) {
             let from = Endpoint::Client(ConnectionId(CONNECTIONS + life));
-            self.input(node, node::Input::Frame { from, message });
-            self.input(node, node::Input::BatchEnd);
+            self.input(node, node::NodeInput::Frame { from, message });
+            self.input(node, node::NodeInput::BatchEnd);
         }
     }
 
     /// A node answers the observer. The answer is judged when it arrives.
     pub(crate) fn answer_observer(&mut self, message: DataMessage) {
         if matches!(message, DataMessage::ReadDone { .. }) {
-            let wait = self.net.delay(&mut self.dice);
-            self.schedule_in(wait, Event::ObserverTold { message });
+            let wait = self.net.delay(&mut self.rng);
+            self.schedule_in(wait, SimEvent::ObserverTold { message });
         }
     }
 
@@ -117,7 +117,7 @@ impl World {
         for (_, content) in data.iter() {
             let bytes = content.as_ref().map(|(_, bytes)| bytes);
             let versions = known.client.content().versions_of(block.number, &floor, bytes);
-            self.judge.read_shows(self.now, block, 0..CELLS, &floor, versions.as_ref());
+            self.checker.read_shows(self.now, block, 0..CELLS, &floor, versions.as_ref());
         }
         self.tally.note("observer's reads judged");
     }

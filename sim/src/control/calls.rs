@@ -1,11 +1,11 @@
 //! Calls to the control plane: clients ask for maps, operators for everything else.
 
-use super::{ControlEvent, REDIAL_MAX};
+use super::{ControlPlaneEvent, REDIAL_MAX};
 use crate::client::attached::FIRST;
-use crate::net::Host;
+use crate::net::SimHost;
 use crate::setup::DEMO;
-use crate::world::{Event, World};
-use ashlar_client_core::Input;
+use crate::world::{SimEvent, World};
+use ashlar_client_core::ClientInput;
 use ashlar_controlplane::member::{CallId, Reply, Request};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -23,8 +23,8 @@ impl World {
         let member = known.get(at).copied().unwrap_or(1);
         let deadline = self.now + CALL_PATIENCE;
         let life = self.control.life(member);
-        let event = ControlEvent::Call { call, member, life, request, deadline };
-        self.carry_out(Event::Control(event));
+        let event = ControlPlaneEvent::Call { call, member, life, request, deadline };
+        self.carry_out(SimEvent::Control(event));
         call
     }
 
@@ -32,7 +32,7 @@ impl World {
     pub(crate) fn ask(&mut self, request: Request) {
         let call = self.call(request.clone());
         self.control.calls.insert(call, request);
-        self.control_in(CALL_PATIENCE, ControlEvent::CallEnds { call });
+        self.control_in(CALL_PATIENCE, ControlPlaneEvent::CallEnds { call });
     }
 
     /// A client asks for the map.
@@ -53,15 +53,18 @@ impl World {
     }
 
     /// The client that waits for this answer or time-out. Operators are not paused with the client.
-    pub(crate) fn caller_of(&self, event: &Event) -> Option<Host> {
-        let Event::Control(ControlEvent::CallEnds { call } | ControlEvent::Answered { call, .. }) =
-            event
+    pub(crate) fn caller_of(&self, event: &SimEvent) -> Option<SimHost> {
+        let SimEvent::Control(
+            ControlPlaneEvent::CallEnds { call } | ControlPlaneEvent::Answered { call, .. },
+        ) = event
         else {
             return None;
         };
         match self.control.calls.get(call)? {
-            Request::GetVolumeMap(request) => self.asks_for_map(request).map(Host::Client),
-            Request::AttachVolume(request) if request.volume == DEMO => Some(Host::Client(FIRST)),
+            Request::GetVolumeMap(request) => self.asks_for_map(request).map(SimHost::Client),
+            Request::AttachVolume(request) if request.volume == DEMO => {
+                Some(SimHost::Client(FIRST))
+            }
             _of_an_operator => None,
         }
     }
@@ -81,10 +84,10 @@ impl World {
         match request {
             Request::GetVolumeMap(request) => {
                 if let Some(client) = self.asks_for_map(request) {
-                    self.client_input(client, Input::MapFailed);
+                    self.client_input(client, ClientInput::MapFailed);
                 }
             }
-            Request::SalvageVolume(_) => self.schedule_in(REDIAL_MAX, Event::SalvageAgain),
+            Request::SalvageVolume(_) => self.schedule_in(REDIAL_MAX, SimEvent::SalvageAgain),
             // Whoever wants to know looks again.
             Request::GetStatus(_) => {}
             Request::DrainNode(_) | Request::RemoveNode(_) => {
@@ -99,7 +102,7 @@ impl World {
             Request::CreateVolume(_) | Request::DeleteVolume(_) => {
                 self.passing_answered(request, None);
             }
-            _attaching => self.schedule_in(REDIAL_MAX, Event::AttachAgain),
+            _attaching => self.schedule_in(REDIAL_MAX, SimEvent::AttachAgain),
         }
     }
 

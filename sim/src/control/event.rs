@@ -1,6 +1,6 @@
 //! Everything that happens at or to the control plane, at a point in time.
 
-use crate::net::Host;
+use crate::net::SimHost;
 use ashlar_controlplane::member::{CallId, Reply, Request, SessionKey};
 use ashlar_proto::reason::ApiError;
 use ashlar_types::message::cluster::{ControlUp, Order};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 /// Events of the control plane.
 #[derive(Debug)]
-pub(crate) enum ControlEvent {
+pub(crate) enum ControlPlaneEvent {
     Start {
         member: u64,
     },
@@ -92,20 +92,20 @@ pub(crate) enum ControlEvent {
     },
 }
 
-impl ControlEvent {
+impl ControlPlaneEvent {
     /// The process that handles it, if that can be paused.
-    pub(crate) const fn host(&self) -> Option<Host> {
+    pub(crate) const fn host(&self) -> Option<SimHost> {
         match self {
             Self::Tick { member, .. }
             | Self::Probed { member, .. }
             | Self::Gone { member, .. }
-            | Self::Call { member, .. } => Some(Host::Member(*member)),
-            Self::Raft { to, .. } => Some(Host::Member(*to)),
-            Self::Told { member, .. } => Some(Host::Member(*member)),
+            | Self::Call { member, .. } => Some(SimHost::Member(*member)),
+            Self::Raft { to, .. } => Some(SimHost::Member(*to)),
+            Self::Told { member, .. } => Some(SimHost::Member(*member)),
             Self::Open { node, .. } | Self::Down { node, .. } | Self::Lost { node, .. } => {
-                Some(Host::Node(*node))
+                Some(SimHost::Node(*node))
             }
-            Self::Up { member, .. } => Some(Host::Member(*member)),
+            Self::Up { member, .. } => Some(SimHost::Member(*member)),
             Self::Start { .. }
             | Self::Close { .. }
             | Self::Missed { .. }

@@ -13,7 +13,7 @@ pub(crate) struct Lines(Arc<Mutex<Vec<String>>>);
 impl Lines {
     /// Runs a function on this thread and captures what it logs.
     pub(crate) fn catch<T>(&self, act: impl FnOnce() -> T) -> T {
-        tracing::subscriber::with_default(Catcher(self.clone()), act)
+        tracing::subscriber::with_default(LogCapture(self.clone()), act)
     }
 
     /// Removes and returns the captured lines.
@@ -23,9 +23,9 @@ impl Lines {
 }
 
 /// Captures warnings and errors only.
-struct Catcher(Lines);
+struct LogCapture(Lines);
 
-impl Subscriber for Catcher {
+impl Subscriber for LogCapture {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::WARN
     }
@@ -43,9 +43,9 @@ impl Subscriber for Catcher {
     fn record_follows_from(&self, _: &Id, _: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut words = Words { message: String::new(), fields: String::new() };
+        let mut words = LineText { message: String::new(), fields: String::new() };
         event.record(&mut words);
-        let Words { message, fields } = words;
+        let LineText { message, fields } = words;
         let line = format!("{} {message}{fields}", event.metadata().level());
         self.0.0.lock().unwrap_or_else(PoisonError::into_inner).push(line);
     }
@@ -56,12 +56,12 @@ impl Subscriber for Catcher {
 }
 
 /// The message of a line, followed by its fields.
-struct Words {
+struct LineText {
     message: String,
     fields: String,
 }
 
-impl Visit for Words {
+impl Visit for LineText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let written = if field.name() == "message" {
             write!(self.message, "{value:?}")

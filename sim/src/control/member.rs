@@ -2,17 +2,17 @@
 
 use crate::control::replace::address;
 use ashlar_controlplane::member::{
-    Input, Member, MemberDisks, MemberError, MemberOptions, Now, Output,
+    Member, MemberDisks, MemberError, MemberInput, MemberOptions, MemberOutput, Now,
 };
 use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
 use ashlar_controlplane_core::sharing::PEERS_PER_NODE_MAX;
-use ashlar_env::dice::{Dice, SeededDice};
 use ashlar_env::disk::Disk;
 use ashlar_env::disk::mem::{MemDisk, Survivors};
 use ashlar_env::meta::MemStore;
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_log::LogOptions;
 use ashlar_types::{Time, ZoneId};
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ impl SimMember {
         self.process.as_ref()
     }
 
-    pub(super) fn options(&self, start: Start) -> MemberOptions {
+    pub(super) fn options(&self, start: StartMode) -> MemberOptions {
         let members = if self.joins { 0 } else { MEMBERS };
         // Small, so that segments are cut and recycled within a run. A thousand elections do not fit into such a one.
         let small = LogOptions { segment_bytes: 64 << 10, spare_segments: 1 };
@@ -122,12 +122,13 @@ impl SimMember {
     pub(crate) fn start(&mut self, seed: u64) -> Result<(), MemberError> {
         self.life += 1;
         let first = self.life == 1;
-        let start = if first && self.joins { Start::Join } else { Start::bootstrap_if(first) };
-        let dice = |purpose| {
+        let start =
+            if first && self.joins { StartMode::Join } else { StartMode::bootstrap_if(first) };
+        let rng = |purpose| {
             let purpose = format!("member {} life {} {purpose}", self.id, self.life);
-            Box::new(SeededDice::stream(seed, &purpose))
+            Box::new(SeededRng::stream(seed, &purpose))
         };
-        let (elections, ids) = (dice("elections"), dice("ids"));
+        let (elections, ids) = (rng("elections"), rng("ids"));
         self.process = Some(Member::open(self.options(start), self.disks(), elections, ids)?);
         Ok(())
     }
@@ -166,21 +167,21 @@ impl SimMember {
     }
 
     /// Power fails in the middle of one of the next writes of its log.
-    pub(crate) fn tear_log(&self, dice: &mut SeededDice) {
-        self.log.stop_after(1 + dice.below(TEAR_WITHIN));
+    pub(crate) fn tear_log(&self, rng: &mut SeededRng) {
+        self.log.stop_after(1 + rng.below(TEAR_WITHIN));
     }
 
     /// Kills the process. Unsynced writes may be lost, torn or kept. True if power failed during a write: then the
     /// last write to each file ends within a sector.
-    pub(crate) fn crash(&mut self, dice: &mut SeededDice) -> bool {
+    pub(crate) fn crash(&mut self, rng: &mut SeededRng) -> bool {
         self.process = None;
         let torn = self.log.is_powered_off();
         if torn {
-            self.log.crash_with(Survivors::Torn, dice);
+            self.log.crash_with(Survivors::Torn, rng);
         } else {
-            self.log.crash(dice);
+            self.log.crash(rng);
         }
-        self.snapshots.crash(dice);
+        self.snapshots.crash(rng);
         self.meta.crash();
         torn
     }
@@ -194,8 +195,8 @@ impl SimMember {
     pub(crate) fn handle(
         &mut self,
         now: Time,
-        input: Input,
-        out: &mut Vec<Output>,
+        input: MemberInput,
+        out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
         let wall_millis = self.wall_millis(now);
         let Some(member) = &mut self.process else { return Ok(()) };

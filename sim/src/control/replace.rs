@@ -4,10 +4,10 @@
 //! Like an operator's command, each step is a call that is repeated with one client token until it is answered.
 //! Members are reached by address; as in reality, a process that does not know an address cannot send to it.
 
-use crate::control::ControlEvent;
+use crate::control::ControlPlaneEvent;
 use crate::control::member::SimMember;
-use crate::world::{Event, World};
-use ashlar_controlplane::member::{Input, Members, Reply, Request};
+use crate::world::{SimEvent, World};
+use ashlar_controlplane::member::{MemberAddresses, MemberInput, Reply, Request};
 use ashlar_proto::v1;
 use ashlar_types::ZoneId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,7 @@ pub(crate) struct Replacements {
     /// Numbers of the added members by address.
     added: BTreeMap<String, u64>,
     /// The members that each member can send to.
-    ways: BTreeMap<u64, Members>,
+    ways: BTreeMap<u64, MemberAddresses>,
     /// Lost members that are not replaced.
     lost: BTreeSet<u64>,
 }
@@ -87,7 +87,7 @@ impl Replacements {
         self.added.get(address).copied().or_else(first)
     }
 
-    pub(crate) fn set_ways(&mut self, member: u64, members: Members) {
+    pub(crate) fn set_ways(&mut self, member: u64, members: MemberAddresses) {
         self.ways.insert(member, members);
     }
 
@@ -96,12 +96,12 @@ impl Replacements {
     }
 
     /// The address that a member sends with its messages, for members that may not know it.
-    pub(crate) fn introduction(&self, member: u64) -> Option<Input> {
+    pub(crate) fn introduction(&self, member: u64) -> Option<MemberInput> {
         if self.list.is_empty() {
             return None;
         }
         let address = self.ways.get(&member)?.addresses.get(&member)?.clone();
-        Some(Input::PeerAt { peer: member, address })
+        Some(MemberInput::PeerAt { peer: member, address })
     }
 
     /// A member votes. True if it was added and did not vote before.
@@ -123,7 +123,7 @@ impl World {
         self.crash_member(old);
         let turn = self.control.replacements.list.len();
         self.control.replacements.list.push(Replacement { old, phase: ReplacementPhase::Remove });
-        self.schedule_in(NEXT_CALL, Event::Control(ControlEvent::Replace { turn }));
+        self.schedule_in(NEXT_CALL, SimEvent::Control(ControlPlaneEvent::Replace { turn }));
     }
 
     /// Makes the next call of a replacement.
@@ -195,12 +195,12 @@ impl World {
             }
             _no_answer_yet => {}
         }
-        self.schedule_in(NEXT_CALL, Event::Control(ControlEvent::Replace { turn }));
+        self.schedule_in(NEXT_CALL, SimEvent::Control(ControlPlaneEvent::Replace { turn }));
         true
     }
 
     fn start_added(&mut self, member: u64, zone: ZoneId) {
         self.control.insert_member(SimMember::added(zone, member));
-        self.schedule_in(Duration::ZERO, Event::Control(ControlEvent::Start { member }));
+        self.schedule_in(Duration::ZERO, SimEvent::Control(ControlPlaneEvent::Start { member }));
     }
 }

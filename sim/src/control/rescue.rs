@@ -1,13 +1,13 @@
 //! Loss of all members but one, with their disks. An operator rescues the zone with the remaining member, which
 //! may lag behind, and states that nodes are fenced that never come back.
 
-use crate::control::ControlEvent;
+use crate::control::ControlPlaneEvent;
 use crate::control::member::SimMember;
 use crate::operator::salvage::FORMER_WRITES_FOR;
-use crate::world::{Event, World};
-use ashlar_controlplane::member::{RescueError, RescueRequest, Rescued, rescue};
+use crate::world::{SimEvent, World};
+use ashlar_controlplane::member::{RescueError, RescueRequest, RescueResult, rescue};
 use ashlar_types::{ChunkConfig, Time};
-use ashlar_zone_raft::Start;
+use ashlar_zone_raft::StartMode;
 use std::time::Duration;
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
                 self.control.replacements.lose(member);
             }
         }
-        self.schedule_in(away, Event::Control(ControlEvent::Rescue { left }));
+        self.schedule_in(away, SimEvent::Control(ControlPlaneEvent::Rescue { left }));
     }
 
     pub(crate) fn rescue_control(&mut self, left: u64) {
@@ -31,7 +31,7 @@ impl World {
         hasty.lost.pop_last();
         if self.control.member_mut(left).rescue(now, hasty).is_ok() {
             let detail = "a member was not stated to be lost".to_owned();
-            self.judge.violated(now, "rescue not refused", detail);
+            self.checker.violated(now, "rescue not refused", detail);
         }
         match self.control.member_mut(left).rescue(now, request) {
             Ok(rescued) => {
@@ -40,7 +40,7 @@ impl World {
                 self.tally.note("rescues of the control plane");
             }
             Err(error) => {
-                self.judge.violated(self.now, "rescue refused", error.to_string());
+                self.checker.violated(self.now, "rescue refused", error.to_string());
             }
         }
         self.start_member(left);
@@ -66,9 +66,9 @@ impl World {
 }
 
 impl SimMember {
-    fn rescue(&self, now: Time, said: RescueRequest) -> Result<Rescued, RescueError> {
+    fn rescue(&self, now: Time, said: RescueRequest) -> Result<RescueResult, RescueError> {
         let (by, at_millis) = ("an operator".to_owned(), self.wall_millis(now));
         let request = RescueRequest { by, at_millis, ..said };
-        rescue(&self.options(Start::Again), self.disks(), &request, false)
+        rescue(&self.options(StartMode::Again), self.disks(), &request, false)
     }
 }

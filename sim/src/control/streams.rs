@@ -1,10 +1,10 @@
 //! Streams between nodes and members: dialling, breaking, time-outs, and messages of nodes.
 
-use super::{ControlEvent, REDIAL_MAX, Session};
-use crate::net::{Host, Wire};
+use super::{ControlPlaneEvent, NodeStream, REDIAL_MAX};
+use crate::net::{SimHost, SimWire};
 use crate::node::SimNode;
-use crate::world::{Event, World};
-use ashlar_controlplane::member::{Input, SessionKey};
+use crate::world::{SimEvent, World};
+use ashlar_controlplane::member::{MemberInput, SessionKey};
 use ashlar_node_core as node;
 use ashlar_types::NodeId;
 use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, ControlUp, Registration};
@@ -20,35 +20,35 @@ impl World {
     /// A node's process dials the control plane.
     pub(crate) fn control_dial(&mut self, node: NodeId, life: u64) {
         let wait = Duration::from_millis(1) + self.draw(REDIAL_MAX);
-        self.control_in(wait, ControlEvent::Open { node, life });
+        self.control_in(wait, ControlPlaneEvent::Open { node, life });
     }
 
     /// A node's process has ended: its stream breaks.
     pub(crate) fn control_lost(&mut self, node: NodeId) {
         if let Some(session) = self.control.stream_of.remove(&node) {
             let wait = self.draw(REDIAL_MAX);
-            self.control_in(wait, ControlEvent::Close { session, leader: None });
+            self.control_in(wait, ControlPlaneEvent::Close { session, leader: None });
         }
     }
 
     /// Schedules the ping time-outs of a paused host's streams.
-    pub(crate) fn control_misses(&mut self, host: Host) {
-        let touches = |session: &Session| {
-            Host::Node(session.node) == host || Host::Member(session.member) == host
+    pub(crate) fn control_misses(&mut self, host: SimHost) {
+        let touches = |session: &NodeStream| {
+            SimHost::Node(session.node) == host || SimHost::Member(session.member) == host
         };
         let sessions: Vec<SessionKey> =
             self.control.sessions.iter().filter(|(_, s)| touches(s)).map(|(k, _)| *k).collect();
         for session in sessions {
             let wait = PING_MISSED + self.draw(Duration::from_secs(1));
-            self.control_in(wait, ControlEvent::Missed { session });
+            self.control_in(wait, ControlPlaneEvent::Missed { session });
         }
     }
 
     /// Whether one end of a stream gets no messages of the other.
     pub(super) fn is_missed(&self, session: SessionKey) -> bool {
         let Some(known) = self.control.sessions.get(&session) else { return false };
-        let (node, member) = (Host::Node(known.node), Host::Member(known.member));
-        let wire = Wire { from: node, to: member, network: Network::Primary };
+        let (node, member) = (SimHost::Node(known.node), SimHost::Member(known.member));
+        let wire = SimWire { from: node, to: member, network: Network::Primary };
         self.is_paused(node)
             || self.is_paused(member)
             || self.is_off(known.node)
@@ -62,15 +62,15 @@ impl World {
         }
         let member = *self.control.try_next.entry(id).or_insert(1);
         let member_life = self.control.life(member);
-        if self.is_mute(Host::Member(member)) {
+        if self.is_mute(SimHost::Member(member)) {
             // The kernel accepts the connection, and the process does not answer.
             let next = self.control.next_for(id, member);
             self.control.try_next.insert(id, next);
-            self.control_in(REGISTER_WITHIN, ControlEvent::Open { node: id, life });
+            self.control_in(REGISTER_WITHIN, ControlPlaneEvent::Open { node: id, life });
             return;
         }
-        let (from, to) = (Host::Node(id), Host::Member(member));
-        let dark = self.net.is_dark(self.now, Wire { from, to, network: Network::Primary });
+        let (from, to) = (SimHost::Node(id), SimHost::Member(member));
+        let dark = self.net.is_dark(self.now, SimWire { from, to, network: Network::Primary });
         let cannot = self.lacks_descriptor(from);
         if dark || cannot || !self.control.is_up(member, member_life) {
             let next = self.control.next_for(id, member);
@@ -91,10 +91,10 @@ impl World {
             rack: self.rack_of(id),
         };
         let session = SessionKey(self.control.number());
-        let known = Session { node: id, node_life: life, member, member_life, spoken: false };
+        let known = NodeStream { node: id, node_life: life, member, member_life, spoken: false };
         self.control.sessions.insert(session, known);
         self.control.stream_of.insert(id, session);
-        self.member_input(member, Input::NodeOpened { session, registration });
+        self.member_input(member, MemberInput::NodeOpened { session, registration });
     }
 
     /// A node reports the space of its stores.
@@ -104,7 +104,7 @@ impl World {
         let used_bytes = if short { capacity_bytes + 1 } else { self.used_bytes };
         let up = self.nodes.get(&id).filter(|node| node.is_up());
         for store in up.map(SimNode::living).unwrap_or_default() {
-            self.input(id, node::Input::Space { store, capacity_bytes, used_bytes });
+            self.input(id, node::NodeInput::Space { store, capacity_bytes, used_bytes });
         }
     }
 
@@ -112,20 +112,20 @@ impl World {
     pub(crate) fn introduce_again(&mut self, id: NodeId) {
         if let Some(session) = self.control.stream_of.get(&id).copied() {
             let leader = self.control.sessions.get(&session).map(|known| known.member);
-            self.control_in(Duration::ZERO, ControlEvent::Close { session, leader });
+            self.control_in(Duration::ZERO, ControlPlaneEvent::Close { session, leader });
         }
     }
 
     /// A stream has ended. Both sides are notified, and the node dials again.
     pub(super) fn end_session(&mut self, key: SessionKey, leader: Option<u64>) {
         let Some(session) = self.control.sessions.remove(&key) else { return };
-        let Session { member, member_life: life, .. } = session;
-        self.carry_out(Event::Control(ControlEvent::Gone { session: key, member, life }));
+        let NodeStream { member, member_life: life, .. } = session;
+        self.carry_out(SimEvent::Control(ControlPlaneEvent::Gone { session: key, member, life }));
         if self.control.stream_of.get(&session.node) == Some(&key) {
             self.control.stream_of.remove(&session.node);
         }
         let (node, life) = (session.node, session.node_life);
-        self.carry_out(Event::Control(ControlEvent::Lost { node, life }));
+        self.carry_out(SimEvent::Control(ControlPlaneEvent::Lost { node, life }));
         let next = self.control.next_for(session.node, session.member);
         let next = leader.unwrap_or(next);
         self.control.try_next.insert(session.node, next);
@@ -153,12 +153,12 @@ impl World {
         if !known.spoken {
             return;
         }
-        if self.is_cut_between(Host::Node(node), Host::Member(known.member)) {
-            self.control_in(REDIAL_MAX, ControlEvent::Close { session, leader: None });
+        if self.is_cut_between(SimHost::Node(node), SimHost::Member(known.member)) {
+            self.control_in(REDIAL_MAX, ControlPlaneEvent::Close { session, leader: None });
             return;
         }
         let member = known.member;
-        let at = self.arrival(Host::Node(node), Host::Member(member));
-        self.schedule(at, Event::Control(ControlEvent::Up { session, member, message }));
+        let at = self.arrival(SimHost::Node(node), SimHost::Member(member));
+        self.schedule(at, SimEvent::Control(ControlPlaneEvent::Up { session, member, message }));
     }
 }

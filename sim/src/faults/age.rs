@@ -1,10 +1,10 @@
 //! Age and size of a zone: many chunks, volumes that come and go all the time, and clocks that are wrong by years.
-//! `judge/kept.rs` checks what is left of them.
+//! `checker/leaks.rs` checks what is left of them.
 
-use crate::faults::Fault;
+use crate::faults::SimFault;
 use crate::faults::kinds::{FaultKind, Kinds};
-use crate::world::{Event, World};
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::{Rng, SeededRng};
 use std::time::Duration;
 
 /// One seed in so many draws each of the kinds. Many chunks make a run several times as long.
@@ -20,9 +20,9 @@ const JUMP_EVERY: Duration = Duration::from_secs(3);
 const TEN_YEARS_IN_SECONDS: i64 = 10 * 365 * 24 * 3_600;
 
 /// Adds those of the kinds that a seed has.
-pub(super) fn with_drawn(kinds: Kinds, dice: &mut SeededDice) -> Kinds {
+pub(super) fn with_drawn(kinds: Kinds, rng: &mut SeededRng) -> Kinds {
     let all = FaultKind::OF_AGE.into_iter().zip(ONE_IN);
-    let drawn = all.filter(|(_, one_in)| dice.chance(1, *one_in)).map(|(kind, _)| kind);
+    let drawn = all.filter(|(_, one_in)| rng.chance(1, *one_in)).map(|(kind, _)| kind);
     // These leave stores just enough room for the usual volumes, or need a moment in which all chunks are quiet.
     let has_no_room = kinds.contains(FaultKind::AddNode) || kinds.contains(FaultKind::Salvage);
     drawn.filter(|kind| !has_no_room || *kind == FaultKind::YearsWrong).fold(kinds, Kinds::with)
@@ -32,10 +32,10 @@ impl World {
     /// Draws when these kinds strike.
     pub(crate) fn schedule_age(&mut self, storm: Duration) {
         if self.swarm.kinds.contains(FaultKind::ManyChunks) {
-            let chunks = CHUNKS_MIN + self.fault_dice.below(3 * CHUNKS_MIN);
+            let chunks = CHUNKS_MIN + self.fault_rng.below(3 * CHUNKS_MIN);
             let length = storm / 2 + self.draw_fault_time(storm);
             self.tally.struck(FaultKind::ManyChunks.name());
-            self.strike_told(Fault::ShortLived { chunks, length });
+            self.strike_told(SimFault::ShortLived { chunks, length });
         }
         for (kind, every) in [(FaultKind::Churn, CHURN_EVERY), (FaultKind::YearsWrong, JUMP_EVERY)]
         {
@@ -44,22 +44,22 @@ impl World {
             }
             for _ in 0..storm.as_millis().div_ceil(every.as_millis()) {
                 let at = self.draw_fault_time(storm);
-                self.schedule_in(at, Event::Fault(Fault::Drawn { kind }));
+                self.schedule_in(at, SimEvent::Fault(SimFault::Drawn { kind }));
             }
         }
     }
 
     /// Draws one fault of such a kind.
-    pub(super) fn fault_of_age(&mut self, kind: FaultKind, length: Duration) -> Option<Fault> {
+    pub(super) fn fault_of_age(&mut self, kind: FaultKind, length: Duration) -> Option<SimFault> {
         match kind {
             FaultKind::Churn => {
-                let chunks = 1 + self.fault_dice.below(CHURN_CHUNKS_MAX);
-                Some(Fault::ShortLived { chunks, length })
+                let chunks = 1 + self.fault_rng.below(CHURN_CHUNKS_MAX);
+                Some(SimFault::ShortLived { chunks, length })
             }
             FaultKind::YearsWrong => {
-                let drawn = self.fault_dice.below(2 * TEN_YEARS_IN_SECONDS.unsigned_abs());
+                let drawn = self.fault_rng.below(2 * TEN_YEARS_IN_SECONDS.unsigned_abs());
                 let seconds = drawn.cast_signed() - TEN_YEARS_IN_SECONDS;
-                Some(Fault::JumpClock { member: self.any_member(), seconds, length })
+                Some(SimFault::JumpClock { member: self.any_member(), seconds, length })
             }
             _drawn_elsewhere => None,
         }

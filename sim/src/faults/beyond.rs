@@ -7,16 +7,16 @@
 //!   would have to come back, and the next action. Requests wait only for chunks that are not served. Without a
 //!   control plane there is no status; then every chunk with enough replicas is served if all its replicas are up.
 //!
-//! Scenarios define what is lost. In a swarm (`ashlar sim sweep --beyond`), each seed draws one [`Loss`] and its
+//! Scenarios define what is lost. In a swarm (`ashlar sim sweep --beyond`), each seed draws one [`FatalLoss`] and its
 //! time, among the usual faults, and whether an operator salvages a stale replica afterwards.
 
-use crate::faults::Fault;
+use crate::faults::SimFault;
 use crate::faults::kinds::{FaultKind, Kinds};
-use crate::node::{End, SimNode};
+use crate::node::{ProcessExit, SimNode};
 use crate::run::InjectedBug;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::v1;
 use ashlar_types::NodeId;
 use ashlar_types::{ChunkConfig, ChunkId};
@@ -38,7 +38,7 @@ const BLOCKS: u32 = 12;
 
 /// A loss that Ashlar does not promise to survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Loss {
+pub(crate) enum FatalLoss {
     /// All nodes with an in-sync replica of the first chunk come back with empty disks.
     Disks,
     /// These nodes never come back.
@@ -53,7 +53,7 @@ pub(crate) enum Loss {
     Members,
 }
 
-impl Loss {
+impl FatalLoss {
     pub(crate) const ALL: [Self; 6] =
         [Self::Disks, Self::Holders, Self::Records, Self::Blocks, Self::Majority, Self::Members];
 
@@ -95,14 +95,14 @@ impl Loss {
 
 /// Nodes and members that never come back.
 #[derive(Debug, Default)]
-pub(crate) struct Lost {
+pub(crate) struct LostHosts {
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) members: BTreeSet<u64>,
     /// The loss that the seed has drawn.
-    drawn: Option<Loss>,
+    drawn: Option<FatalLoss>,
 }
 
-impl Lost {
+impl LostHosts {
     /// Whether the seed loses more than is promised to be survived.
     pub(crate) const fn is_drawn(&self) -> bool {
         self.drawn.is_some()
@@ -112,54 +112,55 @@ impl Lost {
 impl World {
     /// Draws the loss, its time, and whether an operator acts.
     pub(crate) fn schedule_loss(&mut self, seed: u64, storm: Duration) {
-        let mut dice = SeededDice::stream(seed, "loss");
-        let drawn = usize::try_from(dice.below(Loss::ALL.len() as u64)).unwrap_or(0);
-        let Some(loss) = Loss::ALL.get(drawn).copied() else { return };
+        let mut rng = SeededRng::stream(seed, "loss");
+        let drawn = usize::try_from(rng.below(FatalLoss::ALL.len() as u64)).unwrap_or(0);
+        let Some(loss) = FatalLoss::ALL.get(drawn).copied() else { return };
         self.lost.drawn = Some(loss);
         let millis = u64::try_from(storm.as_millis()).unwrap_or(u64::MAX);
-        let at = Duration::from_millis(300 + dice.below(millis.saturating_sub(300).max(1)));
-        self.schedule_in(at, Event::Fault(Fault::Beyond { loss }));
+        let at = Duration::from_millis(300 + rng.below(millis.saturating_sub(300).max(1)));
+        self.schedule_in(at, SimEvent::Fault(SimFault::Beyond { loss }));
         self.lines_allowed.extend(loss.lines().iter().map(|text| (*text).to_owned()));
-        let acts = matches!(loss, Loss::Disks | Loss::Holders | Loss::Records) && dice.chance(1, 2);
+        let acts = matches!(loss, FatalLoss::Disks | FatalLoss::Holders | FatalLoss::Records)
+            && rng.chance(1, 2);
         if acts {
-            let later = Duration::from_millis(500 + dice.below(2_000)).min(OPERATOR_MAX);
-            self.schedule_in(at + later, Event::Fault(Fault::Salvage));
+            let later = Duration::from_millis(500 + rng.below(2_000)).min(OPERATOR_MAX);
+            self.schedule_in(at + later, SimEvent::Fault(SimFault::Salvage));
             self.expect_lines_of(Kinds::NONE.with(FaultKind::Salvage));
         }
-        if dice.chance(1, 4) {
-            self.let_clocks_run_apart(&mut dice);
+        if rng.chance(1, 4) {
+            self.let_clocks_run_apart(&mut rng);
         }
-        if acts && dice.chance(2, 3) {
-            self.schedule_absence(at, &mut dice);
+        if acts && rng.chance(2, 3) {
+            self.schedule_absence(at, &mut rng);
         }
     }
 
     /// A salvage needs a stale replica. So a node dies early enough to be out of sync when the others are lost,
     /// and comes back with its data.
-    fn schedule_absence(&mut self, loss: Duration, dice: &mut SeededDice) {
+    fn schedule_absence(&mut self, loss: Duration, rng: &mut SeededRng) {
         let there = (self.nodes.len() - self.late.len()) as u64;
-        let drawn = usize::try_from(dice.below(there)).unwrap_or(0);
+        let drawn = usize::try_from(rng.below(there)).unwrap_or(0);
         let Some(node) = self.nodes.keys().nth(drawn).copied() else { return };
-        let before = REMOVED_WITHIN + Duration::from_millis(dice.below(1_500));
-        let away = before + Duration::from_millis(100 + dice.below(2_000));
+        let before = REMOVED_WITHIN + Duration::from_millis(rng.below(1_500));
+        let away = before + Duration::from_millis(100 + rng.below(2_000));
         let at = loss.saturating_sub(before);
-        self.schedule_in(at, Event::Fault(Fault::Crash { node, away }));
+        self.schedule_in(at, SimEvent::Fault(SimFault::Crash { node, away }));
     }
 
     /// Lets each clock drift at its own rate, by more than is promised.
-    fn let_clocks_run_apart(&mut self, dice: &mut SeededDice) {
+    fn let_clocks_run_apart(&mut self, rng: &mut SeededRng) {
         self.lines_allowed.push("runs faster than read leases allow for".to_owned());
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
-            let drawn = i64::try_from(dice.below(2 * CLOCKS_MAX)).unwrap_or(0);
+            let drawn = i64::try_from(rng.below(2 * CLOCKS_MAX)).unwrap_or(0);
             let permille = drawn - CLOCKS_MAX.cast_signed();
-            self.strike(Fault::Drift { node, permille });
+            self.strike(SimFault::Drift { node, permille });
         }
         self.tally.note("clocks far apart");
     }
 
     /// Carries out a loss.
-    pub(crate) fn lose(&mut self, loss: Loss) {
+    pub(crate) fn lose(&mut self, loss: FatalLoss) {
         let config = self.control.configs().next();
         let holders: Vec<NodeId> = config
             .map(|config| config.in_sync.iter().map(|replica| replica.node).collect())
@@ -167,30 +168,30 @@ impl World {
         let members = self.control.ids();
         match loss {
             // It is counted where it happens, because only written blocks can be corrupted.
-            Loss::Blocks => {
+            FatalLoss::Blocks => {
                 for _ in 0..BLOCKS {
-                    self.strike(Fault::RotEverywhere);
+                    self.strike(SimFault::RotEverywhere);
                 }
                 return;
             }
-            Loss::Disks | Loss::Records => {
+            FatalLoss::Disks | FatalLoss::Records => {
                 for node in holders {
                     let away = self.draw_fault_time(AWAY_MAX);
                     self.strike(match loss {
-                        Loss::Disks => Fault::NewDisk { node, away },
-                        _records => Fault::LoseRecords { node, away },
+                        FatalLoss::Disks => SimFault::NewDisk { node, away },
+                        _records => SimFault::LoseRecords { node, away },
                     });
                 }
             }
-            Loss::Holders => {
+            FatalLoss::Holders => {
                 for node in holders {
                     self.lost.nodes.insert(node);
-                    self.end_node(node, End::Killed);
+                    self.end_node(node, ProcessExit::Killed);
                 }
             }
-            Loss::Majority | Loss::Members => {
+            FatalLoss::Majority | FatalLoss::Members => {
                 let most = members.len() / 2 + 1;
-                let gone = if loss == Loss::Majority { most } else { members.len() };
+                let gone = if loss == FatalLoss::Majority { most } else { members.len() };
                 for member in members.into_iter().take(gone) {
                     self.lost.members.insert(member);
                     self.crash_member(member);
@@ -201,27 +202,27 @@ impl World {
     }
 
     /// Checks that the loss has happened.
-    fn judge_loss(&mut self) {
+    fn check_loss(&mut self) {
         let missed = self.lost.drawn.filter(|loss| self.tally.of(loss.name()) == 0);
         // It depends on the client whether any block is written in every replica.
-        if let Some(loss) = missed.filter(|loss| *loss != Loss::Blocks) {
-            self.judge.violated(self.now, "fault did not strike", loss.name().to_owned());
+        if let Some(loss) = missed.filter(|loss| *loss != FatalLoss::Blocks) {
+            self.checker.violated(self.now, "fault did not strike", loss.name().to_owned());
         }
     }
 
     /// Ends all faults except for the losses, and judges the zone after this time.
     pub(crate) fn end_beyond(&mut self, calm: Duration) {
         self.quiet_down();
-        self.judge_loss();
+        self.check_loss();
         let until = self.now + calm;
         self.run_until(until, |_| false);
-        if self.judge.violations.is_empty() {
-            self.judge_refusal();
-            self.judge_content();
+        if self.checker.violations.is_empty() {
+            self.check_refusal();
+            self.check_content();
         }
     }
 
-    fn judge_refusal(&mut self) {
+    fn check_refusal(&mut self) {
         self.tally.measure("members lost", self.lost.members.len() as u64);
         let leads = self.control.leader().is_some();
         let stuck = if leads { self.named_stuck() } else { BTreeMap::new() };
@@ -290,7 +291,7 @@ impl World {
             }
         }
         for detail in broken {
-            self.judge.violated(self.now, "not refused", detail);
+            self.checker.violated(self.now, "not refused", detail);
         }
     }
 

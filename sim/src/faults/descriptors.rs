@@ -6,9 +6,9 @@
 //!   files at start.
 //! - A process that has ended cannot start before descriptors are available again.
 
-use crate::faults::Fault;
-use crate::net::Host;
-use crate::world::{Event, World};
+use crate::faults::SimFault;
+use crate::net::SimHost;
+use crate::world::{SimEvent, World};
 use ashlar_types::{NodeId, Time};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,41 +16,41 @@ use std::time::Duration;
 /// Hosts without descriptors, and until when.
 #[derive(Debug, Default)]
 pub(crate) struct Descriptors {
-    gone: BTreeMap<Host, Time>,
+    gone: BTreeMap<SimHost, Time>,
 }
 
 impl World {
     /// Lets a process run out of descriptors for so long.
-    pub(crate) fn no_descriptors(&mut self, host: Host, length: Duration) {
+    pub(crate) fn no_descriptors(&mut self, host: SimHost, length: Duration) {
         let until = self.descriptors.gone.entry(host).or_default();
         *until = (*until).max(self.now + length);
-        if let Host::Member(member) = host {
+        if let SimHost::Member(member) = host {
             self.control.refuse_files(member, true);
         }
-        self.schedule_in(length, Event::Fault(Fault::Descriptors { host }));
+        self.schedule_in(length, SimEvent::Fault(SimFault::Descriptors { host }));
     }
 
     /// Ends that, unless a later fault of this kind lasts longer.
-    pub(crate) fn descriptors_again(&mut self, host: Host) {
+    pub(crate) fn descriptors_again(&mut self, host: SimHost) {
         let now = self.now;
         if self.descriptors.gone.get(&host).is_none_or(|until| *until > now) {
             return;
         }
         self.descriptors.gone.remove(&host);
         match host {
-            Host::Member(member) => self.control.refuse_files(member, false),
-            Host::Node(node) => self.schedule_in(Duration::ZERO, Event::Start { node }),
-            Host::Client(_) => {}
+            SimHost::Member(member) => self.control.refuse_files(member, false),
+            SimHost::Node(node) => self.schedule_in(Duration::ZERO, SimEvent::Start { node }),
+            SimHost::Client(_) => {}
         }
     }
 
     /// Whether a process is out of descriptors.
-    pub(crate) fn has_no_descriptors(&self, host: Host) -> bool {
+    pub(crate) fn has_no_descriptors(&self, host: SimHost) -> bool {
         self.descriptors.gone.contains_key(&host)
     }
 
     /// The same, for a process that needs one now: counts the failure.
-    pub(crate) fn lacks_descriptor(&mut self, host: Host) -> bool {
+    pub(crate) fn lacks_descriptor(&mut self, host: SimHost) -> bool {
         let lacks = self.has_no_descriptors(host);
         if lacks {
             self.tally.note("descriptors missed");
@@ -59,18 +59,18 @@ impl World {
     }
 
     /// Whether a process is paused or out of descriptors: its kernel accepts connections, and nobody answers.
-    pub(crate) fn is_mute(&mut self, host: Host) -> bool {
+    pub(crate) fn is_mute(&mut self, host: SimHost) -> bool {
         self.is_paused(host) || self.lacks_descriptor(host)
     }
 
     /// Whether a node cannot start yet for want of descriptors.
     pub(crate) fn start_waits(&mut self, node: NodeId) -> bool {
-        self.lacks_descriptor(Host::Node(node))
+        self.lacks_descriptor(SimHost::Node(node))
     }
 
     /// Ends all faults of this kind.
     pub(crate) fn all_descriptors_again(&mut self) {
-        let hosts: Vec<Host> = self.descriptors.gone.keys().copied().collect();
+        let hosts: Vec<SimHost> = self.descriptors.gone.keys().copied().collect();
         for host in hosts {
             self.descriptors.gone.insert(host, self.now);
             self.descriptors_again(host);

@@ -2,39 +2,44 @@
 //!
 //! They make fewer requests than the usual load, and those overlap less often. So only some seeds have one.
 
-use crate::faults::Fault;
+use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
 use crate::faults::swarm::Swarm;
-use crate::scenario::Load;
-use crate::world::{Event, World};
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::scenario::ClientLoad;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::NodeId;
 use ashlar_types::limit::{CHUNK_BYTES_FLOOR, CHUNK_BYTES_MIN, IO_BLOCKS_MAX, ROOM_BLOCKS};
 use std::time::Duration;
 
 /// Small requests, and a few trims a second that may be as long as a chunk.
-const OF_REAL_CHUNKS: Load =
-    Load { hot_blocks: 64, blocks_max: 16, long_trims: 10, per_second: Some(300), ..Load::USUAL };
+const OF_REAL_CHUNKS: ClientLoad = ClientLoad {
+    hot_blocks: 64,
+    blocks_max: 16,
+    long_trims: 10,
+    per_second: Some(300),
+    ..ClientLoad::USUAL
+};
 
 /// More than a slow link carries in a second is in flight.
-const BULK: Load = Load {
+const BULK: ClientLoad = ClientLoad {
     depth: 64,
     hot_blocks: 8_192,
     reads: 10,
     zeroes: 0,
     blocks_max: IO_BLOCKS_MAX as u64,
-    ..Load::USUAL
+    ..ClientLoad::USUAL
 };
 
 /// Hundreds of writes come to wait for space, while those to the hot blocks need none.
-const OF_FULL_STORES: Load = Load {
+const OF_FULL_STORES: ClientLoad = ClientLoad {
     depth: 600,
     hot_blocks: ROOM_BLOCKS as u64,
     reads: 10,
     zeroes: 20,
     blocks_max: 4,
     per_second: Some(400),
-    ..Load::USUAL
+    ..ClientLoad::USUAL
 };
 
 /// Bytes per second of the slowest link under bulk load: 50 Mbit/s. The fastest has four times as much.
@@ -44,7 +49,7 @@ const FULL_MIN: Duration = Duration::from_secs(2);
 
 impl Swarm {
     /// The load of the first volume, unless it is the usual one.
-    pub(crate) fn load(&self) -> Option<Load> {
+    pub(crate) fn load(&self) -> Option<ClientLoad> {
         self.kinds.iter().find_map(|kind| match kind {
             FaultKind::RealChunks => Some(OF_REAL_CHUNKS),
             FaultKind::Bulk => Some(BULK),
@@ -60,7 +65,7 @@ impl Swarm {
 
     /// Bytes that a link carries in a second, if the load needs slow ones.
     pub(crate) fn slow_link(&self, seed: u64) -> Option<u64> {
-        let drawn = || SeededDice::stream(seed, "slow links").below(3 * SLOW_LINK_MIN);
+        let drawn = || SeededRng::stream(seed, "slow links").below(3 * SLOW_LINK_MIN);
         self.kinds.contains(FaultKind::Bulk).then(|| SLOW_LINK_MIN + drawn())
     }
 }
@@ -72,7 +77,7 @@ impl World {
         let length = FULL_MIN + self.draw_fault_time(2 * FULL_MIN);
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
-            self.schedule_in(at, Event::Fault(Fault::ShortOfSpace { node, length }));
+            self.schedule_in(at, SimEvent::Fault(SimFault::ShortOfSpace { node, length }));
         }
     }
 }

@@ -5,13 +5,13 @@
 //! until the disk is removed. The disk then goes back to its own node, beside the new one. What it holds is out of
 //! date by then, and the zone updates it or gives it up.
 
-use crate::faults::Fault;
-use crate::net::Host;
+use crate::faults::SimFault;
+use crate::net::SimHost;
 use crate::node::store::SimStore;
-use crate::node::{End, SimNode};
+use crate::node::{ProcessExit, SimNode};
 use crate::scenario::ScenarioStep;
-use crate::world::{Event, World};
-use ashlar_env::dice::Dice;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::Rng;
 use ashlar_types::{NodeId, StartNumber, StoreId};
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const RESTART: Duration = Duration::from_secs(1);
 
 /// A disk in a wrong node.
 #[derive(Debug)]
-struct Disk {
+struct MisplacedDisk {
     store: SimStore,
     home: NodeId,
     /// Start number of its node's last process that used it.
@@ -30,38 +30,38 @@ struct Disk {
 
 /// Disks that are in the wrong node.
 #[derive(Debug, Default)]
-pub(crate) struct Misplaced {
-    disks: Vec<Disk>,
+pub(crate) struct MisplacedDisks {
+    disks: Vec<MisplacedDisk>,
 }
 
 impl World {
     /// The fault for a step of a scenario: the disk of its first target goes to a node of the other side.
-    pub(crate) fn disk_put(&self, step: &ScenarioStep, targets: &[Host]) -> Vec<Fault> {
+    pub(crate) fn disk_put(&self, step: &ScenarioStep, targets: &[SimHost]) -> Vec<SimFault> {
         let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(SimNode::is_up);
-        let node = |host: &Host| match host {
-            Host::Node(node) if is_up(*node) => Some(*node),
+        let node = |host: &SimHost| match host {
+            SimHost::Node(node) if is_up(*node) => Some(*node),
             _no_node => None,
         };
         let Some(from) = targets.first().and_then(node) else { return Vec::new() };
         let others = self.aim(step.from, 0);
         let into = others.iter().filter_map(node).find(|into| *into != from);
-        into.map(|into| Fault::PutDisk { from, into, length: step.length }).into_iter().collect()
+        into.map(|into| SimFault::PutDisk { from, into, length: step.length }).into_iter().collect()
     }
 
     /// Moves the disk with the first chunk from one node to another. Both processes are restarted.
     pub(crate) fn put_disk(&mut self, from: NodeId, into: NodeId, length: Duration) {
-        self.end_node(from, End::Killed);
-        self.end_node(into, End::Stopped);
+        self.end_node(from, ProcessExit::Killed);
+        self.end_node(into, ProcessExit::Stopped);
         let chunk = self.control.configs().next().map(|config| config.chunk);
-        let id = StoreId(self.fault_dice.next_u128());
+        let id = StoreId(self.fault_rng.next_u128());
         let Some(home) = self.nodes.get_mut(&from) else { return };
         let (at, start) = (home.struck(chunk), home.identity.start);
         let store = home.exchange_disk(at, SimStore::new(id));
-        let disk = store.map(|store| Disk { store, home: from, start, into });
+        let disk = store.map(|store| MisplacedDisk { store, home: from, start, into });
         self.misplaced.disks.extend(disk);
-        self.schedule_in(RESTART, Event::Start { node: from });
-        self.schedule_in(Duration::ZERO, Event::Start { node: into });
-        self.schedule_in(length, Event::Fault(Fault::TakeDiskOut { node: into }));
+        self.schedule_in(RESTART, SimEvent::Start { node: from });
+        self.schedule_in(Duration::ZERO, SimEvent::Start { node: into });
+        self.schedule_in(length, SimEvent::Fault(SimFault::TakeDiskOut { node: into }));
     }
 
     /// Whether a node cannot start because it has the disk of another one. It is started again later.
@@ -72,8 +72,8 @@ impl World {
         let (home, store) = (disk.home, disk.store.id);
         self.tally.note("starts refused with another node's disk");
         let text = format!("ERROR the store {store} belongs to {home}, not to {node}");
-        self.logged(Host::Node(node), &text);
-        self.schedule_in(RESTART, Event::Start { node });
+        self.logged(SimHost::Node(node), &text);
+        self.schedule_in(RESTART, SimEvent::Start { node });
         true
     }
 
@@ -85,16 +85,16 @@ impl World {
                 self.misplaced.disks.push(disk);
                 continue;
             }
-            let Disk { store, home, start, .. } = disk;
-            self.end_node(home, End::Stopped);
+            let MisplacedDisk { store, home, start, .. } = disk;
+            self.end_node(home, ProcessExit::Stopped);
             if let Some(home) = self.nodes.get_mut(&home) {
                 home.stores.push(store);
                 // Higher than the start numbers that any of its stores has seen.
                 home.identity.start = home.identity.start.max(start);
             }
             self.tally.note("disks back where they belong");
-            self.schedule_in(RESTART, Event::Start { node: home });
-            self.schedule_in(Duration::ZERO, Event::Start { node });
+            self.schedule_in(RESTART, SimEvent::Start { node: home });
+            self.schedule_in(Duration::ZERO, SimEvent::Start { node });
         }
     }
 

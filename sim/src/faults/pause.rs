@@ -5,10 +5,10 @@
 //! its first wake-up, before the sockets are read. The kernel goes on working: ports accept connections, and
 //! connections stay up.
 
-use crate::net::Host;
+use crate::net::SimHost;
 use crate::node::SimNode;
-use crate::world::{Event, World};
-use ashlar_env::dice::Dice;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::Rng;
 use ashlar_types::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,49 +25,49 @@ const SHORTEST_MILLIS: u64 = 10;
 #[derive(Debug)]
 struct Paused {
     number: u64,
-    waiting: Vec<Event>,
+    waiting: Vec<SimEvent>,
 }
 
 /// Paused hosts.
 #[derive(Debug, Default)]
 pub(crate) struct Pauses {
-    hosts: BTreeMap<Host, Paused>,
+    hosts: BTreeMap<SimHost, Paused>,
     count: u64,
 }
 
 impl Pauses {
-    pub(crate) fn holds(&self, host: Host) -> bool {
+    pub(crate) fn holds(&self, host: SimHost) -> bool {
         self.hosts.contains_key(&host)
     }
 
     /// The process has ended: drops what waited for it.
-    pub(crate) fn forget(&mut self, host: Host) {
+    pub(crate) fn forget(&mut self, host: SimHost) {
         self.hosts.remove(&host);
     }
 }
 
 impl World {
-    pub(crate) fn is_paused(&self, host: Host) -> bool {
+    pub(crate) fn is_paused(&self, host: SimHost) -> bool {
         self.pauses.holds(host)
     }
 
     /// Draws the length of a pause: each class is equally likely.
     pub(crate) fn draw_pause(&mut self) -> Duration {
-        let class = self.fault_dice.below(CLASSES_MAX_MILLIS.len() as u64);
+        let class = self.fault_rng.below(CLASSES_MAX_MILLIS.len() as u64);
         let longest = usize::try_from(class).ok().and_then(|at| CLASSES_MAX_MILLIS.get(at));
         let span = longest.copied().unwrap_or(SHORTEST_MILLIS) - SHORTEST_MILLIS;
-        Duration::from_millis(SHORTEST_MILLIS + self.fault_dice.below(span + 1))
+        Duration::from_millis(SHORTEST_MILLIS + self.fault_rng.below(span + 1))
     }
 
     /// Keeps an event for a paused host. A frame that has arrived waits in the kernel, also if its connection ends
     /// meanwhile.
-    pub(crate) fn keep_for(&mut self, host: Host, event: Event) {
+    pub(crate) fn keep_for(&mut self, host: SimHost, event: SimEvent) {
         let event = match event {
-            Event::Deliver { wire, connection, message } => {
+            SimEvent::Deliver { wire, connection, message } => {
                 if !self.net.delivers(wire, connection) {
                     return;
                 }
-                Event::Arrived { wire, connection, message }
+                SimEvent::Arrived { wire, connection, message }
             }
             other => other,
         };
@@ -78,28 +78,28 @@ impl World {
     }
 
     /// Pauses a host for so long. A pause in progress is extended if it would end earlier.
-    pub(crate) fn pause(&mut self, host: Host, length: Duration) {
+    pub(crate) fn pause(&mut self, host: SimHost, length: Duration) {
         self.pauses.count += 1;
         let number = self.pauses.count;
         let paused = self.pauses.hosts.entry(host);
         paused.or_insert(Paused { number, waiting: Vec::new() }).number = number;
-        self.schedule_in(length, Event::Resume { host, number });
+        self.schedule_in(length, SimEvent::Resume { host, number });
         self.control_misses(host);
     }
 
     /// Continues a host, unless a later pause lasts longer.
-    pub(crate) fn resume(&mut self, host: Host, number: u64) {
+    pub(crate) fn resume(&mut self, host: SimHost, number: u64) {
         if self.pauses.hosts.get(&host).is_some_and(|paused| paused.number == number) {
             self.wake(host);
         }
     }
 
     /// Handles all events that have waited.
-    fn wake(&mut self, host: Host) {
+    fn wake(&mut self, host: SimHost) {
         let Some(paused) = self.pauses.hosts.remove(&host) else { return };
         let mut waiting = paused.waiting;
-        if self.fault_dice.chance(1, 2)
-            && let Some(at) = waiting.iter().position(Event::is_tick)
+        if self.fault_rng.chance(1, 2)
+            && let Some(at) = waiting.iter().position(SimEvent::is_tick)
         {
             let tick = waiting.remove(at);
             waiting.insert(0, tick);
@@ -137,7 +137,7 @@ impl World {
 
     /// Continues all hosts.
     pub(crate) fn wake_all(&mut self) {
-        let hosts: Vec<Host> = self.pauses.hosts.keys().copied().collect();
+        let hosts: Vec<SimHost> = self.pauses.hosts.keys().copied().collect();
         for host in hosts {
             self.wake(host);
         }

@@ -3,11 +3,11 @@
 //!
 //! Unlike the losses of `beyond.rs` it leaves a replica of every chunk, so the zone must be whole again in the end.
 
-use crate::faults::Fault;
+use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
-use crate::node::End;
-use crate::world::{Event, World};
-use ashlar_env::dice::Dice;
+use crate::node::ProcessExit;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::Rng;
 use ashlar_types::{ChunkConfig, NodeId, ReplicaId, StaleInfo};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -31,20 +31,20 @@ impl World {
             for node in holders {
                 self.lost.nodes.insert(node);
                 self.salvages.stranded_by.insert(node);
-                self.end_node(node, End::Killed);
+                self.end_node(node, ProcessExit::Killed);
             }
             let wait = self.draw_fault_time(WAIT_MAX);
             // Not as a fault: those are dropped when the time with faults is over.
-            return self.schedule_in(wait, Event::SalvageAgain);
+            return self.schedule_in(wait, SimEvent::SalvageAgain);
         }
         if holders.len() > 2 && holders.iter().all(|node| self.is_up(*node)) {
-            let at = usize::try_from(self.fault_dice.below(holders.len() as u64)).unwrap_or(0);
-            let crash = holders.get(at).map(|node| Fault::Crash { node: *node, away: AWAY });
+            let at = usize::try_from(self.fault_rng.below(holders.len() as u64)).unwrap_or(0);
+            let crash = holders.get(at).map(|node| SimFault::Crash { node: *node, away: AWAY });
             if let Some(crash) = crash.filter(|crash| self.may_strike(crash)) {
                 self.strike_told(crash);
             }
         }
-        self.schedule_in(LOOK_AGAIN, Event::Fault(Fault::Strand));
+        self.schedule_in(LOOK_AGAIN, SimEvent::Fault(SimFault::Strand));
     }
 
     /// Whether the first chunk needs a salvage without these nodes, and every chunk has a replica to go on with. The
@@ -83,10 +83,10 @@ impl World {
         for node in core::mem::take(&mut self.salvages.stranded_by) {
             self.lost.nodes.remove(&node);
             if let Some(known) = self.nodes.get_mut(&node) {
-                (0..known.stores.len()).for_each(|at| known.replace_disk(at, &mut self.fault_dice));
+                (0..known.stores.len()).for_each(|at| known.replace_disk(at, &mut self.fault_rng));
             }
             let wait = self.draw_fault_time(WAIT_MAX);
-            self.schedule_in(wait, Event::Start { node });
+            self.schedule_in(wait, SimEvent::Start { node });
         }
     }
 }

@@ -4,12 +4,12 @@
 use crate::client::attached::FIRST;
 use crate::client::connections::wire_to;
 use crate::faults::kinds::{FaultKind, Kinds};
-use crate::faults::{Fault, age, both_ways};
-use crate::net::{Host, Wire};
+use crate::faults::{SimFault, age, both_ways};
+use crate::net::{SimHost, SimWire};
 use crate::node::disk::WriteFault;
-use crate::run::Options;
-use crate::world::{Event, World};
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::run::SimOptions;
+use crate::world::{SimEvent, World};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::NodeId;
 use ashlar_types::message::data::Network;
 use std::time::Duration;
@@ -39,36 +39,36 @@ pub(crate) struct Swarm {
 impl Swarm {
     /// Draws which kinds are enabled. The allowed kinds do not change what is drawn, so that a run with one kind
     /// less resembles the original as much as possible.
-    pub(crate) fn draw(dice: &mut SeededDice, allowed: Kinds) -> Self {
-        let all_on = dice.chance(1, 8);
+    pub(crate) fn draw(rng: &mut SeededRng, allowed: Kinds) -> Self {
+        let all_on = rng.chance(1, 8);
         let mut kinds = Kinds::NONE;
         let (first, later) = FaultKind::first_and_later();
         for kind in first {
-            if dice.chance(1, 2) || all_on {
+            if rng.chance(1, 2) || all_on {
                 kinds = kinds.with(*kind);
             }
         }
-        let calm_max = Duration::from_millis(300 + dice.below(3_000));
-        let away_max = Duration::from_millis(500 + dice.below(6_000));
+        let calm_max = Duration::from_millis(300 + rng.below(3_000));
+        let away_max = Duration::from_millis(500 + rng.below(6_000));
         for kind in later.iter().filter(|kind| Kinds::COMMON.contains(**kind)) {
-            if dice.chance(1, 2) || all_on {
+            if rng.chance(1, 2) || all_on {
                 kinds = kinds.with(*kind);
             }
         }
-        let load = usize::try_from(dice.below(LOAD_ONE_IN)).unwrap_or(0);
+        let load = usize::try_from(rng.below(LOAD_ONE_IN)).unwrap_or(0);
         if let Some(kind) = FaultKind::LOADS.get(load) {
             kinds = kinds.with(*kind);
         }
-        if dice.chance(1, SALVAGE_ONE_IN) {
+        if rng.chance(1, SALVAGE_ONE_IN) {
             kinds = kinds.with(FaultKind::Salvage);
         }
-        Self { kinds: age::with_drawn(kinds, dice).and(allowed), calm_max, away_max }
+        Self { kinds: age::with_drawn(kinds, rng).and(allowed), calm_max, away_max }
     }
 
     /// Draws one of the enabled kinds, by weight.
-    fn pick(&self, dice: &mut SeededDice) -> Option<FaultKind> {
+    fn pick(&self, rng: &mut SeededRng) -> Option<FaultKind> {
         let sum: u64 = self.kinds.iter().map(FaultKind::weight).sum();
-        let mut at = dice.below(sum);
+        let mut at = rng.below(sum);
         self.kinds.iter().find(|kind| {
             let here = at < kind.weight();
             at = at.saturating_sub(kind.weight());
@@ -81,23 +81,23 @@ impl World {
     /// Draws a duration below `max` from the random numbers for faults.
     pub(crate) fn draw_fault_time(&mut self, max: Duration) -> Duration {
         let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
-        Duration::from_nanos(self.fault_dice.below(nanos))
+        Duration::from_nanos(self.fault_rng.below(nanos))
     }
 
     fn any_node(&mut self) -> Option<NodeId> {
         // The last nodes may not have joined yet.
         let count = (self.nodes.len() - self.late.len()) as u64;
-        let at = usize::try_from(self.fault_dice.below(count)).ok()?;
+        let at = usize::try_from(self.fault_rng.below(count)).ok()?;
         self.nodes.keys().nth(at).copied()
     }
 
     /// Draws a member, usually the leader.
     pub(super) fn any_member(&mut self) -> u64 {
         match self.control.leader() {
-            Some(leader) if self.fault_dice.chance(2, 3) => leader,
+            Some(leader) if self.fault_rng.chance(2, 3) => leader,
             _ => {
                 let ids = self.control.ids();
-                let at = self.fault_dice.below(ids.len() as u64);
+                let at = self.fault_rng.below(ids.len() as u64);
                 usize::try_from(at).ok().and_then(|at| ids.get(at).copied()).unwrap_or(1)
             }
         }
@@ -108,32 +108,32 @@ impl World {
     fn any_client(&mut self) -> usize {
         match self.clients.len() as u64 {
             0 | 1 => FIRST,
-            count => usize::try_from(self.fault_dice.below(count)).unwrap_or(FIRST),
+            count => usize::try_from(self.fault_rng.below(count)).unwrap_or(FIRST),
         }
     }
 
     /// All clients.
-    pub(crate) fn client_hosts(&self) -> impl Iterator<Item = Host> + use<> {
-        (0..self.clients.len()).map(Host::Client)
+    pub(crate) fn client_hosts(&self) -> impl Iterator<Item = SimHost> + use<> {
+        (0..self.clients.len()).map(SimHost::Client)
     }
 
     pub(crate) fn draw_fault(&mut self) {
         let swarm = self.swarm;
-        let Some(kind) = swarm.pick(&mut self.fault_dice) else { return };
+        let Some(kind) = swarm.pick(&mut self.fault_rng) else { return };
         let drawn = self.fault_of(kind, swarm.away_max);
         if let Some(fault) = drawn.filter(|fault| self.may_strike(fault)) {
             self.tally.struck(kind.name());
             self.strike_told(fault);
         }
         let wait = self.draw_fault_time(swarm.calm_max);
-        self.schedule_in(wait, Event::Fault(Fault::Draw));
+        self.schedule_in(wait, SimEvent::Fault(SimFault::Draw));
     }
 
     pub(crate) fn strike_drawn(&mut self, kind: FaultKind) {
         let fault = (0..DRAWS_MAX).find_map(|_| self.fault_of(kind, PAIRED_AWAY_MAX));
         let Some(fault) = fault else {
             // All nodes are down: tries again later.
-            let again = Event::Fault(Fault::Drawn { kind });
+            let again = SimEvent::Fault(SimFault::Drawn { kind });
             return self.schedule_in(DRAW_AGAIN, again);
         };
         self.tally.struck(kind.name());
@@ -141,10 +141,12 @@ impl World {
     }
 
     /// Carries out a drawn fault and logs it.
-    pub(super) fn strike_told(&mut self, fault: Fault) {
+    pub(super) fn strike_told(&mut self, fault: SimFault) {
         let text = match &fault {
             // One host and all others: too many wires for a log line.
-            Fault::Cut { wires, length } | Fault::Clog { wires, length, .. } if wires.len() > 2 => {
+            SimFault::Cut { wires, length } | SimFault::Clog { wires, length, .. }
+                if wires.len() > 2 =>
+            {
                 let from = wires.first().map(|wire| wire.from.to_string()).unwrap_or_default();
                 format!("{} of {} wires around {from} for {length:?}", fault.name(), wires.len())
             }
@@ -156,70 +158,73 @@ impl World {
     }
 
     /// Schedules two kinds of faults within one second, once the load runs.
-    pub(crate) fn schedule_pair(&mut self, options: &Options) {
+    pub(crate) fn schedule_pair(&mut self, options: &SimOptions) {
         let Some((first, second)) = options.pair else { return };
         let at = Duration::from_millis(500);
-        self.schedule_in(at, Event::Fault(Fault::Drawn { kind: first }));
+        self.schedule_in(at, SimEvent::Fault(SimFault::Drawn { kind: first }));
         let apart = self.draw_fault_time(Duration::from_secs(1));
-        self.schedule_in(at + apart, Event::Fault(Fault::Drawn { kind: second }));
+        self.schedule_in(at + apart, SimEvent::Fault(SimFault::Drawn { kind: second }));
     }
 
     /// Checks that both faults of a pair have occurred.
-    pub(crate) fn judge_pair(&mut self, options: &Options) {
+    pub(crate) fn check_pair(&mut self, options: &SimOptions) {
         let Some((first, second)) = options.pair else { return };
         let wanted = if first == second && first.strikes_once() { 1 } else { 2 };
         let struck: u64 = [first, second].iter().map(|kind| self.tally.of(kind.name())).sum();
         let struck = if first == second { struck / 2 } else { struck };
         if struck < wanted {
             let detail = format!("{} and {}: {struck} struck", first.name(), second.name());
-            self.judge.violated(self.now, "fault did not strike", detail);
+            self.checker.violated(self.now, "fault did not strike", detail);
         }
     }
 
     /// Draws a fault of a kind.
-    fn fault_of(&mut self, kind: FaultKind, away_max: Duration) -> Option<Fault> {
+    fn fault_of(&mut self, kind: FaultKind, away_max: Duration) -> Option<SimFault> {
         let away = self.draw_fault_time(away_max);
         let node = self.any_node()?;
         Some(match kind {
-            FaultKind::CrashNode => Fault::Crash { node, away },
-            FaultKind::CrashMember => Fault::CrashMember { member: self.any_member(), away },
-            FaultKind::CrashAll => Fault::CrashAll { away_max: Duration::from_millis(800) },
+            FaultKind::CrashNode => SimFault::Crash { node, away },
+            FaultKind::CrashMember => SimFault::CrashMember { member: self.any_member(), away },
+            FaultKind::CrashAll => SimFault::CrashAll { away_max: Duration::from_millis(800) },
             FaultKind::CutNodes => {
                 let other = self.any_node().filter(|other| *other != node)?;
-                let primary_net = self.fault_dice.chance(2, 3);
+                let primary_net = self.fault_rng.chance(2, 3);
                 let network = if primary_net { Network::Primary } else { Network::Replication };
-                let mut wires = both_ways(Host::Node(node), Host::Node(other), network);
-                if self.fault_dice.chance(1, 2) {
+                let mut wires = both_ways(SimHost::Node(node), SimHost::Node(other), network);
+                if self.fault_rng.chance(1, 2) {
                     wires.truncate(1);
                 }
-                Fault::Cut { wires, length: away }
+                SimFault::Cut { wires, length: away }
             }
-            FaultKind::Isolate => Fault::Cut { wires: self.wires_to_servers(node), length: away },
+            FaultKind::Isolate => {
+                SimFault::Cut { wires: self.wires_to_servers(node), length: away }
+            }
             FaultKind::CutClient => {
                 let wire = wire_to(self.any_client(), node);
-                Fault::Cut { wires: vec![wire], length: away }
+                SimFault::Cut { wires: vec![wire], length: away }
             }
             FaultKind::CutMember => {
-                let (from, to) = (Host::Node(node), Host::Member(self.any_member()));
-                let wire = Wire { from, to, network: Network::Primary };
-                Fault::Cut { wires: vec![wire], length: away }
+                let (from, to) = (SimHost::Node(node), SimHost::Member(self.any_member()));
+                let wire = SimWire { from, to, network: Network::Primary };
+                SimFault::Cut { wires: vec![wire], length: away }
             }
             FaultKind::CutMembers => {
                 let member = self.any_member();
-                let (from, to) = (Host::Member(member), Host::Member(self.control.after(member)));
-                let wire = Wire { from, to, network: Network::Primary };
-                Fault::Cut { wires: vec![wire], length: away }
+                let (from, to) =
+                    (SimHost::Member(member), SimHost::Member(self.control.after(member)));
+                let wire = SimWire { from, to, network: Network::Primary };
+                SimFault::Cut { wires: vec![wire], length: away }
             }
             FaultKind::PauseNode => {
-                Fault::Pause { host: Host::Node(node), length: self.draw_pause() }
+                SimFault::Pause { host: SimHost::Node(node), length: self.draw_pause() }
             }
             FaultKind::PauseMember => {
-                let host = Host::Member(self.any_member());
-                Fault::Pause { host, length: self.draw_pause() }
+                let host = SimHost::Member(self.any_member());
+                SimFault::Pause { host, length: self.draw_pause() }
             }
             FaultKind::PauseClient => {
-                let host = Host::Client(self.any_client());
-                Fault::Pause { host, length: self.draw_pause() }
+                let host = SimHost::Client(self.any_client());
+                SimFault::Pause { host, length: self.draw_pause() }
             }
             other => return self.other_fault_of(other, node, away),
         })
@@ -228,109 +233,114 @@ impl World {
 
 impl World {
     /// The same, for kinds that were added later.
-    fn other_fault_of(&mut self, kind: FaultKind, node: NodeId, away: Duration) -> Option<Fault> {
-        let host = Host::Node(node);
+    fn other_fault_of(
+        &mut self,
+        kind: FaultKind,
+        node: NodeId,
+        away: Duration,
+    ) -> Option<SimFault> {
+        let host = SimHost::Node(node);
         match kind {
             FaultKind::Clog | FaultKind::HalfOpen => {
                 let breaks = kind == FaultKind::HalfOpen;
                 let wires = self.wires_around(host, !breaks);
                 // Sometimes longer than TCP's time-out.
-                Some(Fault::Clog { wires, length: away * 2, breaks })
+                Some(SimFault::Clog { wires, length: away * 2, breaks })
             }
-            FaultKind::PowerOff => Some(Fault::PowerOff { node, away }),
+            FaultKind::PowerOff => Some(SimFault::PowerOff { node, away }),
             FaultKind::Slow => {
-                let factor = u32::try_from(2 + self.fault_dice.below(120)).unwrap_or(2);
-                Some(Fault::Slow { host, factor, length: away })
+                let factor = u32::try_from(2 + self.fault_rng.below(120)).unwrap_or(2);
+                Some(SimFault::Slow { host, factor, length: away })
             }
             FaultKind::LossBurst => {
-                let one_in = 3 + self.fault_dice.below(60);
-                Some(Fault::Lose { one_in, length: away / 4 })
+                let one_in = 3 + self.fault_rng.below(60);
+                Some(SimFault::Lose { one_in, length: away / 4 })
             }
             FaultKind::StallDisk => {
-                let long = self.fault_dice.chance(1, 4);
+                let long = self.fault_rng.chance(1, 4);
                 let longest = Duration::from_millis(if long { 10_000 } else { 1_000 });
-                Some(Fault::StallDisk { node, length: self.draw_fault_time(longest) })
+                Some(SimFault::StallDisk { node, length: self.draw_fault_time(longest) })
             }
-            FaultKind::StallCore => Some(Fault::StallCore { node, length: self.draw_pause() }),
-            FaultKind::ShortOfSpace => Some(Fault::ShortOfSpace { node, length: away }),
+            FaultKind::StallCore => Some(SimFault::StallCore { node, length: self.draw_pause() }),
+            FaultKind::ShortOfSpace => Some(SimFault::ShortOfSpace { node, length: away }),
             // One disk at a time: the others have the data that it cannot return.
             FaultKind::FailReads => {
                 let now = self.now;
                 let alone = self.nodes.values().all(|node| node.is_readable(now));
-                alone.then_some(Fault::FailReads { node, length: away / 100 })
+                alone.then_some(SimFault::FailReads { node, length: away / 100 })
             }
-            FaultKind::FailSync => Some(Fault::FailSync { node, away }),
-            FaultKind::NewDisk => self.may_lose(node).then_some(Fault::NewDisk { node, away }),
+            FaultKind::FailSync => Some(SimFault::FailSync { node, away }),
+            FaultKind::NewDisk => self.may_lose(node).then_some(SimFault::NewDisk { node, away }),
             FaultKind::Reattach => {
-                (!self.former.is_former()).then_some(Fault::Reattach { length: away })
+                (!self.former.is_former()).then_some(SimFault::Reattach { length: away })
             }
-            FaultKind::RestartClient => Some(Fault::RestartClient { client: self.any_client() }),
+            FaultKind::RestartClient => Some(SimFault::RestartClient { client: self.any_client() }),
             FaultKind::JumpClock => {
-                let seconds = i64::try_from(self.fault_dice.below(7_200)).unwrap_or(0) - 3_600;
-                Some(Fault::JumpClock { member: self.any_member(), seconds, length: away })
+                let seconds = i64::try_from(self.fault_rng.below(7_200)).unwrap_or(0) - 3_600;
+                Some(SimFault::JumpClock { member: self.any_member(), seconds, length: away })
             }
             FaultKind::Drift => {
-                let permille = i64::try_from(self.fault_dice.below(201)).unwrap_or(0) - 100;
-                Some(Fault::Drift { node, permille })
+                let permille = i64::try_from(self.fault_rng.below(201)).unwrap_or(0) - 100;
+                Some(SimFault::Drift { node, permille })
             }
             FaultKind::Drain => {
                 let cancel = self.drains.nodes().any(|drained| drained == node);
-                Some(Fault::Drain { node, cancel })
+                Some(SimFault::Drain { node, cancel })
             }
             FaultKind::BadDisk => self.spoil(node, away),
-            FaultKind::ShortLived => Some(Fault::ShortLived { chunks: 1, length: away }),
-            FaultKind::TurnAway => Some(Fault::TurnAway { node, length: away }),
+            FaultKind::ShortLived => Some(SimFault::ShortLived { chunks: 1, length: away }),
+            FaultKind::TurnAway => Some(SimFault::TurnAway { node, length: away }),
             FaultKind::Partition => self.part(away),
-            FaultKind::LateReads => Some(Fault::LateReads { node, length: away }),
+            FaultKind::LateReads => Some(SimFault::LateReads { node, length: away }),
             FaultKind::ReplaceMember => {
                 let member = self.any_member();
-                self.may_replace().then_some(Fault::ReplaceMember { member })
+                self.may_replace().then_some(SimFault::ReplaceMember { member })
             }
-            FaultKind::NameAgain => self.renewable().map(|client| Fault::NameAgain { client }),
-            FaultKind::Grow => self.may_grow().then_some(Fault::Grow { chunks: 1 }),
+            FaultKind::NameAgain => self.renewable().map(|client| SimFault::NameAgain { client }),
+            FaultKind::Grow => self.may_grow().then_some(SimFault::Grow { chunks: 1 }),
             of_age => self.fault_of_age(of_age, away),
         }
     }
 
     /// Draws a partition of nodes and members.
-    fn part(&mut self, length: Duration) -> Option<Fault> {
+    fn part(&mut self, length: Duration) -> Option<SimFault> {
         let all = self.servers();
         let mut apart = all.clone();
-        apart.retain(|_| self.fault_dice.chance(1, 2));
-        let client = self.fault_dice.chance(1, 2);
+        apart.retain(|_| self.fault_rng.chance(1, 2));
+        let client = self.fault_rng.chance(1, 2);
         let parts = !apart.is_empty() && apart.len() < all.len();
-        parts.then_some(Fault::Part { apart, client, length })
+        parts.then_some(SimFault::Part { apart, client, length })
     }
 
     /// All nodes and members.
-    fn servers(&self) -> Vec<Host> {
-        let nodes = self.nodes.keys().map(|node| Host::Node(*node));
-        nodes.chain(self.control.ids().into_iter().map(Host::Member)).collect()
+    fn servers(&self) -> Vec<SimHost> {
+        let nodes = self.nodes.keys().map(|node| SimHost::Node(*node));
+        nodes.chain(self.control.ids().into_iter().map(SimHost::Member)).collect()
     }
 
     /// Draws a fault of a disk. It is the same disk for the whole run.
-    fn spoil(&mut self, node: NodeId, away: Duration) -> Option<Fault> {
-        let how = self.fault_dice.below(4);
+    fn spoil(&mut self, node: NodeId, away: Duration) -> Option<SimFault> {
+        let how = self.fault_rng.below(4);
         let node = self.promise.bad_disk.unwrap_or(node);
         if !self.may_spoil(node) {
             return None;
         }
         self.promise.bad_disk = Some(node);
         Some(match how {
-            0 => Fault::Rot { node },
-            1 => Fault::SpoilWrite { node, how: WriteFault::Lost },
-            2 => Fault::SpoilWrite { node, how: WriteFault::Misdirected },
-            _ => Fault::ShowOld { node, length: away / 10 },
+            0 => SimFault::Rot { node },
+            1 => SimFault::SpoilWrite { node, how: WriteFault::Lost },
+            2 => SimFault::SpoilWrite { node, how: WriteFault::Misdirected },
+            _ => SimFault::ShowOld { node, length: away / 10 },
         })
     }
 
     /// Wires between a node and all other nodes and members, on both networks.
-    pub(crate) fn wires_to_servers(&self, node: NodeId) -> Vec<Wire> {
-        self.wires_between(&[Host::Node(node)], false)
+    pub(crate) fn wires_to_servers(&self, node: NodeId) -> Vec<SimWire> {
+        self.wires_between(&[SimHost::Node(node)], false)
     }
 
     /// Wires between some nodes and members and all others, on both networks, optionally with the clients.
-    pub(crate) fn wires_between(&self, some: &[Host], client: bool) -> Vec<Wire> {
+    pub(crate) fn wires_between(&self, some: &[SimHost], client: bool) -> Vec<SimWire> {
         let mut others = self.servers();
         others.retain(|other| !some.contains(other));
         others.extend(self.client_hosts().filter(|_| client));
@@ -343,12 +353,12 @@ impl World {
     }
 
     /// Wires between a host and one other host, or all others.
-    fn wires_around(&mut self, host: Host, one: bool) -> Vec<Wire> {
+    fn wires_around(&mut self, host: SimHost, one: bool) -> Vec<SimWire> {
         let mut others = self.servers();
         others.extend(self.client_hosts());
         others.retain(|other| *other != host);
         if one {
-            let keep = usize::try_from(self.fault_dice.below(others.len() as u64)).unwrap_or(0);
+            let keep = usize::try_from(self.fault_rng.below(others.len() as u64)).unwrap_or(0);
             others = others.into_iter().skip(keep).take(1).collect();
         }
         let networks = [Network::Primary, Network::Replication];
@@ -367,11 +377,11 @@ mod tests {
     #[test]
     fn what_is_not_allowed_is_not_picked_and_the_rest_is_drawn_alike() {
         for seed in 0..200 {
-            let draw = |allowed| Swarm::draw(&mut SeededDice::new(seed), allowed);
+            let draw = |allowed| Swarm::draw(&mut SeededRng::new(seed), allowed);
             let (all, some) = (draw(Kinds::ALL), draw(Kinds::ALL.without(FaultKind::CrashNode)));
             assert_eq!(all.kinds.without(FaultKind::CrashNode), some.kinds);
             assert_eq!(all.calm_max, some.calm_max);
-            let picked = some.pick(&mut SeededDice::new(seed));
+            let picked = some.pick(&mut SeededRng::new(seed));
             assert_ne!(picked, Some(FaultKind::CrashNode));
             assert!(picked.is_none_or(|kind| all.kinds.contains(kind)));
         }

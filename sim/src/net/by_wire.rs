@@ -1,13 +1,13 @@
 //! A map by wire. Each message looks into several, and a zone of a hundred nodes has twenty thousand wires.
 
-use super::Wire;
+use super::SimWire;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 /// Its order means nothing: whoever goes through it sorts what they find, unless the order has no effect.
-pub(super) type ByWire<V> = HashMap<Wire, V, BuildHasherDefault<WireHasher>>;
+pub(super) type ByWire<V> = HashMap<SimWire, V, BuildHasherDefault<WireHasher>>;
 
-impl Hash for Wire {
+impl Hash for SimWire {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         hasher.write_u64(self.code());
     }

@@ -5,7 +5,7 @@
 //! real store. If the bytes happen to be the same, the read succeeds.
 
 use crate::node::blocks::Blocks;
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_types::{BlockData, BlockRange, ChunkId, Time};
 use bytes::{Bytes, BytesMut};
 use std::collections::BTreeMap;
@@ -73,7 +73,7 @@ impl DiskFaults {
         chunk: ChunkId,
         data: &BlockData,
         there: &Blocks,
-        dice: &mut SeededDice,
+        rng: &mut SeededRng,
     ) -> bool {
         let fault = self.next_write.filter(|_| data.data_blocks() > 0);
         if fault.is_some() {
@@ -93,25 +93,19 @@ impl DiskFaults {
             }
         }
         if fault == Some(WriteFault::Misdirected) {
-            self.misdirect(chunk, data, there, dice);
+            self.misdirect(chunk, data, there, rng);
         }
         fault.is_some()
     }
 
     /// The first block of a write overwrites another one.
-    fn misdirect(
-        &mut self,
-        chunk: ChunkId,
-        data: &BlockData,
-        there: &Blocks,
-        dice: &mut SeededDice,
-    ) {
+    fn misdirect(&mut self, chunk: ChunkId, data: &BlockData, there: &Blocks, rng: &mut SeededRng) {
         let others: Vec<u32> = there
             .sums(chunk)
             .into_keys()
             .filter(|b| !data.range.blocks().any(|w| w == *b))
             .collect();
-        let at = usize::try_from(dice.below(others.len() as u64)).unwrap_or(0);
+        let at = usize::try_from(rng.below(others.len() as u64)).unwrap_or(0);
         let bytes = data.iter().find_map(|(_, content)| content.map(|(_, bytes)| bytes));
         if let (Some(victim), Some(bytes)) = (others.get(at), bytes) {
             self.wrong.insert((chunk, *victim), Some(bytes));

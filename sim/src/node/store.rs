@@ -6,8 +6,8 @@
 
 use crate::node::blocks::{Block, Blocks};
 use crate::node::disk::DiskFaults;
-use crate::node::{End, ReadFault};
-use ashlar_env::dice::{Dice, SeededDice};
+use crate::node::{ProcessExit, ReadFault};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{JournalSeq, Record};
 use ashlar_types::{BlockData, BlockRange, ChunkId, Epoch, ReplicaId, StoreId, Time};
@@ -88,14 +88,14 @@ impl SimStore {
     }
 
     /// The process ends, or goes on without this store. Returns how many unsynced records were lost.
-    pub(crate) fn end(&mut self, how: End, dice: &mut SeededDice) -> u64 {
+    pub(crate) fn end(&mut self, how: ProcessExit, rng: &mut SeededRng) -> u64 {
         self.waiting.clear();
         let waiting = self.tail.len() as u64;
         let arrived = match how {
-            End::Killed => dice.below(waiting + 1),
-            End::Stopped => waiting,
-            End::PowerCut => 0,
-            End::Torn => waiting.saturating_sub(1),
+            ProcessExit::Killed => rng.below(waiting + 1),
+            ProcessExit::Stopped => waiting,
+            ProcessExit::PowerCut => 0,
+            ProcessExit::Torn => waiting.saturating_sub(1),
         };
         for _ in 0..arrived {
             if let Some((_, record)) = self.tail.pop_front() {
@@ -140,9 +140,9 @@ impl SimStore {
     }
 
     /// Corrupts a written block of a chunk; false if it has none.
-    pub(crate) fn rot(&mut self, chunk: ChunkId, dice: &mut SeededDice) -> bool {
+    pub(crate) fn rot(&mut self, chunk: ChunkId, rng: &mut SeededRng) -> bool {
         let written: Vec<u32> = self.live.sums(chunk).into_keys().collect();
-        let at = usize::try_from(dice.below(written.len() as u64)).unwrap_or(0);
+        let at = usize::try_from(rng.below(written.len() as u64)).unwrap_or(0);
         written.get(at).is_some_and(|block| self.disk.rot(chunk, *block, &self.live))
     }
 
@@ -218,15 +218,10 @@ impl SimStore {
     }
 
     /// Journals a record; true if the disk loses or misplaces its content.
-    pub(crate) fn append(
-        &mut self,
-        seq: JournalSeq,
-        record: Record,
-        dice: &mut SeededDice,
-    ) -> bool {
+    pub(crate) fn append(&mut self, seq: JournalSeq, record: Record, rng: &mut SeededRng) -> bool {
         let mut spoiled = false;
         if let Some(data) = record.content() {
-            spoiled = self.disk.on_write(record.chunk(), data, &self.live, dice);
+            spoiled = self.disk.on_write(record.chunk(), data, &self.live, rng);
         }
         if let Record::Erase { chunk } = &record {
             self.disk.forget(*chunk);

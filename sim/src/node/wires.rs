@@ -1,11 +1,11 @@
 //! Processes of nodes and their connections: start, end, dial, break, deliver.
 
 use crate::faults::pause::LOOK_AGAIN;
-use crate::net::{Fate, Host, PATIENCE, Wire};
-use crate::node::{End, SimNode};
-use crate::world::{Event, NODE_TICK, World};
-use ashlar_client_core::Input;
-use ashlar_env::dice::Dice;
+use crate::net::{DeliveryOutcome, PATIENCE, SimHost, SimWire};
+use crate::node::{ProcessExit, SimNode};
+use crate::world::{NODE_TICK, SimEvent, World};
+use ashlar_client_core::ClientInput;
+use ashlar_env::rng::Rng;
 use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
 use ashlar_types::NodeId;
@@ -50,29 +50,29 @@ impl World {
         }
         if self.is_off(id) {
             // The restarted kernel resets the old connections.
-            for wire in self.net.wires_of(Host::Node(id)) {
+            for wire in self.net.wires_of(SimHost::Node(id)) {
                 self.net.disconnect(wire, false);
                 self.notice_later(wire);
             }
             self.control_lost(id);
         }
         for chunk in self.nodes.get_mut(&id).map(SimNode::take_lost_parts).unwrap_or_default() {
-            self.node_logs(id, node::Line::LostPart, &chunk.to_string());
+            self.node_logs(id, node::LogLine::LostPart, &chunk.to_string());
         }
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        let mut out = node::Outbox::default();
+        let mut out = node::NodeOutbox::default();
         node.start(now, &mut out);
         let (life, uncommitted) = (node.life, node.uncommitted() as u64);
         if self.script.is_some() {
             self.tally.measure("most uncommitted writes at a start", uncommitted);
         }
         self.effects(id, &mut out);
-        self.schedule_in(NODE_TICK, Event::NodeTick { node: id, life });
+        self.schedule_in(NODE_TICK, SimEvent::NodeTick { node: id, life });
         let peers: Vec<NodeId> = self.nodes.keys().copied().filter(|peer| *peer != id).collect();
         for to in peers {
             for network in [Network::Primary, Network::Replication] {
                 let wait = self.draw(REDIAL_MAX);
-                self.schedule_in(wait, Event::Dial { from: id, to, network, life });
+                self.schedule_in(wait, SimEvent::Dial { from: id, to, network, life });
             }
         }
         self.control_dial(id, life);
@@ -84,21 +84,21 @@ impl World {
     }
 
     /// Ends a node's process, also if it is paused.
-    pub(crate) fn end_node(&mut self, id: NodeId, how: End) {
+    pub(crate) fn end_node(&mut self, id: NodeId, how: ProcessExit) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else { return };
-        let lost = node.end_process(how, &mut self.dice);
+        let lost = node.end_process(how, &mut self.rng);
         self.tally.add_to("unsynced records lost", lost);
-        if how == End::Torn && lost > 0 {
+        if how == ProcessExit::Torn && lost > 0 {
             self.tally.note("writes torn");
         }
-        let host = Host::Node(id);
+        let host = SimHost::Node(id);
         self.pauses.forget(host);
         if self.is_off(id) {
             // The connections are not closed: the peers notice when TCP gives up.
             for wire in self.net.wires_of(host).into_iter().filter(|wire| wire.to == host) {
                 if let Some(connection) = self.net.connection(wire) {
                     let gives_up = self.now + PATIENCE;
-                    self.schedule(gives_up, Event::GivenUp { wire, connection });
+                    self.schedule(gives_up, SimEvent::GivenUp { wire, connection });
                 }
             }
             self.net.lose_all_to(host);
@@ -107,7 +107,7 @@ impl World {
         }
         for wire in self.net.wires_of(host) {
             // Messages that it has sent may still arrive. Messages to it are lost.
-            let drains = wire.from == host && self.dice.chance(1, 2);
+            let drains = wire.from == host && self.rng.chance(1, 2);
             self.net.disconnect(wire, drains);
             self.notice_later(wire);
         }
@@ -116,16 +116,17 @@ impl World {
     }
 
     /// The dialler of a broken connection will notice after a while.
-    pub(crate) fn notice_later(&mut self, wire: Wire) {
+    pub(crate) fn notice_later(&mut self, wire: SimWire) {
         let wait = self.draw(NOTICE_MAX);
         match (wire.from, wire.to) {
-            (Host::Node(from), Host::Node(_)) => {
+            (SimHost::Node(from), SimHost::Node(_)) => {
                 let life = self.life(from);
-                self.schedule_in(wait, Event::LinkLost { wire, life });
+                self.schedule_in(wait, SimEvent::LinkLost { wire, life });
             }
-            (Host::Client(client), Host::Node(node)) | (Host::Node(node), Host::Client(client)) => {
+            (SimHost::Client(client), SimHost::Node(node))
+            | (SimHost::Node(node), SimHost::Client(client)) => {
                 if let Some((session, ..)) = self.session(client, node) {
-                    self.schedule_in(wait, Event::ClientLinkLost { client, node, session });
+                    self.schedule_in(wait, SimEvent::ClientLinkLost { client, node, session });
                 }
             }
             _ => {}
@@ -133,7 +134,7 @@ impl World {
     }
 
     pub(crate) fn dial(&mut self, from: NodeId, to: NodeId, network: Network, life: u64) {
-        let wire = Wire { from: Host::Node(from), to: Host::Node(to), network };
+        let wire = SimWire { from: SimHost::Node(from), to: SimHost::Node(to), network };
         if !self.lives(from, life) || self.net.connection(wire).is_some() {
             return;
         }
@@ -144,58 +145,59 @@ impl World {
         let refused = turned_away || peer.is_none() && !dark;
         match peer.filter(|_| !dark) {
             // The kernel accepts the connection, and nobody answers the hello.
-            Some(_) if self.is_mute(Host::Node(to)) => {
-                self.schedule_in(LOOK_AGAIN, Event::Dial { from, to, network, life });
+            Some(_) if self.is_mute(SimHost::Node(to)) => {
+                self.schedule_in(LOOK_AGAIN, SimEvent::Dial { from, to, network, life });
             }
             Some(process) => {
                 self.net.connect(self.now, wire);
-                self.input(from, node::Input::LinkUp { node: to, network, process });
+                self.input(from, node::NodeInput::LinkUp { node: to, network, process });
             }
             None => {
-                self.input(from, node::Input::LinkDown { node: to, network, refused });
+                self.input(from, node::NodeInput::LinkDown { node: to, network, refused });
                 // A dialler without an answer retries later than one that is refused.
                 let wait = if refused { REDIAL_MAX } else { 2 * REDIAL_MAX };
                 let wait = Duration::from_millis(20) + self.draw(wait);
-                self.schedule_in(wait, Event::Dial { from, to, network, life });
+                self.schedule_in(wait, SimEvent::Dial { from, to, network, life });
             }
         }
     }
 
-    pub(crate) fn link_lost(&mut self, wire: Wire, life: u64) {
-        let (Host::Node(from), Host::Node(to)) = (wire.from, wire.to) else { return };
+    pub(crate) fn link_lost(&mut self, wire: SimWire, life: u64) {
+        let (SimHost::Node(from), SimHost::Node(to)) = (wire.from, wire.to) else { return };
         if !self.lives(from, life) || self.net.connection(wire).is_some() {
             return;
         }
         self.note_closed(from);
         let network = wire.network;
-        self.input(from, node::Input::LinkDown { node: to, network, refused: false });
+        self.input(from, node::NodeInput::LinkDown { node: to, network, refused: false });
         let wait = self.draw(REDIAL_MAX);
-        self.schedule_in(wait, Event::Dial { from, to, network, life });
+        self.schedule_in(wait, SimEvent::Dial { from, to, network, life });
     }
 
     /// Sends a message over the present connection of a wire.
-    pub(crate) fn transmit(&mut self, wire: Wire, message: DataMessage) {
-        match self.net.send(self.now, wire, (bytes_of(&message), lane_of(&message)), &mut self.dice)
+    pub(crate) fn transmit(&mut self, wire: SimWire, message: DataMessage) {
+        match self.net.send(self.now, wire, (bytes_of(&message), lane_of(&message)), &mut self.rng)
         {
-            Fate::Deliver { at, connection } => {
-                self.schedule(at, Event::Deliver { wire, connection, message });
+            DeliveryOutcome::Deliver { at, connection } => {
+                self.schedule(at, SimEvent::Deliver { wire, connection, message });
             }
-            Fate::Broken => {
+            DeliveryOutcome::Broken => {
                 self.tally.note("connections broken");
-                if matches!((wire.from, wire.to), (Host::Client(_), _) | (_, Host::Client(_))) {
+                if matches!((wire.from, wire.to), (SimHost::Client(_), _) | (_, SimHost::Client(_)))
+                {
                     self.net.disconnect(wire.back(), false);
                 }
                 self.notice_later(wire);
             }
-            Fate::Stuck { connection, gives_up } => {
-                self.schedule(gives_up, Event::GivenUp { wire, connection });
+            DeliveryOutcome::Stuck { connection, gives_up } => {
+                self.schedule(gives_up, SimEvent::GivenUp { wire, connection });
             }
-            Fate::NoConnection => {}
+            DeliveryOutcome::NoConnection => {}
         }
     }
 
     /// A host's TCP gives up a connection.
-    pub(crate) fn given_up(&mut self, wire: Wire, connection: u64) {
+    pub(crate) fn given_up(&mut self, wire: SimWire, connection: u64) {
         if self.net.connection(wire) == Some(connection) {
             self.net.disconnect(wire, false);
             self.tally.note("connections broken");
@@ -204,9 +206,9 @@ impl World {
     }
 
     /// The receiver reads a message.
-    pub(crate) fn arrive(&mut self, wire: Wire, connection: u64, message: DataMessage) {
+    pub(crate) fn arrive(&mut self, wire: SimWire, connection: u64, message: DataMessage) {
         match (wire.from, wire.to) {
-            (Host::Node(from), Host::Node(to)) => {
+            (SimHost::Node(from), SimHost::Node(to)) => {
                 let member = self.nodes.get(&to).filter(|node| node.is_up());
                 let instead = member.and_then(|m| self.bug.answer_instead(m, &message));
                 if let Some(answer) = instead {
@@ -217,22 +219,22 @@ impl World {
                 let from = Endpoint::Peer(from, wire.network);
                 // Beats are handled by a thread of their own, also while the core is stalled.
                 let is_data = lane_of(&message) == Lane::Data;
-                self.input(to, node::Input::Frame { from, message });
+                self.input(to, node::NodeInput::Frame { from, message });
                 if is_data {
-                    self.input(to, node::Input::BatchEnd);
+                    self.input(to, node::NodeInput::BatchEnd);
                 }
             }
-            (Host::Client(_), Host::Node(to)) => {
+            (SimHost::Client(_), SimHost::Node(to)) => {
                 let from = Endpoint::Client(ConnectionId(connection));
-                self.input(to, node::Input::Frame { from, message });
-                self.input(to, node::Input::BatchEnd);
+                self.input(to, node::NodeInput::Frame { from, message });
+                self.input(to, node::NodeInput::BatchEnd);
             }
-            (Host::Node(node), Host::Client(client)) => {
+            (SimHost::Node(node), SimHost::Client(client)) => {
                 let known = self.session(client, node).filter(|(_, _, back)| *back == connection);
                 if let Some((session, ..)) = known {
                     self.requests_refused +=
                         u64::from(matches!(message, DataMessage::Refused { .. }));
-                    self.client_input(client, Input::Message { node, session, message });
+                    self.client_input(client, ClientInput::Message { node, session, message });
                 }
             }
             _ => {}

@@ -2,7 +2,7 @@
 //! replicas that wait to be erased. One that was removed is a new node if it comes back.
 
 use crate::node::SimNode;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -69,7 +69,7 @@ impl World {
         let Request::RemoveNode(request) = request else { return false };
         let node = NodeId(request.node);
         if !matches!(result, Some(Ok(_))) {
-            self.schedule_in(NEXT_CALL, Event::DrainAgain { node });
+            self.schedule_in(NEXT_CALL, SimEvent::DrainAgain { node });
         } else if self.drains.removing.remove(&node) {
             self.drains.agreed.remove(&node);
             self.tally.note("nodes removed");
@@ -114,9 +114,9 @@ impl World {
             }
             Some(Err(error)) if is_refusal(error.reason) => {
                 self.tally.note("drains refused");
-                self.schedule_in(NEXT_CALL, Event::DrainAgain { node });
+                self.schedule_in(NEXT_CALL, SimEvent::DrainAgain { node });
             }
-            Some(Err(_)) | None => self.schedule_in(NEXT_CALL, Event::DrainAgain { node }),
+            Some(Err(_)) | None => self.schedule_in(NEXT_CALL, SimEvent::DrainAgain { node }),
         }
         true
     }

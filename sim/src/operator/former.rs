@@ -7,12 +7,12 @@
 
 use crate::client::SimClient;
 use crate::client::attached::FIRST;
-use crate::net::Host;
+use crate::net::SimHost;
 use crate::node::SimNode;
 use crate::run::InjectedBug;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::Request;
-use ashlar_env::dice::Dice;
+use ashlar_env::rng::Rng;
 use ashlar_node_core as node;
 use ashlar_node_core::{ConnectionId, Endpoint};
 use ashlar_proto::v1;
@@ -34,7 +34,7 @@ const SESSIONS_APART: u64 = 1_000;
 
 /// The former client of the first volume.
 #[derive(Debug, Default)]
-pub(crate) struct Former {
+pub(crate) struct FormerClient {
     /// The volume may be attached elsewhere in this run: the client's last writes are kept.
     pub(crate) expected: bool,
     /// Its last writes.
@@ -51,7 +51,7 @@ pub(crate) const fn is_former(connection: ConnectionId) -> bool {
     connection.0 >= CONNECTIONS && connection.0 < CONNECTIONS_END
 }
 
-impl Former {
+impl FormerClient {
     /// Whether the volume is attached elsewhere, or is about to be.
     pub(crate) const fn is_former(&self) -> bool {
         self.length.is_some()
@@ -111,27 +111,27 @@ impl World {
             configs.iter().any(|g| g.chunk == config.chunk && g.generation < config.generation)
         };
         let may_be_fenced = self.salvages.is_asking() || self.control.configs().any(is_later);
-        let (now, seed) = (self.now, self.dice.next_u64());
+        let (now, seed) = (self.now, self.rng.next_u64());
         let (Some(first), former) = (self.clients.first_mut(), &mut self.former) else { return };
         let client = &mut first.client;
         if former.ended.is_some() {
             return;
         }
         former.ended = Some((now, client.generation()));
-        let judge = &self.judge;
-        former.writes.retain(|write| client.is_unanswered(write, judge));
+        let checker = &self.checker;
+        former.writes.retain(|write| client.is_unanswered(write, checker));
         let mut next = client.succeeded(Generation(map.generation), SessionId(1), configs, seed);
         next.may_be_fenced = may_be_fenced;
         // Each attachment has session numbers of its own.
         first.last_sessions.clear();
         self.take_over(FIRST, next);
         self.tally.note("forced attachments");
-        self.schedule_in(WRITE_MAX, Event::FormerWrites);
+        self.schedule_in(WRITE_MAX, SimEvent::FormerWrites);
     }
 
     /// Restarts a client's process under the same attachment.
     pub(crate) fn restart_client(&mut self, client: usize) {
-        let seed = self.dice.next_u64();
+        let seed = self.rng.next_u64();
         let known = &mut self.clients[client];
         // A client keeps its map on disk: the next process needs no member to find the nodes.
         let configs = known.client.configs();
@@ -145,15 +145,15 @@ impl World {
 
     /// Replaces a client's process. Its connections end.
     fn take_over(&mut self, client: usize, next: SimClient) {
-        self.pauses.forget(Host::Client(client));
+        self.pauses.forget(SimHost::Client(client));
         self.end_client_connections(client);
         let known = &mut self.clients[client];
         known.client = next;
         known.process += 1;
         known.ticking = true;
         let process = known.process;
-        self.schedule_in(Duration::from_millis(1), Event::ClientTick { client, process });
-        self.schedule_in(Duration::from_millis(1), Event::Work { client, process });
+        self.schedule_in(Duration::from_millis(1), SimEvent::ClientTick { client, process });
+        self.schedule_in(Duration::from_millis(1), SimEvent::Work { client, process });
     }
 
     /// The former client repeats one of its writes.
@@ -168,10 +168,10 @@ impl World {
         }
         former.sent += 1;
         let number = former.sent;
-        let at = usize::try_from(self.dice.below(former.writes.len() as u64)).unwrap_or(0);
+        let at = usize::try_from(self.rng.below(former.writes.len() as u64)).unwrap_or(0);
         let write = former.writes.get(at).cloned();
         let wait = self.draw(WRITE_MAX);
-        self.schedule_in(wait, Event::FormerWrites);
+        self.schedule_in(wait, SimEvent::FormerWrites);
         let Some(DataMessage::Write { stamp, data, .. }) = write else { return };
         for to in nodes {
             let core = self.nodes.get(&to).and_then(SimNode::core);
@@ -180,10 +180,10 @@ impl World {
             let session = SessionId(u64::MAX);
             let stamp = Stamp { epoch: config.epoch, generation, session, ..stamp };
             let (id, data) = (RequestId(number), data.clone());
-            let delay = self.net.delay(&mut self.dice);
+            let delay = self.net.delay(&mut self.rng);
             let life = self.life(to);
             let message = DataMessage::Write { id, stamp, data };
-            self.schedule_in(delay, Event::FormerHeard { node: to, life, message });
+            self.schedule_in(delay, SimEvent::FormerHeard { node: to, life, message });
         }
     }
 
@@ -193,8 +193,8 @@ impl World {
             self.tally.note("former client's writes");
             let message = self.forge(node, message);
             let from = Endpoint::Client(ConnectionId(CONNECTIONS + life));
-            self.input(node, node::Input::Frame { from, message });
-            self.input(node, node::Input::BatchEnd);
+            self.input(node, node::NodeInput::Frame { from, message });
+            self.input(node, node::NodeInput::BatchEnd);
         }
     }
 
@@ -220,7 +220,7 @@ impl World {
     pub(crate) fn answer_former(&mut self, node: NodeId, message: &DataMessage) {
         if matches!(message, DataMessage::WriteDone { .. }) {
             let detail = format!("{node} acknowledges a write of the former client");
-            self.judge.violated(self.now, "fenced writer", detail);
+            self.checker.violated(self.now, "fenced writer", detail);
         }
     }
 }

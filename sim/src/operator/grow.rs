@@ -3,8 +3,8 @@
 
 use crate::client::SimClient;
 use crate::client::attached::FIRST;
-use crate::world::{Event, World};
-use ashlar_client_core::Input;
+use crate::world::{SimEvent, World};
+use ashlar_client_core::ClientInput;
 use ashlar_controlplane::member::{Reply, Request};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -21,7 +21,7 @@ const GROWTHS_MAX: u64 = 4;
 
 /// Growth that an operator has requested.
 #[derive(Debug, Default)]
-pub(crate) struct Growth {
+pub(crate) struct GrowthRequests {
     /// Requested and not confirmed yet.
     asking: Option<u64>,
     /// The size that the zone has confirmed.
@@ -60,7 +60,7 @@ impl World {
         } else if !self.is_grown() {
             self.control.find_unknown_leader();
             self.refresh_map(FIRST);
-            self.schedule_in(NEXT_CALL, Event::GrowAgain);
+            self.schedule_in(NEXT_CALL, SimEvent::GrowAgain);
         }
     }
 
@@ -80,7 +80,7 @@ impl World {
                 Some(Err(_)) => self.tally.note("growths to be asked for again"),
                 None => {}
             }
-            self.schedule_in(NEXT_CALL, Event::GrowAgain);
+            self.schedule_in(NEXT_CALL, SimEvent::GrowAgain);
         }
         true
     }
@@ -94,12 +94,12 @@ impl World {
         if let Some(told) = geometry
             && told.size_bytes() > known.size_bytes()
         {
-            self.judge_growth(known, told, &configs);
-            self.client_input(client, Input::Grow { geometry: told });
+            self.check_growth(known, told, &configs);
+            self.client_input(client, ClientInput::Grow { geometry: told });
             self.clients[client].client.grown();
             self.tally.note("growths that the client followed");
         }
-        self.client_input(client, Input::Map { configs });
+        self.client_input(client, ClientInput::Map { configs });
     }
 
     /// Notes the chunks that serve now: it may be for a moment only.
@@ -112,13 +112,13 @@ impl World {
     }
 
     /// Whether all chunks up to this size have served at some time.
-    fn judge_growth(&mut self, known: Geometry, told: Geometry, configs: &[ChunkConfig]) {
+    fn check_growth(&mut self, known: Geometry, told: Geometry, configs: &[ChunkConfig]) {
         for index in known.chunk_count()..told.chunk_count() {
             let config = configs.iter().find(|config| config.chunk.index.0 == index);
             let served = config.is_some_and(|config| self.growth.served.contains(&config.chunk));
             if !served {
                 let detail = format!("chunk {index} has never served: {config:?}");
-                self.judge.violated(self.now, "a size before its chunks", detail);
+                self.checker.violated(self.now, "a size before its chunks", detail);
             }
         }
     }

@@ -1,6 +1,6 @@
 //! An operator limits how the zone makes replicas again. The limit is cleared when the faults end.
 
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
@@ -12,7 +12,7 @@ const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// What an operator wants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Limit {
+pub(crate) enum LimitRequest {
     /// Each node searches so often in a second.
     Searches(u32),
     /// The nodes that have joined get no new replicas.
@@ -23,7 +23,7 @@ pub(crate) enum Limit {
 
 /// The limits that an operator has requested.
 #[derive(Debug, Default)]
-pub(crate) struct Limits {
+pub(crate) struct LimitRequests {
     /// Not confirmed yet.
     asking: Option<v1::LimitRemirrorsRequest>,
     turn: u64,
@@ -31,16 +31,16 @@ pub(crate) struct Limits {
 
 impl World {
     /// Requests a limit, in the place of the one before.
-    pub(crate) fn begin_limit(&mut self, wanted: Limit) {
+    pub(crate) fn begin_limit(&mut self, wanted: LimitRequest) {
         let mut limit = v1::RemirrorLimit::default();
         match wanted {
-            Limit::Searches(per_second) => limit.searches_per_second = Some(per_second),
-            Limit::CloseNodes => {
+            LimitRequest::Searches(per_second) => limit.searches_per_second = Some(per_second),
+            LimitRequest::CloseNodes => {
                 let joined = self.nodes.keys().filter(|node| !self.late.contains(node));
                 limit.closed_nodes = joined.map(|node| node.0).collect();
             }
-            Limit::None if self.limits.turn == 0 => return,
-            Limit::None => {}
+            LimitRequest::None if self.limits.turn == 0 => return,
+            LimitRequest::None => {}
         }
         self.limits.turn += 1;
         let (limit, client_token) = (Some(limit), format!("limit-{}", self.limits.turn));
@@ -64,7 +64,7 @@ impl World {
     ) -> bool {
         let Request::LimitRemirrors(request) = request else { return false };
         if !matches!(result, Some(Ok(_))) {
-            self.schedule_in(NEXT_CALL, Event::LimitAgain);
+            self.schedule_in(NEXT_CALL, SimEvent::LimitAgain);
         } else if self.limits.asking.take_if(|asking| asking == request).is_some() {
             self.tally.note("limits set");
         }

@@ -6,9 +6,9 @@
 //! (`client/content.rs`). In the end nothing of the deleted volume may be left (`volume_churn.rs`).
 
 use crate::setup::settings_of;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
-use ashlar_env::dice::Dice;
+use ashlar_env::rng::Rng;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
@@ -125,13 +125,13 @@ impl World {
     }
 
     fn renew_later(&mut self) -> bool {
-        self.schedule_in(NEXT_CALL, Event::RenewAgain);
+        self.schedule_in(NEXT_CALL, SimEvent::RenewAgain);
         true
     }
 
     /// Adds a client for the new volume.
     fn renewed(&mut self, former: usize, map: &v1::VolumeMap) {
-        let (number, seed) = (self.clients.len(), self.dice.next_u64());
+        let (number, seed) = (self.clients.len(), self.rng.next_u64());
         let known = &self.clients[former];
         let Some((settings, configs)) = settings_of(map) else { return };
         let (name, volume) = (known.name.clone(), settings.volume);

@@ -5,10 +5,10 @@
 //! everything that was acknowledged or read by then. If it takes over by a salvage, reads of its chunk may return
 //! that content, and reads of other chunks may not.
 
-use crate::judge::Versions;
-use crate::node::{End, SimNode};
+use crate::checker::CellVersions;
+use crate::node::{ProcessExit, SimNode};
 use crate::run::InjectedBug;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -33,7 +33,7 @@ pub(crate) struct Salvages {
     /// Nodes that a swarm has lost until the volume is salvaged (`faults/stranding.rs`).
     pub(crate) stranded_by: BTreeSet<NodeId>,
     /// For each replica that has left an in-sync set, the versions that were settled by then.
-    had: BTreeMap<(ChunkId, ReplicaId), Vec<Versions>>,
+    had: BTreeMap<(ChunkId, ReplicaId), Vec<CellVersions>>,
 }
 
 impl Salvages {
@@ -96,7 +96,7 @@ impl World {
             // A chunk whose stale replica was away at that moment is left.
             Ok(_) if is_stranded => {
                 self.salvages.turn += 1;
-                self.schedule_in(NEXT_CALL, Event::SalvageAgain);
+                self.schedule_in(NEXT_CALL, SimEvent::SalvageAgain);
             }
             Ok(_) => {
                 self.tally.note("salvages");
@@ -114,7 +114,7 @@ impl World {
                     self.end_stranding();
                 }
             }
-            Err(_) => self.schedule_in(NEXT_CALL, Event::SalvageAgain),
+            Err(_) => self.schedule_in(NEXT_CALL, SimEvent::SalvageAgain),
         }
         true
     }
@@ -126,7 +126,7 @@ impl World {
         let blocks = client.blocks_of(chunk.index);
         let was_stale = |replica| known.stale.iter().any(|(stale, _)| *stale == replica);
         for (replica, _) in config.stale.iter().filter(|(replica, _)| !was_stale(*replica)) {
-            let settled = blocks.clone().map(|block| self.judge.read_floor(block));
+            let settled = blocks.clone().map(|block| self.checker.read_floor(block));
             self.salvages.had.insert((chunk, *replica), settled.collect());
         }
         if self.is_salvaged(config) {
@@ -134,7 +134,8 @@ impl World {
             self.tally.note(if is_settling { "chunks settled at risk" } else { "chunks salvaged" });
             let had = self.salvages.had.get(&(chunk, config.primary));
             for (block, floor) in blocks.zip(had.into_iter().flatten()) {
-                if self.bug != InjectedBug::ExpectNoLoss && self.judge.may_be_older(block, floor) {
+                if self.bug != InjectedBug::ExpectNoLoss && self.checker.may_be_older(block, floor)
+                {
                     self.tally.note("blocks that may be older");
                 }
             }
@@ -156,10 +157,10 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else { return };
         let at = node.stores.iter().position(|known| Some(known.id) == store);
         self.tally.note("revoked stores refused");
-        self.end_node(id, End::Killed);
+        self.end_node(id, ProcessExit::Killed);
         if let (Some(at), Some(node)) = (at, self.nodes.get_mut(&id)) {
-            node.replace_disk(at, &mut self.fault_dice);
+            node.replace_disk(at, &mut self.fault_rng);
         }
-        self.schedule_in(DISK_EXCHANGED, Event::Start { node: id });
+        self.schedule_in(DISK_EXCHANGED, SimEvent::Start { node: id });
     }
 }

@@ -3,7 +3,7 @@
 //! a node.
 
 use crate::node::SimNode;
-use crate::world::{Event, World};
+use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
@@ -100,7 +100,7 @@ impl World {
                 {
                     self.tally.note("volumes made beside");
                     self.passing.wanted.insert(name.clone(), WantedCall::Gone);
-                    self.schedule_in(length, Event::PassingAgain { name });
+                    self.schedule_in(length, SimEvent::PassingAgain { name });
                 }
             }
             Some(Ok(Reply::DeleteVolume(reply))) => {
@@ -116,7 +116,7 @@ impl World {
             }
             _again => {
                 let wait = self.passing.pause.unwrap_or(NEXT_CALL);
-                self.schedule_in(wait, Event::PassingAgain { name });
+                self.schedule_in(wait, SimEvent::PassingAgain { name });
             }
         }
         true

@@ -1,10 +1,10 @@
 //! Runs a replay of April 2011 in one of three zones, while callers of the others go on using the API.
 
-use super::judge::p99;
-use super::{Region, RegionEvent, STRUCK};
+use super::checker::p99;
+use super::{RegionEvent, STRUCK, SimRegion};
 use crate::april::{April, AprilReport, CUT_AT, OtherZones, SHIFTED_AT, Sample};
 use crate::control::lines::Lines;
-use crate::run::Options;
+use crate::run::SimOptions;
 use ashlar_types::Time;
 use std::time::Duration;
 
@@ -13,12 +13,12 @@ const FAILED_ELSEWHERE: &str = "fault in another zone";
 
 /// Runs the outage, and as much after it as there is to see.
 pub(crate) fn replay(
-    options: &Options,
+    options: &SimOptions,
     april: April,
     lines: &Lines,
     progress: &dyn Fn(&Sample),
 ) -> AprilReport {
-    let mut region = Region::build(options, lines, &None, false);
+    let mut region = SimRegion::build(options, lines, &None, false);
     region.set_up(options);
     if april.protections.headroom
         && let Some(zone) = region.zones.get_mut(STRUCK)
@@ -78,7 +78,7 @@ fn whole(number: u128) -> u64 {
     u64::try_from(number).unwrap_or(u64::MAX)
 }
 
-impl Region {
+impl SimRegion {
     /// Lets callers in each zone call all zones from now on. Returns when that is.
     fn begin_calls(&mut self, april: April) -> Time {
         let begun = self.zones.iter().map(|zone| zone.world.now).max().unwrap_or_default();
@@ -117,8 +117,8 @@ impl Region {
     /// Checks that every zone still has what was acknowledged to its clients.
     fn look_for_lost_writes(&mut self, broken: &mut Vec<String>) {
         for zone in &mut self.zones {
-            zone.world.judge_content();
-            let lost = zone.world.judge.violations.iter();
+            zone.world.check_content();
+            let lost = zone.world.checker.violations.iter();
             broken.extend(lost.map(|violation| format!("zone {}: {violation}", zone.id)));
         }
     }

@@ -4,9 +4,9 @@
 //! on faults. They delete what they have created later, by its id.
 
 use super::{CallReply, NAMES, STRUCK};
-use crate::run::Options;
+use crate::run::SimOptions;
 use ashlar_controlplane::member::{Reply, Request};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::v1;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::{Time, ZoneId};
@@ -25,7 +25,7 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Kinds of calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum SimCallKind {
     Status,
     Get,
     Map,
@@ -39,8 +39,8 @@ pub(super) enum Kind {
 
 /// A finished call.
 #[derive(Debug)]
-pub(super) struct Done {
-    pub(super) kind: Kind,
+pub(super) struct FinishedCall {
+    pub(super) kind: SimCallKind,
     pub(super) from: usize,
     /// The zone that it was for; `None`: all zones.
     pub(super) to: Option<usize>,
@@ -52,7 +52,7 @@ pub(super) struct Done {
 /// The next call.
 #[derive(Debug)]
 pub(super) struct NextCall {
-    pub(super) kind: Kind,
+    pub(super) kind: SimCallKind,
     pub(super) to: Option<usize>,
     /// The member that it asks.
     pub(super) member: u64,
@@ -61,10 +61,10 @@ pub(super) struct NextCall {
 
 /// The callers of one zone.
 #[derive(Debug)]
-pub(super) struct Caller {
+pub(super) struct ZoneCallers {
     zone: usize,
     asks_abroad: bool,
-    dice: SeededDice,
+    rng: SeededRng,
     per_second: u64,
     creates: u64,
     /// Volumes are created only in the zone with faults, so that the others do not fill up.
@@ -76,13 +76,13 @@ pub(super) struct Caller {
     demos: Vec<String>,
 }
 
-impl Caller {
-    pub(super) fn new(zone: usize, asks_abroad: bool, options: &Options) -> Self {
+impl ZoneCallers {
+    pub(super) fn new(zone: usize, asks_abroad: bool, options: &SimOptions) -> Self {
         let calls = options.scenario.and_then(|scenario| scenario.calls);
         Self {
             zone,
             asks_abroad,
-            dice: SeededDice::stream(options.seed, &format!("callers of zone {zone}")),
+            rng: SeededRng::stream(options.seed, &format!("callers of zone {zone}")),
             per_second: calls.map_or(PER_SECOND, |calls| calls.per_second),
             creates: calls.map_or(CREATES, |calls| calls.creates),
             creates_there: calls.is_some(),
@@ -112,14 +112,14 @@ impl Caller {
     /// Time until the next call.
     pub(super) fn pause(&mut self) -> Duration {
         let twice = 2_000_000_000 / self.per_second.max(1);
-        Duration::from_nanos(self.dice.below(twice.max(1)))
+        Duration::from_nanos(self.rng.below(twice.max(1)))
     }
 
     /// Draws the next call. Every kind of call takes the same number of random numbers.
     pub(super) fn wish(&mut self) -> Option<NextCall> {
-        let member = 1 + self.dice.below(super::MEMBERS as u64);
-        let drawn = usize::try_from(self.dice.below(NAMES.len() as u64)).unwrap_or(0);
-        let what = self.dice.below(100);
+        let member = 1 + self.rng.below(super::MEMBERS as u64);
+        let drawn = usize::try_from(self.rng.below(NAMES.len() as u64)).unwrap_or(0);
+        let what = self.rng.below(100);
         let to = if self.asks_abroad { drawn } else { self.zone };
         let (name, demo) = (NAMES.get(to)?, self.demos.get(to)?.clone());
         let one = |kind, request| Some(NextCall { kind, to: Some(to), member, request });
@@ -131,7 +131,7 @@ impl Caller {
                 let (zone, made) = (self.zone, self.made);
                 let name = format!("made-{zone}-{made}");
                 let request = create(&name, NAMES.get(creates_to)?);
-                Some(NextCall { kind: Kind::Create, to: Some(creates_to), member, request })
+                Some(NextCall { kind: SimCallKind::Create, to: Some(creates_to), member, request })
             }
             what if what < self.creates + DELETES => {
                 let known = self.volumes.entry(to).or_default();
@@ -140,29 +140,29 @@ impl Caller {
                 let client_token = format!("delete-{volume}");
                 let request =
                     v1::DeleteVolumeRequest { volume, client_token, ..Default::default() };
-                one(Kind::Delete, Request::DeleteVolume(request))
+                one(SimCallKind::Delete, Request::DeleteVolume(request))
             }
             // Callers that ask no other zone do not list all zones.
             50..=59 if self.asks_abroad => {
-                all(Kind::List, Request::ListVolumes(v1::ListVolumesRequest::default()))
+                all(SimCallKind::List, Request::ListVolumes(v1::ListVolumesRequest::default()))
             }
             60..=69 if self.asks_abroad => {
                 let request =
                     v1::GetVolumeRequest { volume: format!("named-{name}"), ..Default::default() };
-                all(Kind::Find, Request::GetVolume(request))
+                all(SimCallKind::Find, Request::GetVolume(request))
             }
             0..=79 => one(
-                Kind::Get,
+                SimCallKind::Get,
                 Request::GetVolume(v1::GetVolumeRequest { volume: demo, ..Default::default() }),
             ),
             80..=89 => {
                 let request = v1::GetVolumeMapRequest { volume: demo, ..Default::default() };
-                one(Kind::Map, Request::GetVolumeMap(request))
+                one(SimCallKind::Map, Request::GetVolumeMap(request))
             }
             _rest => {
                 let zone = (*name).to_owned();
                 one(
-                    Kind::Status,
+                    SimCallKind::Status,
                     Request::GetStatus(v1::GetStatusRequest { zone, ..Default::default() }),
                 )
             }
@@ -170,7 +170,7 @@ impl Caller {
     }
 
     /// Handles a finished call.
-    pub(super) fn learns(&mut self, done: &Done) {
+    pub(super) fn learns(&mut self, done: &FinishedCall) {
         if let (Ok(Reply::CreateVolume(reply)), Some(to)) = (&done.answer, done.to)
             && let Some(volume) = &reply.volume
         {

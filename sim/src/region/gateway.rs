@@ -1,16 +1,20 @@
 //! The gateway of a member. Makes the real decisions (bulkheads and retries of `ashlar-controlplane-core`, routes
 //! and steps of `ashlar_controlplane::gateway`) on simulated networks.
 
-use super::callers::{Done, Kind, NextCall, PATIENCE};
-use super::{CallReply, MEMBERS, Region, RegionEvent, STRUCK};
+use super::callers::{FinishedCall, NextCall, PATIENCE, SimCallKind};
+use super::{CallReply, MEMBERS, RegionEvent, STRUCK, SimRegion};
 use crate::run::InjectedBug;
 use ashlar_controlplane::gateway::{
-    Asking, CallRoute, GatewayStep, Part as ZonePart, Status, api_of, is_silence, route,
+    CallRoute, FanOut, GatewayStep, Status, ZoneCall, api_of, is_silence, route,
 };
 use ashlar_controlplane::member::Request;
-use ashlar_controlplane_core::bulkhead::{Bulkhead, CallId, Effect, Input, Outcome, RefusalCause};
-use ashlar_controlplane_core::way::{Api, EACH_ZONE_WITHIN, PROBE_WITHIN, Tries, Try};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_controlplane_core::bulkhead::{
+    Bulkhead, BulkheadCallId, BulkheadEffect, BulkheadInput, CallOutcome, RefusalCause,
+};
+use ashlar_controlplane_core::remote_calls::{
+    Attempt, Attempts, CallClass, EACH_ZONE_WITHIN, PROBE_WITHIN,
+};
+use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_proto::v1;
 use ashlar_types::{Time, ZoneId};
@@ -22,7 +26,7 @@ pub(super) struct GateKey {
     pub(super) zone: usize,
     pub(super) member: u64,
     pub(super) to: usize,
-    pub(super) api: Api,
+    pub(super) api: CallClass,
 }
 
 /// The receiver of an answer.
@@ -41,45 +45,45 @@ pub(super) enum CallOrigin {
 pub(super) struct Call {
     zone: usize,
     member: u64,
-    kind: Kind,
+    kind: SimCallKind,
     to: Option<usize>,
     asked: Time,
     until: Time,
     /// Its state if it is for several zones.
-    asking: Option<Asking>,
+    asking: Option<FanOut>,
     /// The answers of the zones.
     parts: Vec<(ZoneId, Option<CallReply>)>,
 }
 
 /// The part of a call that is for one zone.
 #[derive(Debug)]
-pub(super) struct Part {
+pub(super) struct CallPart {
     call: u64,
     at: usize,
     to: usize,
     ask: Request,
     until: Time,
-    gate: Option<(GateKey, CallId)>,
-    tries: Option<Tries>,
+    gate: Option<(GateKey, BulkheadCallId)>,
+    tries: Option<Attempts>,
     nth: u32,
 }
 
 /// A process's state about other zones.
 #[derive(Debug, Default)]
-pub(super) struct Gateway {
+pub(super) struct SimGateway {
     pub(super) life: u64,
-    gates: BTreeMap<GateKey, Gate>,
+    gates: BTreeMap<GateKey, SimBulkhead>,
     /// The member of each zone that answered last.
     preferred: BTreeMap<usize, usize>,
 }
 
 #[derive(Debug)]
-struct Gate {
+struct SimBulkhead {
     bulkhead: Bulkhead,
-    dice: SeededDice,
+    rng: SeededRng,
     next: u64,
     /// Parts of calls in progress, by number.
-    parts: BTreeMap<CallId, u64>,
+    parts: BTreeMap<BulkheadCallId, u64>,
     running: usize,
     waiting: usize,
     begun: u64,
@@ -87,7 +91,7 @@ struct Gate {
     probes: u64,
 }
 
-impl Region {
+impl SimRegion {
     /// Makes the next call of a zone's callers, and schedules the one after it.
     pub(super) fn ask(&mut self, zone: usize) {
         let Some(known) = self.zones.get_mut(zone) else { return };
@@ -117,9 +121,9 @@ impl Region {
                 self.one_zone(call, to, request, until);
             }
             Ok(CallRoute::Named(name)) => {
-                self.several(call, Asking::by_name(name, request, ids));
+                self.several(call, FanOut::by_name(name, request, ids));
             }
-            Ok(CallRoute::Everywhere) => self.several(call, Asking::of_all(request, ids)),
+            Ok(CallRoute::Everywhere) => self.several(call, FanOut::of_all(request, ids)),
             Err(wrong) => {
                 let names: Vec<String> = ids.iter().map(ToString::to_string).collect();
                 self.call_ends(call, Err(wrong.to_error(own, &names).to_status()));
@@ -140,7 +144,7 @@ impl Region {
         self.begin_part(call, 0, to, ask, until);
     }
 
-    fn several(&mut self, call: u64, asking: Asking) {
+    fn several(&mut self, call: u64, asking: FanOut) {
         let step = asking.begin();
         if let Some(known) = self.calls.get_mut(&call) {
             known.asking = Some(asking);
@@ -185,7 +189,7 @@ impl Region {
         let within = self.now + api.within_max();
         let until = if to == zone { until } else { until.min(within) };
         let wanted =
-            Part { call, at, to, ask: ask.clone(), until, gate: None, tries: None, nth: 0 };
+            CallPart { call, at, to, ask: ask.clone(), until, gate: None, tries: None, nth: 0 };
         self.parts.insert(part, wanted);
         if to == zone {
             return self.begin_local(zone, member, ask, until, CallOrigin::Own { part });
@@ -196,26 +200,26 @@ impl Region {
         let key = GateKey { zone, member, to: if shared { STRUCK } else { to }, api };
         self.schedule(until, RegionEvent::WaitEnds { part });
         let Some(gate) = self.gate(key) else { return };
-        let id = CallId(gate.next);
+        let id = BulkheadCallId(gate.next);
         gate.next += 1;
         gate.parts.insert(id, part);
         gate.waiting += 1;
         if let Some(part) = self.parts.get_mut(&part) {
             part.gate = Some((key, id));
         }
-        self.tell_gate(key, Input::Ask { call: id, deadline: until });
+        self.tell_gate(key, BulkheadInput::Ask { call: id, deadline: until });
     }
 
-    fn gate(&mut self, key: GateKey) -> Option<&mut Gate> {
+    fn gate(&mut self, key: GateKey) -> Option<&mut SimBulkhead> {
         let life = self.zones.get(key.zone)?.world.control.life_of(key.member);
         let seed = self.seed;
         let gateway = self.zones.get_mut(key.zone)?.gateways.entry(key.member).or_default();
         gateway.life = life;
         Some(gateway.gates.entry(key).or_insert_with(|| {
             let purpose = format!("gate {key:?} of life {life}");
-            Gate {
+            SimBulkhead {
                 bulkhead: Bulkhead::new(key.api.limits()),
-                dice: SeededDice::stream(seed, &purpose),
+                rng: SeededRng::stream(seed, &purpose),
                 next: 0,
                 parts: BTreeMap::new(),
                 running: 0,
@@ -227,18 +231,18 @@ impl Region {
         }))
     }
 
-    fn tell_gate(&mut self, key: GateKey, input: Input) {
+    fn tell_gate(&mut self, key: GateKey, input: BulkheadInput) {
         let now = self.now;
         let mut effects = Vec::new();
         let Some(gate) = self.gate(key) else { return };
-        if let Input::Ended { .. } = input {
+        if let BulkheadInput::Ended { .. } = input {
             gate.running = gate.running.saturating_sub(1);
         }
-        gate.bulkhead.handle(now, gate.dice.next_u64(), input, &mut effects);
+        gate.bulkhead.handle(now, gate.rng.next_u64(), input, &mut effects);
         for effect in effects {
             match effect {
-                Effect::Begin(id) => self.gate_opens(key, id),
-                Effect::Refuse(id, refusal) => {
+                BulkheadEffect::Begin(id) => self.gate_opens(key, id),
+                BulkheadEffect::Refuse(id, refusal) => {
                     let Some(gate) = self.gate(key) else { return };
                     gate.waiting = gate.waiting.saturating_sub(1);
                     let Some(part) = gate.parts.remove(&id) else { continue };
@@ -253,7 +257,7 @@ impl Region {
                     let error = ApiError::new(reason, "the gateway makes no call to the zone now");
                     self.part_ends(part, Err(error.to_status()));
                 }
-                Effect::ProbeAt(at) => {
+                BulkheadEffect::ProbeAt(at) => {
                     let life = self.life_of(key);
                     self.tally.note("breakers opened");
                     self.schedule(at, RegionEvent::ProbeDue { gate: key, life });
@@ -263,7 +267,7 @@ impl Region {
         self.watch_gate(key);
     }
 
-    fn gate_opens(&mut self, key: GateKey, id: CallId) {
+    fn gate_opens(&mut self, key: GateKey, id: BulkheadCallId) {
         let Some(gate) = self.gate(key) else { return };
         gate.waiting = gate.waiting.saturating_sub(1);
         gate.running += 1;
@@ -273,7 +277,7 @@ impl Region {
         let (repeatable, until, to) = (known.ask.is_repeatable(), known.until, known.to);
         let first = self.preferred(key, to);
         if let Some(known) = self.parts.get_mut(&part) {
-            known.tries = Some(Tries::new(first, MEMBERS, repeatable, until));
+            known.tries = Some(Attempts::new(first, MEMBERS, repeatable, until));
         }
         self.next_try(part);
     }
@@ -298,7 +302,7 @@ impl Region {
         let now = self.now;
         let Some(known) = self.parts.get_mut(&part) else { return };
         let (Some(tries), Some((key, _))) = (&mut known.tries, known.gate) else { return };
-        let Try { member, until } = tries.next(now);
+        let Attempt { member, until } = tries.next(now);
         known.nth += 1;
         let (nth, to, ask) = (known.nth, known.to, known.ask.clone());
         if let Some(gate) = self.gate(key) {
@@ -391,7 +395,7 @@ impl Region {
         let silent = answer.as_ref().is_err_and(is_silence);
         if silent && self.bug == InjectedBug::SharedState {
             let own = self.zones.get_mut(key.zone);
-            own.map(|zone| zone.world.dice.next_u64());
+            own.map(|zone| zone.world.rng.next_u64());
         }
         self.prefer(key, to, tries.preferred(!silent));
         if silent
@@ -401,11 +405,11 @@ impl Region {
             self.tally.note("calls made again");
             return self.next_try(part);
         }
-        let outcome = if silent { Outcome::Failed } else { Outcome::Answered };
+        let outcome = if silent { CallOutcome::Failed } else { CallOutcome::Answered };
         if let Some(gate) = self.gate(key) {
             gate.parts.remove(&id);
         }
-        self.tell_gate(key, Input::Ended { call: id, outcome });
+        self.tell_gate(key, BulkheadInput::Ended { call: id, outcome });
         let answer = match answer {
             Err(status) if ApiError::from_status(&status).is_none() => {
                 let error = ApiError::new(Reason::ZoneUnreachable, "the zone does not answer");
@@ -424,7 +428,7 @@ impl Region {
             gate.parts.remove(&id);
             gate.waiting = gate.waiting.saturating_sub(1);
         }
-        self.tell_gate(key, Input::Gone { call: id });
+        self.tell_gate(key, BulkheadInput::Gone { call: id });
         let error = ApiError::new(Reason::ZoneShedding, "its turn did not come in time");
         self.part_ends(part, Err(error.to_status()));
     }
@@ -456,9 +460,9 @@ impl Region {
             let next = (self.preferred(key, key.to) + 1) % MEMBERS;
             self.prefer(key, key.to, next);
         }
-        let outcome = if silent { Outcome::Failed } else { Outcome::Answered };
+        let outcome = if silent { CallOutcome::Failed } else { CallOutcome::Answered };
         self.tally.note(if silent { "probes without an answer" } else { "probes answered" });
-        self.tell_gate(key, Input::Probed { outcome });
+        self.tell_gate(key, BulkheadInput::Probed { outcome });
     }
 
     fn part_ends(&mut self, part: u64, answer: CallReply) {
@@ -475,7 +479,7 @@ impl Region {
             return;
         }
         let parts = core::mem::take(&mut known.parts).into_iter();
-        let mut parts: Vec<ZonePart> =
+        let mut parts: Vec<ZoneCall> =
             parts.filter_map(|(zone, answer)| Some((zone, answer?))).collect();
         match &mut known.asking {
             Some(asking) => {
@@ -493,7 +497,7 @@ impl Region {
     fn call_ends(&mut self, call: u64, answer: CallReply) {
         let Some(call) = self.calls.remove(&call) else { return };
         let Call { kind, zone: from, to, asked, .. } = call;
-        self.ended(Done { kind, from, to, asked, took: self.now.since(asked), answer });
+        self.ended(FinishedCall { kind, from, to, asked, took: self.now.since(asked), answer });
     }
 
     /// A member's process has ended, with all calls that its gateway had in progress.

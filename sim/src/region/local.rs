@@ -3,10 +3,10 @@
 //! of a new leader a little earlier.
 
 use super::gateway::CallOrigin;
-use super::{CallReply, Region, RegionEvent};
-use crate::control::ControlEvent;
-use crate::net::Host;
-use crate::world::Event;
+use super::{CallReply, RegionEvent, SimRegion};
+use crate::control::ControlPlaneEvent;
+use crate::net::SimHost;
+use crate::world::SimEvent;
 use ashlar_controlplane::gateway::{LEADER_POLL, Status, may_ask_again};
 use ashlar_controlplane::member::{CallId, Reply, Request};
 use ashlar_proto::reason::{ApiError, Reason};
@@ -14,7 +14,7 @@ use ashlar_types::Time;
 
 /// Such a call.
 #[derive(Debug)]
-pub(super) struct Local {
+pub(super) struct LocalCall {
     zone: usize,
     /// The member that got it.
     member: u64,
@@ -25,7 +25,7 @@ pub(super) struct Local {
     leader: Option<u64>,
 }
 
-impl Region {
+impl SimRegion {
     pub(super) fn begin_local(
         &mut self,
         zone: usize,
@@ -35,7 +35,7 @@ impl Region {
         asker: CallOrigin,
     ) {
         let local = self.number();
-        self.locals.insert(local, Local { zone, member, ask, until, asker, leader: None });
+        self.locals.insert(local, LocalCall { zone, member, ask, until, asker, leader: None });
         self.schedule(until, RegionEvent::LocalEnds { local });
         self.ask_member(local);
     }
@@ -57,14 +57,14 @@ impl Region {
         zone.asked.insert(call, id);
         let life = zone.world.control.life_of(member);
         let (request, deadline) = (local.ask.clone(), local.until);
-        let event = ControlEvent::Call { call, member, life, request, deadline };
-        zone.world.schedule(now, Event::Control(event));
+        let event = ControlPlaneEvent::Call { call, member, life, request, deadline };
+        zone.world.schedule(now, SimEvent::Control(event));
     }
 
     /// It reaches the leader.
     pub(super) fn forwarded(&mut self, id: u64, leader: u64) {
         let Some(local) = self.locals.get(&id) else { return };
-        let (from, to) = (Host::Member(local.member), Host::Member(leader));
+        let (from, to) = (SimHost::Member(local.member), SimHost::Member(leader));
         let Some(zone) = self.zones.get(local.zone) else { return };
         if zone.world.is_cut_between(from, to) {
             // Nobody answers before the deadline.
@@ -147,7 +147,7 @@ impl Region {
 
     /// A member's process has ended: its calls fail.
     pub(super) fn member_died(&mut self, zone: usize, member: u64) {
-        let of_zone = |local: &Local| local.zone == zone;
+        let of_zone = |local: &LocalCall| local.zone == zone;
         let at = |id: Option<u64>| id == Some(member);
         let took: Vec<u64> = self.ids(|local| of_zone(local) && local.member == member);
         for id in took {
@@ -160,7 +160,7 @@ impl Region {
         self.gateway_died(zone, member);
     }
 
-    fn ids(&self, of: impl Fn(&Local) -> bool) -> Vec<u64> {
+    fn ids(&self, of: impl Fn(&LocalCall) -> bool) -> Vec<u64> {
         self.locals.iter().filter(|(_, local)| of(local)).map(|(id, _)| *id).collect()
     }
 }

@@ -3,12 +3,12 @@
 //!
 //! A step occurs at a time or at a moment of the protocol, and by default only while its target is in use
 //! (`busy`). A scenario fails if a step never occurs, because it would have tested nothing. `script.rs` carries
-//! out the steps, `aim.rs` finds their targets.
+//! out the steps, `target.rs` finds their targets.
 
-mod aim;
 mod networks;
 mod script;
 mod states;
+mod target;
 mod text;
 
 use ashlar_env::span::parse_span;
@@ -17,19 +17,19 @@ use std::sync::OnceLock;
 use std::time::Duration;
 use thiserror::Error;
 
-pub(crate) use aim::Aim;
 pub use networks::{truth_table, truth_table_with_ceilings};
 pub use states::network_states;
+pub(crate) use target::StepTarget;
 
-pub(crate) use script::{Moment, Script, longest};
-pub(crate) use text::Verb;
+pub(crate) use script::{ProtocolTrigger, Script, longest};
+pub(crate) use text::StepVerb;
 
 /// The files, embedded so that the binary can replay every scenario anywhere.
 const FILES: &[(&str, &str)] = &include!("files.in");
 
 /// A scenario.
 #[derive(Debug)]
-pub struct Scenario {
+pub struct SimScenario {
     /// Name of the scenario and its file.
     pub name: &'static str,
     /// What it shows, in a sentence.
@@ -43,7 +43,7 @@ pub struct Scenario {
     /// Number of zones; faults occur in one of them (`region.rs`).
     pub(crate) zones: u32,
     /// Calls between zones, if not the default.
-    pub(crate) calls: Option<Calls>,
+    pub(crate) calls: Option<CallLoad>,
     pub(crate) nodes: u32,
     /// Stores of each node.
     pub(crate) stores: u32,
@@ -67,12 +67,12 @@ pub struct Scenario {
     pub(crate) scrub: Option<Duration>,
     /// How long a stale replica or a silent learner is waited for, if not as briefly as in a swarm.
     pub(crate) readopt_window: Option<Duration>,
-    pub(crate) load: Load,
+    pub(crate) load: ClientLoad,
     pub(crate) steps: Vec<ScenarioStep>,
     pub(crate) expect: Expect,
 }
 
-impl Scenario {
+impl SimScenario {
     /// Whether it has several zones.
     #[must_use]
     pub const fn has_zones(&self) -> bool {
@@ -88,7 +88,7 @@ impl Scenario {
 
 /// Calls of each zone's callers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Calls {
+pub(crate) struct CallLoad {
     /// Calls per second.
     pub(crate) per_second: u64,
     /// Of 100 calls, how many create a volume in the zone with faults.
@@ -97,7 +97,7 @@ pub(crate) struct Calls {
 
 /// The load of a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Load {
+pub(crate) struct ClientLoad {
     /// Requests that it keeps in progress.
     pub(crate) depth: usize,
     /// Number of hot blocks: half of the requests are for them.
@@ -118,7 +118,7 @@ pub(crate) struct Load {
     pub(crate) per_second: Option<u64>,
 }
 
-impl Load {
+impl ClientLoad {
     /// The default load.
     pub(crate) const USUAL: Self = Self {
         depth: 12,
@@ -142,15 +142,15 @@ pub(crate) struct ScenarioStep {
     /// Not before this time from the beginning of the load.
     pub(crate) at: Duration,
     /// Only at this moment of the protocol.
-    pub(crate) on: Option<Moment>,
+    pub(crate) on: Option<ProtocolTrigger>,
     /// Only while writes to the first chunk are in progress.
     pub(crate) busy: bool,
-    pub(crate) verb: Verb,
-    pub(crate) of: Aim,
+    pub(crate) verb: StepVerb,
+    pub(crate) of: StepTarget,
     /// The other side of a cut.
-    pub(crate) from: Aim,
+    pub(crate) from: StepTarget,
     pub(crate) length: Duration,
-    pub(crate) networks: Networks,
+    pub(crate) networks: AffectedNetworks,
     pub(crate) way: CutDirection,
     pub(crate) amount: u64,
     /// How much longer messages take on a wire.
@@ -163,7 +163,7 @@ pub(crate) struct ScenarioStep {
 
 /// Networks that a step affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Networks {
+pub(crate) enum AffectedNetworks {
     Both,
     Primary,
     Replication,
@@ -191,7 +191,7 @@ pub(crate) struct Expect {
 /// An invalid scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("scenario {name}: {what}")]
-pub struct ScenarioError {
+pub struct SimScenarioError {
     name: &'static str,
     what: String,
 }
@@ -200,8 +200,8 @@ pub struct ScenarioError {
 ///
 /// # Errors
 /// If one of the embedded files cannot be read: a test holds that none is.
-pub fn scenarios() -> Result<&'static [Scenario], ScenarioError> {
-    static ALL: OnceLock<Result<Vec<Scenario>, ScenarioError>> = OnceLock::new();
+pub fn scenarios() -> Result<&'static [SimScenario], SimScenarioError> {
+    static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| FILES.iter().map(|(name, file)| text::read(name, file)).collect());
     all.as_deref().map_err(Clone::clone)
 }
@@ -210,7 +210,7 @@ pub fn scenarios() -> Result<&'static [Scenario], ScenarioError> {
 ///
 /// # Errors
 /// If there is none, with the names there are; if the file cannot be read.
-pub fn scenario(name: &str) -> Result<&'static Scenario, String> {
+pub fn scenario(name: &str) -> Result<&'static SimScenario, String> {
     if name.ends_with(".toml") {
         return scenario_of_file(name);
     }
@@ -226,7 +226,7 @@ pub fn scenario(name: &str) -> Result<&'static Scenario, String> {
 }
 
 /// The scenario is leaked: runs refer to it as `'static`, and a process reads a file once.
-fn scenario_of_file(path: &str) -> Result<&'static Scenario, String> {
+fn scenario_of_file(path: &str) -> Result<&'static SimScenario, String> {
     let text = std::fs::read_to_string(path).map_err(|error| error.to_string())?;
     let name: &'static str = Box::leak(path.to_owned().into_boxed_str());
     let scenario = text::read(name, &text).map_err(|error| error.to_string())?;

@@ -7,7 +7,7 @@
 //! The zone has three nodes, the fewest that are possible. So each node holds every chunk and is primary of one of
 //! three, which says how many roles have to change; and each outcome needs the votes of both others.
 
-use super::{Scenario, ScenarioError, text};
+use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;
 
 /// States, and the fault that makes each.
@@ -102,7 +102,7 @@ fn step(network: &str, fault: &str) -> String {
 fn read(
     (primary, makes_primary): (&str, &str),
     (replication, makes_replication): (&str, &str),
-) -> Result<Scenario, ScenarioError> {
+) -> Result<SimScenario, SimScenarioError> {
     let outcome = CellOutcome::of(primary, replication);
     let name = outcome.name();
     let steps = step("primary", makes_primary) + &step("replication", makes_replication);
@@ -132,8 +132,8 @@ fn read(
 ///
 /// # Errors
 /// If one of them cannot be read: a test holds that none is.
-pub fn truth_table() -> Result<&'static [Scenario], ScenarioError> {
-    static ALL: OnceLock<Result<Vec<Scenario>, ScenarioError>> = OnceLock::new();
+pub fn truth_table() -> Result<&'static [SimScenario], SimScenarioError> {
+    static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| {
         let row = |primary| STATES.map(move |replication| (primary, replication));
         let cells = STATES.into_iter().flat_map(row);
@@ -149,7 +149,9 @@ const LEFT: [(&str, &str, u64); 2] = [
     ("lossy", "fault = 'lose-packets'\namount = 40", 60),
 ];
 
-fn read_left((primary, makes, changes): (&str, &str, u64)) -> Result<Scenario, ScenarioError> {
+fn read_left(
+    (primary, makes, changes): (&str, &str, u64),
+) -> Result<SimScenario, SimScenarioError> {
     let text = format!(
         "about = 'Between a node and all others, the primary network is {primary} for long and the \
          replication network up, and nodes know what both carry: overflows'\n\
@@ -179,8 +181,8 @@ fn read_left((primary, makes, changes): (&str, &str, u64)) -> Result<Scenario, S
 ///
 /// # Errors
 /// If one of them cannot be read: a test holds that none is.
-pub fn truth_table_with_ceilings() -> Result<&'static [Scenario], ScenarioError> {
-    static ALL: OnceLock<Result<Vec<Scenario>, ScenarioError>> = OnceLock::new();
+pub fn truth_table_with_ceilings() -> Result<&'static [SimScenario], SimScenarioError> {
+    static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| LEFT.into_iter().map(read_left).collect());
     all.as_deref().map_err(Clone::clone)
 }

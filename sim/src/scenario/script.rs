@@ -1,12 +1,12 @@
 //! Carries out the steps of a scenario, and checks the required results.
 
-use super::{CutDirection, Networks, Scenario, ScenarioStep, Verb};
+use super::{AffectedNetworks, CutDirection, ScenarioStep, SimScenario, StepVerb};
 use crate::client::attached::FIRST;
-use crate::faults::Fault;
-use crate::net::{Host, Impairment, Wire};
+use crate::faults::SimFault;
+use crate::net::{Impairment, SimHost, SimWire};
 use crate::node::SimNode;
 use crate::node::disk::WriteFault;
-use crate::operator::limit::Limit;
+use crate::operator::limit::LimitRequest;
 use crate::run::InjectedBug;
 use crate::world::World;
 use ashlar_types::message::data::Network;
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// A moment of the protocol, of the first chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Moment {
+pub(crate) enum ProtocolTrigger {
     /// The primary has sent a write to its secondaries; its own journal has not taken it.
     Mirrored,
     /// The primary's own journal has a write that no secondary has acknowledged.
@@ -47,7 +47,7 @@ struct WaitingStep {
 pub(crate) struct Script {
     steps: Vec<ScenarioStep>,
     waiting: Vec<WaitingStep>,
-    moments: Vec<Moment>,
+    moments: Vec<ProtocolTrigger>,
     /// Ends the scenario: no step occurs any more.
     over: bool,
 }
@@ -80,7 +80,7 @@ impl Script {
 
 impl World {
     /// Notes a moment of the protocol that a step may wait for.
-    pub(crate) fn moment(&mut self, chunk: ChunkId, moment: Moment) {
+    pub(crate) fn moment(&mut self, chunk: ChunkId, moment: ProtocolTrigger) {
         if let Some(script) = &mut self.script
             && chunk.index == ChunkIndex(0)
         {
@@ -143,115 +143,131 @@ impl World {
     }
 
     /// The faults of a step at present; none if it has no target.
-    fn faults_of(&self, step: &ScenarioStep, turn: u32) -> Vec<Fault> {
+    fn faults_of(&self, step: &ScenarioStep, turn: u32) -> Vec<SimFault> {
         let targets = self.aim(step.of, turn);
         let length = step.length;
         match step.verb {
-            Verb::Cut => self.wires_of(step, &targets, &|wires| Fault::Cut { wires, length }),
-            Verb::Clog => {
-                self.wires_of(step, &targets, &|wires| Fault::Clog { wires, length, breaks: false })
+            StepVerb::Cut => {
+                self.wires_of(step, &targets, &|wires| SimFault::Cut { wires, length })
             }
-            Verb::HalfOpen => {
-                self.wires_of(step, &targets, &|wires| Fault::Clog { wires, length, breaks: true })
-            }
-            Verb::SlowWires | Verb::LoseOnWires | Verb::LosePackets => {
+            StepVerb::Clog => self.wires_of(step, &targets, &|wires| SimFault::Clog {
+                wires,
+                length,
+                breaks: false,
+            }),
+            StepVerb::HalfOpen => self.wires_of(step, &targets, &|wires| SimFault::Clog {
+                wires,
+                length,
+                breaks: true,
+            }),
+            StepVerb::SlowWires | StepVerb::LoseOnWires | StepVerb::LosePackets => {
                 let impairment = impairment_of(step);
-                self.wires_of(step, &targets, &|wires| Fault::Impair { wires, impairment, length })
+                self.wires_of(step, &targets, &|wires| SimFault::Impair {
+                    wires,
+                    impairment,
+                    length,
+                })
             }
-            Verb::Lose => vec![Fault::Lose { one_in: step.amount, length }],
-            Verb::Reattach => vec![Fault::Reattach { length }],
-            Verb::RestartClient => vec![Fault::RestartClient { client: FIRST }],
-            Verb::Salvage => vec![Fault::Salvage],
-            Verb::LimitSearches => {
-                vec![Fault::Limit(Limit::Searches(u32::try_from(step.amount).unwrap_or(u32::MAX)))]
+            StepVerb::Lose => vec![SimFault::Lose { one_in: step.amount, length }],
+            StepVerb::Reattach => vec![SimFault::Reattach { length }],
+            StepVerb::RestartClient => vec![SimFault::RestartClient { client: FIRST }],
+            StepVerb::Salvage => vec![SimFault::Salvage],
+            StepVerb::LimitSearches => {
+                vec![SimFault::Limit(LimitRequest::Searches(
+                    u32::try_from(step.amount).unwrap_or(u32::MAX),
+                ))]
             }
-            Verb::CloseNodes => vec![Fault::Limit(Limit::CloseNodes)],
-            Verb::LookAtStatus => vec![Fault::LookAtStatus],
-            Verb::Grow => vec![Fault::Grow { chunks: step.amount }],
-            Verb::ShortLived => vec![Fault::ShortLived { chunks: step.amount, length }],
-            Verb::CutOff => vec![Fault::CutOff { length }],
-            Verb::CancelDrain => {
-                self.drains.nodes().map(|node| Fault::Drain { node, cancel: true }).collect()
+            StepVerb::CloseNodes => vec![SimFault::Limit(LimitRequest::CloseNodes)],
+            StepVerb::LookAtStatus => vec![SimFault::LookAtStatus],
+            StepVerb::Grow => vec![SimFault::Grow { chunks: step.amount }],
+            StepVerb::ShortLived => vec![SimFault::ShortLived { chunks: step.amount, length }],
+            StepVerb::CutOff => vec![SimFault::CutOff { length }],
+            StepVerb::CancelDrain => {
+                self.drains.nodes().map(|node| SimFault::Drain { node, cancel: true }).collect()
             }
-            Verb::RemoveNode => {
-                self.drains.nodes().map(|node| Fault::RemoveNode { node }).collect()
+            StepVerb::RemoveNode => {
+                self.drains.nodes().map(|node| SimFault::RemoveNode { node }).collect()
             }
-            Verb::Join => self.late.iter().map(|node| Fault::Join { node: *node }).collect(),
-            Verb::RotEverywhere => vec![Fault::RotEverywhere],
-            Verb::PutDisk => self.disk_put(step, &targets),
+            StepVerb::Join => self.late.iter().map(|node| SimFault::Join { node: *node }).collect(),
+            StepVerb::RotEverywhere => vec![SimFault::RotEverywhere],
+            StepVerb::PutDisk => self.disk_put(step, &targets),
             verb => targets
                 .iter()
                 .filter_map(|host| match host {
-                    Host::Node(node) => self.of_node(verb, *node, step),
-                    Host::Member(member) => Self::of_member(verb, *member, step),
-                    Host::Client(_) => Self::of_any(verb, *host, step),
+                    SimHost::Node(node) => self.of_node(verb, *node, step),
+                    SimHost::Member(member) => Self::of_member(verb, *member, step),
+                    SimHost::Client(_) => Self::of_any(verb, *host, step),
                 })
                 .collect(),
         }
     }
 
-    fn of_node(&self, verb: Verb, node: NodeId, step: &ScenarioStep) -> Option<Fault> {
+    fn of_node(&self, verb: StepVerb, node: NodeId, step: &ScenarioStep) -> Option<SimFault> {
         if !self.nodes.get(&node).is_some_and(SimNode::is_up) {
             return None;
         }
         let (away, length) = (step.length, step.length);
-        let host = Host::Node(node);
+        let host = SimHost::Node(node);
         match verb {
-            Verb::Kill => Some(Fault::Crash { node, away }),
-            Verb::Stop => Some(Fault::Stop { node, away }),
-            Verb::PowerOff => Some(Fault::PowerOff { node, away }),
-            Verb::Tear => Some(Fault::Tear { node, away }),
-            Verb::Slow => {
-                Some(Fault::Slow { host, factor: u32::try_from(step.amount).ok()?, length })
+            StepVerb::Kill => Some(SimFault::Crash { node, away }),
+            StepVerb::Stop => Some(SimFault::Stop { node, away }),
+            StepVerb::PowerOff => Some(SimFault::PowerOff { node, away }),
+            StepVerb::Tear => Some(SimFault::Tear { node, away }),
+            StepVerb::Slow => {
+                Some(SimFault::Slow { host, factor: u32::try_from(step.amount).ok()?, length })
             }
-            Verb::TurnAway => Some(Fault::TurnAway { node, length }),
-            Verb::StallDisk => Some(Fault::StallDisk { node, length }),
-            Verb::StallCore => Some(Fault::StallCore { node, length }),
-            Verb::LateReads => Some(Fault::LateReads { node, length }),
-            Verb::FailReads => Some(Fault::FailReads { node, length }),
-            Verb::FailSync => Some(Fault::FailSync { node, away }),
-            Verb::Rot => Some(Fault::Rot { node }),
-            Verb::LoseWrite => Some(Fault::SpoilWrite { node, how: WriteFault::Lost }),
-            Verb::MisdirectWrite => Some(Fault::SpoilWrite { node, how: WriteFault::Misdirected }),
-            Verb::ShowOld => Some(Fault::ShowOld { node, length }),
-            Verb::Differ => Some(Fault::Differ { node }),
-            Verb::FillDisk => Some(Fault::FillDisk { node, length }),
-            Verb::ShortOfSpace => Some(Fault::ShortOfSpace { node, length }),
-            Verb::LoseRecords => Some(Fault::LoseRecords { node, away }),
-            Verb::NewDisk => Some(Fault::NewDisk { node, away }),
-            Verb::Drain => Some(Fault::Drain { node, cancel: false }),
-            Verb::Drift => Some(Fault::Drift { node, permille: i64::try_from(step.amount).ok()? }),
+            StepVerb::TurnAway => Some(SimFault::TurnAway { node, length }),
+            StepVerb::StallDisk => Some(SimFault::StallDisk { node, length }),
+            StepVerb::StallCore => Some(SimFault::StallCore { node, length }),
+            StepVerb::LateReads => Some(SimFault::LateReads { node, length }),
+            StepVerb::FailReads => Some(SimFault::FailReads { node, length }),
+            StepVerb::FailSync => Some(SimFault::FailSync { node, away }),
+            StepVerb::Rot => Some(SimFault::Rot { node }),
+            StepVerb::LoseWrite => Some(SimFault::SpoilWrite { node, how: WriteFault::Lost }),
+            StepVerb::MisdirectWrite => {
+                Some(SimFault::SpoilWrite { node, how: WriteFault::Misdirected })
+            }
+            StepVerb::ShowOld => Some(SimFault::ShowOld { node, length }),
+            StepVerb::Differ => Some(SimFault::Differ { node }),
+            StepVerb::FillDisk => Some(SimFault::FillDisk { node, length }),
+            StepVerb::ShortOfSpace => Some(SimFault::ShortOfSpace { node, length }),
+            StepVerb::LoseRecords => Some(SimFault::LoseRecords { node, away }),
+            StepVerb::NewDisk => Some(SimFault::NewDisk { node, away }),
+            StepVerb::Drain => Some(SimFault::Drain { node, cancel: false }),
+            StepVerb::Drift => {
+                Some(SimFault::Drift { node, permille: i64::try_from(step.amount).ok()? })
+            }
             of_any => Self::of_any(of_any, host, step),
         }
     }
 
-    fn of_member(verb: Verb, member: u64, step: &ScenarioStep) -> Option<Fault> {
-        let host = Host::Member(member);
+    fn of_member(verb: StepVerb, member: u64, step: &ScenarioStep) -> Option<SimFault> {
+        let host = SimHost::Member(member);
         let (away, length) = (step.length, step.length);
         match verb {
-            Verb::Kill | Verb::PowerOff => Some(Fault::CrashMember { member, away }),
-            Verb::ReplaceMember => Some(Fault::ReplaceMember { member }),
-            Verb::LoseOtherMembers => Some(Fault::LoseOtherMembers { left: member, away }),
-            Verb::RotLog => Some(Fault::RotLog { member, away }),
-            Verb::Tear => Some(Fault::TearLog { member }),
-            Verb::FillDisk => Some(Fault::FillLog { member, length }),
-            Verb::Slow => {
-                Some(Fault::Slow { host, factor: u32::try_from(step.amount).ok()?, length })
+            StepVerb::Kill | StepVerb::PowerOff => Some(SimFault::CrashMember { member, away }),
+            StepVerb::ReplaceMember => Some(SimFault::ReplaceMember { member }),
+            StepVerb::LoseOtherMembers => Some(SimFault::LoseOtherMembers { left: member, away }),
+            StepVerb::RotLog => Some(SimFault::RotLog { member, away }),
+            StepVerb::Tear => Some(SimFault::TearLog { member }),
+            StepVerb::FillDisk => Some(SimFault::FillLog { member, length }),
+            StepVerb::Slow => {
+                Some(SimFault::Slow { host, factor: u32::try_from(step.amount).ok()?, length })
             }
-            Verb::JumpClock => {
+            StepVerb::JumpClock => {
                 let seconds = i64::try_from(step.amount).ok()?;
-                Some(Fault::JumpClock { member, seconds, length })
+                Some(SimFault::JumpClock { member, seconds, length })
             }
             of_any => Self::of_any(of_any, host, step),
         }
     }
 
     /// Faults that can affect all kinds of processes.
-    fn of_any(verb: Verb, host: Host, step: &ScenarioStep) -> Option<Fault> {
+    fn of_any(verb: StepVerb, host: SimHost, step: &ScenarioStep) -> Option<SimFault> {
         let length = step.length;
         match verb {
-            Verb::Pause => Some(Fault::Pause { host, length }),
-            Verb::NoDescriptors => Some(Fault::NoDescriptors { host, length }),
+            StepVerb::Pause => Some(SimFault::Pause { host, length }),
+            StepVerb::NoDescriptors => Some(SimFault::NoDescriptors { host, length }),
             _not_of_all => None,
         }
     }
@@ -260,14 +276,14 @@ impl World {
     fn wires_of(
         &self,
         step: &ScenarioStep,
-        targets: &[Host],
-        fault: &dyn Fn(Vec<Wire>) -> Fault,
-    ) -> Vec<Fault> {
+        targets: &[SimHost],
+        fault: &dyn Fn(Vec<SimWire>) -> SimFault,
+    ) -> Vec<SimFault> {
         let others = self.aim(step.from, 0);
         let networks: &[Network] = match step.networks {
-            Networks::Both => &[Network::Primary, Network::Replication],
-            Networks::Primary => &[Network::Primary],
-            Networks::Replication => &[Network::Replication],
+            AffectedNetworks::Both => &[Network::Primary, Network::Replication],
+            AffectedNetworks::Primary => &[Network::Primary],
+            AffectedNetworks::Replication => &[Network::Replication],
         };
         let mut wires = Vec::new();
         for target in targets {
@@ -275,10 +291,10 @@ impl World {
             // reach each other.
             let alike = step.of == step.from;
             let other_side =
-                |other: &&Host| *other != target && (alike || !targets.contains(other));
+                |other: &&SimHost| *other != target && (alike || !targets.contains(other));
             for other in others.iter().filter(other_side) {
                 for network in networks {
-                    let out = Wire { from: *target, to: *other, network: *network };
+                    let out = SimWire { from: *target, to: *other, network: *network };
                     match step.way {
                         CutDirection::Both => wires.extend([out, out.back()]),
                         CutDirection::Out => wires.push(out),
@@ -291,23 +307,23 @@ impl World {
     }
 
     /// Checks a run against the required results of its scenario.
-    pub(crate) fn judge_script(&mut self, scenario: &Scenario) {
+    pub(crate) fn check_script(&mut self, scenario: &SimScenario) {
         let unreached = self.script.as_ref().map(Script::unreached).unwrap_or_default();
         for text in unreached {
-            self.judge.violated(self.now, "fault did not strike", text);
+            self.checker.violated(self.now, "fault did not strike", text);
         }
         for (what, least) in &scenario.expect.at_least {
             let count = self.tally.of(what);
             if count < *least {
                 let detail = format!("{what}: {count}, at least {least} expected");
-                self.judge.violated(self.now, "fault showed nothing", detail);
+                self.checker.violated(self.now, "fault showed nothing", detail);
             }
         }
         for (what, most) in &scenario.expect.at_most {
             let count = self.tally.of(what);
             if count > *most {
                 let detail = format!("{what}: {count}, at most {most} allowed");
-                self.judge.violated(self.now, "more than allowed", detail);
+                self.checker.violated(self.now, "more than allowed", detail);
             }
         }
     }
@@ -316,8 +332,8 @@ impl World {
 /// What a step makes of wires.
 fn impairment_of(step: &ScenarioStep) -> Impairment {
     match step.verb {
-        Verb::LoseOnWires => Impairment { loss_one_in: step.amount, ..Impairment::NONE },
-        Verb::LosePackets => Impairment { resent_one_in: step.amount, ..Impairment::NONE },
+        StepVerb::LoseOnWires => Impairment { loss_one_in: step.amount, ..Impairment::NONE },
+        StepVerb::LosePackets => Impairment { resent_one_in: step.amount, ..Impairment::NONE },
         _slow => {
             let factor = u32::try_from(step.amount).unwrap_or(u32::MAX);
             let (delay, bytes_per_second) = (step.delay, step.bytes_per_second);

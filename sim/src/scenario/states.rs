@@ -10,7 +10,7 @@
 //! | lossy, one-way, down | up, slow | the pair uses the replication network and returns; nobody is replaced |
 //! | lossy, one-way, down | lossy, one-way, down | the secondary may be removed, and comes back; no more than these two changes of a chunk |
 
-use super::{Scenario, ScenarioError, text};
+use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;
 
 /// States, and the steps that make them; of a network that is up there is nothing to make.
@@ -40,7 +40,7 @@ fn step(network: &str, state: Option<&str>) -> String {
 fn read(
     (primary, makes_primary): (&str, Option<&str>),
     (replication, makes_replication): (&str, Option<&str>),
-) -> Result<Scenario, ScenarioError> {
+) -> Result<SimScenario, SimScenarioError> {
     let steps = step("primary", makes_primary) + &step("replication", makes_replication);
     // Gone and back again.
     let changes = if carries(primary) || carries(replication) { 0 } else { 2 };
@@ -58,8 +58,8 @@ fn read(
 ///
 /// # Errors
 /// If one of them cannot be read: a test holds that none is.
-pub fn network_states() -> Result<&'static [Scenario], ScenarioError> {
-    static ALL: OnceLock<Result<Vec<Scenario>, ScenarioError>> = OnceLock::new();
+pub fn network_states() -> Result<&'static [SimScenario], SimScenarioError> {
+    static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| {
         let each = |primary| STATES.map(move |replication| (primary, replication));
         let pairs = STATES.into_iter().flat_map(each);

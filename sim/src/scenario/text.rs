@@ -1,8 +1,8 @@
 //! Parses a scenario's file and checks every field. Errors name unknown fields and values.
 
 use super::{
-    Aim, Calls, CutDirection, Expect, Load, Moment, Networks, Scenario, ScenarioError,
-    ScenarioStep, span,
+    AffectedNetworks, CallLoad, ClientLoad, CutDirection, Expect, ProtocolTrigger, ScenarioStep,
+    SimScenario, SimScenarioError, StepTarget, span,
 };
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use serde::Deserialize;
@@ -15,7 +15,7 @@ const STORM: Duration = Duration::from_secs(6);
 /// Fault of a step. Comments explain the fields that it uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Verb {
+pub(crate) enum StepVerb {
     /// The process dies (SIGKILL) and comes back after `for`.
     Kill,
     /// The process shuts down cleanly and comes back after `for`.
@@ -200,11 +200,11 @@ struct LoadText {
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct StepText {
     at: Option<String>,
-    on: Option<Moment>,
+    on: Option<ProtocolTrigger>,
     busy: Option<bool>,
-    fault: Verb,
-    of: Option<Aim>,
-    from: Option<Aim>,
+    fault: StepVerb,
+    of: Option<StepTarget>,
+    from: Option<StepTarget>,
     r#for: Option<String>,
     networks: Option<NetworksText>,
     way: Option<WayText>,
@@ -243,11 +243,11 @@ struct ExpectText {
 }
 
 /// Parses one file.
-pub(super) fn read(name: &'static str, text: &str) -> Result<Scenario, ScenarioError> {
-    scenario_of(name, text).map_err(|what| ScenarioError { name, what })
+pub(super) fn read(name: &'static str, text: &str) -> Result<SimScenario, SimScenarioError> {
+    scenario_of(name, text).map_err(|what| SimScenarioError { name, what })
 }
 
-fn scenario_of(name: &'static str, text: &str) -> Result<Scenario, String> {
+fn scenario_of(name: &'static str, text: &str) -> Result<SimScenario, String> {
     let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
     if !(1..=8).contains(&file.stores) {
         return Err(format!("stores = {}: 1 to 8 are possible", file.stores));
@@ -268,7 +268,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<Scenario, String> {
     if ![1, 3].contains(&file.zones) {
         return Err(format!("zones = {}: 1 or 3 are possible", file.zones));
     }
-    let calls = file.calls.map(|calls| Calls {
+    let calls = file.calls.map(|calls| CallLoad {
         per_second: calls.per_second.clamp(1, 10_000),
         creates: calls.creates.min(90),
     });
@@ -281,7 +281,7 @@ fn scenario_of(name: &'static str, text: &str) -> Result<Scenario, String> {
     }
     let load = load_of(file.load)?;
     let ExpectText { lines, at_least, at_most } = file.expect;
-    Ok(Scenario {
+    Ok(SimScenario {
         name,
         about: file.about,
         faults: file.faults,
@@ -307,9 +307,9 @@ fn scenario_of(name: &'static str, text: &str) -> Result<Scenario, String> {
     })
 }
 
-fn load_of(text: LoadText) -> Result<Load, String> {
-    let usual = Load::USUAL;
-    let load = Load {
+fn load_of(text: LoadText) -> Result<ClientLoad, String> {
+    let usual = ClientLoad::USUAL;
+    let load = ClientLoad {
         depth: text.depth.unwrap_or(usual.depth),
         hot_blocks: text.hot_blocks.unwrap_or(usual.hot_blocks),
         used_blocks: text.used_blocks.unwrap_or(usual.used_blocks),
@@ -342,20 +342,20 @@ fn step_of(text: StepText) -> Result<ScenarioStep, String> {
         on: text.on,
         busy: text.busy.unwrap_or(true),
         verb: text.fault,
-        of: text.of.unwrap_or(Aim::Primary),
-        from: text.from.unwrap_or(Aim::Everyone),
+        of: text.of.unwrap_or(StepTarget::Primary),
+        from: text.from.unwrap_or(StepTarget::Everyone),
         length: time(text.r#for, 1_000)?,
         networks: match text.networks.unwrap_or(NetworksText::Both) {
-            NetworksText::Both => Networks::Both,
-            NetworksText::Primary => Networks::Primary,
-            NetworksText::Replication => Networks::Replication,
+            NetworksText::Both => AffectedNetworks::Both,
+            NetworksText::Primary => AffectedNetworks::Primary,
+            NetworksText::Replication => AffectedNetworks::Replication,
         },
         way: match text.way.unwrap_or(WayText::Both) {
             WayText::Both => CutDirection::Both,
             WayText::Out => CutDirection::Out,
             WayText::In => CutDirection::In,
         },
-        amount: text.amount.unwrap_or(if text.fault == Verb::ShortLived { 1 } else { 10 }),
+        amount: text.amount.unwrap_or(if text.fault == StepVerb::ShortLived { 1 } else { 10 }),
         delay: time(text.delay, 0)?,
         bytes_per_second: text.mbit.map(bytes_per_second),
         times: text.times.unwrap_or(1),

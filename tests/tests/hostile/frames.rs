@@ -3,8 +3,8 @@
 //!
 //! Nobody speaks in the name of a node that exists: the networks between nodes are trusted so far.
 
-use super::dice::Dice;
 use super::kinds::{After, Door, Judge, Kind, World};
+use super::rng::Rng;
 use ashlar_proto::frame::{Frame, FrameQueue, HEADER_BYTES, next_frame, push_frame};
 use ashlar_types::message::data::{
     DATA_PROTOCOL_VERSION, DataMessage, Hello, HelloRefusal, HelloReply, HelloRole,
@@ -24,7 +24,7 @@ const DATA_MAX: u32 = 1 << 20;
 fn kind(
     name: &'static str,
     (door, after): (Door, After),
-    make: fn(&mut Dice, &World) -> Vec<u8>,
+    make: fn(&mut Rng, &World) -> Vec<u8>,
     judge: Judge,
 ) -> Kind {
     Kind { name, door, after, make, judge }
@@ -68,19 +68,19 @@ const DATA_WAITS: (Door, After) = (Door::Data, After::Waits);
 fn no_frames() -> Vec<Kind> {
     let waits = DATA_WAITS;
     vec![
-        kind("frame: garbage", waits, |dice, _| dice.bytes(4_096), nothing),
+        kind("frame: garbage", waits, |rng, _| rng.bytes(4_096), nothing),
         kind(
             "frame: wrong magic",
             waits,
-            |dice, _| header(MAGIC ^ (1 << dice.below(32)), 1, 0, 0, 0),
+            |rng, _| header(MAGIC ^ (1 << rng.below(32)), 1, 0, 0, 0),
             nothing,
         ),
         kind(
             "frame: damaged header",
             waits,
-            |dice, _| {
+            |rng, _| {
                 let mut bytes = header(MAGIC, 1, 64, 0, 0);
-                bytes[5 + dice.below(HEADER_BYTES - 5)] ^= 1 << dice.below(8);
+                bytes[5 + rng.below(HEADER_BYTES - 5)] ^= 1 << rng.below(8);
                 bytes
             },
             nothing,
@@ -88,15 +88,15 @@ fn no_frames() -> Vec<Kind> {
         kind(
             "frame: body above the limit",
             waits,
-            |dice, _| header(MAGIC, dice.byte(), BODY_MAX + 1 + dice.word() / 2, 0, 0),
+            |rng, _| header(MAGIC, rng.byte(), BODY_MAX + 1 + rng.word() / 2, 0, 0),
             nothing,
         ),
         kind(
             "frame: data above the limit, or no blocks",
             waits,
-            |dice, _| {
-                let len = dice.one(&[DATA_MAX + 4_096, 4_095, u32::MAX, 1]);
-                header(MAGIC, dice.byte(), 0, len, 0)
+            |rng, _| {
+                let len = rng.one(&[DATA_MAX + 4_096, 4_095, u32::MAX, 1]);
+                header(MAGIC, rng.byte(), 0, len, 0)
             },
             nothing,
         ),
@@ -107,14 +107,14 @@ fn wrong_bodies() -> Vec<Kind> {
     let waits = DATA_WAITS;
     let ends = (Door::Data, After::EndsAndReads);
     vec![
-        kind("frame: empty body", waits, |dice, _| framed(dice.byte(), &[]), nothing),
+        kind("frame: empty body", waits, |rng, _| framed(rng.byte(), &[]), nothing),
         kind(
             "frame: damaged body",
             waits,
-            |dice, _| {
-                let mut bytes = framed(1, &dice.bytes(64));
-                let at = HEADER_BYTES + dice.below(64);
-                bytes[at] ^= 1 << dice.below(8);
+            |rng, _| {
+                let mut bytes = framed(1, &rng.bytes(64));
+                let at = HEADER_BYTES + rng.below(64);
+                bytes[at] ^= 1 << rng.below(8);
                 bytes
             },
             nothing,
@@ -122,18 +122,18 @@ fn wrong_bodies() -> Vec<Kind> {
         kind(
             "frame: less than it says",
             ends,
-            |dice, _| {
-                let count = dice.below(8_000);
-                [header(MAGIC, dice.byte(), BODY_MAX, DATA_MAX, 0), dice.bytes(count)].concat()
+            |rng, _| {
+                let count = rng.below(8_000);
+                [header(MAGIC, rng.byte(), BODY_MAX, DATA_MAX, 0), rng.bytes(count)].concat()
             },
             nothing,
         ),
         kind(
             "frame: holes without end",
             waits,
-            |dice, _| {
-                let count = u32::MAX - dice.word() % 1_000;
-                let id = dice.any().to_le_bytes();
+            |rng, _| {
+                let count = u32::MAX - rng.word() % 1_000;
+                let id = rng.any().to_le_bytes();
                 let range = [0_u32.to_le_bytes(), count.to_le_bytes()].concat();
                 framed(19, &[id.as_slice(), &range, &[0]].concat())
             },
@@ -142,9 +142,9 @@ fn wrong_bodies() -> Vec<Kind> {
         kind(
             "frame: a body of any kind without a hello",
             waits,
-            |dice, _| {
-                let count = dice.below(512);
-                framed(2 + dice.byte() % 60, &dice.bytes(count))
+            |rng, _| {
+                let count = rng.below(512);
+                framed(2 + rng.byte() % 60, &rng.bytes(count))
             },
             nothing,
         ),
@@ -152,22 +152,22 @@ fn wrong_bodies() -> Vec<Kind> {
 }
 
 /// A client's hello with the right to use the volume that nobody uses.
-fn client(dice: &mut Dice, world: &World) -> Hello {
+fn client(rng: &mut Rng, world: &World) -> Hello {
     let role = HelloRole::Client {
         volume: world.bait.volume,
         generation: world.bait.generation,
-        session: SessionId(1 + dice.any() / 2),
+        session: SessionId(1 + rng.any() / 2),
         token: world.bait.token.clone(),
     };
     Hello { version: DATA_PROTOCOL_VERSION, zone: world.zone, role }
 }
 
 /// A node that nobody knows.
-fn stranger(dice: &mut Dice, world: &World, lane: Lane) -> Hello {
+fn stranger(rng: &mut Rng, world: &World, lane: Lane) -> Hello {
     let role = HelloRole::Node {
-        node: NodeId(4_000 + dice.word() / 2),
-        stores: vec![StoreId(u128::from(dice.any()))],
-        start: StartNumber(1 + dice.any() / 2),
+        node: NodeId(4_000 + rng.word() / 2),
+        stores: vec![StoreId(u128::from(rng.any()))],
+        start: StartNumber(1 + rng.any() / 2),
         network: Network::Replication,
         lane,
     };
@@ -180,29 +180,29 @@ fn hellos() -> Vec<Kind> {
         kind(
             "hello: newer version",
             ends,
-            |dice, world| {
-                let version = INSPECT_PROTOCOL_VERSION + 1 + u16::from(dice.byte());
-                encoded(&Frame::Hello(Hello { version, ..client(dice, world) }))
+            |rng, world| {
+                let version = INSPECT_PROTOCOL_VERSION + 1 + u16::from(rng.byte());
+                encoded(&Frame::Hello(Hello { version, ..client(rng, world) }))
             },
             |answer| refused(answer, |refusal| matches!(refusal, HelloRefusal::Version { .. })),
         ),
         kind(
             "hello: foreign zone",
             ends,
-            |dice, world| {
-                let zone = dice.one(&["b", "z", "else"]).parse().unwrap();
-                encoded(&Frame::Hello(Hello { zone, ..client(dice, world) }))
+            |rng, world| {
+                let zone = rng.one(&["b", "z", "else"]).parse().unwrap();
+                encoded(&Frame::Hello(Hello { zone, ..client(rng, world) }))
             },
             |answer| refused(answer, |refusal| refusal == HelloRefusal::Zone),
         ),
         kind(
             "hello: forged token",
             ends,
-            |dice, world| {
-                let mut hello = client(dice, world);
+            |rng, world| {
+                let mut hello = client(rng, world);
                 if let HelloRole::Client { token, .. } = &mut hello.role {
-                    let at = dice.below(token.len());
-                    token[at] ^= 1 << dice.below(8);
+                    let at = rng.below(token.len());
+                    token[at] ^= 1 << rng.below(8);
                 }
                 encoded(&Frame::Hello(hello))
             },
@@ -211,17 +211,17 @@ fn hellos() -> Vec<Kind> {
         kind(
             "hello: a client on the nodes' network",
             (Door::Replication, After::EndsAndReads),
-            |dice, world| encoded(&Frame::Hello(client(dice, world))),
+            |rng, world| encoded(&Frame::Hello(client(rng, world))),
             |answer| refused(answer, |refusal| refusal == HelloRefusal::Network),
         ),
         kind(
             "hello: cut short or altered",
             (Door::Primary, After::EndsAndReads),
-            |dice, world| {
-                let mut body = encoded(&Frame::Hello(client(dice, world))).split_off(HEADER_BYTES);
-                let at = dice.below(body.len());
-                body[at] = dice.byte();
-                body.truncate(1 + dice.below(2 * body.len()));
+            |rng, world| {
+                let mut body = encoded(&Frame::Hello(client(rng, world))).split_off(HEADER_BYTES);
+                let at = rng.below(body.len());
+                body[at] = rng.byte();
+                body.truncate(1 + rng.below(2 * body.len()));
                 framed(1, &body)
             },
             frames,
@@ -229,8 +229,8 @@ fn hellos() -> Vec<Kind> {
         kind(
             "hello: again and again",
             (Door::Replication, After::Waits),
-            |dice, world| {
-                encoded(&Frame::Hello(stranger(dice, world, Lane::Data))).repeat(2 + dice.below(64))
+            |rng, world| {
+                encoded(&Frame::Hello(stranger(rng, world, Lane::Data))).repeat(2 + rng.below(64))
             },
             frames,
         ),
@@ -242,10 +242,10 @@ fn behind_hellos() -> Vec<Kind> {
         kind(
             "client: requests with any fields",
             (Door::Primary, After::EndsAndReads),
-            |dice, world| {
-                let mut bytes = encoded(&Frame::Hello(client(dice, world)));
-                for _ in 0..1 + dice.below(16) {
-                    bytes.extend(encoded(&Frame::Message(asked(dice, world))));
+            |rng, world| {
+                let mut bytes = encoded(&Frame::Hello(client(rng, world)));
+                for _ in 0..1 + rng.below(16) {
+                    bytes.extend(encoded(&Frame::Message(asked(rng, world))));
                 }
                 bytes
             },
@@ -254,9 +254,9 @@ fn behind_hellos() -> Vec<Kind> {
         kind(
             "client: says what nodes say",
             (Door::Primary, After::Waits),
-            |dice, world| {
-                let hello = encoded(&Frame::Hello(client(dice, world)));
-                let said = said(dice, world);
+            |rng, world| {
+                let hello = encoded(&Frame::Hello(client(rng, world)));
+                let said = said(rng, world);
                 [hello, encoded(&Frame::Message(said))].concat()
             },
             frames,
@@ -264,10 +264,10 @@ fn behind_hellos() -> Vec<Kind> {
         kind(
             "stranger: messages with any fields",
             (Door::Replication, After::EndsAndReads),
-            |dice, world| {
-                let mut bytes = encoded(&Frame::Hello(stranger(dice, world, Lane::Data)));
-                for _ in 0..1 + dice.below(16) {
-                    bytes.extend(encoded(&Frame::Message(said(dice, world))));
+            |rng, world| {
+                let mut bytes = encoded(&Frame::Hello(stranger(rng, world, Lane::Data)));
+                for _ in 0..1 + rng.below(16) {
+                    bytes.extend(encoded(&Frame::Message(said(rng, world))));
                 }
                 bytes
             },
@@ -276,21 +276,21 @@ fn behind_hellos() -> Vec<Kind> {
         kind(
             "stranger: a large frame that is cut short",
             (Door::Replication, After::EndsAndReads),
-            |dice, world| {
-                let hello = encoded(&Frame::Hello(stranger(dice, world, Lane::Data)));
-                let (data_len, count) = (DATA_MAX >> dice.below(5), dice.below(8_000));
-                [hello, header(MAGIC, dice.byte(), 0, data_len, 0), dice.bytes(count)].concat()
+            |rng, world| {
+                let hello = encoded(&Frame::Hello(stranger(rng, world, Lane::Data)));
+                let (data_len, count) = (DATA_MAX >> rng.below(5), rng.below(8_000));
+                [hello, header(MAGIC, rng.byte(), 0, data_len, 0), rng.bytes(count)].concat()
             },
             frames,
         ),
         kind(
             "stranger: bodies of any kind",
             (Door::Replication, After::EndsAndReads),
-            |dice, world| {
-                let lane = dice.one(&[Lane::Data, Lane::Beats]);
-                let mut bytes = encoded(&Frame::Hello(stranger(dice, world, lane)));
-                let count = dice.below(256);
-                bytes.extend(framed(16 + dice.byte() % 40, &dice.bytes(count)));
+            |rng, world| {
+                let lane = rng.one(&[Lane::Data, Lane::Beats]);
+                let mut bytes = encoded(&Frame::Hello(stranger(rng, world, lane)));
+                let count = rng.below(256);
+                bytes.extend(framed(16 + rng.byte() % 40, &rng.bytes(count)));
                 bytes
             },
             frames,
@@ -298,48 +298,48 @@ fn behind_hellos() -> Vec<Kind> {
     ]
 }
 
-fn chunk(dice: &mut Dice, world: &World) -> ChunkId {
-    let volume = match dice.below(2) {
+fn chunk(rng: &mut Rng, world: &World) -> ChunkId {
+    let volume = match rng.below(2) {
         0 => world.bait.volume,
-        _ => VolumeId { uuid: u128::from(dice.any()), ..world.bait.volume },
+        _ => VolumeId { uuid: u128::from(rng.any()), ..world.bait.volume },
     };
-    ChunkId { volume, index: ChunkIndex(dice.one(&[0, 1, 1 << 16, u32::MAX])) }
+    ChunkId { volume, index: ChunkIndex(rng.one(&[0, 1, 1 << 16, u32::MAX])) }
 }
 
-fn range(dice: &mut Dice) -> BlockRange {
+fn range(rng: &mut Rng) -> BlockRange {
     let edges = [0, 1, 255, 256, 16_383, 16_384, 16_385, u32::MAX - 1, u32::MAX];
-    BlockRange { first: dice.one(&edges), count: dice.one(&edges) }
+    BlockRange { first: rng.one(&edges), count: rng.one(&edges) }
 }
 
 /// What a client may ask, of whatever there is not.
-fn asked(dice: &mut Dice, world: &World) -> DataMessage {
-    let (id, chunk) = (RequestId(dice.any()), chunk(dice, world));
+fn asked(rng: &mut Rng, world: &World) -> DataMessage {
+    let (id, chunk) = (RequestId(rng.any()), chunk(rng, world));
     let stamp = Stamp {
         chunk,
-        epoch: Epoch(dice.any() >> dice.below(64)),
-        generation: Generation(dice.any() >> dice.below(64)),
-        session: SessionId(dice.any()),
+        epoch: Epoch(rng.any() >> rng.below(64)),
+        generation: Generation(rng.any() >> rng.below(64)),
+        session: SessionId(rng.any()),
     };
-    match dice.below(3) {
-        0 => DataMessage::Read { id, stamp, range: range(dice) },
-        1 => DataMessage::Inspect { id, stamp, range: range(dice) },
+    match rng.below(3) {
+        0 => DataMessage::Read { id, stamp, range: range(rng) },
+        1 => DataMessage::Inspect { id, stamp, range: range(rng) },
         _ => DataMessage::FindConfig { id, chunk },
     }
 }
 
 /// What a node may say.
-fn said(dice: &mut Dice, world: &World) -> DataMessage {
-    let (chunk, range) = (chunk(dice, world), range(dice));
-    let (epoch, start) = (Epoch(dice.any() >> dice.below(64)), StartNumber(dice.any()));
-    let term = Term { elected: Epoch(dice.any() >> dice.below(64)), start };
-    let lsn = Lsn { term, counter: dice.any() >> dice.below(64) };
-    match dice.below(6) {
+fn said(rng: &mut Rng, world: &World) -> DataMessage {
+    let (chunk, range) = (chunk(rng, world), range(rng));
+    let (epoch, start) = (Epoch(rng.any() >> rng.below(64)), StartNumber(rng.any()));
+    let term = Term { elected: Epoch(rng.any() >> rng.below(64)), start };
+    let lsn = Lsn { term, counter: rng.any() >> rng.below(64) };
+    match rng.below(6) {
         0 => DataMessage::Fetch { chunk, epoch, term, range },
         1 => DataMessage::Committed { chunk, epoch, lsn },
         2 => DataMessage::OpenTerm { chunk, epoch, term, base: lsn, overwrite: vec![range; 8] },
         3 => DataMessage::Recall { chunk, epoch, at: lsn, range },
-        4 => DataMessage::CopyAck { chunk, term, learner_start: start, number: dice.any() },
-        _ => DataMessage::Confirm { chunk, epoch, term, round: dice.any() },
+        4 => DataMessage::CopyAck { chunk, term, learner_start: start, number: rng.any() },
+        _ => DataMessage::Confirm { chunk, epoch, term, round: rng.any() },
     }
 }
 

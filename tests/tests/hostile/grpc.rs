@@ -1,7 +1,7 @@
 //! Hostile bytes for the members' port: HTTP/2 that is none, calls that make no sense.
 
-use super::dice::Dice;
 use super::kinds::{After, Door, Kind, World};
+use super::rng::Rng;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const DATA: u8 = 0;
@@ -75,23 +75,23 @@ fn call(stream: u32, path: &str, flag: u8, message: &[u8]) -> Vec<u8> {
 }
 
 /// Fields with numbers that mean something, and contents that do not.
-fn message(dice: &mut Dice) -> Vec<u8> {
+fn message(rng: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
-    for _ in 0..dice.below(8) {
-        let number = 1 + dice.byte() % 12;
-        if dice.below(2) == 0 {
+    for _ in 0..rng.below(8) {
+        let number = 1 + rng.byte() % 12;
+        if rng.below(2) == 0 {
             bytes.push(number << 3);
-            bytes.extend([dice.byte() | 0x80, dice.byte() & 0x7f]);
+            bytes.extend([rng.byte() | 0x80, rng.byte() & 0x7f]);
         } else {
-            let count = dice.below(64);
+            let count = rng.below(64);
             bytes.extend([number << 3 | 2, u8::try_from(count).unwrap()]);
-            bytes.extend(dice.bytes(count));
+            bytes.extend(rng.bytes(count));
         }
     }
     bytes
 }
 
-fn kind(name: &'static str, after: After, make: fn(&mut Dice, &World) -> Vec<u8>) -> Kind {
+fn kind(name: &'static str, after: After, make: fn(&mut Rng, &World) -> Vec<u8>) -> Kind {
     Kind { name, door: Door::Member, after, make, judge: http2 }
 }
 
@@ -104,38 +104,38 @@ pub(crate) fn kinds() -> Vec<Kind> {
 fn no_http() -> Vec<Kind> {
     use After::{EndsAndReads, Leaves, Waits};
     vec![
-        kind("grpc: broken preface", Waits, |dice, _| {
+        kind("grpc: broken preface", Waits, |rng, _| {
             let mut bytes = PREFACE.to_vec();
-            let at = dice.below(bytes.len());
+            let at = rng.below(bytes.len());
             bytes[at] ^= 0x80;
-            [bytes, dice.bytes(64)].concat()
+            [bytes, rng.bytes(64)].concat()
         }),
-        kind("grpc: garbage behind the preface", EndsAndReads, |dice, _| {
-            [PREFACE, &dice.bytes(2_048)].concat()
+        kind("grpc: garbage behind the preface", EndsAndReads, |rng, _| {
+            [PREFACE, &rng.bytes(2_048)].concat()
         }),
-        kind("grpc: frame above the limit", Waits, |dice, _| {
-            [opened().as_slice(), &[0xff, 0xff, 0xff, dice.byte() % 10, 0, 0, 0, 0, 1]].concat()
+        kind("grpc: frame above the limit", Waits, |rng, _| {
+            [opened().as_slice(), &[0xff, 0xff, 0xff, rng.byte() % 10, 0, 0, 0, 0, 1]].concat()
         }),
-        kind("grpc: flood of resets", EndsAndReads, |dice, _| {
+        kind("grpc: flood of resets", EndsAndReads, |rng, _| {
             let mut bytes = opened();
-            for number in 0..u32::try_from(1 + dice.below(200)).unwrap() {
+            for number in 0..u32::try_from(1 + rng.below(200)).unwrap() {
                 let stream = 2 * number + 1;
                 bytes.extend(frame(HEADERS, END_HEADERS, stream, &fields(PATHS[0])));
                 bytes.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
             }
             bytes
         }),
-        kind("grpc: flood of pings and settings", Leaves, |dice, _| {
+        kind("grpc: flood of pings and settings", Leaves, |rng, _| {
             let one = [frame(PING, 0, 0, &[0; 8]), frame(SETTINGS, 0, 0, &[])].concat();
-            [opened(), one.repeat(1 + dice.below(500))].concat()
+            [opened(), one.repeat(1 + rng.below(500))].concat()
         }),
         kind("grpc: window that overflows", EndsAndReads, |_, _| {
             let more = frame(WINDOW_UPDATE, 0, 0, &0x7fff_ffff_u32.to_be_bytes());
             [opened(), more.repeat(2)].concat()
         }),
-        kind("grpc: headers without end", EndsAndReads, |dice, _| {
-            let head = frame(HEADERS, 0, 1, &fields(dice.one(PATHS)));
-            let more = frame(CONTINUATION, 0, 1, &field("x-more", &dice.bytes(1_000)));
+        kind("grpc: headers without end", EndsAndReads, |rng, _| {
+            let head = frame(HEADERS, 0, 1, &fields(rng.one(PATHS)));
+            let more = frame(CONTINUATION, 0, 1, &field("x-more", &rng.bytes(1_000)));
             [opened(), head, more.repeat(64)].concat()
         }),
     ]
@@ -144,23 +144,23 @@ fn no_http() -> Vec<Kind> {
 fn calls() -> Vec<Kind> {
     use After::EndsAndReads;
     vec![
-        kind("grpc: any fields on a real path", EndsAndReads, |dice, _| {
-            let message = message(dice);
-            [opened(), call(1, dice.one(PATHS), 0, &message)].concat()
+        kind("grpc: any fields on a real path", EndsAndReads, |rng, _| {
+            let message = message(rng);
+            [opened(), call(1, rng.one(PATHS), 0, &message)].concat()
         }),
-        kind("grpc: message above the limit, or compressed", EndsAndReads, |dice, _| {
-            let headers = frame(HEADERS, END_HEADERS, 1, &fields(dice.one(PATHS)));
-            let flag = dice.byte() % 3;
+        kind("grpc: message above the limit, or compressed", EndsAndReads, |rng, _| {
+            let headers = frame(HEADERS, END_HEADERS, 1, &fields(rng.one(PATHS)));
+            let flag = rng.byte() % 3;
             let body = [[flag].as_slice(), &u32::MAX.to_be_bytes(), &[0; 512]].concat();
             [opened(), headers, frame(DATA, END_STREAM, 1, &body)].concat()
         }),
-        kind("grpc: unknown method", EndsAndReads, |dice, _| {
-            let path = format!("{}{}", dice.one(&["/ashlar.v1.VolumeService/", "/"]), dice.any());
+        kind("grpc: unknown method", EndsAndReads, |rng, _| {
+            let path = format!("{}{}", rng.one(&["/ashlar.v1.VolumeService/", "/"]), rng.any());
             [opened(), call(1, &path, 0, &[])].concat()
         }),
-        kind("grpc: call cut short", EndsAndReads, |dice, _| {
-            let bytes = [opened(), call(1, dice.one(PATHS), 0, &message(dice))].concat();
-            bytes[..dice.below(bytes.len())].to_vec()
+        kind("grpc: call cut short", EndsAndReads, |rng, _| {
+            let bytes = [opened(), call(1, rng.one(PATHS), 0, &message(rng))].concat();
+            bytes[..rng.below(bytes.len())].to_vec()
         }),
     ]
 }

@@ -1,9 +1,9 @@
 //! What a kind of hostile bytes is: where it goes, how it ends, and what may come back.
 
-use super::dice::Dice;
 use super::frames;
 use super::grpc;
 use super::nbd;
+use super::rng::Rng;
 use ashlar_types::{Generation, VolumeId, ZoneId};
 use std::path::PathBuf;
 
@@ -41,7 +41,7 @@ pub(crate) struct Kind {
     pub(crate) name: &'static str,
     pub(crate) door: Door,
     pub(crate) after: After,
-    pub(crate) make: fn(&mut Dice, &World) -> Vec<u8>,
+    pub(crate) make: fn(&mut Rng, &World) -> Vec<u8>,
     pub(crate) judge: Judge,
 }
 

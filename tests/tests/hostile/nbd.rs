@@ -3,8 +3,8 @@
 //! None of them is a request that changes the volume: what was written before must be there
 //! afterwards.
 
-use super::dice::Dice;
 use super::kinds::{After, Door, Judge, Kind, World};
+use super::rng::Rng;
 
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
 const REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
@@ -71,7 +71,7 @@ fn gone(request: &[u8]) -> Vec<u8> {
 fn kind(
     name: &'static str,
     after: After,
-    make: fn(&mut Dice, &World) -> Vec<u8>,
+    make: fn(&mut Rng, &World) -> Vec<u8>,
     judge: Judge,
 ) -> Kind {
     Kind { name, door: Door::Nbd, after, make, judge }
@@ -90,36 +90,34 @@ fn handshake() -> Vec<Kind> {
         kind(
             "nbd: garbage",
             After::Waits,
-            |dice, _| [vec![0xff], dice.bytes(4_096)].concat(),
+            |rng, _| [vec![0xff], rng.bytes(4_096)].concat(),
             greeting,
         ),
         kind(
             "nbd: wrong client flags",
             After::Waits,
-            |dice, _| (dice.word() | 4).to_be_bytes().to_vec(),
+            |rng, _| (rng.word() | 4).to_be_bytes().to_vec(),
             greeting,
         ),
         kind(
             "nbd: wrong option magic",
             After::Waits,
-            |dice, _| greeted_with(&[dice.bytes(8), vec![0; 8]].concat()),
+            |rng, _| greeted_with(&[rng.bytes(8), vec![0; 8]].concat()),
             greeting,
         ),
         kind(
             "nbd: handshake cut short",
             After::EndsAndReads,
-            |dice, _| {
+            |rng, _| {
                 let whole = greeted_with(&[option(STRUCTURED, &[]), option(GO, &[0; 6])].concat());
-                whole[..dice.below(whole.len())].to_vec()
+                whole[..rng.below(whole.len())].to_vec()
             },
             greeting,
         ),
         kind(
             "nbd: huge option",
             After::Waits,
-            |dice, _| {
-                greeted_with(&option_head(dice.word() % 16, (16 << 10) + 1 + dice.word() / 2))
-            },
+            |rng, _| greeted_with(&option_head(rng.word() % 16, (16 << 10) + 1 + rng.word() / 2)),
             greeting,
         ),
         kind(
@@ -131,9 +129,9 @@ fn handshake() -> Vec<Kind> {
         kind(
             "nbd: unknown EXPORT_NAME",
             After::Waits,
-            |dice, _| {
-                let count = 1 + dice.below(4_096);
-                greeted_with(&option(EXPORT_NAME, &dice.bytes(count)))
+            |rng, _| {
+                let count = 1 + rng.below(4_096);
+                greeted_with(&option(EXPORT_NAME, &rng.bytes(count)))
             },
             greeting,
         ),
@@ -145,26 +143,26 @@ fn options() -> Vec<Kind> {
         kind(
             "nbd: unknown option",
             After::EndsAndReads,
-            |dice, _| {
-                let count = dice.below(4_096);
-                greeted_with(&option(100 + dice.word() / 2, &dice.bytes(count)))
+            |rng, _| {
+                let count = rng.below(4_096);
+                greeted_with(&option(100 + rng.word() / 2, &rng.bytes(count)))
             },
             |answer| option_error(answer, UNSUPPORTED),
         ),
         kind(
             "nbd: flood of options",
             After::EndsAndReads,
-            |dice, _| {
-                let number = dice.one(&[3, 12, 99]);
-                greeted_with(&option(number, &[]).repeat(100 + dice.below(1_000)))
+            |rng, _| {
+                let number = rng.one(&[3, 12, 99]);
+                greeted_with(&option(number, &[]).repeat(100 + rng.below(1_000)))
             },
             greeting,
         ),
         kind(
             "nbd: malformed GO",
             After::EndsAndReads,
-            |dice, _| {
-                let len = 1 + dice.word() % u32::MAX;
+            |rng, _| {
+                let len = 1 + rng.word() % u32::MAX;
                 greeted_with(&option(GO, &[len.to_be_bytes().as_slice(), &[0; 2]].concat()))
             },
             |answer| option_error(answer, INVALID),
@@ -172,8 +170,8 @@ fn options() -> Vec<Kind> {
         kind(
             "nbd: GO to nobody",
             After::EndsAndReads,
-            |dice, _| {
-                let name = dice.bytes(16);
+            |rng, _| {
+                let name = rng.bytes(16);
                 let data = [16_u32.to_be_bytes().as_slice(), &name, &[0; 2]].concat();
                 greeted_with(&option(GO, &data))
             },
@@ -194,10 +192,10 @@ fn options() -> Vec<Kind> {
         kind(
             "nbd: absurd metadata contexts",
             After::EndsAndReads,
-            |dice, _| {
+            |rng, _| {
                 let mut data = 0_u32.to_be_bytes().to_vec();
-                data.extend((dice.word() | 1 << 31).to_be_bytes());
-                data.extend(vec![0; 4 * dice.below(2_000)]);
+                data.extend((rng.word() | 1 << 31).to_be_bytes());
+                data.extend(vec![0; 4 * rng.below(2_000)]);
                 greeted_with(&option(SET_META_CONTEXT, &data))
             },
             |answer| option_error(answer, INVALID),
@@ -210,14 +208,14 @@ fn transmission() -> Vec<Kind> {
         kind(
             "nbd: wrong request magic",
             After::Waits,
-            |dice, _| gone(&[vec![0xff], dice.bytes(63)].concat()),
+            |rng, _| gone(&[vec![0xff], rng.bytes(63)].concat()),
             greeting,
         ),
         kind(
             "nbd: extended request without agreement",
             After::Waits,
-            |dice, _| {
-                gone(&[EXTENDED_REQUEST_MAGIC.to_be_bytes().as_slice(), &dice.bytes(28)].concat())
+            |rng, _| {
+                gone(&[EXTENDED_REQUEST_MAGIC.to_be_bytes().as_slice(), &rng.bytes(28)].concat())
             },
             greeting,
         ),
@@ -230,40 +228,40 @@ fn transmission() -> Vec<Kind> {
         kind(
             "nbd: unknown command",
             After::EndsAndReads,
-            |dice, _| {
-                let command = 8 + u16::from(dice.byte());
-                gone(&request(0, command, dice.any(), dice.any(), dice.word()))
+            |rng, _| {
+                let command = 8 + u16::from(rng.byte());
+                gone(&request(0, command, rng.any(), rng.any(), rng.word()))
             },
             |answer| request_errors(answer, &[22]),
         ),
         kind(
             "nbd: block status without context",
             After::EndsAndReads,
-            |dice, _| gone(&request(0, 7, dice.any(), 0, 1 + dice.word() / 2)),
+            |rng, _| gone(&request(0, 7, rng.any(), 0, 1 + rng.word() / 2)),
             |answer| request_errors(answer, &[22]),
         ),
         kind(
             "nbd: unknown flags",
             After::EndsAndReads,
-            |dice, _| gone(&request(0x8000, 0, dice.any(), 0, 4_096)),
+            |rng, _| gone(&request(0x8000, 0, rng.any(), 0, 4_096)),
             |answer| request_errors(answer, &[22]),
         ),
         kind(
             "nbd: one cookie for many",
             After::EndsAndReads,
-            |dice, _| gone(&request(0, 0, dice.any(), 0, 512).repeat(1 + dice.below(16))),
+            |rng, _| gone(&request(0, 0, rng.any(), 0, 512).repeat(1 + rng.below(16))),
             greeting,
         ),
         kind(
             "nbd: leaves amid reads",
             After::Leaves,
-            |dice, _| gone(&request(0, 0, dice.any(), 0, 4_096).repeat(1 + dice.below(64))),
+            |rng, _| gone(&request(0, 0, rng.any(), 0, 4_096).repeat(1 + rng.below(64))),
             greeting,
         ),
         kind(
             "nbd: never reads its replies",
             After::Leaves,
-            |dice, _| gone(&request(0, 0, dice.any(), 0, 256 << 10).repeat(8)),
+            |rng, _| gone(&request(0, 0, rng.any(), 0, 256 << 10).repeat(8)),
             greeting,
         ),
     ]
@@ -274,46 +272,46 @@ fn lengths() -> Vec<Kind> {
         kind(
             "nbd: beyond the end",
             After::EndsAndReads,
-            |dice, world| {
-                let offset = world.size_bytes - 1 + u64::from(dice.word());
-                gone(&request(0, dice.one(&[0, 4, 6]), dice.any(), offset, 4_096))
+            |rng, world| {
+                let offset = world.size_bytes - 1 + u64::from(rng.word());
+                gone(&request(0, rng.one(&[0, 4, 6]), rng.any(), offset, 4_096))
             },
             |answer| request_errors(answer, &[22, 28]),
         ),
         kind(
             "nbd: wraps around",
             After::EndsAndReads,
-            |dice, _| {
-                let offset = u64::MAX - u64::from(dice.byte());
-                gone(&request(0, dice.one(&[0, 4, 6]), dice.any(), offset, 4_096))
+            |rng, _| {
+                let offset = u64::MAX - u64::from(rng.byte());
+                gone(&request(0, rng.one(&[0, 4, 6]), rng.any(), offset, 4_096))
             },
             |answer| request_errors(answer, &[22, 28]),
         ),
         kind(
             "nbd: nothing at all",
             After::EndsAndReads,
-            |dice, _| gone(&request(0, dice.one(&[0, 1, 4, 6]), dice.any(), dice.any() >> 44, 0)),
+            |rng, _| gone(&request(0, rng.one(&[0, 1, 4, 6]), rng.any(), rng.any() >> 44, 0)),
             |answer| request_errors(answer, &[22]),
         ),
         kind(
             "nbd: huge read",
             After::EndsAndReads,
-            |dice, _| gone(&request(0, 0, dice.any(), 0, PAYLOAD_MAX + 1 + dice.word() / 2)),
+            |rng, _| gone(&request(0, 0, rng.any(), 0, PAYLOAD_MAX + 1 + rng.word() / 2)),
             |answer| request_errors(answer, &[22, 75]),
         ),
         kind(
             "nbd: huge write",
             After::Waits,
-            |dice, _| gone(&request(0, 1, dice.any(), 0, PAYLOAD_MAX + 1 + dice.word() / 2)),
+            |rng, _| gone(&request(0, 1, rng.any(), 0, PAYLOAD_MAX + 1 + rng.word() / 2)),
             greeting,
         ),
         kind(
             "nbd: half a payload",
             After::EndsAndReads,
-            |dice, _| {
-                let len = 65_536 + dice.word() % (PAYLOAD_MAX - 65_536);
-                let count = dice.below(65_536);
-                gone(&[request(0, 1, dice.any(), 0, len), dice.bytes(count)].concat())
+            |rng, _| {
+                let len = 65_536 + rng.word() % (PAYLOAD_MAX - 65_536);
+                let count = rng.below(65_536);
+                gone(&[request(0, 1, rng.any(), 0, len), rng.bytes(count)].concat())
             },
             greeting,
         ),

@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use ashlar_env::dice::{Dice, SeededDice};
-use ashlar_proto::client::{CallLimits, ControlPlaneClient, EachWithin, FailedTry, Member};
-use ashlar_proto::reach::Tcp;
+use ashlar_env::rng::{Rng, SeededRng};
+use ashlar_proto::client::{CallLimits, ControlPlaneClient, EachWithin, FailedTry, MemberChannel};
+use ashlar_proto::connector::TcpConnector;
+use ashlar_proto::deadline::BoundedChannel;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::BoundedChannel;
 use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use ashlar_types::limit::CHUNK_BYTES_MIN;
 use futures::StreamExt;
@@ -39,9 +39,10 @@ pub(crate) struct Api(ControlPlaneClient);
 impl Api {
     /// Must be called by what [`run`] carries out.
     pub(crate) fn new(members: &[String]) -> Self {
-        let member = |address: &String| Member::at(address, &Tcp, CONNECT_WITHIN).unwrap();
+        let member =
+            |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN).unwrap();
         let members = members.iter().map(member).collect();
-        Self(ControlPlaneClient::new(members, || SeededDice::system().next_u64()))
+        Self(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
     }
 
     async fn call<T, F, R>(&mut self, call: F) -> T

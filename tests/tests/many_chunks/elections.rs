@@ -4,14 +4,14 @@ use std::sync::Mutex;
 use std::time::Instant;
 
 use ashlar_tests::cluster::Cluster;
-use ashlar_tests::standstill::{Standstill, Watch};
+use ashlar_tests::host_stall::{HostStall, StallMonitor};
 use ashlar_tests::{is_night, wait};
 
 use super::within;
 
 /// Who led the control plane, by its term, and whether the host stood still when that changed.
 pub(super) struct Elections {
-    host: Watch,
+    host: StallMonitor,
     seen: Mutex<Seen>,
 }
 
@@ -26,7 +26,7 @@ struct Seen {
 
 impl Elections {
     pub(super) fn watch(cluster: &Cluster) -> Self {
-        let host = Watch::start(&cluster.folder());
+        let host = StallMonitor::start(&cluster.folder());
         let seen = Seen { term: 0, asked: Instant::now(), changes: Vec::new() };
         let elections = Self { host, seen: Mutex::new(seen) };
         elections.look(cluster);
@@ -62,10 +62,10 @@ impl Elections {
     pub(super) fn assert_none(&self) {
         let seen = self.seen.lock().unwrap();
         let cause = |(from, to): &(Instant, Instant)| self.host.between(*from, *to);
-        let causes: Vec<Option<Standstill>> = seen.changes.iter().map(cause).collect();
+        let causes: Vec<Option<HostStall>> = seen.changes.iter().map(cause).collect();
         let are_excused = !is_night() || causes.len() <= 1 && causes.iter().all(Option::is_some);
         assert!(are_excused, "the leader changed; standstills of the host then: {causes:?}");
-        for Standstill { what, took, .. } in causes.iter().flatten() {
+        for HostStall { what, took, .. } in causes.iter().flatten() {
             eprintln!("the leader changed when {what} stood still for {took:.1?}");
         }
     }

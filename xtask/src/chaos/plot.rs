@@ -1,7 +1,7 @@
 //! Draws the longest stall of each scenario as SVG: a bar for each kind of region.
 
-use super::regions::Backend;
-use super::table::Table;
+use super::regions::RegionKind;
+use super::table::ChaosTable;
 
 const WIDTH: f64 = 900.0;
 /// Where the bars begin, and where the longest one ends.
@@ -17,7 +17,7 @@ const MARK_SECONDS: [f64; 7] = [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 60.0];
 const MARKS_MAX: f64 = 10.0;
 
 /// The drawing of all runs that have a report.
-pub(super) fn svg(table: &Table) -> String {
+pub(super) fn svg(table: &ChaosTable) -> String {
     let backends = table.backends();
     let stalls = table.rows.iter().filter_map(|row| row.stall);
     let longest = stalls.fold(1.0, f64::max);
@@ -68,11 +68,11 @@ pub(super) fn svg(table: &Table) -> String {
     drawing + &bars + "</svg>\n"
 }
 
-const fn colour(backend: Backend) -> &'static str {
+const fn colour(backend: RegionKind) -> &'static str {
     match backend {
-        Backend::Processes => "#1a5fb4",
-        Backend::Netns => "#c64600",
-        Backend::Compose => "#2a7e43",
+        RegionKind::Processes => "#1a5fb4",
+        RegionKind::Netns => "#c64600",
+        RegionKind::Compose => "#2a7e43",
     }
 }
 
@@ -94,7 +94,7 @@ mod tests {
         assert!(drawing.contains("width=\"180.0\"") && drawing.contains("width=\"240.0\""));
         assert_eq!(drawing.matches("fill=\"#1a5fb4\"").count(), 2, "a bar, and its name above");
         assert_eq!(drawing.matches("fill=\"#c64600\"").count(), 3);
-        let empty = Table { host: String::new(), rows: Vec::new() };
+        let empty = ChaosTable { host: String::new(), rows: Vec::new() };
         assert!(svg(&empty).ends_with("</svg>\n"));
     }
 }

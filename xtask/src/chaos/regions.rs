@@ -11,9 +11,9 @@ use serde_json::Value;
 
 use super::containers::{self, Containers};
 use super::released;
-use super::table::Outcome;
-use crate::dev::{self, Dev};
-use crate::programs::{self, Ended, Folder};
+use super::table::RunOutcome;
+use crate::dev::{self, DevRegion};
+use crate::programs::{self, Folder, ProgramOutput};
 
 /// What the table says of them.
 pub(super) const SIZE: &str = "two zones, each with three members and four nodes";
@@ -26,13 +26,13 @@ const NETWORK_TOOLS: [&str; 5] = ["ip", "nsenter", "nft", "tc", "iptables"];
 
 /// A kind of region, as `ashlar chaos` knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Backend {
+pub(super) enum RegionKind {
     Processes,
     Netns,
     Compose,
 }
 
-impl Backend {
+impl RegionKind {
     pub(super) const ALL: [Self; 3] = [Self::Processes, Self::Netns, Self::Compose];
 
     pub(super) const fn name(self) -> &'static str {
@@ -82,7 +82,7 @@ pub(super) fn equipment(ashlar: &Path, other_release: bool) -> anyhow::Result<Ve
     for option in EQUIPMENT {
         let folder = create_folder()?;
         let arguments = format!("dev --zones 1 --members 1 --no-mount {option}");
-        match Dev::start(dev::command(ashlar, &arguments), folder.path()) {
+        match DevRegion::start(dev::command(ashlar, &arguments), folder.path()) {
             Ok(_region) => found.push(option.to_owned()),
             Err(error) => {
                 programs::check_signals()?;
@@ -100,29 +100,29 @@ fn create_folder() -> anyhow::Result<Folder> {
 
 /// A running region; ends when it is dropped.
 #[derive(Debug)]
-pub(super) struct Region {
-    backend: Backend,
+pub(super) struct TestRegion {
+    backend: RegionKind,
     ashlar: PathBuf,
     // Dropped in this order: the folder goes when nobody uses it.
-    parts: Parts,
+    parts: RegionParts,
     folder: Folder,
 }
 
 /// What it consists of.
 #[derive(Debug)]
-enum Parts {
-    Processes { _dev: Dev },
+enum RegionParts {
+    Processes { _dev: DevRegion },
     Containers(Containers),
 }
 
-impl Region {
+impl TestRegion {
     /// Starts one with this equipment, or with these options of `ashlar dev` alone.
     ///
     /// # Errors
     /// If it does not start.
     pub(super) fn start(
         ashlar: &Path,
-        backend: Backend,
+        backend: RegionKind,
         own: Option<&str>,
         equipment: &[String],
     ) -> anyhow::Result<Self> {
@@ -131,23 +131,23 @@ impl Region {
         let parts = match (own, backend) {
             (Some(options), _) => {
                 let mut command = dev::command(ashlar, &format!("dev --no-mount {options}"));
-                let lacks_networks = backend == Backend::Netns && !options.contains("--netns");
+                let lacks_networks = backend == RegionKind::Netns && !options.contains("--netns");
                 command.args(lacks_networks.then_some("--netns"));
-                Parts::Processes { _dev: Dev::start(command, folder.path())? }
+                RegionParts::Processes { _dev: DevRegion::start(command, folder.path())? }
             }
-            (None, Backend::Processes | Backend::Netns) => {
+            (None, RegionKind::Processes | RegionKind::Netns) => {
                 let mut command = dev::command(ashlar, "dev --zones 2 --no-mount");
-                command.args(equipment).args((backend == Backend::Netns).then_some("--netns"));
-                Parts::Processes { _dev: Dev::start(command, folder.path())? }
+                command.args(equipment).args((backend == RegionKind::Netns).then_some("--netns"));
+                RegionParts::Processes { _dev: DevRegion::start(command, folder.path())? }
             }
-            (None, Backend::Compose) => {
-                Parts::Containers(Containers::start(ashlar, folder.path(), equipment)?)
+            (None, RegionKind::Compose) => {
+                RegionParts::Containers(Containers::start(ashlar, folder.path(), equipment)?)
             }
         };
         Ok(Self { backend, ashlar: ashlar.to_owned(), parts, folder })
     }
 
-    pub(super) const fn backend(&self) -> Backend {
+    pub(super) const fn backend(&self) -> RegionKind {
         self.backend
     }
 
@@ -160,20 +160,20 @@ impl Region {
         &self,
         scenario: &str,
         reports: &Path,
-    ) -> anyhow::Result<(Outcome, Option<f64>)> {
+    ) -> anyhow::Result<(RunOutcome, Option<f64>)> {
         let backend = self.backend.name();
         let page = reports.join(format!("{scenario}-{backend}.html"));
         let arguments = format!("chaos run {scenario} --backend {backend} -o json --report");
         let mut command = dev::command(&self.ashlar, &arguments);
         command.arg(&page);
-        if let Parts::Containers(_) = self.parts {
+        if let RegionParts::Containers(_) = self.parts {
             command.envs(containers::environment());
         }
         let ended = match programs::run_to_end("chaos", &mut command, self.folder.path()) {
             Ok(ended) => ended,
             Err(error) => {
                 programs::check_signals()?;
-                return Ok((Outcome::Failed(format!("{error:#}")), None));
+                return Ok((RunOutcome::Failed(format!("{error:#}")), None));
             }
         };
         let data = page.with_extension("json");
@@ -198,20 +198,22 @@ impl Region {
         drop(fs::remove_dir_all(&logs));
         fs::create_dir(&logs).with_context(|| format!("create {}", logs.display()))?;
         match &self.parts {
-            Parts::Processes { .. } => {
+            RegionParts::Processes { .. } => {
                 for log in fs::read_dir(self.folder.path().join(dev::FOLDER).join("log"))? {
                     let log = log?;
                     fs::copy(log.path(), logs.join(log.file_name()))?;
                 }
             }
-            Parts::Containers(containers) => fs::write(logs.join("all.log"), containers.logs())?,
+            RegionParts::Containers(containers) => {
+                fs::write(logs.join("all.log"), containers.logs())?
+            }
         }
         Ok(())
     }
 }
 
 /// What `ashlar chaos run -o json` has said: a report, or an error in the last line.
-fn outcome(scenario: &str, ended: &Ended) -> (Outcome, Option<f64>) {
+fn outcome(scenario: &str, ended: &ProgramOutput) -> (RunOutcome, Option<f64>) {
     let report: Option<Value> = serde_json::from_str(&ended.output).ok();
     if let Some(report) = report {
         let stall = report.get("longest_millis").and_then(Value::as_f64).map(|millis| millis / 1e3);
@@ -221,7 +223,8 @@ fn outcome(scenario: &str, ended: &Ended) -> (Outcome, Option<f64>) {
         let failed: Vec<&str> =
             failed.filter_map(|check| check.get("name").and_then(Value::as_str)).collect();
         let has_passed = ended.status.success() && failed.is_empty();
-        let outcome = if has_passed { Outcome::Passed } else { Outcome::Failed(failed.join(", ")) };
+        let outcome =
+            if has_passed { RunOutcome::Passed } else { RunOutcome::Failed(failed.join(", ")) };
         return (outcome, stall);
     }
     let mut lines = ended.error.lines().rev();
@@ -231,7 +234,7 @@ fn outcome(scenario: &str, ended: &Ended) -> (Outcome, Option<f64>) {
     let why = why.unwrap_or_else(|| format!("it ended without a report ({})", ended.status));
     let why = why.trim_start_matches(&format!("the scenario {scenario} ")).to_owned();
     let is_impossible = text("/error/kind").is_some_and(|kind| kind == "usage");
-    (if is_impossible { Outcome::Impossible(why) } else { Outcome::Failed(why) }, None)
+    (if is_impossible { RunOutcome::Impossible(why) } else { RunOutcome::Failed(why) }, None)
 }
 
 #[cfg(test)]
@@ -240,9 +243,9 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::ExitStatus;
 
-    fn ended(code: i32, output: &str, error: &str) -> Ended {
+    fn ended(code: i32, output: &str, error: &str) -> ProgramOutput {
         let status = ExitStatus::from_raw(code << 8);
-        Ended { status, output: output.to_owned(), error: error.to_owned() }
+        ProgramOutput { status, output: output.to_owned(), error: error.to_owned() }
     }
 
     #[test]
@@ -252,9 +255,9 @@ mod tests {
             serde_json::json!({ "longest_millis": 1500.0, "checks": [check] }).to_string()
         };
         let passed = outcome("x", &ended(0, &report(true), ""));
-        assert_eq!(passed, (Outcome::Passed, Some(1.5)));
+        assert_eq!(passed, (RunOutcome::Passed, Some(1.5)));
         let failed = outcome("x", &ended(1, &report(false), "{}"));
-        assert_eq!(failed, (Outcome::Failed("nothing-lost".to_owned()), Some(1.5)));
+        assert_eq!(failed, (RunOutcome::Failed("nothing-lost".to_owned()), Some(1.5)));
     }
 
     #[test]
@@ -265,10 +268,10 @@ mod tests {
         };
         let needs = error("usage", "the scenario x needs one of these backends: netns");
         let why = "needs one of these backends: netns".to_owned();
-        assert_eq!(outcome("x", &ended(2, "", &needs)), (Outcome::Impossible(why), None));
+        assert_eq!(outcome("x", &ended(2, "", &needs)), (RunOutcome::Impossible(why), None));
         let silent = error("unavailable", "no member answers");
         let why = "no member answers".to_owned();
-        assert_eq!(outcome("x", &ended(6, "", &silent)), (Outcome::Failed(why), None));
+        assert_eq!(outcome("x", &ended(6, "", &silent)), (RunOutcome::Failed(why), None));
         let (killed, _) = outcome("x", &ended(0, "", ""));
         assert!(killed.is_failure());
     }

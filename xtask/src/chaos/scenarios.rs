@@ -7,12 +7,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use serde_json::Value;
 
-use super::regions::Backend;
-use super::table::{Outcome, Row};
+use super::regions::RegionKind;
+use super::table::{ChaosRow, RunOutcome};
 
 /// A scenario of `ashlar chaos`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Scenario {
+pub(super) struct ListedScenario {
     pub(super) name: String,
     /// Options of `ashlar dev` for the region that it needs for itself, because it is about a whole zone.
     pub(super) own_region: Option<String>,
@@ -20,7 +20,7 @@ pub(super) struct Scenario {
     pub(super) other_release: bool,
 }
 
-impl Scenario {
+impl ListedScenario {
     /// From an entry of `ashlar chaos list`.
     fn read(entry: &Value) -> Option<Self> {
         let text = |name: &str| Some(entry.get(name)?.as_str()?.to_owned());
@@ -29,16 +29,16 @@ impl Scenario {
     }
 
     /// Its row for a kind of region that cannot have it; none if it has to be run there.
-    pub(super) fn impossible_on(&self, backend: Backend) -> Option<Row> {
+    pub(super) fn impossible_on(&self, backend: RegionKind) -> Option<ChaosRow> {
         let options = self.own_region.as_deref()?;
         let has_networks = options.split(' ').any(|option| option == "--netns");
         let is_possible =
-            backend == Backend::Netns || (backend == Backend::Processes && !has_networks);
+            backend == RegionKind::Netns || (backend == RegionKind::Processes && !has_networks);
         let why = "an outage has a region of its own".to_owned();
-        (!is_possible).then_some(Row {
+        (!is_possible).then_some(ChaosRow {
             backend,
             scenario: self.name.clone(),
-            outcome: Outcome::Impossible(why),
+            outcome: RunOutcome::Impossible(why),
             stall: None,
             took: Duration::ZERO,
         })
@@ -54,15 +54,19 @@ pub(super) fn chosen(
     ashlar: &Path,
     named: &[String],
     is_short: bool,
-) -> anyhow::Result<Vec<Scenario>> {
+) -> anyhow::Result<Vec<ListedScenario>> {
     let listed = Command::new(ashlar).args(["chaos", "list", "-o", "json"]).output()?;
     let listed: Value = serde_json::from_slice(&listed.stdout).context("list the scenarios")?;
     let all =
         listed.get("scenarios").and_then(Value::as_array).context("there are no scenarios")?;
-    choose(all.iter().filter_map(Scenario::read).collect(), named, is_short)
+    choose(all.iter().filter_map(ListedScenario::read).collect(), named, is_short)
 }
 
-fn choose(all: Vec<Scenario>, named: &[String], is_short: bool) -> anyhow::Result<Vec<Scenario>> {
+fn choose(
+    all: Vec<ListedScenario>,
+    named: &[String],
+    is_short: bool,
+) -> anyhow::Result<Vec<ListedScenario>> {
     let mut chosen = Vec::new();
     for name in named {
         let Some(scenario) = all.iter().find(|scenario| scenario.name == *name) else {
@@ -87,7 +91,7 @@ mod tests {
     use super::*;
 
     /// As `ashlar chaos list` has them.
-    fn all() -> Vec<Scenario> {
+    fn all() -> Vec<ListedScenario> {
         let listed = serde_json::json!([
             { "name": "april", "own_region": "--netns --nodes 12,4" },
             { "name": "cut", "backends": ["netns"] },
@@ -95,7 +99,7 @@ mod tests {
             { "name": "kill" },
             { "name": "mixed", "other_release": true },
         ]);
-        listed.as_array().unwrap().iter().filter_map(Scenario::read).collect()
+        listed.as_array().unwrap().iter().filter_map(ListedScenario::read).collect()
     }
 
     #[test]
@@ -114,13 +118,13 @@ mod tests {
 
     #[test]
     fn a_region_of_its_own_is_never_one_of_containers() {
-        let [april, cut, few, ..]: [Scenario; 5] = all().try_into().unwrap();
-        let runs_on = |scenario: &Scenario| {
-            let runs = |backend: &&Backend| scenario.impossible_on(**backend).is_none();
-            Backend::ALL.iter().filter(runs).copied().collect::<Vec<_>>()
+        let [april, cut, few, ..]: [ListedScenario; 5] = all().try_into().unwrap();
+        let runs_on = |scenario: &ListedScenario| {
+            let runs = |backend: &&RegionKind| scenario.impossible_on(**backend).is_none();
+            RegionKind::ALL.iter().filter(runs).copied().collect::<Vec<_>>()
         };
-        assert_eq!(runs_on(&april), [Backend::Netns]);
-        assert_eq!(runs_on(&few), [Backend::Processes, Backend::Netns]);
-        assert_eq!(runs_on(&cut), Backend::ALL, "`ashlar chaos run` says where it can");
+        assert_eq!(runs_on(&april), [RegionKind::Netns]);
+        assert_eq!(runs_on(&few), [RegionKind::Processes, RegionKind::Netns]);
+        assert_eq!(runs_on(&cut), RegionKind::ALL, "`ashlar chaos run` says where it can");
     }
 }

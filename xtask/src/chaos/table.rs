@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::regions::{Backend, SIZE};
+use super::regions::{RegionKind, SIZE};
 
 /// How a run ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
+pub(super) enum RunOutcome {
     Passed,
     /// With what did not hold, or why there is no verdict.
     Failed(String),
@@ -17,7 +17,7 @@ pub(super) enum Outcome {
     Impossible(String),
 }
 
-impl Outcome {
+impl RunOutcome {
     pub(super) const fn is_failure(&self) -> bool {
         matches!(self, Self::Failed(_))
     }
@@ -25,10 +25,10 @@ impl Outcome {
 
 /// A run.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct ChaosRow {
     pub(super) scenario: String,
-    pub(super) backend: Backend,
-    pub(super) outcome: Outcome,
+    pub(super) backend: RegionKind,
+    pub(super) outcome: RunOutcome,
     /// The longest time that a request took, in seconds; `None` without a report.
     pub(super) stall: Option<f64>,
     /// The whole run, with the waits before and after the faults.
@@ -36,13 +36,13 @@ pub(super) struct Row {
 }
 
 /// As a line of the progress.
-impl fmt::Display for Row {
+impl fmt::Display for ChaosRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} on {}: ", self.scenario, self.backend.name())?;
         match &self.outcome {
-            Outcome::Passed => f.write_str("passed")?,
-            Outcome::Failed(what) => write!(f, "FAILED ({what})")?,
-            Outcome::Impossible(why) => return write!(f, "– ({why})"),
+            RunOutcome::Passed => f.write_str("passed")?,
+            RunOutcome::Failed(what) => write!(f, "FAILED ({what})")?,
+            RunOutcome::Impossible(why) => return write!(f, "– ({why})"),
         }
         if let Some(stall) = self.stall {
             write!(f, ", longest stall {}", seconds(stall))?;
@@ -53,15 +53,15 @@ impl fmt::Display for Row {
 
 /// All runs.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct ChaosTable {
     /// What they ran on.
     pub(super) host: String,
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<ChaosRow>,
 }
 
-impl Table {
+impl ChaosTable {
     /// The kinds of regions, in the order of their turns.
-    pub(super) fn backends(&self) -> Vec<Backend> {
+    pub(super) fn backends(&self) -> Vec<RegionKind> {
         distinct(self.rows.iter().map(|row| row.backend))
     }
 
@@ -71,7 +71,7 @@ impl Table {
     }
 
     /// A certain run; not all fit into a short time.
-    pub(super) fn row(&self, scenario: &str, backend: Backend) -> Option<&Row> {
+    pub(super) fn row(&self, scenario: &str, backend: RegionKind) -> Option<&ChaosRow> {
         self.rows.iter().find(|row| row.scenario == scenario && row.backend == backend)
     }
 
@@ -92,10 +92,10 @@ impl Table {
             writeln!(text, "| `{scenario}` |{}", cells.collect::<String>()).ok();
         }
         for (backend, why) in self.reasons() {
-            let is_meant = |row: &&Row| row.backend == backend && row.outcome == *why;
+            let is_meant = |row: &&ChaosRow| row.backend == backend && row.outcome == *why;
             let names = self.rows.iter().filter(is_meant).map(|row| format!("`{}`", row.scenario));
             let names = names.collect::<Vec<_>>().join(", ");
-            if let Outcome::Impossible(why) = why {
+            if let RunOutcome::Impossible(why) = why {
                 writeln!(text, "\n– on {} ({why}): {names}.", backend.name()).ok();
             }
         }
@@ -103,18 +103,18 @@ impl Table {
     }
 
     /// Why kinds of regions cannot do some scenarios.
-    fn reasons(&self) -> Vec<(Backend, &Outcome)> {
-        let impossible = |row: &&Row| matches!(row.outcome, Outcome::Impossible(_));
+    fn reasons(&self) -> Vec<(RegionKind, &RunOutcome)> {
+        let impossible = |row: &&ChaosRow| matches!(row.outcome, RunOutcome::Impossible(_));
         distinct(self.rows.iter().filter(impossible).map(|row| (row.backend, &row.outcome)))
     }
 
     /// As JSON, for other programs.
     pub(super) fn json(&self) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &ChaosRow| {
             let (verdict, reason) = match &row.outcome {
-                Outcome::Passed => ("passed", None),
-                Outcome::Failed(what) => ("failed", Some(what)),
-                Outcome::Impossible(why) => ("impossible", Some(why)),
+                RunOutcome::Passed => ("passed", None),
+                RunOutcome::Failed(what) => ("failed", Some(what)),
+                RunOutcome::Impossible(why) => ("impossible", Some(why)),
             };
             json!({
                 "scenario": row.scenario,
@@ -130,12 +130,12 @@ impl Table {
 }
 
 /// Verdict, longest stall and time of a run.
-fn cells(row: Option<&Row>) -> String {
-    let Some(Row { outcome, stall, took, .. }) = row else { return " | | |".to_owned() };
+fn cells(row: Option<&ChaosRow>) -> String {
+    let Some(ChaosRow { outcome, stall, took, .. }) = row else { return " | | |".to_owned() };
     let verdict = match outcome {
-        Outcome::Passed => "passed".to_owned(),
-        Outcome::Failed(what) => format!("**failed**: {}", what.replace(['\n', '|'], " ")),
-        Outcome::Impossible(_) => return " – | | |".to_owned(),
+        RunOutcome::Passed => "passed".to_owned(),
+        RunOutcome::Failed(what) => format!("**failed**: {}", what.replace(['\n', '|'], " ")),
+        RunOutcome::Impossible(_) => return " – | | |".to_owned(),
     };
     let stall = stall.map(seconds).unwrap_or_default();
     format!(" {verdict} | {stall} | {} |", seconds(took.as_secs_f64()))
@@ -161,23 +161,23 @@ pub(crate) mod tests {
     use super::*;
 
     /// Two scenarios, each on two kinds of regions.
-    pub(crate) fn table() -> Table {
-        let row = |scenario: &str, backend, outcome, stall| Row {
+    pub(crate) fn table() -> ChaosTable {
+        let row = |scenario: &str, backend, outcome, stall| ChaosRow {
             scenario: scenario.to_owned(),
             backend,
             outcome,
             stall,
             took: Duration::from_secs(24),
         };
-        let impossible = Outcome::Impossible("has no networks".to_owned());
-        let failed = Outcome::Failed("nothing-lost".to_owned());
+        let impossible = RunOutcome::Impossible("has no networks".to_owned());
+        let failed = RunOutcome::Failed("nothing-lost".to_owned());
         let rows = vec![
-            row("kill", Backend::Processes, Outcome::Passed, Some(1.5)),
-            row("cut", Backend::Processes, impossible, None),
-            row("kill", Backend::Netns, failed, Some(5.0)),
-            row("cut", Backend::Netns, Outcome::Passed, Some(2.0)),
+            row("kill", RegionKind::Processes, RunOutcome::Passed, Some(1.5)),
+            row("cut", RegionKind::Processes, impossible, None),
+            row("kill", RegionKind::Netns, failed, Some(5.0)),
+            row("cut", RegionKind::Netns, RunOutcome::Passed, Some(2.0)),
         ];
-        Table { host: "2 cores".to_owned(), rows }
+        ChaosTable { host: "2 cores".to_owned(), rows }
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::process::Command;
 use anyhow::Context;
 
 use super::fio::Fio;
-use crate::programs::{self, Program};
+use crate::programs::{self, ChildProcess};
 
 /// Space for three OSDs.
 pub(super) const ROOM_MIB: u64 = 3 * OSD_MIB;
@@ -28,7 +28,7 @@ const FSID: &str = "a5b1a400-0000-4000-8000-000000000000";
 #[derive(Debug)]
 pub(super) struct Ceph {
     /// The OSDs, then the monitor, which they tell that they end.
-    daemons: Vec<Program>,
+    daemons: Vec<ChildProcess>,
     folder: PathBuf,
 }
 
@@ -66,7 +66,7 @@ impl Ceph {
 
     /// Process ids of its daemons.
     pub(super) fn processes(&self) -> Vec<u32> {
-        self.daemons.iter().map(Program::id).collect()
+        self.daemons.iter().map(ChildProcess::id).collect()
     }
 
     fn run(&self, line: &str) -> anyhow::Result<()> {
@@ -74,7 +74,7 @@ impl Ceph {
     }
 
     fn start_daemon(&mut self, name: &str, line: &str) -> anyhow::Result<()> {
-        self.daemons.insert(0, Program::start(name, &mut command(line), &self.folder)?);
+        self.daemons.insert(0, ChildProcess::start(name, &mut command(line), &self.folder)?);
         Ok(())
     }
 }

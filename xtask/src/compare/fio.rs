@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::loads::{Load, Run};
+use super::loads::{BenchLoad, BenchRun};
 use crate::programs;
 
 /// How fio reaches a volume.
@@ -36,10 +36,10 @@ impl Fio {
     ///
     /// # Errors
     /// If an operation fails.
-    pub(super) fn run(&self, load: &Load, servers: &[u32]) -> anyhow::Result<Run> {
+    pub(super) fn run(&self, load: &BenchLoad, servers: &[u32]) -> anyhow::Result<BenchRun> {
         let before = programs::cpu_time(servers);
         let report = self.report(&load.for_fio())?;
-        Run::of_fio(&report, programs::cpu_time(servers).saturating_sub(before))
+        BenchRun::of_fio(&report, programs::cpu_time(servers).saturating_sub(before))
     }
 
     fn report(&self, options: &str) -> anyhow::Result<String> {

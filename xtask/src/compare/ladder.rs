@@ -10,16 +10,16 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, bail, ensure};
 
-use super::loads::{LOADS, Load, Run};
+use super::loads::{BenchLoad, BenchRun, LOADS};
 use super::subjects::Subjects;
 use super::table::{median, sorted};
-use super::{Options, bars};
-use crate::figures::Page;
+use super::{CompareOptions, bars};
+use crate::figures::FiguresPage;
 use crate::{host, programs};
 
 /// Where the table goes.
-pub(crate) const PAGE: Page =
-    Page { path: "docs/performance.md", command: "cargo xtask ladder --page" };
+pub(crate) const PAGE: FiguresPage =
+    FiguresPage { path: "docs/performance.md", command: "cargo xtask ladder --page" };
 
 /// Where the drawing goes.
 const DRAWING: &str = "docs/write-cost.svg";
@@ -40,20 +40,20 @@ const PARTS: [(&str, f64, &str); 5] = [
 const REST: &str = "the rest";
 
 /// What was measured of one load in one turn, by name.
-type Turn = BTreeMap<String, Run>;
+type LadderRound = BTreeMap<String, BenchRun>;
 
 /// The turns of one load.
 #[derive(Debug)]
 struct Column {
     load: &'static str,
-    turns: Vec<Turn>,
+    turns: Vec<LadderRound>,
 }
 
 /// Measures and prints the table.
 ///
 /// # Errors
 /// As for a comparison.
-pub(crate) fn run(options: &Options) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     ensure!(options.json.is_none() && options.before.is_none(), "only `compare` keeps results");
     super::tools::check_tools()?;
     let (ashlar, ladder) = (crate::build_release()?, build()?);
@@ -89,9 +89,10 @@ fn build() -> anyhow::Result<PathBuf> {
     Ok(crate::target_folder().join("release/examples/ladder"))
 }
 
-fn measure(subjects: &Subjects, ladder: &Path, load: &Load) -> anyhow::Result<Turn> {
+fn measure(subjects: &Subjects, ladder: &Path, load: &BenchLoad) -> anyhow::Result<LadderRound> {
     let [yardstick, library] = subjects.yardstick_and_library(load)?;
-    let mut turn = Turn::from([("nbdkit".to_owned(), yardstick), ("library".to_owned(), library)]);
+    let mut turn =
+        LadderRound::from([("nbdkit".to_owned(), yardstick), ("library".to_owned(), library)]);
     for stage in STAGES {
         let mut command = Command::new(ladder);
         command.arg(stage).args(load.for_ladder()).arg(".");
@@ -105,10 +106,10 @@ fn measure(subjects: &Subjects, ladder: &Path, load: &Load) -> anyhow::Result<Tu
     Ok(turn)
 }
 
-fn parse(output: &str) -> anyhow::Result<Turn> {
+fn parse(output: &str) -> anyhow::Result<LadderRound> {
     let line = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
         [name, iops, cpu] => {
-            Ok((name.to_owned(), Run { iops: iops.parse()?, cpu_micros: cpu.parse()? }))
+            Ok((name.to_owned(), BenchRun { iops: iops.parse()?, cpu_micros: cpu.parse()? }))
         }
         _ => bail!("the ladder has printed {line:?}"),
     };
@@ -117,7 +118,7 @@ fn parse(output: &str) -> anyhow::Result<Turn> {
 
 impl Column {
     /// The median of the turns that have a value; not a number if none has.
-    fn median(&self, value: impl Fn(&Turn) -> Option<f64>) -> f64 {
+    fn median(&self, value: impl Fn(&LadderRound) -> Option<f64>) -> f64 {
         median(&sorted(self.turns.iter().filter_map(value)))
     }
 

@@ -10,7 +10,7 @@ pub(super) const RUN_TIME: Duration = Duration::from_secs(4);
 
 /// A load, which is a row of the table.
 #[derive(Debug)]
-pub(super) struct Load {
+pub(super) struct BenchLoad {
     /// Its name in the table.
     pub(super) name: &'static str,
     /// Percentage of reads.
@@ -27,24 +27,24 @@ pub(super) struct Load {
 }
 
 /// All loads, in the order of the table.
-pub(super) static LOADS: [Load; 9] = [
+pub(super) static LOADS: [BenchLoad; 9] = [
     random("random write, depth 1", 0, 4, 1),
-    Load { counts_cpu: true, ..random("random write, depth 32", 0, 4, 32) },
+    BenchLoad { counts_cpu: true, ..random("random write, depth 32", 0, 4, 32) },
     random("random read, depth 1", 100, 4, 1),
     random("random read, depth 32", 100, 4, 32),
     random("70/30 mixed, depth 16", 70, 4, 16),
     random("64 KiB random write, depth 8", 0, 64, 8),
-    Load { is_sequential: true, ..random("1 MiB sequential write, depth 4", 0, 1024, 4) },
-    Load { is_sequential: true, ..random("1 MiB sequential read, depth 4", 100, 1024, 4) },
-    Load { flush: true, ..random("durable write (write + flush), depth 1", 0, 4, 1) },
+    BenchLoad { is_sequential: true, ..random("1 MiB sequential write, depth 4", 0, 1024, 4) },
+    BenchLoad { is_sequential: true, ..random("1 MiB sequential read, depth 4", 100, 1024, 4) },
+    BenchLoad { flush: true, ..random("durable write (write + flush), depth 1", 0, 4, 1) },
 ];
 
-const fn random(name: &'static str, reads: u8, block_kib: u32, depth: u32) -> Load {
+const fn random(name: &'static str, reads: u8, block_kib: u32, depth: u32) -> BenchLoad {
     let (is_sequential, flush, counts_cpu) = (false, false, false);
-    Load { name, reads, block_kib, depth, is_sequential, flush, counts_cpu }
+    BenchLoad { name, reads, block_kib, depth, is_sequential, flush, counts_cpu }
 }
 
-impl Load {
+impl BenchLoad {
     /// Options of fio.
     pub(super) fn for_fio(&self) -> String {
         let Self { reads, block_kib, depth, .. } = self;
@@ -89,14 +89,14 @@ impl Load {
 
 /// The result of a run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Run {
+pub(super) struct BenchRun {
     /// Operations per second.
     pub(super) iops: f64,
     /// CPU time per operation of all processes, in microseconds.
     pub(super) cpu_micros: f64,
 }
 
-impl Run {
+impl BenchRun {
     /// From the JSON report of fio, and the CPU time of all processes during its run.
     ///
     /// # Errors
@@ -166,18 +166,23 @@ mod tests {
                 "note: a warning\n{{\"jobs\": [{{\"error\": {error}, \"read\": {read}, \"write\": {write}}}]}}"
             )
         };
-        let run = Run::of_fio(&report(0, 70), Duration::from_millis(1)).unwrap();
-        assert_eq!(run, Run { iops: 100.0, cpu_micros: 10.0 });
-        assert!(Run::of_fio(&report(5, 70), Duration::ZERO).is_err());
-        assert!(Run::of_fio("fio: no such engine", Duration::ZERO).is_err());
-        assert!(Run::of_fio("{}", Duration::ZERO).is_err());
+        let run = BenchRun::of_fio(&report(0, 70), Duration::from_millis(1)).unwrap();
+        assert_eq!(run, BenchRun { iops: 100.0, cpu_micros: 10.0 });
+        assert!(BenchRun::of_fio(&report(5, 70), Duration::ZERO).is_err());
+        assert!(BenchRun::of_fio("fio: no such engine", Duration::ZERO).is_err());
+        assert!(BenchRun::of_fio("{}", Duration::ZERO).is_err());
     }
 
     #[test]
     fn a_bench_without_cpu_time_is_no_result() {
         let report = r#"{"iops": 4000.0, "cpu_micros_per_operation": 250.0}"#;
-        assert_eq!(Run::of_bench(report).unwrap(), Run { iops: 4000.0, cpu_micros: 250.0 });
+        assert_eq!(
+            BenchRun::of_bench(report).unwrap(),
+            BenchRun { iops: 4000.0, cpu_micros: 250.0 }
+        );
         let alone = r#"{"iops": 4000.0, "cpu_micros_per_operation": null}"#;
-        assert!(Run::of_bench(alone).unwrap_err().to_string().contains("cpu_micros_per_operation"));
+        assert!(
+            BenchRun::of_bench(alone).unwrap_err().to_string().contains("cpu_micros_per_operation")
+        );
     }
 }

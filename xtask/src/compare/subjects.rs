@@ -14,10 +14,10 @@ use serde_json::Value;
 
 use super::ceph::{self, Ceph};
 use super::fio::Fio;
-use super::loads::{Load, Run};
+use super::loads::{BenchLoad, BenchRun};
 use super::tools;
-use crate::dev::{self, Dev};
-use crate::programs::{self, Folder, Program};
+use crate::dev::{self, DevRegion};
+use crate::programs::{self, ChildProcess, Folder};
 
 /// Space for two volumes of 1 GiB with three replicas each, journals and logs.
 const ROOM_MIB: u64 = 7 << 10;
@@ -29,8 +29,8 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub(super) struct Subjects {
     // Dropped in this order: the folder goes when nobody uses it.
-    yardstick: Yardstick,
-    zone: Zone,
+    yardstick: Baseline,
+    zone: DevZone,
     ceph: Option<Ceph>,
     folder: Folder,
 }
@@ -43,8 +43,8 @@ impl Subjects {
     pub(super) fn start(ashlar: &Path, place: &Path, with_ceph: bool) -> anyhow::Result<Self> {
         let folder = create_folder(place)?;
         tools::check_room(folder.path(), ROOM_MIB + if with_ceph { ceph::ROOM_MIB } else { 0 })?;
-        let yardstick = Yardstick::start(folder.path())?;
-        let zone = Zone::start(ashlar, folder.path())?;
+        let yardstick = Baseline::start(folder.path())?;
+        let zone = DevZone::start(ashlar, folder.path())?;
         let ceph = with_ceph.then(|| Ceph::start(folder.path())).transpose();
         let ceph = ceph.context("start Ceph; --no-ceph leaves it out")?;
         Ok(Self { yardstick, zone, ceph, folder })
@@ -71,7 +71,7 @@ impl Subjects {
     ///
     /// # Errors
     /// If an operation fails.
-    pub(super) fn turn(&self, load: &Load) -> anyhow::Result<[Run; 3]> {
+    pub(super) fn turn(&self, load: &BenchLoad) -> anyhow::Result<[BenchRun; 3]> {
         let [yardstick, library] = self.yardstick_and_library(load)?;
         Ok([yardstick, library, self.zone.export.run(load, &self.zone.processes()?)?])
     }
@@ -80,7 +80,7 @@ impl Subjects {
     ///
     /// # Errors
     /// If an operation fails.
-    pub(super) fn on_ceph(&self, load: &Load) -> anyhow::Result<Option<Run>> {
+    pub(super) fn on_ceph(&self, load: &BenchLoad) -> anyhow::Result<Option<BenchRun>> {
         self.ceph.as_ref().map(|ceph| ceph.fio().run(load, &ceph.processes())).transpose()
     }
 
@@ -88,7 +88,7 @@ impl Subjects {
     ///
     /// # Errors
     /// If an operation fails.
-    pub(super) fn yardstick_and_library(&self, load: &Load) -> anyhow::Result<[Run; 2]> {
+    pub(super) fn yardstick_and_library(&self, load: &BenchLoad) -> anyhow::Result<[BenchRun; 2]> {
         let yardstick = self.yardstick.export.run(load, &[self.yardstick.program.id()])?;
         Ok([yardstick, self.zone.run(load)?])
     }
@@ -108,19 +108,19 @@ fn create_folder(place: &Path) -> anyhow::Result<Folder> {
 
 /// nbdkit's memory plugin: one copy in memory, no disk.
 #[derive(Debug)]
-struct Yardstick {
-    program: Program,
+struct Baseline {
+    program: ChildProcess,
     export: Fio,
 }
 
-impl Yardstick {
+impl Baseline {
     fn start(folder: &Path) -> anyhow::Result<Self> {
         let socket = "nbdkit.sock";
         let mut nbdkit = Command::new("nbdkit");
         nbdkit.args(["--foreground", "--exit-with-parent", "--unix", socket]);
         // It writes the file when it accepts connections.
         nbdkit.args(["--pidfile", "nbdkit.pid", "memory", "size=1G"]);
-        let mut program = Program::start("nbdkit", &mut nbdkit, folder)?;
+        let mut program = ChildProcess::start("nbdkit", &mut nbdkit, folder)?;
         programs::wait("the start of nbdkit", READY_WITHIN, || {
             ensure!(!program.has_ended()?, "nbdkit has ended");
             Ok(folder.join("nbdkit.pid").exists().then_some(()))
@@ -134,15 +134,15 @@ const VOLUME: &str = "library";
 
 /// A zone of `ashlar dev`.
 #[derive(Debug)]
-struct Zone {
-    _dev: Dev,
+struct DevZone {
+    _dev: DevRegion,
     ashlar: PathBuf,
     export: Fio,
 }
 
-impl Zone {
+impl DevZone {
     fn start(ashlar: &Path, folder: &Path) -> anyhow::Result<Self> {
-        let dev = Dev::start(dev::command(ashlar, "dev --zones 1 --no-mount"), folder)?;
+        let dev = DevRegion::start(dev::command(ashlar, "dev --zones 1 --no-mount"), folder)?;
         let export = Fio::nbd(folder, "region/run/demo.sock");
         let zone = Self { _dev: dev, ashlar: ashlar.to_owned(), export };
         zone.ashlar(&format!("volume create {VOLUME} --size 1GiB --copies 3 --wait --timeout 60"))?;
@@ -155,9 +155,9 @@ impl Zone {
     }
 
     /// Runs a load through the client library.
-    fn run(&self, load: &Load) -> anyhow::Result<Run> {
+    fn run(&self, load: &BenchLoad) -> anyhow::Result<BenchRun> {
         let options = load.for_bench();
-        Run::of_bench(&self.ashlar(&format!("bench {VOLUME} --overwrite {options} -o json"))?)
+        BenchRun::of_bench(&self.ashlar(&format!("bench {VOLUME} --overwrite {options} -o json"))?)
     }
 
     /// Waits until no replica is missing: filling one takes time from the load.

@@ -15,7 +15,7 @@ const CLIENTS: [&str; 2] = ["library", "NBD"];
 
 /// A row: what was measured of one load.
 #[derive(Debug)]
-pub(super) struct Row {
+pub(super) struct CompareRow {
     /// The load.
     pub(super) name: String,
     /// Whether these are microseconds, of which fewer are better, and not operations per second.
@@ -36,15 +36,15 @@ struct Ratio {
 
 /// All that was measured.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct CompareTable {
     /// What it was measured on.
     pub(super) host: String,
     /// The version of Ceph, if it has taken part.
     pub(super) ceph: Option<String>,
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<CompareRow>,
 }
 
-impl Row {
+impl CompareRow {
     fn medians(&self) -> [f64; 3] {
         let of = |value: fn(&[f64; 3]) -> f64| median(&sorted(self.turns.iter().map(value)));
         [of(|[yardstick, _, _]| *yardstick), of(|[_, library, _]| *library), of(|[_, _, nbd]| *nbd)]
@@ -86,7 +86,7 @@ pub(super) fn median(sorted: &[f64]) -> f64 {
     f64::midpoint(at(sorted.len().saturating_sub(1) / 2), at(sorted.len() / 2))
 }
 
-impl Table {
+impl CompareTable {
     /// As Markdown.
     pub(super) fn markdown(&self) -> String {
         let turns = self.rows.first().map_or(0, |row| row.turns.len());
@@ -121,7 +121,7 @@ impl Table {
 
     /// As JSON, for a later comparison and other programs.
     pub(super) fn json(&self) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &CompareRow| {
             let [library, nbd] = row.ratios().map(|ratio| ratio.median);
             json!({
                 "name": row.name,
@@ -135,7 +135,7 @@ impl Table {
     }
 
     /// What has become slower since `former`, a sentence each.
-    pub(super) fn losses(&self, former: &Former) -> Vec<String> {
+    pub(super) fn losses(&self, former: &PreviousRatios) -> Vec<String> {
         let mut losses = Vec::new();
         for row in &self.rows {
             let Some(before) = former.ratios(&row.name) else { continue };
@@ -155,7 +155,7 @@ impl Table {
     }
 
     /// Rows that `former` does not have.
-    pub(super) fn new_rows(&self, former: &Former) -> Vec<&str> {
+    pub(super) fn new_rows(&self, former: &PreviousRatios) -> Vec<&str> {
         let names = self.rows.iter().map(|row| row.name.as_str());
         names.filter(|name| former.ratios(name).is_none()).collect()
     }
@@ -163,15 +163,15 @@ impl Table {
 
 /// The ratios of an earlier table.
 #[derive(Debug)]
-pub(super) struct Former {
+pub(super) struct PreviousRatios {
     /// What it was measured on.
     pub(super) host: String,
     /// Name of a row, ratio of the library, ratio of the NBD export.
     rows: Vec<(String, [f64; 2])>,
 }
 
-impl Former {
-    /// From the JSON of [`Table::json`].
+impl PreviousRatios {
+    /// From the JSON of [`CompareTable::json`].
     ///
     /// # Errors
     /// If it is something else.
@@ -210,14 +210,18 @@ fn grouped(value: f64) -> String {
 mod tests {
     use super::*;
 
-    fn table(rows: &[(&str, bool, &[[f64; 3]])]) -> Table {
-        let row = |(name, is_cost, turns): &(&str, bool, &[[f64; 3]])| Row {
+    fn table(rows: &[(&str, bool, &[[f64; 3]])]) -> CompareTable {
+        let row = |(name, is_cost, turns): &(&str, bool, &[[f64; 3]])| CompareRow {
             name: (*name).to_owned(),
             is_cost: *is_cost,
             turns: turns.to_vec(),
             ceph: Vec::new(),
         };
-        Table { host: "2 cores".to_owned(), ceph: None, rows: rows.iter().map(row).collect() }
+        CompareTable {
+            host: "2 cores".to_owned(),
+            ceph: None,
+            rows: rows.iter().map(row).collect(),
+        }
     }
 
     #[test]
@@ -250,7 +254,7 @@ mod tests {
     fn a_loss_of_a_tenth_is_named_and_a_smaller_one_is_not() {
         let before =
             table(&[("write", false, &[[1.0, 1.0, 1.0]]), ("read", false, &[[1.0, 1.0, 1.0]])]);
-        let before = Former::parse(&before.json().to_string()).unwrap();
+        let before = PreviousRatios::parse(&before.json().to_string()).unwrap();
         assert_eq!(before.host, "2 cores");
         let now =
             table(&[("write", false, &[[1.0, 0.9, 0.91]]), ("read", false, &[[1.0, 2.0, 0.5]])]);
@@ -263,14 +267,14 @@ mod tests {
     #[test]
     fn a_higher_cost_is_a_loss_and_a_lower_one_is_not() {
         let before = table(&[("CPU", true, &[[40.0, 240.0, 240.0]])]);
-        let before = Former::parse(&before.json().to_string()).unwrap();
+        let before = PreviousRatios::parse(&before.json().to_string()).unwrap();
         let losses = table(&[("CPU", true, &[[40.0, 120.0, 264.0]])]).losses(&before);
         assert_eq!(losses, ["CPU, NBD: ratio 6.60, before 6.00: 10 % worse"]);
     }
 
     #[test]
     fn a_row_that_was_not_measured_before_is_no_loss() {
-        let before = Former::parse(r#"{"host": "2 cores", "rows": []}"#).unwrap();
+        let before = PreviousRatios::parse(r#"{"host": "2 cores", "rows": []}"#).unwrap();
         let now = table(&[("write", false, &[[1.0, 0.1, 0.1]])]);
         assert!(now.losses(&before).is_empty());
         assert_eq!(now.new_rows(&before), ["write"]);
@@ -279,7 +283,7 @@ mod tests {
     #[test]
     fn other_files_are_refused() {
         for wrong in ["", "{}", r#"{"host": "", "rows": [{"name": "write"}]}"#] {
-            assert!(Former::parse(wrong).is_err(), "{wrong}");
+            assert!(PreviousRatios::parse(wrong).is_err(), "{wrong}");
         }
     }
 

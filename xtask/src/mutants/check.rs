@@ -27,7 +27,7 @@ const SEEDS_OF_SCENARIO: u64 = 12;
 
 /// What must fail without a rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Check {
+pub(super) enum MutantCheck {
     /// Tests of the package in a folder: those of one file in its `tests`, or all.
     Tests { folder: &'static str, file: &'static str },
     /// Tests beside a package's code whose name holds a text.
@@ -41,7 +41,7 @@ pub(super) enum Check {
     Region(&'static str),
 }
 
-impl Check {
+impl MutantCheck {
     /// All tests of the package in a folder.
     pub(super) const fn package(folder: &'static str) -> Self {
         Self::Tests { folder, file: "" }
@@ -84,7 +84,7 @@ fn programs_of(manifest: &str) -> Vec<String> {
     names.map(|(name, _)| name.to_owned()).collect()
 }
 
-impl Display for Check {
+impl Display for MutantCheck {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tests { folder, file: "" } => write!(f, "all tests of {folder}"),
@@ -99,7 +99,7 @@ impl Display for Check {
 
 /// A program of tests.
 #[derive(Debug)]
-struct Program {
+struct TestProgram {
     /// Of its package, where cargo would run it.
     folder: PathBuf,
     /// The file in `tests`; the package itself, for tests beside the code.
@@ -110,16 +110,16 @@ struct Program {
 
 /// What was built, and what is known to pass as it stands.
 #[derive(Debug)]
-pub(super) struct Built {
+pub(super) struct BuildCache {
     sources: PathBuf,
-    programs: Vec<Program>,
+    programs: Vec<TestProgram>,
     ashlar: PathBuf,
-    pass: Mutex<BTreeMap<Check, Arc<OnceLock<bool>>>>,
+    pass: Mutex<BTreeMap<MutantCheck, Arc<OnceLock<bool>>>>,
     /// Held alone by a region, whose faults strike by the clock, and shared by everything else.
     cores: RwLock<()>,
 }
 
-impl Built {
+impl BuildCache {
     /// Compiles what these checks run.
     ///
     /// # Errors
@@ -127,7 +127,7 @@ impl Built {
     pub(super) fn new(
         sources: &Path,
         target: &Path,
-        checks: &BTreeSet<Check>,
+        checks: &BTreeSet<MutantCheck>,
     ) -> anyhow::Result<Self> {
         let files = checks.iter().map(|check| check.programs(sources));
         let files: BTreeSet<String> =
@@ -137,7 +137,7 @@ impl Built {
         let binary = [&["build", "--workspace", "--bin", "ashlar"], files.as_slice()].concat();
         let units = ["test", "--workspace", "--no-run", "--lib"];
         let mut built = build(sources, target, &binary)?;
-        if checks.iter().any(Check::runs_units) {
+        if checks.iter().any(MutantCheck::runs_units) {
             built.extend(build(sources, target, &units)?);
         }
         let (mut programs, mut ashlar) = (Vec::new(), None);
@@ -150,7 +150,7 @@ impl Built {
             if artifact.pointer("/profile/test") == Some(&Value::Bool(true)) {
                 let folder = Path::new(manifest).parent().unwrap_or(sources).to_path_buf();
                 let is_unit = text("/target/kind/0") != Some("test");
-                programs.push(Program { folder, target: target.to_owned(), is_unit, path });
+                programs.push(TestProgram { folder, target: target.to_owned(), is_unit, path });
             } else if target == "ashlar" {
                 ashlar = Some(path);
             }
@@ -164,13 +164,13 @@ impl Built {
     ///
     /// # Errors
     /// If it fails anyway, or there is no such test.
-    pub(super) fn notices(&self, check: Check, mutant: usize) -> anyhow::Result<bool> {
+    pub(super) fn notices(&self, check: MutantCheck, mutant: usize) -> anyhow::Result<bool> {
         match check {
-            Check::Region(scenario) => {
+            MutantCheck::Region(scenario) => {
                 let _alone = self.cores.write().unwrap_or_else(PoisonError::into_inner);
                 region::notices(&self.ashlar, scenario, mutant)
             }
-            Check::Tests { .. } | Check::Unit { .. } => {
+            MutantCheck::Tests { .. } | MutantCheck::Unit { .. } => {
                 let _shared = self.share_cores();
                 let pass = Arc::clone(
                     self.pass
@@ -184,11 +184,11 @@ impl Built {
                 }
                 Ok(!self.tests_pass(check, Some(mutant))?)
             }
-            Check::Swarm(options) => {
+            MutantCheck::Swarm(options) => {
                 let _shared = self.share_cores();
                 self.simulation_notices(options, SEEDS_OF_SWARM, mutant)
             }
-            Check::Scenario(name) => {
+            MutantCheck::Scenario(name) => {
                 let _shared = self.share_cores();
                 // From its file: one that has changed needs no compilation.
                 let file = format!("sim/scenarios/{name}.toml");
@@ -201,15 +201,15 @@ impl Built {
         self.cores.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tests_pass(&self, check: Check, mutant: Option<usize>) -> anyhow::Result<bool> {
+    fn tests_pass(&self, check: MutantCheck, mutant: Option<usize>) -> anyhow::Result<bool> {
         let (folder, file, name) = match check {
-            Check::Tests { folder, file } => (folder, file, None),
-            Check::Unit { folder, name } => (folder, "", Some(name)),
-            Check::Swarm(_) | Check::Scenario(_) | Check::Region(_) => {
+            MutantCheck::Tests { folder, file } => (folder, file, None),
+            MutantCheck::Unit { folder, name } => (folder, "", Some(name)),
+            MutantCheck::Swarm(_) | MutantCheck::Scenario(_) | MutantCheck::Region(_) => {
                 bail!("{check} is no test")
             }
         };
-        let is_meant = |program: &&Program| {
+        let is_meant = |program: &&TestProgram| {
             program.folder == self.sources.join(folder)
                 && (file.is_empty() || program.target == file)
                 && (name.is_none() || program.is_unit)

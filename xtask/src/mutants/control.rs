@@ -1,14 +1,14 @@
 //! Configurations and elections, Raft's memory, and what a rescue or a salvage refuses.
 
 use super::Mutant;
-use super::check::Check;
+use super::check::MutantCheck;
 
-const CORE: Check = Check::package("controlplane/core");
-const RAFT: Check = Check::package("controlplane/raft");
-const MEMBER: Check = Check::Unit { folder: "controlplane", name: "rescue" };
-const THREADS: Check = Check::Unit { folder: "controlplane", name: "threads" };
-const CUTS: Check =
-    Check::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
+const CORE: MutantCheck = MutantCheck::package("controlplane/core");
+const RAFT: MutantCheck = MutantCheck::package("controlplane/raft");
+const MEMBER: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "rescue" };
+const THREADS: MutantCheck = MutantCheck::Unit { folder: "controlplane", name: "threads" };
+const CUTS: MutantCheck =
+    MutantCheck::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
 const CHANGE: &str = "controlplane/core/src/change.rs";
 const INQUIRY: &str = "controlplane/core/src/inquiry.rs";
 const SALVAGE: &str = "controlplane/core/src/salvage.rs";
@@ -32,7 +32,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "quiet >= AWAY_MAX",
             "quiet >= QUIET",
         )],
-        noticed_by: &[CORE, Check::Scenario("rack-away-for-75s")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rack-away-for-75s")],
     },
     Mutant {
         rule: "a change is a compare-and-set on the epoch",
@@ -62,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 "let up = |node: NodeId| verdicts.get(&node).is_some_and(Verdict::is_usable); if let Some((stale, _)) = config.stale.iter().find(|(stale, _)| up(stale.node)) { return Some(*stale); } config.secondaries()",
             ),
         ],
-        noticed_by: &[CORE, CUTS, Check::Region("old-copy-returns-first")],
+        noticed_by: &[CORE, CUTS, MutantCheck::Region("old-copy-returns-first")],
     },
     Mutant {
         rule: "a stale replica is retired only when each later owner has recorded that it is one",
@@ -102,8 +102,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "an empty log does not vote",
         changes: &[(
             "controlplane/raft/src/storage.rs",
-            "Start::Again => «return Err(StorageError::Empty)»",
-            "Remembered { term: 0, vote: 0, commit: FIRST_BASE.0, base: FIRST_BASE, voters: voters.to_vec(), learners: Vec::new() }",
+            "StartMode::Again => «return Err(StorageError::Empty)»",
+            "StoredState { term: 0, vote: 0, commit: FIRST_BASE.0, base: FIRST_BASE, voters: voters.to_vec(), learners: Vec::new() }",
         )],
         noticed_by: &[RAFT],
     },
@@ -119,57 +119,57 @@ pub(super) const MUTANTS: &[Mutant] = &[
             ("controlplane/core/src/elect.rs", "!self.state.is_settled(config)", "false"),
             ("controlplane/core/src/plan.rs", "state.is_settled(config)", "true"),
         ],
-        noticed_by: &[Check::Scenario("rescued-while-a-holder-is-away")],
+        noticed_by: &[MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "no call changes a volume before its chunks are settled",
         changes: &[("controlplane/core/src/apply.rs", "self.check_settled(*volume)?", "")],
-        noticed_by: &[CORE, Check::Scenario("rescued-with-an-old-configuration")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
         rule: "a chunk waits for every replica in sync and learning",
         changes: &[(INQUIRY, "«silent.is_empty()» &&", "true")],
-        noticed_by: &[CORE, Check::Scenario("rescued-while-a-holder-is-away")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "the replicas of a newer configuration are asked too",
         changes: &[(INQUIRY, "self.newest.insert(chunk, config)", "")],
-        noticed_by: &[CORE, Check::Scenario("rescued-with-an-old-configuration")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-with-an-old-configuration")],
     },
     Mutant {
         rule: "a settled chunk goes on above all epochs that were given",
         changes: &[("controlplane/core/src/rescue.rs", "self.floor()).0 + «EPOCHS_SKIPPED»", "1")],
-        noticed_by: &[CORE, Check::Scenario("rescued-while-a-holder-is-away")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "what a fenced node alone may have had is on record",
         changes: &[("controlplane/core/src/rescue.rs", "if «found.at_risk» {", "false")],
-        noticed_by: &[CORE, Check::Scenario("rescued-without-two-nodes")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-without-two-nodes")],
     },
     Mutant {
         rule: "where a fenced or an erased replica leaves a doubt, every node has to speak",
         changes: &[(INQUIRY, "!self.is_in_doubt(chunk, &fenced) || is_heard()", "true")],
-        noticed_by: &[CORE, Check::Scenario("rescued-while-all-holders-are-away")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-all-holders-are-away")],
     },
     Mutant {
         rule: "a chunk that is settled on erased replicas is on record",
         changes: &[(INQUIRY, "at_risk || «is_outdated»", "false")],
-        noticed_by: &[Check::Scenario("rescued-after-all-holders-are-lost")],
+        noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
         rule: "a node says that a replica is erased which the zone counts on",
         changes: &[("node/core/src/machine/holding.rs", "self.report_gone(chunk, named, out)", "")],
-        noticed_by: &[Check::Scenario("rescued-after-all-holders-are-lost")],
+        noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
         rule: "a node that lacks a store has not spoken for it",
         changes: &[(INQUIRY, "state.lacks_a_store_unfenced(record.node)", "false")],
-        noticed_by: &[CORE, Check::Scenario("rescued-while-a-disk-is-missing")],
+        noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-disk-is-missing")],
     },
     Mutant {
         rule: "a rescue needs every other member to be stated as lost",
         changes: &[("controlplane/src/member/rescue.rs", "if «others.is_empty()» {", "true")],
-        noticed_by: &[MEMBER, Check::Scenario("rescued-while-a-holder-is-away")],
+        noticed_by: &[MEMBER, MutantCheck::Scenario("rescued-while-a-holder-is-away")],
     },
     Mutant {
         rule: "a salvage needs every replica that was in sync out of the way",
@@ -193,12 +193,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a revoked store is not admitted",
         changes: &[("controlplane/core/src/apply.rs", "self.check_revoked(node)?", "")],
-        noticed_by: &[CORE, Check::Scenario("salvage-and-a-fenced-one-comes-back")],
+        noticed_by: &[CORE, MutantCheck::Scenario("salvage-and-a-fenced-one-comes-back")],
     },
     Mutant {
         rule: "the stores of a removed node are revoked",
         changes: &[("controlplane/core/src/removal.rs", "self.revoked.insert(place)", "")],
-        noticed_by: &[CORE, Check::Scenario("removed-node-comes-back")],
+        noticed_by: &[CORE, MutantCheck::Scenario("removed-node-comes-back")],
     },
     Mutant {
         rule: "a replaced disk is given up only if no configuration names it",
@@ -217,14 +217,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "false",
         )],
         noticed_by: &[
-            Check::Unit { folder: "controlplane", name: "what_a_peer_relays" },
-            Check::Scenario("relayed-late-beside-a-stream"),
+            MutantCheck::Unit { folder: "controlplane", name: "what_a_peer_relays" },
+            MutantCheck::Scenario("relayed-late-beside-a-stream"),
         ],
     },
     Mutant {
         rule: "what a peer relays of an earlier process is void",
         changes: &[("controlplane/src/member/relay.rs", "start < *last", "false")],
-        noticed_by: &[Check::Unit { folder: "controlplane", name: "what_a_peer_relays" }],
+        noticed_by: &[MutantCheck::Unit { folder: "controlplane", name: "what_a_peer_relays" }],
     },
     Mutant {
         rule: "a chunk that lacks a replica does not wait for its turn among thousands of idle ones",

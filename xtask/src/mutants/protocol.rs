@@ -1,11 +1,11 @@
 //! Writes, reads, epochs and leases: who may acknowledge what, and when.
 
 use super::Mutant;
-use super::check::Check;
+use super::check::MutantCheck;
 
-const NODE: Check = Check::package("node/core");
-const CUTS: Check =
-    Check::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
+const NODE: MutantCheck = MutantCheck::package("node/core");
+const CUTS: MutantCheck =
+    MutantCheck::Swarm(&["--faults", "pause-node,isolate,cut-nodes,turn-away,crash-node"]);
 const SECONDARY: &str = "node/core/src/replica/secondary.rs";
 const WRITE: &str = "node/core/src/primary/write.rs";
 const OPENING: &str = "node/core/src/primary/opening.rs";
@@ -33,22 +33,22 @@ pub(super) const MUTANTS: &[Mutant] = &[
         changes: &[("node/core/src/gate.rs", "self.durable >= self.needed", "true")],
         noticed_by: &[
             NODE,
-            Check::Swarm(&["--faults", "crash-node,power-off,stall-disk,crash-all"]),
+            MutantCheck::Swarm(&["--faults", "crash-node,power-off,stall-disk,crash-all"]),
         ],
     },
     Mutant {
         rule: "a promotion is on stable media before it is proposed",
         changes: &[(
             "node/core/src/primary/fill.rs",
-            "context.effect(Effect::Control(ControlUp::Propose(vec![proposal])))",
-            "context.out.push(Effect::Control(ControlUp::Propose(vec![proposal])))",
+            "context.effect(NodeEffect::Control(ControlUp::Propose(vec![proposal])))",
+            "context.out.push(NodeEffect::Control(ControlUp::Propose(vec![proposal])))",
         )],
         noticed_by: &[NODE],
     },
     Mutant {
         rule: "a secondary refuses a lower epoch",
         changes: &[(SECONDARY, "«epoch < config.epoch» ||", "false")],
-        noticed_by: &[NODE, Check::Swarm(&["--stores", "2"])],
+        noticed_by: &[NODE, MutantCheck::Swarm(&["--stores", "2"])],
     },
     Mutant {
         rule: "a secondary refuses a lower term",
@@ -62,12 +62,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             (SECONDARY, "|| «from != config.primary.node» {", "false"),
             (
                 SECONDARY,
-                "if «!matches!(self.role, Role::Secondary(_))» {\n            return Err(PeerRefusal::NotHeld)",
+                "if «!matches!(self.role, ReplicaRole::Secondary(_))» {\n            return Err(PeerRefusal::NotHeld)",
                 "false",
             ),
             (SECONDARY, "if «term < self.durable.term» {", "false"),
         ],
-        noticed_by: &[Check::Region("replaced-while-paused")],
+        noticed_by: &[MutantCheck::Region("replaced-while-paused")],
     },
     Mutant {
         rule: "a secondary adopts an epoch before it takes a write under it",
@@ -137,12 +137,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "given.until.max(self.started + self.timing.lease_granted)",
             "given.until",
         )],
-        noticed_by: &[Check::Scenario("n16-granters-restart")],
+        noticed_by: &[MutantCheck::Scenario("n16-granters-restart")],
     },
     Mutant {
         rule: "no lease of a granter whose clock runs ahead is trusted",
         changes: &[(LEASE, "drift.is_trusted(now)", "true")],
-        noticed_by: &[Check::Scenario("n57-clocks-far-apart")],
+        noticed_by: &[MutantCheck::Scenario("n57-clocks-far-apart")],
     },
     Mutant {
         rule: "a new primary overwrites what it does not know to be committed before it serves",
@@ -193,12 +193,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "«term != self.term» {\n            return;\n        }\n        match wanted",
             "false",
         )],
-        noticed_by: &[NODE, Check::Scenario("late-reads-through-two-elections")],
+        noticed_by: &[NODE, MutantCheck::Scenario("late-reads-through-two-elections")],
     },
     Mutant {
         rule: "refusals of what was sent before a resend cause no other one",
         changes: &[("node/core/src/primary/resend.rs", "self.answered >= self.resent", "true")],
-        noticed_by: &[NODE, Check::Scenario("bulk-and-links-that-break")],
+        noticed_by: &[NODE, MutantCheck::Scenario("bulk-and-links-that-break")],
     },
     Mutant {
         rule: "nodes that meet use the primary network, whichever is connected first",
@@ -207,7 +207,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "if «peer.primary.is_beginning(now, since, timing)»",
             "false",
         )],
-        noticed_by: &[NODE, Check::Scenario("nodes-meet-on-the-primary-net")],
+        noticed_by: &[NODE, MutantCheck::Scenario("nodes-meet-on-the-primary-net")],
     },
     Mutant {
         rule: "nobody is slow for a network that all share",
@@ -216,7 +216,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.time_on_the_way(&lag, context)",
             "core::time::Duration::ZERO",
         )],
-        noticed_by: &[NODE, Check::Scenario("bulk-over-any-network")],
+        noticed_by: &[NODE, MutantCheck::Scenario("bulk-over-any-network")],
     },
     Mutant {
         rule: "data takes no more than its part of a network",
@@ -248,32 +248,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "&& !rests {\n                «self.ask(at, durable, context)»",
             "self.send_writes(at, self.followers[at].acked, durable, context); self.ask(at, durable, context)",
         )],
-        noticed_by: &[NODE, Check::Scenario("bulk-over-any-network")],
+        noticed_by: &[NODE, MutantCheck::Scenario("bulk-over-any-network")],
     },
     Mutant {
         rule: "a long trim in flight is one range of the next opening",
         changes: &[("node/core/src/primary/differing.rs", "match «is_trim(range)» {", "false")],
-        noticed_by: &[NODE, Check::Scenario("long-trims-and-a-killed-primary")],
+        noticed_by: &[NODE, MutantCheck::Scenario("long-trims-and-a-killed-primary")],
     },
     Mutant {
         rule: "a lease counts only from the process that has acknowledged the term",
         changes: &[(LEASE, "held.start == start", "true")],
-        noticed_by: &[NODE, Check::Scenario("leases-of-empty-stores")],
+        noticed_by: &[NODE, MutantCheck::Scenario("leases-of-empty-stores")],
     },
     Mutant {
         rule: "an opening fetches several ranges at once",
         changes: &[(OPENING, "«FETCHES_MAX».min(left.len())", "1")],
-        noticed_by: &[NODE, Check::Scenario("take-over-of-many-writes")],
+        noticed_by: &[NODE, MutantCheck::Scenario("take-over-of-many-writes")],
     },
     Mutant {
         rule: "an opening does not ask again for content that is on its way",
         changes: &[(OPENING, "(«has_answered» && again.is_due", "true")],
-        noticed_by: &[Check::Scenario("take-over-of-many-writes")],
+        noticed_by: &[MutantCheck::Scenario("take-over-of-many-writes")],
     },
     Mutant {
         rule: "a client's writes leave bytes of a connection to reads and trims",
         changes: &[(WINDOW, "self.bytes += bytes", ""), (WINDOW, "self.bytes -= bytes", "")],
-        noticed_by: &[Check::Scenario("large-writes-wait-in-the-client")],
+        noticed_by: &[MutantCheck::Scenario("large-writes-wait-in-the-client")],
     },
     Mutant {
         rule: "a client's writes leave requests of a connection to reads and trims",
@@ -281,6 +281,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             (WINDOW, "self.writes += usize::from(bytes > 0)", ""),
             (WINDOW, "self.writes -= usize::from(bytes > 0)", ""),
         ],
-        noticed_by: &[Check::Scenario("small-writes-wait-in-the-client")],
+        noticed_by: &[MutantCheck::Scenario("small-writes-wait-in-the-client")],
     },
 ];

@@ -1,10 +1,10 @@
 //! Replicas that return and learners: what they lack, who is filled first, and whom writes wait for.
 
 use super::Mutant;
-use super::check::Check;
+use super::check::MutantCheck;
 
-const NODE: Check = Check::package("node/core");
-const CONTROL: Check = Check::package("controlplane/core");
+const NODE: MutantCheck = MutantCheck::package("node/core");
+const CONTROL: MutantCheck = MutantCheck::package("controlplane/core");
 const LACKS: &str = "node/core/src/primary/fill/lacks.rs";
 const FILL: &str = "node/core/src/primary/fill.rs";
 const TAIL: &str = "node/core/src/primary/fill/tail.rs";
@@ -18,7 +18,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a promotion is proposed only when every block is copied",
         changes: &[(FILL, "self.is_read() && «self.copies.is_empty()»", "true")],
-        noticed_by: &[NODE, Check::Scenario("primary-dies-before-a-secondary-is-filled")],
+        noticed_by: &[NODE, MutantCheck::Scenario("primary-dies-before-a-secondary-is-filled")],
     },
     Mutant {
         rule: "a learner never overwrites a block that a later write touched",
@@ -42,7 +42,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a replica that returns is filled with no more than it lacks",
         changes: &[(LACKS, "history.last >= lacks.complete_to.unwrap_or(self.base)", "false")],
-        noticed_by: &[Check::Scenario("last-to-leave-is-filled-first")],
+        noticed_by: &[MutantCheck::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
         rule: "what a replica does not know to be committed is copied to it",
@@ -51,15 +51,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "new.filter_map(|entry| «entry.range.intersection(all)»)",
             "None::<BlockRange>",
         )],
-        noticed_by: &[NODE, Check::Scenario("former-primary-forgets-its-writes")],
+        noticed_by: &[NODE, MutantCheck::Scenario("former-primary-forgets-its-writes")],
     },
     Mutant {
         rule: "what is written while a replica is away is copied to it",
         changes: &[("node/core/src/primary/write.rs", "self.note_for_others(data.range)", "")],
         noticed_by: &[
             NODE,
-            Check::Scenario("two-nodes-one-after-the-other"),
-            Check::Region("kill-secondary"),
+            MutantCheck::Scenario("two-nodes-one-after-the-other"),
+            MutantCheck::Region("kill-secondary"),
         ],
     },
     Mutant {
@@ -74,7 +74,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a position that a fill has moved proves nothing to another primary",
         changes: &[(LACKS, "!lacks.by_secondary || history.knows_fills()", "true")],
-        noticed_by: &[NODE, Check::Scenario("half-filled-and-another-primary")],
+        noticed_by: &[NODE, MutantCheck::Scenario("half-filled-and-another-primary")],
     },
     Mutant {
         rule: "a learner tells another primary what it had before it was filled",
@@ -89,12 +89,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a secondary notes what others lack",
         changes: &[(ABSENT, "|lacks| «lacks.note(range)»", "")],
-        noticed_by: &[NODE, Check::Scenario("primary-dies-before-a-secondary-is-filled")],
+        noticed_by: &[NODE, MutantCheck::Scenario("primary-dies-before-a-secondary-is-filled")],
     },
     Mutant {
         rule: "beside a single replica, the others are not all overwritten at once",
         changes: &[("controlplane/core/src/plan.rs", "self.refills_another(config)", "false")],
-        noticed_by: &[CONTROL, Check::Scenario("last-disk-dies-while-it-fills")],
+        noticed_by: &[CONTROL, MutantCheck::Scenario("last-disk-dies-while-it-fills")],
     },
     Mutant {
         rule: "a node that stands still is not filled before it answers",
@@ -103,7 +103,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "context.peers.unresponsive(context.now, node, silence).is_none()",
             "true",
         )],
-        noticed_by: &[NODE, Check::Scenario("n33-paused-secondary-keeps-its-copies")],
+        noticed_by: &[NODE, MutantCheck::Scenario("n33-paused-secondary-keeps-its-copies")],
     },
     Mutant {
         rule: "who left the in-sync set last is taken back first",
@@ -112,32 +112,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "Reverse(«info.last_in_sync»)",
             "ashlar_types::Epoch(u64::MAX - info.last_in_sync.0)",
         )],
-        noticed_by: &[NODE, Check::Scenario("last-to-leave-is-filled-first")],
+        noticed_by: &[NODE, MutantCheck::Scenario("last-to-leave-is-filled-first")],
     },
     Mutant {
         rule: "a learner that says nothing keeps no place from others",
         changes: &[(FILL, "is_behind || «hangs»", "false")],
-        noticed_by: &[NODE, Check::Scenario("silent-learners-keep-no-places")],
+        noticed_by: &[NODE, MutantCheck::Scenario("silent-learners-keep-no-places")],
     },
     Mutant {
         rule: "a learner that says nothing makes way for another while writes wait",
         changes: &[(CHOOSE, "follower.silence.lasts_for(patience)", "false")],
-        noticed_by: &[NODE, Check::Scenario("silent-learner-makes-way")],
+        noticed_by: &[NODE, MutantCheck::Scenario("silent-learner-makes-way")],
     },
     Mutant {
         rule: "a learner that stays silent is given up for another home",
         changes: &[(CHOOSE, "!f.in_sync && «f.silence.lasts_for(patience)»", "false")],
-        noticed_by: &[Check::Scenario("silent-learner-and-another-home")],
+        noticed_by: &[MutantCheck::Scenario("silent-learner-and-another-home")],
     },
     Mutant {
         rule: "writes do not wait for a learner that lacks far more than another",
         changes: &[(CHOOSE, "has_far_more(follower)", "false")],
-        noticed_by: &[NODE, Check::Scenario("learner-far-behind-makes-way")],
+        noticed_by: &[NODE, MutantCheck::Scenario("learner-far-behind-makes-way")],
     },
     Mutant {
         rule: "at the end of a fill writes wait for the learner more and more",
         changes: &[(TAIL, "self.kept_for(at).len() <= max", "true")],
-        noticed_by: &[Check::Scenario("fill-ends-under-load")],
+        noticed_by: &[MutantCheck::Scenario("fill-ends-under-load")],
     },
     Mutant {
         rule: "a fill that was cut off goes on where it was",
@@ -146,7 +146,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.lacks.push(MissedWrites { replica, by_secondary, complete_to, pieces, copied })",
             "",
         )],
-        noticed_by: &[Check::Scenario("fill-is-cut-off-and-goes-on")],
+        noticed_by: &[MutantCheck::Scenario("fill-is-cut-off-and-goes-on")],
     },
     Mutant {
         rule: "a learner is not cut off because another one's promotion is undecided",
@@ -155,12 +155,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "fill.tail_since.or(may_end.then_some(context.now)).filter(|_| may_end)",
             "fill.tail_since.or(fill.is_copied().then_some(context.now))",
         )],
-        noticed_by: &[NODE, Check::Scenario("two-learners-wait-for-the-control-plane")],
+        noticed_by: &[NODE, MutantCheck::Scenario("two-learners-wait-for-the-control-plane")],
     },
     Mutant {
         rule: "the fill of a learner that lags by many writes is cut off, also when they have no bytes",
         changes: &[(TAIL, "kept.len() > context.timing.learner_lag_max", "false")],
-        noticed_by: &[NODE, Check::Scenario("learner-hangs-under-many-trims")],
+        noticed_by: &[NODE, MutantCheck::Scenario("learner-hangs-under-many-trims")],
     },
     Mutant {
         rule: "what is kept for a learner is bounded in number between two ticks too",
@@ -179,7 +179,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a learner whose store has become full is sent nothing more",
         changes: &[(FILL, "|| «context.is_short_of_space(replica)»", "false")],
-        noticed_by: &[NODE, Check::Scenario("full-learner-and-another-home")],
+        noticed_by: &[NODE, MutantCheck::Scenario("full-learner-and-another-home")],
     },
     Mutant {
         rule: "a learner whose store stays full makes way for another home",
@@ -188,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "context.now.since(since) >= patience",
             "false",
         )],
-        noticed_by: &[NODE, Check::Scenario("full-learner-and-another-home")],
+        noticed_by: &[NODE, MutantCheck::Scenario("full-learner-and-another-home")],
     },
     Mutant {
         rule: "no other change waits for a removal that is refused",
@@ -197,7 +197,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "context.now >= self.proposals.others.next_at",
             "self.wanted_removal(durable, context).is_none()",
         )],
-        noticed_by: &[NODE, Check::Scenario("taken-back-while-a-removal-is-refused")],
+        noticed_by: &[NODE, MutantCheck::Scenario("taken-back-while-a-removal-is-refused")],
     },
     Mutant {
         rule: "a learner's stream has every write that was not committed when its fill began",
@@ -207,7 +207,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a fill does not wait for a secondary that does not answer",
         changes: &[(COPIES, "committed.max(follower.acked)", "committed")],
-        noticed_by: &[NODE, Check::Scenario("two-in-sync-lose-each-other")],
+        noticed_by: &[NODE, MutantCheck::Scenario("two-in-sync-lose-each-other")],
     },
     Mutant {
         rule: "a copy shows no write that is not committed and that the learner does not have",
@@ -222,7 +222,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a chunk whose writes wait is filled before those in which nobody waits",
         changes: &[(BACKLOG, "Urgency::of(config, «self.is_waited_for()»)", "false")],
-        noticed_by: &[Check::Scenario("awaited-chunk-is-filled-first")],
+        noticed_by: &[MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {
         rule: "an urgent fill waits for no place that a less urgent one has",
@@ -231,27 +231,27 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "return «self.as_urgent(urgency)» < max",
             "self.as_urgent(Urgency::Usual)",
         )],
-        noticed_by: &[NODE, Check::Scenario("awaited-chunk-is-filled-first")],
+        noticed_by: &[NODE, MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {
         rule: "other fills make way for an urgent one",
         changes: &[(URGENCY, "self.as_urgent(more_urgent) > 0", "false")],
-        noticed_by: &[NODE, Check::Scenario("awaited-chunk-is-filled-first")],
+        noticed_by: &[NODE, MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {
         rule: "the most urgent chunk gets the next search or fill",
         changes: &[("node/core/src/machine/ticks.rs", "first.sort_unstable()", "")],
-        noticed_by: &[NODE, Check::Scenario("stuck-chunks-search-first")],
+        noticed_by: &[NODE, MutantCheck::Scenario("stuck-chunks-search-first")],
     },
     Mutant {
         rule: "an urgent chunk searches while the others wait",
         changes: &[("node/core/src/search.rs", "match «urgency» {", "Urgency::Usual")],
-        noticed_by: &[NODE, Check::Scenario("large-interruption")],
+        noticed_by: &[NODE, MutantCheck::Scenario("large-interruption")],
     },
     Mutant {
         rule: "a fill goes on after its learner was cut off",
         changes: &[(CHOOSE, "if «!is_away» || durable.proposal.is_some()", "true")],
-        noticed_by: &[NODE, Check::Scenario("learner-is-cut-off-and-keeps-its-copies")],
+        noticed_by: &[NODE, MutantCheck::Scenario("learner-is-cut-off-and-keeps-its-copies")],
     },
     Mutant {
         rule: "copies give way to the requests of their source",
@@ -287,7 +287,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "|limit| «limit.closed.binary_search(&node).is_ok()»",
             "false",
         )],
-        noticed_by: &[CONTROL, Check::Scenario("only-new-nodes-take-replicas")],
+        noticed_by: &[CONTROL, MutantCheck::Scenario("only-new-nodes-take-replicas")],
     },
     Mutant {
         rule: "chunks in use, then those with one replica, get a primary first",
@@ -296,7 +296,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "(!attached, !attached && has_two, since.unwrap_or(Time::ZERO))",
             "(false, false, since.unwrap_or(Time::ZERO))",
         )],
-        noticed_by: &[CONTROL, Check::Scenario("urgent-elections-come-first")],
+        noticed_by: &[CONTROL, MutantCheck::Scenario("urgent-elections-come-first")],
     },
     Mutant {
         rule: "holes are not copied piece by piece",
@@ -305,11 +305,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "split(told, &written, size)",
             "(told.pieces(size).collect::<Vec<_>>(), Vec::new())",
         )],
-        noticed_by: &[NODE, Check::Scenario("thin-chunk-is-filled-again")],
+        noticed_by: &[NODE, MutantCheck::Scenario("thin-chunk-is-filled-again")],
     },
     Mutant {
         rule: "the longer a fill finds no data, the more it looks at at once",
         changes: &[(COPIES, "if «written.is_empty()» {", "false")],
-        noticed_by: &[NODE, Check::Scenario("thin-chunk-is-filled-again")],
+        noticed_by: &[NODE, MutantCheck::Scenario("thin-chunk-is-filled-again")],
     },
 ];

@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use serde_json::Value;
 
 use super::switched::SWITCH;
-use crate::dev::{self, Dev};
+use crate::dev::{self, DevRegion};
 use crate::programs::{self, Folder};
 
 /// Checks of the verdict that are about content.
@@ -40,7 +40,7 @@ fn damaged(ashlar: &Path, scenario: &str, mutant: Option<usize>) -> anyhow::Resu
     let mut region = dev::command(ashlar, "dev --zones 1 --no-mount");
     region.args((scenario == POWER_CUT).then_some("--disks"));
     region.env_remove(SWITCH).envs(mutant.map(|number| (SWITCH, number.to_string())));
-    let _region = Dev::start(region, folder.path())?;
+    let _region = DevRegion::start(region, folder.path())?;
     let mut run = dev::command(ashlar, &format!("chaos run {scenario} -o json"));
     let ended = programs::run_to_end("chaos", run.env_remove(SWITCH), folder.path())?;
     let report: Value = serde_json::from_str(&ended.output)

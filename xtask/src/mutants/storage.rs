@@ -1,17 +1,18 @@
 //! The stores of nodes and members, full ones too, and what is never formatted or mounted over.
 
 use super::Mutant;
-use super::check::Check;
+use super::check::MutantCheck;
 use super::region::POWER_CUT;
 
-const POINTS: Check = Check::Unit { folder: "node", name: "points::" };
-const REFUSED: Check = Check::Unit { folder: "client/core", name: "refused::" };
-const FULL: Check = Check::Unit { folder: "node", name: "full::" };
-const SEAT: Check = Check::Unit { folder: "node", name: "task::" };
-const RAFT_POINTS: Check = Check::Unit { folder: "controlplane/raft", name: "points::" };
-const CORE: Check = Check::package("node/core");
-const RACES: Check = Check::Tests { folder: "node", file: "races" };
-const MOUNT: Check = Check::Tests { folder: "client", file: "mount" };
+const POINTS: MutantCheck = MutantCheck::Unit { folder: "node", name: "points::" };
+const REFUSED: MutantCheck = MutantCheck::Unit { folder: "client/core", name: "refused::" };
+const FULL: MutantCheck = MutantCheck::Unit { folder: "node", name: "full::" };
+const SEAT: MutantCheck = MutantCheck::Unit { folder: "node", name: "task::" };
+const RAFT_POINTS: MutantCheck =
+    MutantCheck::Unit { folder: "controlplane/raft", name: "points::" };
+const CORE: MutantCheck = MutantCheck::package("node/core");
+const RACES: MutantCheck = MutantCheck::Tests { folder: "node", file: "races" };
+const MOUNT: MutantCheck = MutantCheck::Tests { folder: "client", file: "mount" };
 const HOLDING: &str = "node/core/src/machine/holding.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -27,7 +28,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.file.write_parts_durable(&parts, head.position % self.size)?",
             "self.file.write_at(&AlignedBuf::copied(&parts.concat()), head.position % self.size)?",
         )],
-        noticed_by: &[POINTS, Check::Region(POWER_CUT)],
+        noticed_by: &[POINTS, MutantCheck::Region(POWER_CUT)],
     },
     Mutant {
         rule: "crash points: blocks of a checkpoint are synced before the map",
@@ -65,7 +66,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a gap in the journal makes every replica suspect",
         changes: &[("node/src/store/open.rs", "«end.has_gap» {", "false")],
-        noticed_by: &[Check::Unit { folder: "node", name: "damage::damage_to_a_head" }],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "damage::damage_to_a_head" }],
     },
     Mutant {
         rule: "a store with gaps does not take itself for an empty replica in sync",
@@ -80,7 +81,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "an older configuration does not bring an erased replica back",
         changes: &[(HOLDING, "if «self.erased.refuses(chunk, named)» {", "false")],
-        noticed_by: &[CORE, Check::Scenario("late-configuration-of-an-erased-copy")],
+        noticed_by: &[CORE, MutantCheck::Scenario("late-configuration-of-an-erased-copy")],
     },
     Mutant {
         rule: "a replica that is still here keeps the notes of its volume",
@@ -109,7 +110,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "what came behind an unfinished checkpoint and is new stays",
         changes: &[("node/src/store/open.rs", "if «self.layer.has(*chunk, data)»", "true")],
-        noticed_by: &[Check::Unit { folder: "node", name: "crash::content_that_came_behind" }],
+        noticed_by: &[MutantCheck::Unit {
+            folder: "node",
+            name: "crash::content_that_came_behind",
+        }],
     },
     Mutant {
         rule: "what is carried on leaves room for the state and for what is queued",
@@ -148,25 +152,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "writes over what is there pass those that wait for space",
         changes: &[(
             "node/core/src/primary/space.rs",
-            "self.part_state(what) != PartState::Allocated",
-            "matches!(what, Request::Write(data) if data.data_blocks() > 0)",
+            "self.part_state(what) != PartAllocation::Allocated",
+            "matches!(what, ClientRequest::Write(data) if data.data_blocks() > 0)",
         )],
-        noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
+        noticed_by: &[CORE, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "writes wait for space before they have a position",
         changes: &[("node/core/src/primary/requests.rs", "«!held(&request)» &&", "true")],
-        noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
+        noticed_by: &[CORE, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "writes that waited for space go on when there is some",
         changes: &[("client/core/src/tick.rs", "self.retry_refused(now, node)", "")],
-        noticed_by: &[REFUSED, Check::Scenario("full-stores-in-use")],
+        noticed_by: &[REFUSED, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "writes that need space in a full store are refused, so that others pass them",
-        changes: &[("node/core/src/primary/space.rs", "«room == Room::Full» &&", "false")],
-        noticed_by: &[CORE, Check::Scenario("full-stores-in-use")],
+        changes: &[("node/core/src/primary/space.rs", "«room == SpaceCheck::Full» &&", "false")],
+        noticed_by: &[CORE, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "a node has few first writes in flight to a store",
@@ -175,7 +179,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "pending + writes * PARTS_OF_WRITE_MAX <= ALLOCATIONS_MAX",
             "true",
         )],
-        noticed_by: &[CORE, Check::Scenario("first-writes-held-up-on-their-way")],
+        noticed_by: &[CORE, MutantCheck::Scenario("first-writes-held-up-on-their-way")],
     },
     Mutant {
         rule: "first writes that wait behind a slow store do not wait to find that out themselves",
@@ -184,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.slow_for_others(durable, context)",
             "None",
         )],
-        noticed_by: &[CORE, Check::Scenario("first-writes-and-a-disk-that-hangs")],
+        noticed_by: &[CORE, MutantCheck::Scenario("first-writes-and-a-disk-that-hangs")],
     },
     Mutant {
         rule: "a learner takes the writes that wait for it, although its store is full",
@@ -193,12 +197,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "!receiving.is_waited_for(lsn, committed)",
             "true",
         )],
-        noticed_by: &[CORE, Check::Scenario("full-store-while-promoting")],
+        noticed_by: &[CORE, MutantCheck::Scenario("full-store-while-promoting")],
     },
     Mutant {
         rule: "refused writes follow one that is accepted",
         changes: &[("client/core/src/refused.rs", "queue.len().min(2)", "0")],
-        noticed_by: &[REFUSED, Check::Scenario("full-stores-and-a-lost-secondary")],
+        noticed_by: &[REFUSED, MutantCheck::Scenario("full-stores-and-a-lost-secondary")],
     },
     Mutant {
         rule: "a short file keeps slots for the first writes of all nodes",
@@ -212,7 +216,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "next.range.intersection(write.range) == Some(write.range)",
             "true",
         )],
-        noticed_by: &[REFUSED, Check::Scenario("full-stores-in-use")],
+        noticed_by: &[REFUSED, MutantCheck::Scenario("full-stores-in-use")],
     },
     Mutant {
         rule: "a read is answered whose content comes after its confirmations",
@@ -221,12 +225,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "before the content.\n        «self.finish_reads(durable, context)»",
             "if self.is_leased(durable, context) { self.finish_reads(durable, context) }",
         )],
-        noticed_by: &[CORE, Check::Scenario("late-reads-without-leases")],
+        noticed_by: &[CORE, MutantCheck::Scenario("late-reads-without-leases")],
     },
     Mutant {
         rule: "on a slow link a disk gets its time from the arrival of a write",
         changes: &[("node/core/src/primary/slow.rs", "trail.read_round_trip > slow / 10", "false")],
-        noticed_by: &[CORE, Check::Scenario("bulk-and-a-disk-that-stutters")],
+        noticed_by: &[CORE, MutantCheck::Scenario("bulk-and-a-disk-that-stutters")],
     },
     Mutant {
         rule: "races: blocks are not overwritten while an earlier read looks at them",
@@ -245,16 +249,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "races: nobody is let in before the attachment is saved, whoever saves it",
         changes: &[("node/src/admission.rs", "known.changes > known.saved", "false")],
-        noticed_by: &[Check::Unit { folder: "node", name: "admission::" }],
+        noticed_by: &[MutantCheck::Unit { folder: "node", name: "admission::" }],
     },
     Mutant {
         rule: "nothing that is written later is in a copy of a volume",
         changes: &[(
-            "client/core/src/moment.rs",
+            "client/core/src/point_in_time.rs",
             "self.uncopied_of(request).next().is_some()",
             "false",
         )],
-        noticed_by: &[Check::Unit { folder: "client/core", name: "moment::" }],
+        noticed_by: &[MutantCheck::Unit { folder: "client/core", name: "moment::" }],
     },
     Mutant {
         rule: "a volume is mounted once at a time",

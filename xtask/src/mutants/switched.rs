@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-use super::{Change, Mutant};
+use super::{Mutant, SourceEdit};
 
 /// Names the mutant that is on in a process; without it none is.
 pub(super) const SWITCH: &str = "ASHLAR_MUTANT";
@@ -36,7 +36,7 @@ pub mod mutant {
 
 /// A piece of a file, and what stands there if a mutant is on.
 #[derive(Debug)]
-struct Piece {
+struct SourcePiece {
     from: usize,
     upto: usize,
     mutant: usize,
@@ -44,7 +44,7 @@ struct Piece {
 }
 
 /// The one place that a change means; a reason if there is none, or more than one.
-fn find(text: &str, change: &Change, mutant: usize) -> Result<Piece, &'static str> {
+fn find(text: &str, change: &SourceEdit, mutant: usize) -> Result<SourcePiece, &'static str> {
     let (_, quoted, instead) = *change;
     let whole = quoted.replace(['«', '»'], "");
     let mut places = text.match_indices(&whole);
@@ -55,21 +55,21 @@ fn find(text: &str, change: &Change, mutant: usize) -> Result<Piece, &'static st
     let marked = quoted.split_once('«').map_or(quoted, |(_, rest)| rest);
     let marked = marked.split_once('»').map_or(marked, |(marked, _)| marked);
     let from = at + before;
-    Ok(Piece { from, upto: from + marked.len(), mutant, instead })
+    Ok(SourcePiece { from, upto: from + marked.len(), mutant, instead })
 }
 
 /// The text with all its mutants, each off until its process is told otherwise.
-fn with_switches(text: &str, mut pieces: Vec<Piece>) -> Result<String, &'static str> {
+fn with_switches(text: &str, mut pieces: Vec<SourcePiece>) -> Result<String, &'static str> {
     pieces.sort_by_key(|piece| (piece.from, piece.upto, piece.mutant));
     let mut all = String::with_capacity(text.len() + 200 * pieces.len());
     let mut at = 0;
     for same in pieces.chunk_by(|one, other| (one.from, one.upto) == (other.from, other.upto)) {
-        let Some(Piece { from, upto, .. }) = same.first() else { continue };
+        let Some(SourcePiece { from, upto, .. }) = same.first() else { continue };
         let (Some(before), Some(original)) = (text.get(at..*from), text.get(*from..*upto)) else {
             return Err("overlaps another rule's text");
         };
         let mut code = original.to_owned();
-        for Piece { mutant, instead, .. } in same {
+        for SourcePiece { mutant, instead, .. } in same {
             code = if instead.is_empty() {
                 format!("(if !::ashlar_types::mutant::is({mutant}) {{ {code}; }})")
             } else {
@@ -91,7 +91,7 @@ pub(super) fn files(
     repository: &Path,
     mutants: &[&'static Mutant],
 ) -> (BTreeMap<&'static str, String>, Vec<String>) {
-    let (mut pieces, mut wrong) = (BTreeMap::<&str, Vec<Piece>>::new(), Vec::new());
+    let (mut pieces, mut wrong) = (BTreeMap::<&str, Vec<SourcePiece>>::new(), Vec::new());
     let text_of = |file| fs::read_to_string(repository.join(file)).unwrap_or_default();
     for (number, mutant) in mutants.iter().enumerate() {
         for change in mutant.changes {
@@ -170,7 +170,7 @@ fn remove_others(folder: &Path, kept: &BTreeSet<PathBuf>) -> anyhow::Result<()> 
 mod tests {
     use super::*;
 
-    fn switched(text: &str, changes: &[Change]) -> Result<String, &'static str> {
+    fn switched(text: &str, changes: &[SourceEdit]) -> Result<String, &'static str> {
         let pieces = (7..).zip(changes).map(|(number, change)| find(text, change, number));
         with_switches(text, pieces.collect::<Result<_, _>>()?)
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Stage, Work};
+use super::{Stage, StageWork};
 
 /// A test that is worth more than its size in `cargo test`.
 #[derive(Debug, PartialEq)]
@@ -85,7 +85,7 @@ pub(super) fn filling(
         let Some(part) = (1..=PARTS_MAX).find(|part| whole / *part <= time) else { continue };
         if whole / part >= TIME_MIN {
             time -= whole / part;
-            let work = Work::Test(test, part);
+            let work = StageWork::Test(test, part);
             stages.push(Stage { name: test.name, time: whole / part, work });
         }
     }

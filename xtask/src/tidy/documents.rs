@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// Documents whose backticked paths must exist.
 const TRUE_TO_THE_TREE: &[&str] = &["ARCHITECTURE.md", "README.md", "CONTRIBUTING.md"];
@@ -14,7 +14,7 @@ const TRUE_TO_THE_TREE: &[&str] = &["ARCHITECTURE.md", "README.md", "CONTRIBUTIN
 const ARCHITECTURE_LINES_MAX: usize = 400;
 
 /// All checks on Markdown pages.
-pub(crate) fn check(root: &Path, files: &[SourceFile], report: &mut Report) {
+pub(crate) fn check(root: &Path, files: &[SourceFile], report: &mut TidyReport) {
     for file in files.iter().filter(|file| file.path.ends_with(".md")) {
         let prose = prose_of(&file.text);
         let titles = prose.iter().filter(|line| line.starts_with("# ")).count();
@@ -67,7 +67,7 @@ fn links_of(prose: &[&str]) -> Vec<String> {
     links
 }
 
-fn check_link(root: &Path, file: &SourceFile, link: &str, report: &mut Report) {
+fn check_link(root: &Path, file: &SourceFile, link: &str, report: &mut TidyReport) {
     if link.starts_with("http://") || link.starts_with("https://") || link.starts_with('#') {
         return;
     }
@@ -96,7 +96,7 @@ fn files_named_in(prose: &[&str]) -> Vec<String> {
     named
 }
 
-fn check_named(file: &SourceFile, named: &str, files: &[SourceFile], report: &mut Report) {
+fn check_named(file: &SourceFile, named: &str, files: &[SourceFile], report: &mut TidyReport) {
     let (path, test) = named.split_once("::").map_or((named, None), |(p, t)| (p, Some(t)));
     let Some(target) = files.iter().find(|other| other.path == path) else {
         report.problems.push(format!("{}: names {path}, which is not there", file.path));
@@ -116,7 +116,7 @@ mod tests {
     fn problems_of(path: &str, text: &str) -> Vec<String> {
         let file = |path: &str, text: &str| SourceFile { path: path.into(), text: text.into() };
         let files = [file(path, text), file("a/src/lib.rs", "//! A.\nfn it_holds() {}\n")];
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(&crate::repository(), &files, &mut report);
         report.problems
     }

@@ -3,7 +3,7 @@
 //! The list below is the law; a `Cargo.toml` that asks for an edge that is not here fails. Adding
 //! one is its own commit with a reason. Siblings never see each other, cores never see a runtime.
 
-use super::Report;
+use super::TidyReport;
 use super::metadata::{Metadata, Package};
 
 /// Each crate of the workspace and the crates of the workspace it may import.
@@ -107,7 +107,7 @@ const PURE: &[&str] =
 const PURE_MAY_LINK: &[&str] = &["bytes", "thiserror", "tracing"];
 
 /// Edges of the workspace against the list, and purity of the cores.
-pub(crate) fn check(metadata: &Metadata, report: &mut Report) {
+pub(crate) fn check(metadata: &Metadata, report: &mut TidyReport) {
     for package in metadata.ours() {
         check_package(package, metadata, report);
     }
@@ -118,7 +118,7 @@ pub(crate) fn check(metadata: &Metadata, report: &mut Report) {
     }
 }
 
-fn check_package(package: &Package, metadata: &Metadata, report: &mut Report) {
+fn check_package(package: &Package, metadata: &Metadata, report: &mut TidyReport) {
     let Some((_, allowed)) = ALLOWED.iter().find(|(name, _)| *name == package.name) else {
         report.problems.push(format!(
             "crate {} is not in the edge list (xtask/src/tidy/edges.rs)",
@@ -170,7 +170,7 @@ mod tests {
                 },
             );
         }
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(&metadata, &mut report);
         report.problems
     }

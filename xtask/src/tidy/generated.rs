@@ -4,7 +4,7 @@
 //! without running the generator, or generated code that was changed by hand, fails.
 
 use super::ties::fnv1a;
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// The folder that no other check on sources looks at.
 pub(crate) const FOLDER: &str = "proto/generated/";
@@ -12,7 +12,7 @@ const CODE: &str = "proto/generated/ashlar.v1.rs";
 const SCHEMA: &str = "proto/ashlar/v1/";
 const COMMAND: &str = "cargo run --manifest-path proto/generator/Cargo.toml";
 
-pub(crate) fn check(files: &[SourceFile], report: &mut Report) {
+pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     let code = files.iter().find(|file| file.path == CODE);
     let Some((head, text)) = code.and_then(|file| file.text.split_once('\n')) else {
         report.problems.push(format!("{CODE} is missing: {COMMAND}"));
@@ -41,7 +41,7 @@ mod tests {
         let head = head_of(&[file("proto/ashlar/v1/a.proto", "a")], "code");
         let files =
             [file("proto/ashlar/v1/a.proto", schema), file(CODE, &format!("{head}\n{code}"))];
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(&files, &mut report);
         report.problems.len()
     }

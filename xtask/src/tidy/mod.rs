@@ -22,7 +22,7 @@ mod waits;
 
 /// What the checks found.
 #[derive(Debug, Default)]
-pub(crate) struct Report {
+pub(crate) struct TidyReport {
     /// One sentence each; any of them fails the run.
     pub(crate) problems: Vec<String>,
     /// Figures that are printed and judged by a reader.
@@ -42,10 +42,10 @@ pub(crate) struct SourceFile {
 ///
 /// # Errors
 /// When git or cargo cannot be run or a file cannot be read; what a check finds is in the report.
-pub(crate) fn run(root: &Path) -> anyhow::Result<Report> {
+pub(crate) fn run(root: &Path) -> anyhow::Result<TidyReport> {
     let mut files = read_files(root)?;
     let metadata = metadata::load(root)?;
-    let mut report = Report::default();
+    let mut report = TidyReport::default();
     generated::check(&files, &mut report);
     files.retain(|file| !file.path.starts_with(generated::FOLDER));
     sources::check(&files, &mut report);

@@ -9,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// The pages, each with the name that the binary has for it.
 pub(crate) const PAGES: [(&str, &str); 2] =
@@ -19,14 +19,18 @@ pub(crate) const PAGES: [(&str, &str); 2] =
 ///
 /// # Errors
 /// When the binary cannot be built or run.
-pub(crate) fn check(root: &Path, files: &[SourceFile], report: &mut Report) -> anyhow::Result<()> {
+pub(crate) fn check(
+    root: &Path,
+    files: &[SourceFile],
+    report: &mut TidyReport,
+) -> anyhow::Result<()> {
     for (page, name) in PAGES {
         compare(page, &text(root, name)?, files, report);
     }
     Ok(())
 }
 
-fn compare(page: &str, wanted: &str, files: &[SourceFile], report: &mut Report) {
+fn compare(page: &str, wanted: &str, files: &[SourceFile], report: &mut TidyReport) {
     let found = files.iter().find(|file| file.path == page).map(|file| file.text.as_str());
     if found == Some(wanted) {
         return;
@@ -77,7 +81,7 @@ mod tests {
     fn problems_of(page: Option<&str>) -> Vec<String> {
         let file = |text: &str| SourceFile { path: "docs/cli.md".into(), text: text.into() };
         let files: Vec<SourceFile> = page.map(file).into_iter().collect();
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         compare("docs/cli.md", "one\ntwo\n", &files, &mut report);
         report.problems
     }

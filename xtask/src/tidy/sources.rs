@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// Hard limit on the lines of a Rust file.
 const LINES_MAX: usize = 1000;
@@ -22,7 +22,7 @@ const CORES: &[&str] =
 const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/")];
 
 /// All checks on sources.
-pub(crate) fn check(files: &[SourceFile], report: &mut Report) {
+pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     let paths: BTreeSet<&str> = files.iter().map(|file| file.path.as_str()).collect();
     for file in files {
         check_text(file, report);
@@ -35,7 +35,7 @@ pub(crate) fn check(files: &[SourceFile], report: &mut Report) {
     note_assertions(files, report);
 }
 
-fn check_text(file: &SourceFile, report: &mut Report) {
+fn check_text(file: &SourceFile, report: &mut TidyReport) {
     for (number, line) in (1..).zip(file.text.lines()) {
         let place = format!("{}:{number}", file.path);
         for machine in MACHINE_PATHS {
@@ -61,7 +61,7 @@ fn has_bare_todo(line: &str) -> bool {
     })
 }
 
-fn check_rust(file: &SourceFile, report: &mut Report) {
+fn check_rust(file: &SourceFile, report: &mut TidyReport) {
     let path = &file.path;
     if !file.text.starts_with("//!") {
         report.problems.push(format!("{path}: open with `//!`: what the file decides or does"));
@@ -83,7 +83,7 @@ fn check_reached(
     file: &SourceFile,
     paths: &BTreeSet<&str>,
     files: &[SourceFile],
-    report: &mut Report,
+    report: &mut TidyReport,
 ) {
     let Some((parents, module)) = parents_of(&file.path) else { return };
     let declared = files.iter().filter(|other| parents.contains(&other.path)).any(|other| {
@@ -116,7 +116,7 @@ fn parents_of(path: &str) -> Option<(Vec<String>, String)> {
     Some((parents, module.to_owned()))
 }
 
-fn note_sizes(files: &[SourceFile], report: &mut Report) {
+fn note_sizes(files: &[SourceFile], report: &mut TidyReport) {
     let mut sizes: Vec<(usize, &str)> = files
         .iter()
         .filter(|file| file.path.ends_with(".rs"))
@@ -138,7 +138,7 @@ fn note_sizes(files: &[SourceFile], report: &mut Report) {
     ));
 }
 
-fn note_assertions(files: &[SourceFile], report: &mut Report) {
+fn note_assertions(files: &[SourceFile], report: &mut TidyReport) {
     for core in CORES {
         let (mut lines, mut assertions) = (0usize, 0usize);
         for file in files {
@@ -167,7 +167,7 @@ mod tests {
             .iter()
             .map(|(path, text)| SourceFile { path: (*path).to_owned(), text: (*text).to_owned() })
             .collect();
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(&files, &mut report);
         report.problems
     }

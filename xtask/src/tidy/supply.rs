@@ -3,7 +3,7 @@
 //! The same rules stand in `deny.toml` for those who have cargo-deny; this check needs nothing but
 //! cargo. It does not know advisories: that needs a database.
 
-use super::Report;
+use super::TidyReport;
 use super::licence;
 use super::metadata::{Metadata, Package};
 
@@ -28,7 +28,7 @@ const ONE_VERSION: &[&str] = &["tokio", "prost", "tonic", "rustls", "sled"];
 const MAY_LINK_PROTOBUF_2: &[&str] = &["raft", "raft-proto", "protobuf-build", "protobuf-codegen"];
 
 /// Licences, bans and sources of every linked package.
-pub(crate) fn check(metadata: &Metadata, report: &mut Report) {
+pub(crate) fn check(metadata: &Metadata, report: &mut TidyReport) {
     for package in metadata.packages.values() {
         check_package(package, report);
     }
@@ -51,7 +51,7 @@ pub(crate) fn check(metadata: &Metadata, report: &mut Report) {
     report.notes.push(format!("supply: {} packages linked", metadata.packages.len()));
 }
 
-fn check_package(package: &Package, report: &mut Report) {
+fn check_package(package: &Package, report: &mut TidyReport) {
     let Package { name, version, .. } = package;
     if !package.licence.as_deref().is_some_and(licence::is_allowed) {
         let licence = package.licence.as_deref().unwrap_or("none stated");
@@ -68,7 +68,11 @@ fn check_package(package: &Package, report: &mut Report) {
     }
 }
 
-fn check_protobuf(dependent: Option<&Package>, dependency: Option<&Package>, report: &mut Report) {
+fn check_protobuf(
+    dependent: Option<&Package>,
+    dependency: Option<&Package>,
+    report: &mut TidyReport,
+) {
     let (Some(dependent), Some(dependency)) = (dependent, dependency) else { return };
     if dependency.name == "protobuf"
         && dependency.version.starts_with("2.")
@@ -102,7 +106,7 @@ mod tests {
         }
         metadata.links =
             links.iter().map(|(from, to)| ((*from).to_owned(), (*to).to_owned())).collect();
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(&metadata, &mut report);
         report.problems
     }

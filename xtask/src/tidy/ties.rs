@@ -4,7 +4,7 @@
 //! fails until somebody has read the change against the document and set the new fingerprint. It
 //! cannot know whether the document is right; it makes sure that somebody looked.
 
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// What stands before the fingerprint, on a line of its own.
 const MARK: &str = "Fingerprint of what this page describes: ";
@@ -31,7 +31,7 @@ const TIES: &[Tie] = &[
 ];
 
 /// Every tied document against its files.
-pub(crate) fn check(files: &[SourceFile], report: &mut Report) {
+pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     for tie in TIES {
         let Some(document) = files.iter().find(|file| file.path == tie.document) else {
             report.problems.push(format!("{} is missing", tie.document));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     fn problems_of(files: &[SourceFile]) -> usize {
-        let mut report = Report::default();
+        let mut report = TidyReport::default();
         check(files, &mut report);
         report.problems.len()
     }

@@ -4,7 +4,7 @@
 //! A wait between two tries takes its time from `next_wait`. Whatever else sleeps is in the list below, with what it waits
 //! for. Tests, and what injects faults or measures, are not looked at.
 
-use super::{Report, SourceFile};
+use super::{SourceFile, TidyReport};
 
 /// Sources of what runs in a region.
 const SHIPPED: &[&str] = &[
@@ -23,7 +23,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
         "something that ends on this host: a process, a mount, a lock, a port in use",
         &[
             ("cli/src/attach.rs", 3),
-            ("cli/src/chaos/guardian.rs", 1),
+            ("cli/src/chaos/cleanup_process.rs", 1),
             ("cli/src/dev/demo.rs", 1),
             ("cli/src/dev/layout.rs", 1),
             ("cli/src/dev/supervisor.rs", 2),
@@ -60,8 +60,8 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
             ("cli/src/node/wait.rs", 1),
             ("cli/src/volume.rs", 1),
             ("cli/src/watch.rs", 1),
-            ("client/src/task/news.rs", 1),
-            ("controlplane/src/calls/known.rs", 1),
+            ("client/src/task/poll.rs", 1),
+            ("controlplane/src/calls/compatibility.rs", 1),
         ],
     ),
     (
@@ -83,12 +83,12 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
     ),
     (
         "the moment at which a breaker lets a call through: its backoff is in the core",
-        &[("controlplane/src/region/way.rs", 1)],
+        &[("controlplane/src/region/remote_zone.rs", 1)],
     ),
 ];
 
 /// Every wait in the shipped sources against the list.
-pub(crate) fn check(files: &[SourceFile], report: &mut Report) {
+pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     let listed = || WAITS.iter().flat_map(|(_, files)| files.iter().copied());
     for (path, _) in listed() {
         if !files.iter().any(|file| file.path == path) {
@@ -131,9 +131,9 @@ mod tests {
 
     #[test]
     fn a_retry_with_the_shared_backoff_needs_no_row_and_one_without_it_is_found() {
-        let shared = "let wait = backoff.next_wait(dice);\nsleep(wait).await;\n";
+        let shared = "let wait = backoff.next_wait(rng);\nsleep(wait).await;\n";
         assert_eq!(waits_in(shared), 0);
-        assert_eq!(waits_in("sleep(backoff.next_wait(dice)).await;\n"), 0);
+        assert_eq!(waits_in("sleep(backoff.next_wait(rng)).await;\n"), 0);
         assert_eq!(waits_in("loop {\n    call();\n    thread::sleep(A_SECOND);\n}\n"), 1);
         assert_eq!(waits_in("let wait = A_SECOND;\nsleep(wait).await;\n"), 1);
         assert_eq!(waits_in("// sleep(long)\n\n#[cfg(test)]\nmod tests {\nsleep(long);\n}\n"), 0);
@@ -146,7 +146,7 @@ mod tests {
         let mut files: Vec<SourceFile> =
             listed.map(|(path, waits)| of(path, &"sleep(LONG);\n".repeat(*waits))).collect();
         let problems = |files: &[SourceFile]| {
-            let mut report = Report::default();
+            let mut report = TidyReport::default();
             check(files, &mut report);
             report.problems
         };

@@ -11,20 +11,20 @@ use anyhow::{Context, ensure};
 use nix::sys::stat::{major, minor};
 use serde_json::Value;
 
-use super::{Compose, has};
+use super::{ComposeBackend, has};
 use crate::backends::clock::FILE_VARIABLE;
 use crate::backends::release::MARK_VARIABLE;
-use crate::backends::start::Start;
-use crate::backends::{Clock, Disk, Release};
-use crate::faults::{DiskFault, Fault, Injury};
+use crate::backends::start::StartOptions;
+use crate::backends::{ClockControl, FaultyDisk, Release};
+use crate::faults::{DiskFault, Fault, ProcessFault};
 
 /// Where a container has its disk (`docker/entry.sh`).
 pub const DISK: &str = "/disk";
 /// That script writes it on the disk.
 const USED: &str = ".used";
 
-impl Compose {
-    pub(super) fn disk(&self, process: &str) -> anyhow::Result<Disk> {
+impl ComposeBackend {
+    pub(super) fn disk(&self, process: &str) -> anyhow::Result<FaultyDisk> {
         let disk = disk_in(&self.look(process)?).filter(|disk| disk.image.exists());
         disk.with_context(|| format!("{process} has no disk of its own"))
     }
@@ -35,11 +35,11 @@ impl Compose {
         Ok(())
     }
 
-    pub(super) fn find_clock(&self, process: &str) -> anyhow::Result<Option<Clock>> {
+    pub(super) fn find_clock(&self, process: &str) -> anyhow::Result<Option<ClockControl>> {
         Ok(clock_in(&self.look(process)?).filter(|clock| clock.file.exists()))
     }
 
-    pub(super) fn clock(&self, process: &str) -> anyhow::Result<Clock> {
+    pub(super) fn clock(&self, process: &str) -> anyhow::Result<ClockControl> {
         self.find_clock(process)?.with_context(|| format!("{process} has no clock of its own"))
     }
 
@@ -53,15 +53,17 @@ impl Compose {
     }
 
     /// How a process starts with a drift, or else as the other release.
-    pub(super) fn find_start(&self, injury: &Injury) -> anyhow::Result<Option<Start>> {
+    pub(super) fn find_start(&self, injury: &ProcessFault) -> anyhow::Result<Option<StartOptions>> {
         let process = &injury.process;
         Ok(match injury.fault {
-            Fault::Drift(by) => self.find_clock(process)?.map(|clock| Start::Drift(clock, by)),
-            _ => self.find_release(process)?.map(Start::Release),
+            Fault::Drift(by) => {
+                self.find_clock(process)?.map(|clock| StartOptions::Drift(clock, by))
+            }
+            _ => self.find_release(process)?.map(StartOptions::Release),
         })
     }
 
-    pub(super) fn start(&self, injury: &Injury) -> anyhow::Result<Start> {
+    pub(super) fn start(&self, injury: &ProcessFault) -> anyhow::Result<StartOptions> {
         self.find_start(injury)?.context("its container was made without what that takes")
     }
 
@@ -99,7 +101,7 @@ impl Compose {
     }
 }
 
-impl Disk {
+impl FaultyDisk {
     /// Whether a container has it that runs.
     #[must_use]
     pub fn is_in_a_container(&self) -> bool {
@@ -115,15 +117,15 @@ impl Disk {
 }
 
 /// The disk in the output of `docker inspect`.
-fn disk_in(container: &Value) -> Option<Disk> {
+fn disk_in(container: &Value) -> Option<FaultyDisk> {
     let mut mounts = container.get("Mounts")?.as_array()?.iter();
     let mount = mounts.find(|mount| mount.get("Destination").is_some_and(|place| place == DISK))?;
-    Some(Disk::at(PathBuf::from(mount.get("Source")?.as_str()?)))
+    Some(FaultyDisk::at(PathBuf::from(mount.get("Source")?.as_str()?)))
 }
 
 /// The clock in the output of `docker inspect`.
-fn clock_in(container: &Value) -> Option<Clock> {
-    file_in(container, FILE_VARIABLE).map(|file| Clock { file })
+fn clock_in(container: &Value) -> Option<ClockControl> {
+    file_in(container, FILE_VARIABLE).map(|file| ClockControl { file })
 }
 
 /// The file that a variable of a container names. It has the same path on the host.

@@ -8,13 +8,13 @@ use nix::net::if_::if_indextoname;
 use nix::unistd::{Pid, geteuid};
 use serde_json::Value;
 
-use super::{Compose, address_in, has, network_name};
-use crate::backends::cable::{Cable, Interface};
+use super::{ComposeBackend, address_in, has, network_name};
 use crate::backends::namespace;
 use crate::backends::port::Port;
-use crate::faults::{Injury, Network};
+use crate::backends::veth::{Interface, VethPair};
+use crate::faults::{FaultNetwork, ProcessFault};
 
-impl Compose {
+impl ComposeBackend {
     pub(super) fn check_access(&self, process: &str) -> anyhow::Result<()> {
         ensure!(geteuid().is_root(), "only root can reach into containers");
         let shown = self.look(process)?;
@@ -42,18 +42,26 @@ impl Compose {
         self.find_pid(process)?.context("it does not run")
     }
 
-    fn ports(&self) -> MutexGuard<'_, Vec<(Injury, Port)>> {
+    fn ports(&self) -> MutexGuard<'_, Vec<(ProcessFault, Port)>> {
         self.ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn hurt_port(&self, injury: &Injury, network: Network) -> anyhow::Result<()> {
+    pub(super) fn hurt_port(
+        &self,
+        injury: &ProcessFault,
+        network: FaultNetwork,
+    ) -> anyhow::Result<()> {
         let port = self.port_of(injury, network)?;
         ensure!(!port.cable.far.name.is_empty(), "it is not on the {} network", network.name());
         self.ports().push((injury.clone(), port.clone()));
         port.inject(injury.fault, &self.delays)
     }
 
-    pub(super) fn heal_port(&self, injury: &Injury, network: Network) -> anyhow::Result<()> {
+    pub(super) fn heal_port(
+        &self,
+        injury: &ProcessFault,
+        network: FaultNetwork,
+    ) -> anyhow::Result<()> {
         self.port_of(injury, network)?.heal(injury.fault, &self.delays)?;
         self.ports().retain(|(known, _)| known != injury);
         Ok(())
@@ -61,7 +69,11 @@ impl Compose {
 
     /// Where a fault has begun, or else where the container meets the network now. If it does not, the interfaces have
     /// no names; a rule for them may still be on the host.
-    pub(super) fn port_of(&self, injury: &Injury, network: Network) -> anyhow::Result<Port> {
+    pub(super) fn port_of(
+        &self,
+        injury: &ProcessFault,
+        network: FaultNetwork,
+    ) -> anyhow::Result<Port> {
         if let Some((_, port)) = self.ports().iter().find(|(known, _)| known == injury) {
             return Ok(port.clone());
         }
@@ -78,7 +90,10 @@ impl Compose {
         };
         let own = Interface { namespace: inside.to_owned(), name: own };
         let far = Interface { namespace: namespace::HOST.to_owned(), name: far };
-        Ok(Port { network, cable: Cable { own, far, name: format!("{name}_{}", injury.process) } })
+        Ok(Port {
+            network,
+            cable: VethPair { own, far, name: format!("{name}_{}", injury.process) },
+        })
     }
 }
 

@@ -61,14 +61,14 @@ const HEADER_BYTES: usize = 20;
 
 /// What the kernel says.
 #[derive(Debug, PartialEq, Eq)]
-enum Heard {
+enum KernelMessage {
     /// The packet with this id waits.
     Packet(u32),
     /// A request was carried out if this is 0; otherwise it is an error code below 0.
     Answer(i32),
 }
 
-impl Heard {
+impl KernelMessage {
     fn of(message: &[u8]) -> Option<Self> {
         match u16::from_ne_bytes(field(message, 4)?) {
             // The attribute with the id comes first.
@@ -86,12 +86,12 @@ fn field<const N: usize>(message: &[u8], at: usize) -> Option<[u8; N]> {
 
 /// A bound queue. When it is dropped, packets pass as if there were no rule; those that wait are lost.
 #[derive(Debug)]
-pub(super) struct Queue {
+pub(super) struct NetfilterQueue {
     socket: File,
     number: u16,
 }
 
-impl Queue {
+impl NetfilterQueue {
     /// Binds the queue with this number in the network namespace of the calling thread.
     ///
     /// # Errors
@@ -119,11 +119,11 @@ impl Queue {
         let what = "let the kernel queue packets";
         self.send(CONFIG, REQUEST | ANSWERED, options).context(what)?;
         match self.hear().context(what)? {
-            Some(Heard::Answer(0)) => Ok(()),
-            Some(Heard::Answer(code)) => {
+            Some(KernelMessage::Answer(0)) => Ok(()),
+            Some(KernelMessage::Answer(code)) => {
                 Err(io::Error::from_raw_os_error(code.saturating_neg())).context(what)
             }
-            Some(Heard::Packet(_)) | None => bail!("the kernel does not answer"),
+            Some(KernelMessage::Packet(_)) | None => bail!("the kernel does not answer"),
         }
     }
 
@@ -133,9 +133,9 @@ impl Queue {
     /// If the kernel ends the connection.
     pub(super) fn next(&self) -> io::Result<Option<u32>> {
         match self.hear()? {
-            Some(Heard::Packet(id)) => Ok(Some(id)),
+            Some(KernelMessage::Packet(id)) => Ok(Some(id)),
             // A packet that was to pass is gone: its network was switched off.
-            Some(Heard::Answer(_)) | None => Ok(None),
+            Some(KernelMessage::Answer(_)) | None => Ok(None),
         }
     }
 
@@ -157,10 +157,10 @@ impl Queue {
         self.send(VERDICT, REQUEST, &attribute(DECISION, &verdict))
     }
 
-    fn hear(&self) -> io::Result<Option<Heard>> {
+    fn hear(&self) -> io::Result<Option<KernelMessage>> {
         let mut message = [0; MESSAGE_BYTES];
         match (&self.socket).read(&mut message) {
-            Ok(length) => Ok(message.get(..length).and_then(Heard::of)),
+            Ok(length) => Ok(message.get(..length).and_then(KernelMessage::of)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
             // There was no room for more. Those packets are lost, as on a cable that is too slow.
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => Ok(None),
@@ -207,12 +207,12 @@ mod tests {
         };
         let id = [0, 0, 1, 2, 8, 0, 1, 0];
         let packet = message(PACKET, &[&[2_u8, 0, 0, 7][..], &attribute(1, &id)].concat());
-        assert_eq!(Heard::of(&packet), Some(Heard::Packet(258)));
+        assert_eq!(KernelMessage::of(&packet), Some(KernelMessage::Packet(258)));
         let refused = message(ANSWER, &(-16_i32).to_ne_bytes());
-        assert_eq!(Heard::of(&refused), Some(Heard::Answer(-16)));
-        assert_eq!(Heard::of(&message(3, &[0; 20])), None);
+        assert_eq!(KernelMessage::of(&refused), Some(KernelMessage::Answer(-16)));
+        assert_eq!(KernelMessage::of(&message(3, &[0; 20])), None);
         for length in 0..20 {
-            assert_eq!(Heard::of(&packet[..length]), None, "{length}");
+            assert_eq!(KernelMessage::of(&packet[..length]), None, "{length}");
         }
     }
 

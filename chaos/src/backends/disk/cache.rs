@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use bytes::Bytes;
 use nix::fcntl::{FallocateFlags, fallocate};
 
@@ -25,12 +25,12 @@ pub(super) struct WriteCache {
     /// In their order, with their offsets.
     unflushed: Vec<(u64, Bytes)>,
     bytes: usize,
-    dice: SeededDice,
+    rng: SeededRng,
 }
 
 impl WriteCache {
-    pub(super) const fn new(image: File, dice: SeededDice) -> Self {
-        Self { image, unflushed: Vec::new(), bytes: 0, dice }
+    pub(super) const fn new(image: File, rng: SeededRng) -> Self {
+        Self { image, unflushed: Vec::new(), bytes: 0, rng }
     }
 
     /// What was written last, flushed or not.
@@ -48,7 +48,7 @@ impl WriteCache {
     }
 
     pub(super) fn write(&mut self, offset: u64, data: Bytes) -> io::Result<()> {
-        match self.dice.below(4) {
+        match self.rng.below(4) {
             0 => self.image.write_all_at(&data, offset)?,
             1 => self.tear(offset, &data)?,
             _later => {}
@@ -64,7 +64,7 @@ impl WriteCache {
     /// Stores about half of the sectors of a write.
     fn tear(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         for (sector, at) in data.chunks(SECTOR_BYTES).zip((offset..).step_by(SECTOR_BYTES)) {
-            if self.dice.below(2) == 0 {
+            if self.rng.below(2) == 0 {
                 self.image.write_all_at(sector, at)?;
             }
         }
@@ -102,22 +102,22 @@ mod tests {
     fn cache() -> WriteCache {
         let image = tempfile::tempfile().unwrap();
         image.set_len((BLOCKS * BLOCK) as u64).unwrap();
-        WriteCache::new(image, SeededDice::new(1))
+        WriteCache::new(image, SeededRng::new(1))
     }
 
     /// What is there when the power is back.
     fn stored(cache: &WriteCache) -> Vec<u8> {
-        let again = WriteCache::new(cache.image.try_clone().unwrap(), SeededDice::new(1));
+        let again = WriteCache::new(cache.image.try_clone().unwrap(), SeededRng::new(1));
         again.read(0, BLOCKS * BLOCK).unwrap()
     }
 
     #[test]
     fn reads_show_every_write_and_a_flush_stores_them() {
         let (mut cache, mut plain) = (cache(), vec![0; BLOCKS * BLOCK]);
-        let mut dice = SeededDice::new(2);
+        let mut rng = SeededRng::new(2);
         let mut range = || {
             let [first, len] =
-                [200_000, 20_000].map(|most| usize::try_from(dice.below(most)).unwrap());
+                [200_000, 20_000].map(|most| usize::try_from(rng.below(most)).unwrap());
             first..first + len + 1
         };
         for step in 1..=255 {

@@ -21,9 +21,9 @@ use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, RenameFlags, fallocate, renameat2};
 use nix::libc;
 
-use super::flips::Flips;
+use super::flips::BitFlips;
 use super::freeze::Stall;
-use super::{Disk, PROBE, STORE, ask};
+use super::{FaultyDisk, PROBE, STORE, ask};
 use crate::faults::DiskFault;
 
 /// Shuts a file system down; the same for ext4 and XFS.
@@ -46,7 +46,7 @@ const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 pub(in crate::backends) struct DiskFaults {
     /// By the folder of the disk.
     stalls: Mutex<BTreeMap<PathBuf, Stall>>,
-    flips: Mutex<BTreeMap<PathBuf, Flips>>,
+    flips: Mutex<BTreeMap<PathBuf, BitFlips>>,
 }
 
 impl DiskFaults {
@@ -54,14 +54,14 @@ impl DiskFaults {
         self.stalls.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn flips(&self) -> MutexGuard<'_, BTreeMap<PathBuf, Flips>> {
+    fn flips(&self) -> MutexGuard<'_, BTreeMap<PathBuf, BitFlips>> {
         self.flips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Begins the fault. `kill` ends the process that uses the disk, for the faults that need it.
     pub(in crate::backends) fn begin(
         &self,
-        disk: &Disk,
+        disk: &FaultyDisk,
         fault: DiskFault,
         kill: impl Fn() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
@@ -82,7 +82,7 @@ impl DiskFaults {
             DiskFault::Replaced => disk.open().map(drop),
             DiskFault::Foreign => disk.put_in_store_of(&disk.neighbour()?, kill),
             DiskFault::FlippedBits => {
-                self.flips().insert(disk.folder.clone(), Flips::begin(disk)?);
+                self.flips().insert(disk.folder.clone(), BitFlips::begin(disk)?);
                 Ok(())
             }
         }
@@ -91,7 +91,7 @@ impl DiskFaults {
     /// Tries to write, to see whether the fault has taken effect.
     pub(in crate::backends) fn has_struck(
         &self,
-        disk: &Disk,
+        disk: &FaultyDisk,
         fault: DiskFault,
     ) -> anyhow::Result<bool> {
         match fault {
@@ -111,7 +111,7 @@ impl DiskFaults {
             DiskFault::Replaced => disk.empty().map(|()| true),
             DiskFault::Foreign => Ok(disk.is_foreign_store_opened()),
             DiskFault::FlippedBits => {
-                self.flips().get_mut(&disk.folder).map_or(Ok(false), Flips::strike)
+                self.flips().get_mut(&disk.folder).map_or(Ok(false), BitFlips::strike)
             }
         }
     }
@@ -120,7 +120,7 @@ impl DiskFaults {
     /// error, it opens its store at the next start only.
     pub(in crate::backends) fn end(
         &self,
-        disk: &Disk,
+        disk: &FaultyDisk,
         fault: DiskFault,
         restart: impl Fn(),
     ) -> anyhow::Result<()> {
@@ -155,7 +155,7 @@ impl DiskFaults {
     }
 }
 
-impl Disk {
+impl FaultyDisk {
     /// Writes a block, and deletes it.
     fn write(&self) -> io::Result<()> {
         let path = self.folder.join(PROBE);

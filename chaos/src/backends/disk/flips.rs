@@ -8,12 +8,12 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
 use anyhow::{Context, ensure};
-use ashlar_env::dice::{Dice, SeededDice};
+use ashlar_env::rng::{Rng, SeededRng};
 use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 
-use super::Disk;
+use super::FaultyDisk;
 use crate::stamp::{self, BLOCK_BYTES};
 
 /// The content of all replicas (docs/disk.md).
@@ -26,19 +26,19 @@ const ONE_IN: usize = 4;
 const READ_BYTES: usize = 256 << 10;
 
 /// Where blocks of a load are, with their versions.
-type Stamped = BTreeSet<(u64, u64)>;
+type StampedBlocks = BTreeSet<(u64, u64)>;
 
 /// The fault on one disk.
 #[derive(Debug)]
-pub(super) struct Flips {
+pub(super) struct BitFlips {
     /// Past the page cache, as the store has it: a cached page that is written could fail its next sync.
     data: File,
     /// `None` once bits have flipped.
-    before: Option<Stamped>,
+    before: Option<StampedBlocks>,
 }
 
-impl Flips {
-    pub(super) fn begin(disk: &Disk) -> anyhow::Result<Self> {
+impl BitFlips {
+    pub(super) fn begin(disk: &FaultyDisk) -> anyhow::Result<Self> {
         let path = disk.folder.join(DATA);
         let data =
             OpenOptions::new().read(true).write(true).custom_flags(libc::O_DIRECT).open(&path);
@@ -50,7 +50,7 @@ impl Flips {
     /// Flips bits if there are new blocks. Returns whether that has happened by now.
     pub(super) fn strike(&mut self) -> anyhow::Result<bool> {
         let Some(before) = &self.before else { return Ok(true) };
-        let (now, mut dice) = (stamped(&self.data)?, SeededDice::system());
+        let (now, mut rng) = (stamped(&self.data)?, SeededRng::system());
         let mut memory = vec![0; 2 * BLOCK_BYTES];
         let block = aligned(&mut memory, BLOCK_BYTES);
         let mut has_flipped = false;
@@ -59,8 +59,8 @@ impl Flips {
             if stamp::any_version_of(block) != Some(*version) {
                 continue;
             }
-            let byte = usize::try_from(dice.below(BLOCK_BYTES as u64)).unwrap_or_default();
-            block.iter_mut().skip(byte).take(1).for_each(|byte| *byte ^= 1 << dice.below(8));
+            let byte = usize::try_from(rng.below(BLOCK_BYTES as u64)).unwrap_or_default();
+            block.iter_mut().skip(byte).take(1).for_each(|byte| *byte ^= 1 << rng.below(8));
             self.data.write_all_at(block, *at).context("write a block")?;
             has_flipped = true;
         }
@@ -75,8 +75,8 @@ fn aligned(memory: &mut [u8], len: usize) -> &mut [u8] {
     memory.split_at_mut(skipped).1.split_at_mut(len).0
 }
 
-fn stamped(data: &File) -> anyhow::Result<Stamped> {
-    let (mut found, mut next) = (Stamped::new(), 0);
+fn stamped(data: &File) -> anyhow::Result<StampedBlocks> {
+    let (mut found, mut next) = (StampedBlocks::new(), 0);
     let mut memory = vec![0; READ_BYTES + BLOCK_BYTES];
     loop {
         let first = match lseek(data, next, Whence::SeekData) {

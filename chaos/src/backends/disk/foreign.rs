@@ -8,7 +8,7 @@ use std::fs;
 use anyhow::Context;
 use nix::fcntl::{RenameFlags, renameat2};
 
-use super::{Disk, STORE, command};
+use super::{FaultyDisk, STORE, command};
 
 /// The store that is not in use.
 const ASIDE: &str = ".chaos-aside";
@@ -21,7 +21,7 @@ const SUPER: &str = "super";
 /// A node creates it when it opens a store (docs/disk.md).
 const LOCK: &str = ".lock";
 
-impl Disk {
+impl FaultyDisk {
     /// The disk of another node of the same zone, whose name differs in the number alone, with that node's own store.
     pub(super) fn neighbour(&self) -> anyhow::Result<Self> {
         let kind = |disk: &Self| Some(disk.folder.to_str()?.rsplit_once('-')?.0.to_owned());
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_neighbour_is_a_node_of_the_same_zone() {
         let folder = tempfile::tempdir().unwrap();
-        let disk = |name: &str| Disk::at(folder.path().join(name));
+        let disk = |name: &str| FaultyDisk::at(folder.path().join(name));
         for one in ["a-member-1", "a-node-1", "a-node-2", "b-node-1"].map(disk) {
             fs::create_dir_all(one.store()).unwrap();
             fs::write(one.store().join(LOCK), "").and_then(|()| fs::write(one.image, "")).unwrap();

@@ -15,7 +15,7 @@ use anyhow::{Context, ensure};
 use nix::errno::Errno;
 use nix::libc;
 
-use super::{Disk, PROBE, ask};
+use super::{FaultyDisk, PROBE, ask};
 
 /// Freezes a file system (`linux/fs.h`).
 const FIFREEZE: libc::Ioctl = 0xc004_5877;
@@ -71,7 +71,7 @@ impl Stall {
     }
 
     /// Whether a write to the disk waits.
-    pub(super) fn holds_writes(&mut self, disk: &Disk) -> anyhow::Result<bool> {
+    pub(super) fn holds_writes(&mut self, disk: &FaultyDisk) -> anyhow::Result<bool> {
         let writer = shell(&disk.open()?, WRITE).spawn().context("run `sh`")?;
         Ok(!ends_within(self.writer.insert(writer), WRITTEN_WITHIN)?)
     }
@@ -88,7 +88,7 @@ impl Drop for Stall {
     }
 }
 
-impl Disk {
+impl FaultyDisk {
     /// Lets the disk go on, if it stands still.
     ///
     /// # Errors

@@ -18,7 +18,7 @@ use ashlar_client::device::{
     Submission,
 };
 use ashlar_client::export::fuse;
-use ashlar_env::dice::SeededDice;
+use ashlar_env::rng::SeededRng;
 use ashlar_env::task::spawn_thread;
 use nix::errno::Errno;
 use nix::mount::{MntFlags, umount2};
@@ -27,7 +27,7 @@ use nix::unistd::{Pid, dup2_stderr, dup2_stdout};
 use tokio::sync::{mpsc, watch};
 
 use super::cache::WriteCache;
-use super::{Disk, command};
+use super::{FaultyDisk, command};
 
 /// Extension of the file beside the image that has the id of the process, which keeps it locked.
 const PID: &str = "pid";
@@ -55,7 +55,7 @@ pub fn serve_disk(image: &Path, folder: &Path) -> anyhow::Result<()> {
 
     let (_size, size) = watch::channel(content.metadata().context("ask for its size")?.len());
     let (queue, submissions) = mpsc::channel(SUBMISSIONS_MAX);
-    let cache = WriteCache::new(content, SeededDice::system());
+    let cache = WriteCache::new(content, SeededRng::system());
     let thread = spawn_thread("chaos-disk", move || answer(submissions, cache))?;
     let info =
         Arc::new(DeviceInfo { name: "disk".to_owned(), id: String::new(), read_only: false });
@@ -109,7 +109,7 @@ fn carry_out(io: Io, cache: &mut WriteCache) -> io::Result<Content> {
     Ok(Content { pieces })
 }
 
-impl Disk {
+impl FaultyDisk {
     /// Starts its process, which mounts it.
     pub(super) fn switch_on(&self) -> anyhow::Result<()> {
         let paths = [&self.image, &self.folder].map(|path| path.display().to_string());

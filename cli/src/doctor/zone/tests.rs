@@ -1,10 +1,10 @@
 //! Each check of a zone, with a healthy zone and with a faulty one.
 
-use super::super::Outcome::{self, Failure, Ok as Fine, Warning};
+use super::super::CheckOutcome::{self, Failure, Ok as Fine, Warning};
 use super::*;
 
-fn zone() -> Zone {
-    Zone { about: "zone a".to_owned() }
+fn zone() -> CheckedZone {
+    CheckedZone { about: "zone a".to_owned() }
 }
 
 fn node(id: u32) -> v1::Node {
@@ -48,7 +48,7 @@ fn well() -> v1::GetStatusResponse {
 }
 
 /// The outcome of one check after `change`.
-fn after(code: &str, change: impl FnOnce(&mut v1::GetStatusResponse)) -> Outcome {
+fn after(code: &str, change: impl FnOnce(&mut v1::GetStatusResponse)) -> CheckOutcome {
     let mut status = well();
     change(&mut status);
     let checks = zone().all(&status, &Configs::default());

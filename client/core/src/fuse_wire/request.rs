@@ -11,7 +11,7 @@ const HEAD_BYTES: usize = 40;
 
 /// Header of every message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Head {
+pub(super) struct FuseHeader {
     pub(super) opcode: u32,
     pub(super) unique: u64,
     node: u64,
@@ -19,7 +19,7 @@ pub(super) struct Head {
 
 /// Requests that the file supports, and all others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Request<'a> {
+pub(super) enum FuseRequest<'a> {
     Lookup {
         parent: u64,
         name: &'a [u8],
@@ -64,9 +64,9 @@ pub(super) enum Request<'a> {
 
 /// Reads numbers from the front of a message.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Body<'a>(&'a [u8]);
+pub(super) struct BodyReader<'a>(&'a [u8]);
 
-impl<'a> Body<'a> {
+impl<'a> BodyReader<'a> {
     pub(super) fn u32(&mut self) -> Option<u32> {
         let (number, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
@@ -86,40 +86,40 @@ impl<'a> Body<'a> {
 }
 
 /// Header and body of a message.
-pub(super) fn split(message: &[u8]) -> Result<(Head, Body<'_>), FuseError> {
-    let mut body = Body(message);
+pub(super) fn split(message: &[u8]) -> Result<(FuseHeader, BodyReader<'_>), FuseError> {
+    let mut body = BodyReader(message);
     let mut head = || {
         let (len, opcode) = (body.u32()?, body.u32()?);
         let (unique, node) = (body.u64()?, body.u64()?);
         let whole = usize::try_from(len) == Ok(message.len());
-        whole.then_some(Head { opcode, unique, node })
+        whole.then_some(FuseHeader { opcode, unique, node })
     };
     let head = head().ok_or(FuseError::NotWhole)?;
     let body = message.get(HEAD_BYTES..).ok_or(FuseError::NotWhole)?;
-    Ok((head, Body(body)))
+    Ok((head, BodyReader(body)))
 }
 
 /// The request; `None` if its body is malformed.
-pub(super) fn parse<'a>(head: Head, mut body: Body<'a>) -> Option<Request<'a>> {
+pub(super) fn parse<'a>(head: FuseHeader, mut body: BodyReader<'a>) -> Option<FuseRequest<'a>> {
     const SET_SIZE: u32 = 1 << 3;
     let node = head.node;
     Some(match head.opcode {
-        1 => Request::Lookup { parent: node, name: body.0.strip_suffix(b"\0")? },
-        2 | 42 => Request::Forget,
-        3 => Request::Attributes { node },
+        1 => FuseRequest::Lookup { parent: node, name: body.0.strip_suffix(b"\0")? },
+        2 | 42 => FuseRequest::Forget,
+        3 => FuseRequest::Attributes { node },
         4 => {
             let valid = body.u32()?;
             body.skip(12)?;
             let size = body.u64()?;
-            Request::SetAttributes { node, size: (valid & SET_SIZE != 0).then_some(size) }
+            FuseRequest::SetAttributes { node, size: (valid & SET_SIZE != 0).then_some(size) }
         }
-        14 => Request::Open { node },
+        14 => FuseRequest::Open { node },
         15 | 28 => {
             body.skip(8)?;
             let (offset, len) = (body.u64()?, body.u32()?);
             match head.opcode {
-                15 => Request::Read { offset, len },
-                _ => Request::ReadFolder { offset, len },
+                15 => FuseRequest::Read { offset, len },
+                _ => FuseRequest::ReadFolder { offset, len },
             }
         }
         16 => {
@@ -127,17 +127,17 @@ pub(super) fn parse<'a>(head: Head, mut body: Body<'a>) -> Option<Request<'a>> {
             let (offset, len) = (body.u64()?, body.u32()?);
             body.skip(20)?;
             let is_whole = usize::try_from(len) == Ok(body.0.len());
-            is_whole.then_some(Request::Write { offset, data: body.0 })?
+            is_whole.then_some(FuseRequest::Write { offset, data: body.0 })?
         }
-        17 => Request::Status,
-        18 | 25 | 29 => Request::Close,
-        20 => Request::Sync,
-        27 => Request::OpenFolder,
-        38 => Request::End,
+        17 => FuseRequest::Status,
+        18 | 25 | 29 => FuseRequest::Close,
+        20 => FuseRequest::Sync,
+        27 => FuseRequest::OpenFolder,
+        38 => FuseRequest::End,
         43 => {
             body.skip(8)?;
-            Request::Allocate { offset: body.u64()?, len: body.u64()?, mode: body.u32()? }
+            FuseRequest::Allocate { offset: body.u64()?, len: body.u64()?, mode: body.u32()? }
         }
-        _ => Request::Other,
+        _ => FuseRequest::Other,
     })
 }

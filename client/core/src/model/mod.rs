@@ -12,7 +12,7 @@
     reason = "a model for tests: sizes are small, and every other message is a failure"
 )]
 
-mod judge;
+mod checker;
 mod readers;
 mod refused;
 mod tests;

@@ -1,35 +1,35 @@
 //! A reader's machine (docs/decisions/0021): it writes nothing, and whoever has the volume attached is nothing
 //! to it.
 
-use super::judge::{read, write};
-use super::zone::{Zone, config};
-use crate::{Effect, Fence, Input, Io, OpError, OpId, Outbox, WaitPolicy};
+use super::checker::{read, write};
+use super::zone::{ModelZone, config};
+use crate::{ClientEffect, ClientInput, ClientOutbox, Fence, Io, OpError, OpId, WaitPolicy};
 use alloc::vec;
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{Epoch, Generation};
 
 /// What comes out of an input.
-fn feed(zone: &mut Zone, input: Input) -> Outbox {
-    let mut out = Outbox::new();
+fn feed(zone: &mut ModelZone, input: ClientInput) -> ClientOutbox {
+    let mut out = ClientOutbox::new();
     zone.core.handle(zone.now, input, &mut out);
     out
 }
 
-fn reader() -> Zone {
-    let mut zone = Zone::new(1, WaitPolicy::Wait);
+fn reader() -> ModelZone {
+    let mut zone = ModelZone::new(1, WaitPolicy::Wait);
     zone.core.settings.generation = Generation::READER;
     let configs = vec![config(zone.core.settings.volume, 0)];
-    feed(&mut zone, Input::Map { configs });
+    feed(&mut zone, ClientInput::Map { configs });
     zone
 }
 
-fn submit(zone: &mut Zone, op: u64, request: Io) -> Outbox {
-    feed(zone, Input::Submit { op: OpId(op), request })
+fn submit(zone: &mut ModelZone, op: u64, request: Io) -> ClientOutbox {
+    feed(zone, ClientInput::Submit { op: OpId(op), request })
 }
 
-fn ended(out: &Outbox) -> Option<OpError> {
+fn ended(out: &ClientOutbox) -> Option<OpError> {
     out.iter().find_map(|effect| match effect {
-        Effect::Complete { result, .. } => result.clone().err(),
+        ClientEffect::Complete { result, .. } => result.clone().err(),
         _ => None,
     })
 }
@@ -47,24 +47,24 @@ fn a_reader_sends_no_write() {
 fn a_reader_goes_on_under_every_attachment() {
     let mut zone = reader();
     let out = submit(&mut zone, 1, read(0));
-    let Some(Effect::Connect { node, session }) = out.first() else { panic!("{out:?}") };
+    let Some(ClientEffect::Connect { node, session }) = out.first() else { panic!("{out:?}") };
     let (node, session) = (*node, *session);
-    let sent = |out: &Outbox| {
+    let sent = |out: &ClientOutbox| {
         out.iter().find_map(|effect| match effect {
-            Effect::Send { message: DataMessage::Read { id, stamp, .. }, .. } => {
+            ClientEffect::Send { message: DataMessage::Read { id, stamp, .. }, .. } => {
                 Some((*id, *stamp))
             }
             _ => None,
         })
     };
-    let (id, stamp) = sent(&feed(&mut zone, Input::LinkUp { node, session })).unwrap();
+    let (id, stamp) = sent(&feed(&mut zone, ClientInput::LinkUp { node, session })).unwrap();
     assert_eq!(stamp.generation, Generation::READER);
     let mut newer = config(zone.core.settings.volume, 0);
     (newer.generation, newer.epoch) = (Generation(9), Epoch(newer.epoch.0 + 1));
     let epoch = newer.epoch;
     let refusal = Refusal::WrongEpoch(newer.into());
     let message = DataMessage::Refused { id, refusal };
-    let out = feed(&mut zone, Input::Message { node, session, message });
+    let out = feed(&mut zone, ClientInput::Message { node, session, message });
     let (_, stamp) = sent(&out).unwrap();
     assert_eq!((stamp.epoch, stamp.generation), (epoch, Generation::READER));
     assert_eq!(zone.core.fenced(), None);
@@ -74,10 +74,10 @@ fn a_reader_goes_on_under_every_attachment() {
 fn a_reader_is_told_that_its_volume_was_deleted() {
     let mut zone = reader();
     submit(&mut zone, 1, read(0));
-    let out = feed(&mut zone, Input::NoVolume);
+    let out = feed(&mut zone, ClientInput::NoVolume);
     assert_eq!(ended(&out), Some(OpError::Fenced(Fence::Deleted)));
     // Who has it attached is not told so: its data may be all that is left of a mistake.
-    let mut zone = Zone::new(1, WaitPolicy::Wait);
+    let mut zone = ModelZone::new(1, WaitPolicy::Wait);
     submit(&mut zone, 1, read(0));
-    assert_eq!(ended(&feed(&mut zone, Input::NoVolume)), None);
+    assert_eq!(ended(&feed(&mut zone, ClientInput::NoVolume)), None);
 }

@@ -1,7 +1,7 @@
 //! Writes that a node refuses because a store is full.
 
-use super::judge::fill;
-use super::unaligned::Bench;
+use super::checker::fill;
+use super::unaligned::Fixture;
 use super::window::{CHUNK_BYTES, CHUNKS, with_large_writes};
 use super::zone::{BLOCKS, CELLS};
 use crate::Io;
@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use ashlar_types::message::data::DataMessage;
 
 /// Refuses these writes, and all that follow them at once. Returns their bytes.
-fn refuse_all(bench: &mut Bench, mut sent: Vec<DataMessage>) -> usize {
+fn refuse_all(bench: &mut Fixture, mut sent: Vec<DataMessage>) -> usize {
     let mut bytes = 0;
     while let Some(write) = sent.pop() {
         bytes += write.content_bytes();
@@ -19,7 +19,7 @@ fn refuse_all(bench: &mut Bench, mut sent: Vec<DataMessage>) -> usize {
 }
 
 /// A client whose writes of all chunks but the first one were refused.
-fn with_refused_writes() -> Bench {
+fn with_refused_writes() -> Fixture {
     let (mut bench, sent) = with_large_writes();
     let bytes = refuse_all(&mut bench, sent);
     assert_eq!(bytes as u64, u64::from(CHUNKS - 1) * CHUNK_BYTES, "each once");
@@ -31,7 +31,7 @@ fn write_chunk(chunk: u64) -> Io {
 }
 
 /// The chunks that are sent holes within a second, while all content is refused.
-fn holes_within_a_second(bench: &mut Bench) -> Vec<u32> {
+fn holes_within_a_second(bench: &mut Fixture) -> Vec<u32> {
     let mut chunks = Vec::new();
     for _ in 0..100 {
         let mut sent = bench.tick();

@@ -1,11 +1,13 @@
 //! Requests that begin or end within a block, one rule at a time. Beside these, every run of `tests.rs` has
 //! many of them.
 
-use super::judge::{fill, write};
+use super::checker::{fill, write};
 use super::tests::{first_sent, results, write_id};
-use super::zone::{BLOCKS, CELL_BYTES, CELLS, CHUNKS, Zone, cell, config, tags_in};
+use super::zone::{BLOCKS, CELL_BYTES, CELLS, CHUNKS, ModelZone, cell, config, tags_in};
 use crate::submit::ZeroStep;
-use crate::{Content, Effect, Input, Io, OpError, OpId, Outbox, VolumeStatus, WaitPolicy};
+use crate::{
+    ClientEffect, ClientInput, ClientOutbox, Content, Io, OpError, OpId, VolumeStatus, WaitPolicy,
+};
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
@@ -15,35 +17,35 @@ use ashlar_types::{
 use bytes::Bytes;
 
 /// A zone whose client has a write of block 0 in flight, and the connection to the primary.
-pub(super) struct Bench {
-    zone: Zone,
+pub(super) struct Fixture {
+    zone: ModelZone,
     node: NodeId,
     session: SessionId,
     results: Vec<Result<Content, OpError>>,
 }
 
-impl Bench {
+impl Fixture {
     pub(super) fn new() -> (Self, DataMessage) {
-        let mut zone = Zone::new(1, WaitPolicy::Wait);
+        let mut zone = ModelZone::new(1, WaitPolicy::Wait);
         let (node, session, first) = first_sent(&mut zone);
         (Self { zone, node, session, results: vec![] }, first)
     }
 
     /// What reads and writes are sent because of an input; links that are asked for come up.
-    fn handle(&mut self, input: Input) -> Vec<DataMessage> {
-        let (mut sent, mut out) = (vec![], Outbox::new());
+    fn handle(&mut self, input: ClientInput) -> Vec<DataMessage> {
+        let (mut sent, mut out) = (vec![], ClientOutbox::new());
         self.zone.core.handle(self.zone.now, input, &mut out);
         while !out.is_empty() {
             self.results.extend(results(&out));
             for effect in core::mem::take(&mut out) {
                 match effect {
-                    Effect::Send { message: DataMessage::FindConfig { .. }, .. } => {}
-                    Effect::Send { message, .. } => sent.push(message),
-                    Effect::Connect { node, session } => {
+                    ClientEffect::Send { message: DataMessage::FindConfig { .. }, .. } => {}
+                    ClientEffect::Send { message, .. } => sent.push(message),
+                    ClientEffect::Connect { node, session } => {
                         if node == self.node {
                             self.session = session;
                         }
-                        let up = Input::LinkUp { node, session };
+                        let up = ClientInput::LinkUp { node, session };
                         self.zone.core.handle(self.zone.now, up, &mut out);
                     }
                     _ => {}
@@ -54,12 +56,12 @@ impl Bench {
     }
 
     pub(super) fn submit(&mut self, op: u64, request: Io) -> Vec<DataMessage> {
-        self.handle(Input::Submit { op: OpId(op), request })
+        self.handle(ClientInput::Submit { op: OpId(op), request })
     }
 
     fn answer(&mut self, message: DataMessage) -> Vec<DataMessage> {
         let (node, session) = (self.node, self.session);
-        self.handle(Input::Message { node, session, message })
+        self.handle(ClientInput::Message { node, session, message })
     }
 
     pub(super) fn done(&mut self, write: &DataMessage) -> Vec<DataMessage> {
@@ -77,12 +79,12 @@ impl Bench {
         let mut config = self.zone.core.configs().nth(index).unwrap().clone();
         config.epoch = config.epoch.next();
         config.in_sync.last_mut().unwrap().store.0 += 100;
-        self.handle(Input::Map { configs: vec![config] });
+        self.handle(ClientInput::Map { configs: vec![config] });
     }
 
     pub(super) fn tick(&mut self) -> Vec<DataMessage> {
         self.zone.now = self.zone.now + crate::volume::TICK;
-        self.handle(Input::Tick)
+        self.handle(ClientInput::Tick)
     }
 
     pub(super) fn status(&self) -> VolumeStatus {
@@ -93,14 +95,16 @@ impl Bench {
     pub(super) fn grow(&mut self, chunks: u32) -> u64 {
         let chunk_bytes = u64::from(BLOCKS) * BLOCK_SIZE as u64;
         let size_bytes = u64::from(chunks) * chunk_bytes;
-        self.handle(Input::Grow { geometry: Geometry::new(size_bytes, chunk_bytes).unwrap() });
+        self.handle(ClientInput::Grow {
+            geometry: Geometry::new(size_bytes, chunk_bytes).unwrap(),
+        });
         let volume = self.zone.core.settings.volume;
         let mut configs: Vec<_> = (0..chunks).map(|index| config(volume, index)).collect();
         for config in &mut configs {
             config.epoch = config.epoch.next();
             config.primary = config.in_sync[0];
         }
-        self.handle(Input::Map { configs });
+        self.handle(ClientInput::Map { configs });
         self.results.clear();
         size_bytes
     }
@@ -130,7 +134,7 @@ fn only_write(sent: &[DataMessage]) -> (&DataMessage, Vec<u64>) {
 
 #[test]
 fn a_cut_block_is_read_behind_earlier_writes_and_before_later_ones() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     assert!(bench.submit(2, write_cell(0, 1, 20)).is_empty(), "read while a write is in flight");
     let (read, range) = only_read(&bench.done(&first));
     assert_eq!(range, BlockRange::new(0, 1));
@@ -147,7 +151,7 @@ fn a_cut_block_is_read_behind_earlier_writes_and_before_later_ones() {
 
 #[test]
 fn a_trim_of_a_part_of_an_empty_block_needs_no_space() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.submit(2, Io::Zero { offset: 512, len: 512 });
     let (read, range) = only_read(&bench.done(&first));
     let sent = bench.answer(DataMessage::ReadDone { id: read, data: BlockData::holes(range) });
@@ -157,17 +161,17 @@ fn a_trim_of_a_part_of_an_empty_block_needs_no_space() {
 
 #[test]
 fn a_merged_write_is_sent_again_as_it_is_and_a_later_one_waits_for_it() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.submit(2, write_cell(0, 3, 20));
     let (read, range) = only_read(&bench.done(&first));
     let data = block_of([9, 9, 9, 9], range);
     assert_eq!(bench.answer(DataMessage::ReadDone { id: read, data }).len(), 1);
     let (node, session) = (bench.node, bench.session);
-    let mut sent = bench.handle(Input::LinkDown { node, session });
+    let mut sent = bench.handle(ClientInput::LinkDown { node, session });
     sent.extend(bench.submit(3, write_cell(0, 3, 30)));
     for _ in 0..300 {
         bench.zone.now = bench.zone.now + crate::volume::TICK;
-        sent.extend(bench.handle(Input::Tick));
+        sent.extend(bench.handle(ClientInput::Tick));
     }
     let (again, tags) = only_write(&sent);
     assert_eq!(tags, [9, 9, 9, 20]);
@@ -176,7 +180,7 @@ fn a_merged_write_is_sent_again_as_it_is_and_a_later_one_waits_for_it() {
 
 #[test]
 fn a_block_that_cannot_be_read_is_not_written() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.submit(2, write_cell(0, 0, 20));
     let mut sent = bench.done(&first);
     let range = BlockRange::new(0, 1);
@@ -185,7 +189,7 @@ fn a_block_that_cannot_be_read_is_not_written() {
         sent = bench.answer(DataMessage::Refused { id, refusal: Refusal::Unreadable(range) });
         while sent.is_empty() && bench.results.len() < 2 {
             bench.zone.now = bench.zone.now + crate::volume::TICK;
-            sent = bench.handle(Input::Tick);
+            sent = bench.handle(ClientInput::Tick);
         }
     }
     assert_eq!(bench.results[1], Err(OpError::Unreadable(range)));
@@ -194,7 +198,7 @@ fn a_block_that_cannot_be_read_is_not_written() {
 
 #[test]
 fn a_flush_waits_for_every_step_of_a_long_zeroing() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     let chunks = 150;
     let len = bench.grow(chunks);
@@ -212,10 +216,10 @@ fn a_flush_waits_for_every_step_of_a_long_zeroing() {
 
 #[test]
 fn a_flush_waits_for_no_long_allocation_but_for_the_writes_behind_it() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     let len = bench.grow(150);
-    let mut sent = bench.handle(Input::Allocate { op: OpId(2), offset: 0, len });
+    let mut sent = bench.handle(ClientInput::Allocate { op: OpId(2), offset: 0, len });
     bench.submit(3, Io::Flush);
     assert_eq!(bench.results.len(), 1, "the allocation is not answered");
     // It overlaps what is being zeroed.
@@ -233,7 +237,7 @@ fn a_flush_waits_for_no_long_allocation_but_for_the_writes_behind_it() {
 
 #[test]
 fn an_allocation_stores_zeroes_and_a_zeroing_stores_nothing() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     let blocks_stored = |sent: &[DataMessage]| {
         let [DataMessage::Write { data, .. }] = sent else { panic!("{sent:?}") };
@@ -242,7 +246,7 @@ fn an_allocation_stores_zeroes_and_a_zeroing_stores_nothing() {
         data.data_blocks()
     };
     let len = u64::from(BLOCKS) * BLOCK_SIZE as u64;
-    let allocated = bench.handle(Input::Allocate { op: OpId(2), offset: 0, len });
+    let allocated = bench.handle(ClientInput::Allocate { op: OpId(2), offset: 0, len });
     assert_eq!(blocks_stored(&allocated), BLOCKS as usize);
     assert!(bench.submit(3, Io::Zero { offset: 0, len }).is_empty(), "they have an order");
     assert_eq!(blocks_stored(&bench.done(&allocated[0])), 0);
@@ -250,11 +254,11 @@ fn an_allocation_stores_zeroes_and_a_zeroing_stores_nothing() {
 
 #[test]
 fn a_long_allocation_has_few_parts_at_a_time_and_a_write_behind_it_comes_after_its_own() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     let chunks = 150;
     let len = bench.grow(chunks);
-    let mut sent = bench.handle(Input::Allocate { op: OpId(2), offset: 0, len });
+    let mut sent = bench.handle(ClientInput::Allocate { op: OpId(2), offset: 0, len });
     assert_eq!(sent.len(), 16);
     let last_block = u64::from(chunks * BLOCKS) - 1;
     assert!(bench.submit(3, write(last_block, 30)).is_empty(), "zeroed after it is written");
@@ -274,7 +278,7 @@ fn a_long_allocation_has_few_parts_at_a_time_and_a_write_behind_it_comes_after_i
 
 #[test]
 fn a_small_write_waits_for_its_part_of_a_long_zeroing_and_not_for_the_whole() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     bench.zone.core.zero_step = ZeroStep { parts_max: 1, part_bytes: BLOCK_SIZE as u64 };
     let only = |sent: &[DataMessage], block: u32, zeroes: bool| {
@@ -297,7 +301,7 @@ fn a_small_write_waits_for_its_part_of_a_long_zeroing_and_not_for_the_whole() {
 
 #[test]
 fn a_trim_of_any_length_begins_with_64_parts_of_64_mib() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     bench.zone.core.settings.geometry = Geometry::new(8 << 40, 8 << 40).unwrap();
     let sent = bench.submit(2, Io::Zero { offset: 0, len: 8 << 40 });
@@ -310,7 +314,7 @@ fn a_trim_of_any_length_begins_with_64_parts_of_64_mib() {
 
 #[test]
 fn many_long_zeroings_leave_room_for_other_requests() {
-    let (mut bench, first) = Bench::new();
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     bench.zone.core.zero_step.part_bytes = BLOCK_SIZE as u64;
     let len = u64::from(CHUNKS * BLOCKS) * BLOCK_SIZE as u64;
@@ -325,14 +329,16 @@ fn many_long_zeroings_leave_room_for_other_requests() {
 
 #[test]
 fn holes_stay_holes_up_to_the_user() {
-    let mut zone = Zone::new(1, WaitPolicy::Wait);
+    let mut zone = ModelZone::new(1, WaitPolicy::Wait);
     zone.calm = true;
     let mut ask = |op: u64, request: Io| {
-        zone.handle(Input::Submit { op: OpId(op), request });
+        zone.handle(ClientInput::Submit { op: OpId(op), request });
         while zone.user.is_empty() {
             zone.step();
         }
-        let Some(Effect::Complete { result, .. }) = zone.user.pop() else { panic!("no answer") };
+        let Some(ClientEffect::Complete { result, .. }) = zone.user.pop() else {
+            panic!("no answer")
+        };
         let content = result.unwrap();
         content.pieces.iter().map(|piece| (piece.len, piece.data.is_some())).collect::<Vec<_>>()
     };

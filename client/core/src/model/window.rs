@@ -1,7 +1,7 @@
 //! Writes that a node does not answer, because they wait for replicas, and what is submitted behind them.
 
-use super::judge::{fill, read, write};
-use super::unaligned::Bench;
+use super::checker::{fill, read, write};
+use super::unaligned::Fixture;
 use super::zone::{BLOCKS, CELLS};
 use crate::Io;
 use alloc::vec;
@@ -15,8 +15,8 @@ pub(super) const CHUNK_BYTES: u64 = BLOCKS as u64 * BLOCK_SIZE as u64;
 pub(super) const CHUNKS: u32 = 640;
 
 /// A client that has submitted writes of whole chunks, all but the first one, and what it has sent.
-pub(super) fn with_large_writes() -> (Bench, Vec<DataMessage>) {
-    let (mut bench, first) = Bench::new();
+pub(super) fn with_large_writes() -> (Fixture, Vec<DataMessage>) {
+    let (mut bench, first) = Fixture::new();
     bench.done(&first);
     bench.grow(CHUNKS);
     let data = fill(1, BLOCKS * CELLS);
@@ -69,7 +69,7 @@ fn writes_that_were_kept_back_follow_in_order() {
 
 #[test]
 fn a_trim_is_sent_however_many_small_writes_wait_at_its_node() {
-    let (mut bench, _) = Bench::new();
+    let (mut bench, _) = Fixture::new();
     bench.grow(64);
     for block in 2..1_000 {
         bench.submit(10 + block, write(block, 1));

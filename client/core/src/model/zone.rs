@@ -1,6 +1,6 @@
 //! The nodes of the model and the network between them and the client.
 
-use crate::{Effect, Input, Outbox, VolumeCore, VolumeSettings, WaitPolicy};
+use crate::{ClientEffect, ClientInput, ClientOutbox, VolumeCore, VolumeSettings, WaitPolicy};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -20,9 +20,9 @@ pub(super) const CELLS: u32 = 4;
 pub(super) const CELL_BYTES: usize = BLOCK_SIZE / CELLS as usize;
 const NODES: u32 = 3;
 
-pub(super) struct Rng(pub(super) u64);
+pub(super) struct TestRng(pub(super) u64);
 
-impl Rng {
+impl TestRng {
     pub(super) fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -67,7 +67,7 @@ fn tags(data: &BlockData) -> Vec<u64> {
 }
 
 /// A write that a node has taken and not carried out.
-struct Pending {
+struct PendingWrite {
     node: NodeId,
     session: SessionId,
     id: RequestId,
@@ -76,34 +76,34 @@ struct Pending {
     at: Time,
 }
 
-pub(super) struct Zone {
-    pub(super) rng: Rng,
+pub(super) struct ModelZone {
+    pub(super) rng: TestRng,
     pub(super) core: VolumeCore,
     pub(super) now: Time,
     /// The tag of each cell.
     pub(super) store: Vec<u64>,
     pub(super) calm: bool,
     configs: Vec<ChunkConfig>,
-    pending: Vec<Pending>,
+    pending: Vec<PendingWrite>,
     /// Highest session that each node admitted.
     admitted: BTreeMap<NodeId, SessionId>,
     /// In order of time, then of sending.
-    events: BTreeMap<(Time, u64), Event>,
+    events: BTreeMap<(Time, u64), ModelEvent>,
     event_next: u64,
-    pub(super) user: Vec<Effect>,
+    pub(super) user: Vec<ClientEffect>,
     pub(super) sent: u64,
 }
 
 #[derive(Debug)]
-enum Event {
+enum ModelEvent {
     Dial(NodeId, SessionId),
     ToNode(NodeId, SessionId, DataMessage),
-    ToClient(Input),
+    ToClient(ClientInput),
 }
 
-impl Zone {
+impl ModelZone {
     pub(super) fn new(seed: u64, policy: WaitPolicy) -> Self {
-        let mut rng = Rng(seed);
+        let mut rng = TestRng(seed);
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 7 };
         let geometry =
             Geometry::new(u64::from(CHUNKS * BLOCKS) * BLOCK_SIZE as u64, 65_536).unwrap();
@@ -117,9 +117,9 @@ impl Zone {
             policy,
         };
         let known = if rng.chance(50) { configs.clone() } else { vec![] };
-        let mut dice = Rng(seed ^ 1);
+        let mut core_rng = TestRng(seed ^ 1);
         let sums = |blocks: &[u8]| blocks.chunks(BLOCK_SIZE).map(checksum).collect();
-        let core = VolumeCore::new(settings, known, Box::new(move || dice.next()), sums);
+        let core = VolumeCore::new(settings, known, Box::new(move || core_rng.next()), sums);
         Self {
             rng,
             core,
@@ -136,8 +136,8 @@ impl Zone {
         }
     }
 
-    pub(super) fn handle(&mut self, input: Input) {
-        let mut out = Outbox::new();
+    pub(super) fn handle(&mut self, input: ClientInput) {
+        let mut out = ClientOutbox::new();
         self.core.handle(self.now, input, &mut out);
         let (progress, status) = (self.core.progress(), self.core.status());
         if self.core.parts.iter().all(|(_, part)| part.refused_by.is_none()) {
@@ -146,27 +146,30 @@ impl Zone {
         assert_eq!(progress.oldest.is_some(), status.waiting_since.is_some());
         for effect in out {
             match effect {
-                Effect::Send { node, session, message } => {
+                ClientEffect::Send { node, session, message } => {
                     self.sent += 1;
-                    self.later(Event::ToNode(node, session, message));
+                    self.later(ModelEvent::ToNode(node, session, message));
                 }
-                Effect::Connect { node, session } => self.later(Event::Dial(node, session)),
-                Effect::Disconnect { node, session } => self.cut(node, session),
-                Effect::RefreshMap => {
+                ClientEffect::Connect { node, session } => {
+                    self.later(ModelEvent::Dial(node, session))
+                }
+                ClientEffect::Disconnect { node, session } => self.cut(node, session),
+                ClientEffect::RefreshMap => {
                     let fails = !self.calm && self.rng.chance(30);
                     let configs = self.configs.clone();
-                    let answer = if fails { Input::MapFailed } else { Input::Map { configs } };
-                    self.later(Event::ToClient(answer));
+                    let answer =
+                        if fails { ClientInput::MapFailed } else { ClientInput::Map { configs } };
+                    self.later(ModelEvent::ToClient(answer));
                 }
-                Effect::Complete { .. } => self.user.push(effect),
+                ClientEffect::Complete { .. } => self.user.push(effect),
             }
         }
     }
 
-    fn later(&mut self, event: Event) {
+    fn later(&mut self, event: ModelEvent) {
         // One ordered stream per connection and direction, as TCP gives it: equal delay for all
         // but the outliers, which only connections of their own (dials, maps) may be.
-        let slow = matches!(event, Event::Dial(..)) && !self.calm && self.rng.chance(10);
+        let slow = matches!(event, ModelEvent::Dial(..)) && !self.calm && self.rng.chance(10);
         let delay = if slow { 200 } else { 2 };
         self.event_next += 1;
         let at = self.now + Duration::from_millis(delay);
@@ -185,14 +188,14 @@ impl Zone {
             }
             let Some((_, event)) = self.events.pop_first() else { break };
             match event {
-                Event::Dial(node, session) => self.dial(node, session),
-                Event::ToNode(node, session, message) => self.receive(node, session, message),
-                Event::ToClient(input) => self.handle(input),
+                ModelEvent::Dial(node, session) => self.dial(node, session),
+                ModelEvent::ToNode(node, session, message) => self.receive(node, session, message),
+                ModelEvent::ToClient(input) => self.handle(input),
             }
         }
         self.carry_out_due();
         if self.core.next_wake(self.now).is_some() {
-            self.handle(Input::Tick);
+            self.handle(ClientInput::Tick);
         }
     }
 
@@ -202,7 +205,7 @@ impl Zone {
             if !links.is_empty() {
                 let (node, session) = links[self.rng.below(links.len() as u64) as usize];
                 self.cut(node, session);
-                self.later(Event::ToClient(Input::LinkDown { node, session }));
+                self.later(ModelEvent::ToClient(ClientInput::LinkDown { node, session }));
             }
         }
         if self.rng.chance(1) {
@@ -219,17 +222,17 @@ impl Zone {
     /// Messages on the way are lost; what the node has taken stays until a newer session comes.
     fn cut(&mut self, node: NodeId, session: SessionId) {
         self.events.retain(|_, event| match event {
-            Event::ToNode(n, s, _) | Event::Dial(n, s) => (*n, *s) != (node, session),
-            Event::ToClient(Input::Message { node: n, session: s, .. }) => {
+            ModelEvent::ToNode(n, s, _) | ModelEvent::Dial(n, s) => (*n, *s) != (node, session),
+            ModelEvent::ToClient(ClientInput::Message { node: n, session: s, .. }) => {
                 (*n, *s) != (node, session)
             }
-            Event::ToClient(_) => true,
+            ModelEvent::ToClient(_) => true,
         });
     }
 
     fn dial(&mut self, node: NodeId, session: SessionId) {
         if !self.calm && self.rng.chance(20) {
-            self.later(Event::ToClient(Input::LinkDown { node, session }));
+            self.later(ModelEvent::ToClient(ClientInput::LinkDown { node, session }));
             return;
         }
         if self.admitted.get(&node).is_some_and(|s| *s >= session) {
@@ -237,11 +240,11 @@ impl Zone {
         }
         self.settle(|p| p.node == node);
         self.admitted.insert(node, session);
-        self.later(Event::ToClient(Input::LinkUp { node, session }));
+        self.later(ModelEvent::ToClient(ClientInput::LinkUp { node, session }));
     }
 
     /// Each write taken is carried out or lost, in order, now.
-    fn settle(&mut self, which: impl Fn(&Pending) -> bool) {
+    fn settle(&mut self, which: impl Fn(&PendingWrite) -> bool) {
         for pending in core::mem::take(&mut self.pending) {
             if !which(&pending) {
                 self.pending.push(pending);
@@ -256,7 +259,7 @@ impl Zone {
         }
     }
 
-    fn carry_out(&mut self, pending: &Pending) {
+    fn carry_out(&mut self, pending: &PendingWrite) {
         let first = first_cell(pending.chunk, pending.data.range);
         for (cell, tag) in (first..).zip(tags(&pending.data)) {
             self.store[cell] = tag;
@@ -265,8 +268,8 @@ impl Zone {
 
     fn carry_out_due(&mut self) {
         let now = self.now;
-        let mut due: Vec<Pending> = vec![];
-        let mut rest: Vec<Pending> = vec![];
+        let mut due: Vec<PendingWrite> = vec![];
+        let mut rest: Vec<PendingWrite> = vec![];
         for pending in core::mem::take(&mut self.pending) {
             if pending.at <= now { due.push(pending) } else { rest.push(pending) }
         }
@@ -288,11 +291,11 @@ impl Zone {
             return;
         }
         let twice = !self.calm && self.rng.chance(5);
-        let input = Input::Message { node, session, message };
+        let input = ClientInput::Message { node, session, message };
         if twice {
-            self.later(Event::ToClient(input.clone()));
+            self.later(ModelEvent::ToClient(input.clone()));
         }
-        self.later(Event::ToClient(input));
+        self.later(ModelEvent::ToClient(input));
     }
 
     fn receive(&mut self, node: NodeId, session: SessionId, message: DataMessage) {
@@ -330,7 +333,7 @@ impl Zone {
                 let wait = if self.calm { 1 } else { self.rng.below(30) };
                 let at = self.now + Duration::from_millis(wait);
                 let chunk = stamp.chunk.index;
-                self.pending.push(Pending { node, session, id, chunk, data, at });
+                self.pending.push(PendingWrite { node, session, id, chunk, data, at });
             }
             other => panic!("a client sent {other:?}"),
         }

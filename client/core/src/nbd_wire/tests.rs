@@ -297,7 +297,7 @@ fn requests_are_taken_whole_and_in_order() {
     input.put_slice(b"abc");
     input.unsplit(request(4, 0, 0, 4096));
     let write = NbdCommand::Write { offset: 512, data: Bytes::from_static(b"abc") };
-    let parsed = |command| Ok(Some(Parsed::Request(NbdRequest { cookie: 77, command })));
+    let parsed = |command| Ok(Some(ParsedRequest::Request(NbdRequest { cookie: 77, command })));
     assert_eq!(next_request(&mut input, &agreed()), parsed(write));
     let read = NbdCommand::Read { offset: 0, len: 4096, one_piece: true };
     assert_eq!(next_request(&mut input, &agreed()), parsed(read));
@@ -324,7 +324,7 @@ fn requests_are_taken_whole_and_in_order() {
 
 #[test]
 fn requests_outside_the_export_or_too_large_get_their_error() {
-    let refused = |errno, chunked| Ok(Some(Parsed::Refuse { cookie: 77, errno, chunked }));
+    let refused = |errno, chunked| Ok(Some(ParsedRequest::Refuse { cookie: 77, errno, chunked }));
     let mut read_only = agreed();
     read_only.export.read_only = true;
     let cases = [
@@ -363,11 +363,11 @@ fn a_read_or_write_has_32_mib_and_a_trim_as_much_as_can_be_said() {
     agreed.export.size_bytes = 1 << 40;
     let answer = |command, len| next_request(&mut request(0, command, 0, len), &agreed);
     for (command, len) in [(0, 32 << 20), (4, u32::MAX)] {
-        assert!(matches!(answer(command, len), Ok(Some(Parsed::Request(_)))), "{command}");
+        assert!(matches!(answer(command, len), Ok(Some(ParsedRequest::Request(_)))), "{command}");
     }
     let beyond = (32 << 20) + 1;
     let (cookie, errno, chunked) = (77, NbdErrno::Overflow, true);
-    assert_eq!(answer(0, beyond), Ok(Some(Parsed::Refuse { cookie, errno, chunked })));
+    assert_eq!(answer(0, beyond), Ok(Some(ParsedRequest::Refuse { cookie, errno, chunked })));
     // Waits for its content.
     assert_eq!(answer(1, 32 << 20), Ok(None));
     assert_eq!(answer(1, beyond), Err(NbdError::PayloadTooLarge(beyond)));
@@ -386,7 +386,7 @@ fn room_for_a_large_write_grows_with_what_has_come() {
         assert!(input.capacity() <= 4 * input.len() + (2 << 20), "{} bytes", input.capacity());
         input.put_slice(piece);
     }
-    let Ok(Some(Parsed::Request(write))) = next_request(&mut input, &agreed) else {
+    let Ok(Some(ParsedRequest::Request(write))) = next_request(&mut input, &agreed) else {
         panic!("the write is there");
     };
     assert_eq!(write.command, NbdCommand::Write { offset: 0, data: Bytes::from(payload) });
@@ -454,7 +454,7 @@ fn replies_have_the_lengths_that_the_protocol_gives_them() {
     assert_eq!((&hole[4..8], &hole[28..]), (&[0, 0, 0, 2][..], &4096_u32.to_be_bytes()[..]));
     assert_eq!(error_chunk(1, NbdErrno::Io)[4..8], [0, 1, 0x80, 1]);
     let mut status = BytesMut::new();
-    let extents = [Extent { len: 4096, hole: true }, Extent { len: 512, hole: false }];
+    let extents = [StatusExtent { len: 4096, hole: true }, StatusExtent { len: 512, hole: false }];
     status_chunk(&mut status, 1, &extents);
     assert_eq!(status[4..8], [0, 1, 0, 5]);
     assert_eq!(status[16..24], [0, 0, 0, 20, 0, 0, 0, 1]);

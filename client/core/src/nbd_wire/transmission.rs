@@ -113,7 +113,7 @@ pub enum NbdCommand {
 
 /// A request, or the reason why it is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Parsed {
+pub enum ParsedRequest {
     /// To be carried out.
     Request(NbdRequest),
     /// To be answered with this error, by [`error_reply`].
@@ -135,7 +135,7 @@ pub enum Parsed {
 pub fn next_request(
     input: &mut BytesMut,
     agreed: &HandshakeResult,
-) -> Result<Option<Parsed>, NbdError> {
+) -> Result<Option<ParsedRequest>, NbdError> {
     let mut head: &[u8] = input;
     if head.len() < REQUEST_BYTES {
         return Ok(None);
@@ -184,20 +184,20 @@ pub fn next_request(
         }
         COMMAND_FLUSH => (NbdCommand::Flush, 0),
         COMMAND_DISCONNECT => (NbdCommand::Disconnect, 0),
-        _ => return Ok(Some(Parsed::Refuse { cookie, errno: NbdErrno::Invalid, chunked })),
+        _ => return Ok(Some(ParsedRequest::Refuse { cookie, errno: NbdErrno::Invalid, chunked })),
     };
     let unknown = flags & !(flags_known | FLAG_FUA);
     let is_slow = matches!(command, NbdCommand::Provision { .. });
     Ok(Some(match refusal(&command, unknown, offset, len, agreed) {
         // Beyond the end, only what stores something has too little space.
         Some(NbdErrno::NoSpace) if is_trim => {
-            Parsed::Refuse { cookie, errno: NbdErrno::Invalid, chunked }
+            ParsedRequest::Refuse { cookie, errno: NbdErrno::Invalid, chunked }
         }
-        Some(errno) => Parsed::Refuse { cookie, errno, chunked },
+        Some(errno) => ParsedRequest::Refuse { cookie, errno, chunked },
         None if is_slow && flags & FLAG_FAST_ZERO != 0 => {
-            Parsed::Refuse { cookie, errno: NbdErrno::NotSupported, chunked }
+            ParsedRequest::Refuse { cookie, errno: NbdErrno::NotSupported, chunked }
         }
-        None => Parsed::Request(NbdRequest { cookie, command }),
+        None => ParsedRequest::Request(NbdRequest { cookie, command }),
     }))
 }
 
@@ -278,7 +278,7 @@ pub fn hole_chunk(cookie: u64, offset: u64, len: u32, last: bool) -> [u8; HOLE_B
 
 /// A run of bytes that has data, or has none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub struct StatusExtent {
     /// Bytes.
     pub len: u32,
     /// Nothing is stored there.
@@ -286,7 +286,7 @@ pub struct Extent {
 }
 
 /// Reply to BLOCK_STATUS: where there is data, from the requested offset on. Needs at least one extent.
-pub fn status_chunk(out: &mut BytesMut, cookie: u64, extents: &[Extent]) {
+pub fn status_chunk(out: &mut BytesMut, cookie: u64, extents: &[StatusExtent]) {
     let bytes = u32::try_from(4 + 8 * extents.len()).unwrap_or(u32::MAX);
     let mut head = [0; CHUNK_HEAD_BYTES];
     chunk_head(&mut &mut head[..], true, CHUNK_BLOCK_STATUS, cookie, bytes);

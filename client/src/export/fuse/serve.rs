@@ -18,7 +18,7 @@ const LARGE_BYTES: usize = 64 << 10;
 
 /// The connection and its pending requests. The tag of a request is its slot.
 #[derive(Debug)]
-pub(super) struct Open {
+pub(super) struct FuseSession {
     pub(super) kernel: Kernel,
     table: Mutex<PendingTable>,
     /// Notified when the thread ends, when no request is pending, and when replies stop.
@@ -29,7 +29,7 @@ pub(super) struct Open {
 
 #[derive(Debug, Default)]
 struct PendingTable {
-    slots: Vec<Option<PendingRequest>>,
+    slots: Vec<Option<PendingFuseRequest>>,
     free: Vec<usize>,
     /// The thread that takes requests has ended.
     is_closed: bool,
@@ -42,7 +42,7 @@ impl PendingTable {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct PendingRequest {
+struct PendingFuseRequest {
     unique: u64,
     kind: PendingKind,
 }
@@ -55,7 +55,7 @@ enum PendingKind {
     Other,
 }
 
-impl Open {
+impl FuseSession {
     pub(super) fn new(kernel: Kernel) -> Self {
         Self {
             kernel,
@@ -82,7 +82,7 @@ impl Open {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn insert(&self, waiting: PendingRequest) -> u64 {
+    fn insert(&self, waiting: PendingFuseRequest) -> u64 {
         let mut table = self.lock();
         let table = &mut *table;
         if let Some(slot) = table.free.pop()
@@ -95,7 +95,7 @@ impl Open {
         (table.slots.len() - 1) as u64
     }
 
-    fn find(&self, tag: u64) -> Option<PendingRequest> {
+    fn find(&self, tag: u64) -> Option<PendingFuseRequest> {
         let slot = usize::try_from(tag).ok()?;
         *self.lock().slots.get(slot)?
     }
@@ -122,7 +122,7 @@ impl Open {
         table.is_all_answered() && !is_silent()
     }
 
-    fn answer(&self, waiting: PendingRequest, result: Result<Content, IoError>) {
+    fn answer(&self, waiting: PendingFuseRequest, result: Result<Content, IoError>) {
         let unique = waiting.unique;
         match (result, waiting.kind) {
             (Ok(content), PendingKind::Read) => {
@@ -151,7 +151,7 @@ impl Open {
     }
 }
 
-impl Sink for Open {
+impl Sink for FuseSession {
     fn complete(&self, completions: &mut Vec<Completion>) {
         for completion in completions.drain(..) {
             let Some(waiting) = self.find(completion.tag) else { continue };
@@ -163,7 +163,7 @@ impl Sink for Open {
 
 /// When a write to the device is durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Durable {
+pub(super) enum Durability {
     WhenWritten,
     WhenFlushed,
 }
@@ -171,9 +171,9 @@ pub(super) enum Durable {
 /// State of the serving thread.
 #[derive(Debug)]
 pub(super) struct Server {
-    pub(super) open: Arc<Open>,
+    pub(super) open: Arc<FuseSession>,
     pub(super) device: BlockDevice,
-    pub(super) durable: Durable,
+    pub(super) durable: Durability,
     /// Its size is replaced by the current one of the device.
     pub(super) facts: FileFacts,
     /// Set before the other end of `ours` is shut down: no more requests are taken.
@@ -241,7 +241,7 @@ impl Server {
                 (PendingKind::Write(len), Io::Write { offset, data: Bytes::copy_from_slice(data) })
             }
             FuseAction::Zero { offset, len } => (PendingKind::Other, Io::Zero { offset, len }),
-            FuseAction::Flush if self.durable == Durable::WhenFlushed => {
+            FuseAction::Flush if self.durable == Durability::WhenFlushed => {
                 (PendingKind::Other, Io::Flush)
             }
             // Answered writes are durable. `Io::Flush` would also wait for others, such as those that wait for space.
@@ -250,7 +250,7 @@ impl Server {
                 return Ok(true);
             }
         };
-        let tag = self.open.insert(PendingRequest { unique: asked.unique, kind });
+        let tag = self.open.insert(PendingFuseRequest { unique: asked.unique, kind });
         commands.push(Command { tag, io });
         Ok(true)
     }

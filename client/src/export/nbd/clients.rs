@@ -25,17 +25,17 @@ const LOOK_WITHIN: Duration = Duration::from_secs(10);
 
 /// Connections that have completed their handshake, of all listeners.
 #[derive(Clone, Debug, Default)]
-pub struct Clients(Arc<Shared>);
+pub struct Clients(Arc<ClientsState>);
 
 #[derive(Debug, Default)]
-struct Shared {
-    count: watch::Sender<Count>,
+struct ClientsState {
+    count: watch::Sender<ClientCount>,
     /// The volume's FUSE file, if there is one.
     file: Option<PathBuf>,
 }
 
 #[derive(Debug, Default)]
-struct Count {
+struct ClientCount {
     all: usize,
     /// Who may write, by the number of the connection.
     writers: BTreeMap<u64, String>,
@@ -58,7 +58,7 @@ impl Clients {
     /// The connections of a volume that also has this FUSE file.
     #[must_use]
     pub fn beside(file: Option<PathBuf>) -> Self {
-        Self(Arc::new(Shared { count: watch::Sender::default(), file }))
+        Self(Arc::new(ClientsState { count: watch::Sender::default(), file }))
     }
 
     /// Whether the volume's file is open for writing: by the loop device of a mount, or by a program such as a
@@ -126,7 +126,7 @@ impl Clients {
         self.wait_no(|count| count.staying_writers, within).await
     }
 
-    async fn wait_no(&self, number: fn(&Count) -> usize, within: Duration) -> usize {
+    async fn wait_no(&self, number: fn(&ClientCount) -> usize, within: Duration) -> usize {
         let mut count = self.0.count.subscribe();
         let none = count.wait_for(|count| number(count) == 0);
         if tokio::time::timeout(within, none).await.is_ok() {

@@ -16,8 +16,8 @@ use crate::device::{
 use crate::task::BYTES_IN_PROGRESS_MAX;
 use ashlar_client_core::nbd_wire::PAYLOAD_BYTES_MAX;
 use ashlar_client_core::nbd_wire::{
-    Extent, HandshakeResult, NbdCommand, NbdErrno, NbdRequest, Parsed, data_head, error_chunk,
-    error_reply, hole_chunk, next_request, simple_reply, status_chunk,
+    HandshakeResult, NbdCommand, NbdErrno, NbdRequest, ParsedRequest, StatusExtent, data_head,
+    error_chunk, error_reply, hole_chunk, next_request, simple_reply, status_chunk,
 };
 use bytes::BytesMut;
 use futures::future::BoxFuture;
@@ -78,11 +78,11 @@ async fn serve(
     stop: &CancellationToken,
 ) -> Result<(), ConnectionError> {
     let (sink, mut done) = ChannelSink::new(REQUESTS_MAX);
-    let mut connection = Connection {
+    let mut connection = NbdConnection {
         agreed,
         connected,
         device,
-        sink: Arc::new(Answers(sink)),
+        sink: Arc::new(CompletionSink(sink)),
         open: Requests::default(),
         replies: Replies::default(),
         bytes: 0,
@@ -102,11 +102,11 @@ async fn serve(
     ended
 }
 
-struct Connection {
+struct NbdConnection {
     agreed: HandshakeResult,
     connected: CountedConnection,
     device: BlockDevice,
-    sink: Arc<Answers>,
+    sink: Arc<CompletionSink>,
     open: Requests,
     replies: Replies,
     /// Bytes of requests in progress.
@@ -121,9 +121,9 @@ struct Connection {
 
 /// Where completions go. It knows from the tag what a request for zeroes wants.
 #[derive(Debug)]
-struct Answers(Arc<ChannelSink>);
+struct CompletionSink(Arc<ChannelSink>);
 
-impl Sink for Answers {
+impl Sink for CompletionSink {
     fn complete(&self, completions: &mut Vec<Completion>) {
         self.0.complete(completions);
     }
@@ -133,7 +133,7 @@ impl Sink for Answers {
     }
 }
 
-impl Connection {
+impl NbdConnection {
     async fn run(
         &mut self,
         socket: &Socket,
@@ -217,11 +217,11 @@ impl Connection {
         while self.has_room() && !self.leaving {
             let Some(parsed) = next_request(input, &self.agreed)? else { break };
             match parsed {
-                Parsed::Refuse { cookie, errno, chunked } => {
+                ParsedRequest::Refuse { cookie, errno, chunked } => {
                     let structured = chunked && self.agreed.structured;
                     error_reply(&mut self.replies.heads, cookie, errno, structured);
                 }
-                Parsed::Request(request) => commands.extend(self.command(request)),
+                ParsedRequest::Request(request) => commands.extend(self.command(request)),
             }
         }
         Ok(commands)
@@ -326,10 +326,10 @@ impl Connection {
 }
 
 /// The first runs of data and of holes.
-fn extents(content: &Content, count_max: usize) -> Vec<Extent> {
+fn extents(content: &Content, count_max: usize) -> Vec<StatusExtent> {
     let is_hole = |piece: &crate::device::Piece| piece.data.is_none();
     let runs = content.pieces.chunk_by(|a, b| is_hole(a) == is_hole(b)).take(count_max);
-    runs.map(|run| Extent {
+    runs.map(|run| StatusExtent {
         len: run.iter().map(|piece| piece.len).sum(),
         hole: run.iter().all(is_hole),
     })

@@ -96,7 +96,7 @@ fn ask(device: &Path) -> io::Result<DeviceQuery> {
 }
 
 /// A loop device whose backing file has the same name as ours, as those of all volumes do.
-struct Namesake {
+struct SameNameDevice {
     held: Result<HeldLoopDevice, MountError>,
     /// Path of its backing file.
     behind: PathBuf,
@@ -104,7 +104,7 @@ struct Namesake {
     is_over: io::Result<bool>,
 }
 
-impl Namesake {
+impl SameNameDevice {
     /// The device, if it is over this file. If it did not tell, the path decides.
     fn guess(self, file: &Path) -> Option<Result<HeldLoopDevice, MountError>> {
         self.is_over.unwrap_or(self.behind == file).then_some(self.held)
@@ -118,7 +118,7 @@ fn number_under(file: &Path) -> Option<u64> {
 }
 
 /// Opens the loop devices whose backing files have this name, and asks each whether it is this file.
-fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = Namesake> {
+fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevice> {
     // Each of our files is alone on its file system, whose number therefore identifies the file. If nothing is
     // mounted at the folder, devices with this path belong to another mount namespace: to a container with the same
     // folders.
@@ -143,7 +143,7 @@ fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = Namesake> {
             Ok(opened) => Ok(HeldLoopDevice { device, opened }),
             Err(cause) => Err(MountError::Detach { device, cause }),
         };
-        Some(Namesake { held, behind, is_over })
+        Some(SameNameDevice { held, behind, is_over })
     })
 }
 
@@ -183,7 +183,7 @@ fn name(held: Result<HeldLoopDevice, MountError>) -> Option<PathBuf> {
 /// Like [`hold_over`], but without guesses, for a file whose daemon is known to answer. A device of another volume
 /// may not answer until the next daemon of that volume has started.
 fn hold_surely_over(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
-    let is_ours = |found: Namesake| match (found.is_over, found.held) {
+    let is_ours = |found: SameNameDevice| match (found.is_over, found.held) {
         (Ok(is_over), held) => is_over.then_some(held),
         (Err(error), held) if error.kind() == io::ErrorKind::TimedOut => {
             let device = held
@@ -261,7 +261,7 @@ mod tests {
     fn a_device_that_a_busy_host_does_not_open_in_time_is_known_by_the_path_of_its_file() {
         let devices = |file: &str| {
             let held = Err(MountError::Detach { device: "/dev/loop7".into(), cause: silent() });
-            let late = Namesake { held, behind: "/a/volume".into(), is_over: Err(silent()) };
+            let late = SameNameDevice { held, behind: "/a/volume".into(), is_over: Err(silent()) };
             late.guess(Path::new(file)).and_then(name)
         };
         assert_eq!(devices("/a/volume"), Some("/dev/loop7".into()));

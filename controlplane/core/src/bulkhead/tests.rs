@@ -3,7 +3,7 @@
 use super::*;
 use alloc::vec;
 
-const LIMITS: Limits = Limits {
+const LIMITS: BulkheadLimits = BulkheadLimits {
     running_max: 2,
     waiting_max: 2,
     failures_to_open: 3,
@@ -19,27 +19,30 @@ fn at(millis: u64) -> Time {
 /// A bulkhead with the effects of the last input.
 struct World {
     bulkhead: Bulkhead,
-    dice: u64,
+    rng: u64,
 }
 
 impl World {
     fn new() -> Self {
-        Self { bulkhead: Bulkhead::new(LIMITS), dice: u64::MAX / 3 }
+        Self { bulkhead: Bulkhead::new(LIMITS), rng: u64::MAX / 3 }
     }
 
-    fn handle(&mut self, millis: u64, input: Input) -> Vec<Effect> {
+    fn handle(&mut self, millis: u64, input: BulkheadInput) -> Vec<BulkheadEffect> {
         let mut out = Vec::new();
-        self.dice = self.dice.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        self.bulkhead.handle(at(millis), self.dice, input, &mut out);
+        self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        self.bulkhead.handle(at(millis), self.rng, input, &mut out);
         out
     }
 
-    fn ask(&mut self, millis: u64, call: u64, deadline: u64) -> Vec<Effect> {
-        self.handle(millis, Input::Ask { call: CallId(call), deadline: at(deadline) })
+    fn ask(&mut self, millis: u64, call: u64, deadline: u64) -> Vec<BulkheadEffect> {
+        self.handle(
+            millis,
+            BulkheadInput::Ask { call: BulkheadCallId(call), deadline: at(deadline) },
+        )
     }
 
-    fn end(&mut self, millis: u64, call: u64, outcome: Outcome) -> Vec<Effect> {
-        self.handle(millis, Input::Ended { call: CallId(call), outcome })
+    fn end(&mut self, millis: u64, call: u64, outcome: CallOutcome) -> Vec<BulkheadEffect> {
+        self.handle(millis, BulkheadInput::Ended { call: BulkheadCallId(call), outcome })
     }
 
     /// Opens the breaker with three failures; gives the time of the probe.
@@ -47,18 +50,18 @@ impl World {
         let mut last = Vec::new();
         for call in 1_000..1_003 {
             self.ask(millis, call, millis + 10_000);
-            last = self.end(millis, call, Outcome::Failed);
+            last = self.end(millis, call, CallOutcome::Failed);
         }
         match last.as_slice() {
-            [Effect::ProbeAt(time)] => *time,
+            [BulkheadEffect::ProbeAt(time)] => *time,
             other => panic!("the breaker did not open: {other:?}"),
         }
     }
 }
 
-fn why(effects: &[Effect]) -> Option<RefusalCause> {
+fn why(effects: &[BulkheadEffect]) -> Option<RefusalCause> {
     match effects {
-        [Effect::Refuse(_, refusal)] => Some(refusal.why),
+        [BulkheadEffect::Refuse(_, refusal)] => Some(refusal.why),
         _ => None,
     }
 }
@@ -66,18 +69,18 @@ fn why(effects: &[Effect]) -> Option<RefusalCause> {
 #[test]
 fn no_more_calls_run_and_wait_than_may() {
     let mut world = World::new();
-    assert_eq!(world.ask(0, 1, 9_000), [Effect::Begin(CallId(1))]);
-    assert_eq!(world.ask(0, 2, 9_000), [Effect::Begin(CallId(2))]);
+    assert_eq!(world.ask(0, 1, 9_000), [BulkheadEffect::Begin(BulkheadCallId(1))]);
+    assert_eq!(world.ask(0, 2, 9_000), [BulkheadEffect::Begin(BulkheadCallId(2))]);
     assert_eq!(world.ask(0, 3, 9_000), []);
     assert_eq!(world.ask(0, 4, 9_000), []);
     let refused = world.ask(0, 5, 9_000);
     assert_eq!(why(&refused), Some(RefusalCause::Full));
     // A slot that is free again goes to who has waited longest.
-    assert_eq!(world.end(10, 2, Outcome::Answered), [Effect::Begin(CallId(3))]);
-    assert_eq!(world.end(10, 2, Outcome::Answered), [], "a second end of the same call");
-    let gone = Input::Gone { call: CallId(4) };
+    assert_eq!(world.end(10, 2, CallOutcome::Answered), [BulkheadEffect::Begin(BulkheadCallId(3))]);
+    assert_eq!(world.end(10, 2, CallOutcome::Answered), [], "a second end of the same call");
+    let gone = BulkheadInput::Gone { call: BulkheadCallId(4) };
     assert_eq!(world.handle(20, gone), []);
-    assert_eq!(world.end(30, 1, Outcome::Answered), []);
+    assert_eq!(world.end(30, 1, CallOutcome::Answered), []);
 }
 
 #[test]
@@ -87,9 +90,9 @@ fn no_call_begins_after_its_deadline() {
     world.ask(0, 2, 9_000);
     world.ask(0, 3, 50);
     world.ask(0, 4, 9_000);
-    let effects = world.end(60, 1, Outcome::Answered);
+    let effects = world.end(60, 1, CallOutcome::Answered);
     assert_eq!(why(&effects[..1]), Some(RefusalCause::Late), "{effects:?}");
-    assert_eq!(effects[1..], [Effect::Begin(CallId(4))]);
+    assert_eq!(effects[1..], [BulkheadEffect::Begin(BulkheadCallId(4))]);
 }
 
 #[test]
@@ -98,21 +101,24 @@ fn failures_in_a_row_open_the_breaker_and_refuse_who_waits() {
     for call in 1..=4 {
         world.ask(0, call, 9_000);
     }
-    world.end(100, 1, Outcome::Failed);
-    world.end(100, 2, Outcome::Failed);
+    world.end(100, 1, CallOutcome::Failed);
+    world.end(100, 2, CallOutcome::Failed);
     world.ask(100, 5, 9_000);
-    let effects = world.end(100, 3, Outcome::Failed);
+    let effects = world.end(100, 3, CallOutcome::Failed);
     assert!(matches!(
         effects.as_slice(),
         [
-            Effect::Refuse(CallId(5), Refusal { why: RefusalCause::Open { .. }, .. }),
-            Effect::ProbeAt(_)
+            BulkheadEffect::Refuse(
+                BulkheadCallId(5),
+                BulkheadRefusal { why: RefusalCause::Open { .. }, .. }
+            ),
+            BulkheadEffect::ProbeAt(_)
         ]
     ));
     assert_eq!(why(&world.ask(101, 6, 9_000)), Some(RefusalCause::Open { since: at(100) }));
     assert_eq!(world.bulkhead.open_since(), Some(at(100)));
     // What ran when it opened changes nothing any more.
-    assert_eq!(world.end(102, 4, Outcome::Answered), []);
+    assert_eq!(world.end(102, 4, CallOutcome::Answered), []);
     assert!(world.bulkhead.open_since().is_some());
 }
 
@@ -120,7 +126,7 @@ fn failures_in_a_row_open_the_breaker_and_refuse_who_waits() {
 fn an_answer_between_failures_keeps_it_closed() {
     let mut world = World::new();
     for call in 0..20 {
-        let outcome = if call % 3 == 2 { Outcome::Answered } else { Outcome::Failed };
+        let outcome = if call % 3 == 2 { CallOutcome::Answered } else { CallOutcome::Failed };
         world.ask(0, call, 9_000);
         assert_eq!(world.end(0, call, outcome), []);
     }
@@ -133,19 +139,19 @@ fn only_an_answered_probe_closes_it_and_then_one_failure_opens_it_again() {
     assert!(first.since(at(0)) < LIMITS.open.first);
     // Time alone lets nobody through: a caller would pay for finding out.
     assert!(why(&world.ask(60_000, 1, 90_000)).is_some());
-    let effects = world.handle(60_000, Input::Probed { outcome: Outcome::Failed });
-    assert!(matches!(effects.as_slice(), [Effect::ProbeAt(_)]), "{effects:?}");
+    let effects = world.handle(60_000, BulkheadInput::Probed { outcome: CallOutcome::Failed });
+    assert!(matches!(effects.as_slice(), [BulkheadEffect::ProbeAt(_)]), "{effects:?}");
     assert_eq!(world.bulkhead.open_since(), Some(at(0)));
-    assert_eq!(world.handle(61_000, Input::Probed { outcome: Outcome::Answered }), []);
-    assert_eq!(world.ask(61_000, 2, 90_000), [Effect::Begin(CallId(2))]);
-    let effects = world.end(61_000, 2, Outcome::Failed);
-    assert!(matches!(effects.as_slice(), [Effect::ProbeAt(_)]), "{effects:?}");
+    assert_eq!(world.handle(61_000, BulkheadInput::Probed { outcome: CallOutcome::Answered }), []);
+    assert_eq!(world.ask(61_000, 2, 90_000), [BulkheadEffect::Begin(BulkheadCallId(2))]);
+    let effects = world.end(61_000, 2, CallOutcome::Failed);
+    assert!(matches!(effects.as_slice(), [BulkheadEffect::ProbeAt(_)]), "{effects:?}");
     // After an answered call it takes as many failures as at the beginning.
-    world.handle(62_000, Input::Probed { outcome: Outcome::Answered });
+    world.handle(62_000, BulkheadInput::Probed { outcome: CallOutcome::Answered });
     world.ask(62_000, 3, 90_000);
-    world.end(62_000, 3, Outcome::Answered);
+    world.end(62_000, 3, CallOutcome::Answered);
     world.ask(62_000, 4, 90_000);
-    assert_eq!(world.end(62_000, 4, Outcome::Failed), []);
+    assert_eq!(world.end(62_000, 4, CallOutcome::Failed), []);
 }
 
 #[test]
@@ -155,8 +161,8 @@ fn the_zone_is_asked_again_at_growing_intervals() {
     let mut longest = Duration::ZERO;
     for round in 0..40 {
         let now = 10_000 * (round + 1);
-        let effects = world.handle(now, Input::Probed { outcome: Outcome::Failed });
-        let [Effect::ProbeAt(time)] = effects.as_slice() else { panic!("{effects:?}") };
+        let effects = world.handle(now, BulkheadInput::Probed { outcome: CallOutcome::Failed });
+        let [BulkheadEffect::ProbeAt(time)] = effects.as_slice() else { panic!("{effects:?}") };
         longest = longest.max(time.since(at(now)));
     }
     assert!(longest > LIMITS.open.first, "{longest:?}");
@@ -168,12 +174,12 @@ fn a_caller_that_gave_up_late_counts_as_a_failure_and_an_impatient_one_does_not(
     let mut world = World::new();
     for call in 0..9 {
         world.ask(0, call, 9_000);
-        assert_eq!(world.handle(10, Input::Gone { call: CallId(call) }), []);
+        assert_eq!(world.handle(10, BulkheadInput::Gone { call: BulkheadCallId(call) }), []);
     }
     assert!(world.bulkhead.open_since().is_none());
     for call in 10..13 {
         world.ask(0, call, 9_000);
-        world.handle(2_000, Input::Gone { call: CallId(call) });
+        world.handle(2_000, BulkheadInput::Gone { call: BulkheadCallId(call) });
     }
     assert!(world.bulkhead.open_since().is_some());
 }
@@ -190,12 +196,12 @@ fn a_tenth_of_the_calls_may_be_made_again() {
     for call in 0..100 {
         world.ask(0, call, 9_000);
         retries += u32::from(world.bulkhead.take_retry());
-        world.end(0, call, Outcome::Answered);
+        world.end(0, call, CallOutcome::Answered);
     }
     assert_eq!(retries, 10);
     for call in 100..400 {
         world.ask(0, call, 9_000);
-        world.end(0, call, Outcome::Answered);
+        world.end(0, call, CallOutcome::Answered);
     }
     let kept = (0..100).filter(|_| world.bulkhead.take_retry()).count();
     assert_eq!(kept, stored as usize, "what is not used is not kept for a storm");
@@ -208,7 +214,7 @@ fn who_is_refused_is_told_to_wait_with_jitter() {
     let mut waits = vec![];
     for call in 0..20 {
         match world.ask(0, call, 9_000).as_slice() {
-            [Effect::Refuse(_, refusal)] => waits.push(refusal.retry_after),
+            [BulkheadEffect::Refuse(_, refusal)] => waits.push(refusal.retry_after),
             other => panic!("{other:?}"),
         }
     }

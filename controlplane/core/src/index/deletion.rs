@@ -3,7 +3,7 @@
 //! In what is ordered by chunk those of a volume stand side by side. So each set is gone through once, from the first
 //! of them to the last, instead of being searched for each. What is added comes in order, all at once.
 
-use super::{Erasure, Indexes, chunks_of, look};
+use super::{EraseOrder, Indexes, chunks_of, look};
 use crate::state::{Key, ZoneState};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -21,17 +21,18 @@ impl ZoneState {
         take_from(&mut self.unsettled, volume);
         self.index.remove_volume(volume, &taken, bytes_of);
         join(changed, taken.iter().map(|config| Key::Chunk(config.chunk)).collect());
-        let orders: Vec<Erasure> = taken.iter().flat_map(|config| self.orders_of(config)).collect();
+        let orders: Vec<EraseOrder> =
+            taken.iter().flat_map(|config| self.orders_of(config)).collect();
         join(changed, orders.iter().map(|(chunk, gone)| Key::Erase(*chunk, *gone)).collect());
         self.index.add_erasures(&orders);
         join(&mut self.erasures, orders);
     }
 
     /// What is to be erased of a chunk that is gone, in order.
-    fn orders_of(&self, config: &ChunkConfig) -> Vec<Erasure> {
+    fn orders_of(&self, config: &ChunkConfig) -> Vec<EraseOrder> {
         let is_there = |replica: &ReplicaId| !self.is_revoked(replica.node, replica.store);
         let replicas = config.replicas().filter(is_there);
-        let mut orders: Vec<Erasure> = replicas.map(|replica| (config.chunk, replica)).collect();
+        let mut orders: Vec<EraseOrder> = replicas.map(|replica| (config.chunk, replica)).collect();
         orders.sort_unstable();
         orders
     }
@@ -70,8 +71,8 @@ impl Indexes {
         }
     }
 
-    fn add_erasures(&mut self, orders: &[Erasure]) {
-        let mut stores: BTreeMap<(NodeId, StoreId), Vec<Erasure>> = BTreeMap::new();
+    fn add_erasures(&mut self, orders: &[EraseOrder]) {
+        let mut stores: BTreeMap<(NodeId, StoreId), Vec<EraseOrder>> = BTreeMap::new();
         for (chunk, replica) in orders {
             let of_store = stores.entry((replica.node, replica.store)).or_default();
             of_store.push((*chunk, *replica));

@@ -6,7 +6,7 @@ use ashlar_types::{ChunkConfig, NodeId};
 
 /// See the module. Nothing is kept of what is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Lacking {
+pub(crate) struct MissingReplicas {
     /// Chunks with a replica that has no place yet, by what it can hold.
     by_size: BTreeMap<u64, usize>,
     /// What these replicas can hold: those that writes need, or that are the second; and the others.
@@ -30,7 +30,7 @@ pub(crate) fn held_back_by(chunk: &Chunk) -> impl Iterator<Item = NodeId> {
     former.filter(|_| !chunk.config.is_whole()).map(|(replica, _)| replica.node)
 }
 
-impl Lacking {
+impl MissingReplicas {
     pub(crate) const fn new() -> Self {
         Self {
             by_size: BTreeMap::new(),

@@ -23,7 +23,7 @@ pub enum ProbeResult {
 
 /// What is seen of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeView {
+pub struct ObservedNode {
     /// Its stream is open.
     pub connected: bool,
     /// When the stream opened or closed last.
@@ -62,7 +62,7 @@ pub struct NodeView {
     pub probe_asked: Option<Time>,
 }
 
-impl NodeView {
+impl ObservedNode {
     /// Its stream has opened or closed.
     pub(super) fn on_connection(&mut self, now: Time, connected: bool) {
         let has_rested = now.since(self.connection_changed) >= RESTART_AWAITED;

@@ -3,7 +3,10 @@
 //! Nothing is decided here: what is asked is what `place.rs` places by, and its reasons are put into words.
 //! Nothing is claimed either.
 
-use super::{Home, Obstacle, RULES, Rule, Run, Space, obstacle, place_volume};
+use super::{
+    NodeSpace, PlacementObstacle, PlacementRule, RULES, Relaxations, ZoneSpace, obstacle,
+    place_volume,
+};
 use crate::moves;
 use crate::observe::Observations;
 use crate::sharing::Bound;
@@ -15,14 +18,14 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkIndex, Geometry, NodeId, ReplicaId};
 
 /// The rule that keeps only from nodes without room.
-const LAST_RULE: Rule = (false, Bound::None);
+const LAST_RULE: PlacementRule = (false, Bound::None);
 
 const QUARANTINED: &str =
     "it is quarantined: others come first until its chunks have all their replicas";
 
 /// What a node is to a chunk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum NodeOutcome {
     /// It holds a replica, in whichever role.
     Holds,
     /// It would get the next one.
@@ -35,11 +38,11 @@ pub enum Outcome {
 
 /// What is said of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Explained {
+pub struct NodeExplanation {
     /// The node.
     pub node: NodeId,
     /// What it is to the chunk.
-    pub outcome: Outcome,
+    pub outcome: NodeOutcome,
     /// In words.
     pub why: String,
     /// What new replicas can have on its store with most room; 0 if it is not usable.
@@ -54,7 +57,7 @@ pub struct Explanation {
     /// What one replica can hold.
     pub bytes: u64,
     /// Every node of the zone, in order.
-    pub nodes: Vec<Explained>,
+    pub nodes: Vec<NodeExplanation>,
     /// Why there is no place; empty: there is one.
     pub problem: String,
 }
@@ -64,7 +67,7 @@ pub struct Explanation {
 pub fn explain_chunk(
     config: &ChunkConfig,
     seen: &Observations,
-    mut space: Space<'_>,
+    mut space: ZoneSpace<'_>,
 ) -> Explanation {
     let state = space.state;
     let wanted = moves::wanted(config, state, seen);
@@ -74,43 +77,44 @@ pub fn explain_chunk(
     let rule = found.map_or(LAST_RULE, |(rule, _)| rule);
     let best = found.and_then(|(_, at)| space.homes.get(at)).map(|home| home.node);
     let erasing = moves::holders(config, state);
-    let explain = |(at, home): (usize, &Home)| {
+    let explain = |(at, home): (usize, &NodeSpace)| {
         let node = home.node;
         let unusable = space.why_unusable(node);
         if let Some(role) = role(config, node) {
             let away = unusable.map(|why| format!("; the node is no home now: {why}"));
-            return home.explained(Outcome::Holds, format!("{role}{}", away.unwrap_or_default()));
+            return home
+                .explained(NodeOutcome::Holds, format!("{role}{}", away.unwrap_or_default()));
         }
         if let Some(why) = unusable {
-            return home.explained(Outcome::Refused, why.into());
+            return home.explained(NodeOutcome::Refused, why.into());
         }
         if erasing.contains(&node) {
             let why = "it still has to erase an older replica of the chunk";
-            return home.explained(Outcome::Refused, why.into());
+            return home.explained(NodeOutcome::Refused, why.into());
         }
         if wanted.not.contains(&node) {
             let why = format!("the primary on {} does not reach it", config.primary.node);
-            return home.explained(Outcome::Refused, why);
+            return home.explained(NodeOutcome::Refused, why);
         }
         if let Some(obstacle) = obstacle(&sharing, &beside, rule, wanted.bytes, (at, home)) {
-            return home.explained(Outcome::Refused, home.words(obstacle, wanted.bytes));
+            return home.explained(NodeOutcome::Refused, home.words(obstacle, wanted.bytes));
         }
         match best {
             Some(best) if best != node && home.is_quarantined => {
-                home.explained(Outcome::Possible, QUARANTINED.into())
+                home.explained(NodeOutcome::Possible, QUARANTINED.into())
             }
-            Some(best) if best != node => home.explained(Outcome::Possible, preferred(best)),
-            _itself => home.explained(Outcome::Chosen, concession(rule).into()),
+            Some(best) if best != node => home.explained(NodeOutcome::Possible, preferred(best)),
+            _itself => home.explained(NodeOutcome::Chosen, concession(rule).into()),
         }
     };
-    let nodes: Vec<Explained> = space.homes.iter().enumerate().map(explain).collect();
+    let nodes: Vec<NodeExplanation> = space.homes.iter().enumerate().map(explain).collect();
     let problem = if best.is_none() { "no node can take another replica of the chunk" } else { "" };
     Explanation { bytes: wanted.bytes, nodes, problem: problem.into() }
 }
 
 /// Which nodes would get the replicas of a new volume, and why no others.
 #[must_use]
-pub fn explain_volume(geometry: Geometry, copies: usize, mut space: Space<'_>) -> Explanation {
+pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_>) -> Explanation {
     let bytes = ZoneState::chunk_bytes(geometry, ChunkIndex(0));
     let placed = place_volume(geometry, copies, space.clone());
     let mut taken: BTreeMap<NodeId, u32> = BTreeMap::new();
@@ -120,20 +124,20 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: Space<'_>) -
     let problem = placed.err().map(|error| error.to_string()).unwrap_or_default();
     // Nodes without a replica are judged by what the first chunk was placed by.
     let mut sharing = space.sharing();
-    let mut run = Run::of(&space, bytes, copies);
+    let mut run = Relaxations::of(&space, bytes, copies);
     let first = run.chunk(&space, &mut sharing);
     let rule = RULES.get(run.rule).copied().filter(|_| first.is_some()).unwrap_or(LAST_RULE);
     let first = first.unwrap_or_default();
-    let explain = |(at, home): (usize, &Home)| {
+    let explain = |(at, home): (usize, &NodeSpace)| {
         if let Some(copies) = taken.get(&home.node) {
             let why = format!("it gets a replica of {copies} of {} chunks", geometry.chunk_count());
-            return Explained { copies: *copies, ..home.explained(Outcome::Chosen, why) };
+            return NodeExplanation { copies: *copies, ..home.explained(NodeOutcome::Chosen, why) };
         }
         if let Some(why) = space.why_unusable(home.node) {
-            return home.explained(Outcome::Refused, why.into());
+            return home.explained(NodeOutcome::Refused, why.into());
         }
         if let Some(obstacle) = obstacle(&sharing, &first, rule, bytes, (at, home)) {
-            return home.explained(Outcome::Refused, home.words(obstacle, bytes));
+            return home.explained(NodeOutcome::Refused, home.words(obstacle, bytes));
         }
         let why = if problem.is_empty() && home.is_quarantined {
             QUARANTINED
@@ -142,13 +146,13 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: Space<'_>) -
         } else {
             "it could take replicas, but too few others can"
         };
-        home.explained(Outcome::Possible, why.into())
+        home.explained(NodeOutcome::Possible, why.into())
     };
     let nodes = space.homes.iter().enumerate().map(explain).collect();
     Explanation { bytes, nodes, problem }
 }
 
-impl Space<'_> {
+impl ZoneSpace<'_> {
     /// Why a node is no home at all now.
     fn why_unusable(&self, node: NodeId) -> Option<&str> {
         let at = self.unusable.binary_search_by_key(&node, |rejected| rejected.node).ok()?;
@@ -156,20 +160,20 @@ impl Space<'_> {
     }
 }
 
-impl Home {
+impl NodeSpace {
     fn free(&self) -> u64 {
         self.best.map_or(0, |(_, free)| free)
     }
 
-    fn explained(&self, outcome: Outcome, why: String) -> Explained {
-        Explained { node: self.node, outcome, why, free_bytes: self.free(), copies: 0 }
+    fn explained(&self, outcome: NodeOutcome, why: String) -> NodeExplanation {
+        NodeExplanation { node: self.node, outcome, why, free_bytes: self.free(), copies: 0 }
     }
 
-    fn words(&self, obstacle: Obstacle, bytes: u64) -> String {
+    fn words(&self, obstacle: PlacementObstacle, bytes: u64) -> String {
         match obstacle {
-            Obstacle::Room => self.no_room(self.free(), bytes, "next"),
-            Obstacle::Rack => "its rack has a replica, and another rack has room".into(),
-            Obstacle::Sharing => {
+            PlacementObstacle::Room => self.no_room(self.free(), bytes, "next"),
+            PlacementObstacle::Rack => "its rack has a replica, and another rack has room".into(),
+            PlacementObstacle::Sharing => {
                 "it would share chunks with more nodes than it should, and others need not".into()
             }
         }
@@ -199,7 +203,7 @@ fn preferred(best: NodeId) -> String {
 }
 
 /// Why the chosen node is, and what had to give way for that.
-const fn concession(rule: Rule) -> &'static str {
+const fn concession(rule: PlacementRule) -> &'static str {
     match rule {
         (true, Bound::None) => "it has room; no node has that shares chunks with few others",
         (true, _) => "it has most room of those that could take a replica",

@@ -12,7 +12,7 @@
 //! - There is none in a zone with no more nodes than most volumes have replicas: a lost replica finds no other home
 //!   there. Racks do not matter: a replica is made in a rack that has another one rather than not at all.
 
-use super::{Home, NoPlacement, Space};
+use super::{NoPlacement, NodeSpace, ZoneSpace};
 use crate::command::Placement;
 use alloc::format;
 use alloc::string::String;
@@ -26,11 +26,11 @@ pub const HEADROOM_PERCENT_MAX: u8 = 50;
 /// Replicas of a volume for which nobody asks for another number.
 const COPIES_USUAL: usize = 3;
 
-impl Space<'_> {
+impl ZoneSpace<'_> {
     /// What new volumes, and volumes that grow, can have of it. At most so many percent of the capacity are kept.
     #[must_use]
     pub fn without_headroom(mut self, percent: u8) -> Self {
-        let capacity: u64 = self.homes.iter().map(Home::capacity).sum();
+        let capacity: u64 = self.homes.iter().map(NodeSpace::capacity).sum();
         let kept = self.needed_by_lost_replicas().min(share(capacity, percent.into(), 100));
         for home in &mut self.homes {
             for room in &mut home.stores {
@@ -68,11 +68,11 @@ impl Space<'_> {
     #[must_use]
     pub fn headroom_on(&self, node: NodeId) -> u64 {
         let home = self.position(node).and_then(|at| self.homes.get(at));
-        home.map_or(0, Home::headroom)
+        home.map_or(0, NodeSpace::headroom)
     }
 }
 
-impl Home {
+impl NodeSpace {
     pub(super) fn capacity(&self) -> u64 {
         self.stores.iter().map(|room| room.capacity).sum()
     }
@@ -92,15 +92,16 @@ fn share(whole: u64, part: u64, of: u64) -> u64 {
 /// Finds places for a volume. If there are none, the error says whether the headroom would have been enough, and whether
 /// there will be places soon.
 pub(super) fn place<'a>(
-    space: Space<'a>,
-    find: impl Fn(Space<'a>) -> Result<Placement, NoPlacement>,
+    space: ZoneSpace<'a>,
+    find: impl Fn(ZoneSpace<'a>) -> Result<Placement, NoPlacement>,
 ) -> Result<Placement, NoPlacement> {
-    let headroom_bytes: u64 = space.homes.iter().map(Home::headroom).sum();
+    let headroom_bytes: u64 = space.homes.iter().map(NodeSpace::headroom).sum();
     let all = (headroom_bytes > 0).then(|| space.clone().with_headroom());
     let giving_back = space.giving_back();
     let soon = (!giving_back.is_empty()).then(|| space.clone().given_back());
     find(space).map_err(|error| {
-        let has_places = |space: Option<Space<'a>>| space.is_some_and(|space| find(space).is_ok());
+        let has_places =
+            |space: Option<ZoneSpace<'a>>| space.is_some_and(|space| find(space).is_ok());
         NoPlacement {
             headroom_bytes: if has_places(all) { headroom_bytes } else { 0 },
             giving_back: if has_places(soon) { giving_back } else { Vec::new() },

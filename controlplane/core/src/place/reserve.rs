@@ -7,12 +7,12 @@
 //!   replicas. With three nodes or fewer a third replica protects as much as the room that it takes, so this part is
 //!   not kept.
 
-use super::{Home, Space};
+use super::{NodeSpace, ZoneSpace};
 
 /// At most one part in so many of the capacity is kept: what is missing may be too large for any node, or have no source.
 const KEPT_ONE_IN: u64 = 10;
 
-impl Space<'_> {
+impl ZoneSpace<'_> {
     /// Whether a replica of so many bytes would take room that is kept for more urgent ones.
     #[must_use]
     pub fn is_reserved(&self, bytes: u64) -> bool {
@@ -26,7 +26,7 @@ impl Space<'_> {
             0..=3 => 0,
             nodes => (others / (nodes - 1) * 3).min(others / 2),
         };
-        let most = homes().map(Home::capacity).sum::<u64>() / KEPT_ONE_IN;
+        let most = homes().map(NodeSpace::capacity).sum::<u64>() / KEPT_ONE_IN;
         room.saturating_sub(bytes) < urgent.saturating_add(for_next_loss).min(most)
     }
 }

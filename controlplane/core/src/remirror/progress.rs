@@ -14,11 +14,11 @@ const TOGETHER: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct RemirrorProgress {
     /// Since when each of these chunks lacks replicas or is being filled.
     since: BTreeMap<ChunkId, Time>,
     /// Their learners, by the reports of these.
-    fills: BTreeMap<ChunkId, Vec<(ReplicaId, Fill)>>,
+    fills: BTreeMap<ChunkId, Vec<(ReplicaId, FillSamples)>>,
     /// How many chunks got all their replicas from when on, oldest first.
     restored: VecDeque<(Time, u32)>,
 }
@@ -26,12 +26,12 @@ pub struct Progress {
 /// What a learner had received at its first report and at its last one. It has none before it has received anything:
 /// until then it may have waited for its turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Fill {
+struct FillSamples {
     first: (Time, u32),
     last: (Time, u32),
 }
 
-impl Fill {
+impl FillSamples {
     const fn begun(now: Time, blocks: u32) -> Self {
         Self { first: (now, blocks), last: (now, blocks) }
     }
@@ -45,7 +45,7 @@ impl Fill {
     }
 }
 
-impl Progress {
+impl RemirrorProgress {
     pub(crate) const fn new() -> Self {
         Self { since: BTreeMap::new(), fills: BTreeMap::new(), restored: VecDeque::new() }
     }
@@ -99,8 +99,8 @@ impl Progress {
         match fills.iter_mut().find(|(replica, _)| *replica == report.replica) {
             Some((_, fill)) if fill.last.1 <= blocks => fill.last = (now, blocks),
             // It is filled anew.
-            Some((_, fill)) => *fill = Fill::begun(now, blocks),
-            None => fills.push((report.replica, Fill::begun(now, blocks))),
+            Some((_, fill)) => *fill = FillSamples::begun(now, blocks),
+            None => fills.push((report.replica, FillSamples::begun(now, blocks))),
         }
     }
 
@@ -154,7 +154,7 @@ mod tests {
         }
     }
 
-    fn report(progress: &mut Progress, second: u64, learner: ReplicaId, blocks_done: u32) {
+    fn report(progress: &mut RemirrorProgress, second: u64, learner: ReplicaId, blocks_done: u32) {
         let report = ReplicaReport {
             chunk: config(&[]).chunk,
             replica: learner,
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn the_rest_of_a_fill_takes_as_long_as_what_came_before_and_its_turn_does_not_count() {
-        let mut progress = Progress::new();
+        let mut progress = RemirrorProgress::new();
         let [one, _] = LEARNERS;
         let config = config(&[one]);
-        let left = |progress: &Progress, second: u64| {
+        let left = |progress: &RemirrorProgress, second: u64| {
             progress.left(Time::from_millis(second * 1_000), &config).map(|left| left.as_secs())
         };
         progress.on_config(Time::ZERO, &config);
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn a_chunk_is_as_far_as_its_last_learner_and_forgotten_when_it_is_whole() {
-        let mut progress = Progress::new();
+        let mut progress = RemirrorProgress::new();
         let [one, other] = LEARNERS;
         let (now, both) = (Time::from_millis(8_000), config(&LEARNERS));
         for (second, blocks) in [(4, 256), (8, 512)] {
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn the_rest_takes_as_long_as_the_chunks_of_the_last_minute() {
-        let mut progress = Progress::new();
+        let mut progress = RemirrorProgress::new();
         let at = |second: u64| Time::from_millis(second * 1_000);
         let mut restore = |second| {
             progress.on_config(at(second), &config(&LEARNERS));

@@ -2,11 +2,11 @@
 
 use super::drain::{mark, round, spares};
 use super::*;
-use crate::balance::{self, BALANCE_MOVES_MAX, Levels, NodeBalance, SPREAD_MAX};
-use crate::command::{Evidence, Placement, StoreLocation};
+use crate::balance::{self, BALANCE_MOVES_MAX, FillLevels, NodeBalance, SPREAD_MAX};
+use crate::command::{Placement, RemovalEvidence, StoreLocation};
 use crate::index::counted::looks;
 use crate::moves::MOVES_PER_NODE_MAX;
-use crate::place::{Space, place_volume};
+use crate::place::{ZoneSpace, place_volume};
 use crate::sharing::PEERS_PER_NODE_MAX;
 use alloc::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn in_rack(node: u32, rack: &str) -> NodeRecord {
 pub(super) fn fill(zone: &mut Zone, chunks: u64, chunk_bytes: u64, so: Option<&[u32]>) {
     let geometry = Geometry::new(chunks * chunk_bytes, chunk_bytes).unwrap();
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-    let space = Space::of(&zone.state, &zone.seen, &verdicts);
+    let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let place =
         |node: &u32| StoreLocation { node: NodeId(*node), store: StoreId(u128::from(*node)) };
     let placement = match so {
@@ -35,7 +35,7 @@ pub(super) fn fill(zone: &mut Zone, chunks: u64, chunk_bytes: u64, so: Option<&[
 
 fn join(zone: &mut Zone, node: NodeRecord) {
     let number = node.node;
-    zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     zone.seen.on_connected(zone.now, number);
     zone.beating.insert(number.0);
     zone.run(900);
@@ -50,7 +50,7 @@ fn with_fifth() -> Zone {
 }
 
 fn levels(zone: &Zone) -> Vec<u64> {
-    let levels = Levels::of(&zone.state, &zone.seen);
+    let levels = FillLevels::of(&zone.state, &zone.seen);
     zone.state.nodes().map(|node| levels.level(node.node).ppm()).collect()
 }
 
@@ -191,7 +191,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     let mut zone = with_fifth();
     let config = zone.config(0);
     let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
-    let evidence = Evidence::Unreachable {};
+    let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
     assert_eq!(spares(&zone.plan()), 0);
     // A drained node holds something: only that moves.
@@ -216,7 +216,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     assert_eq!(spares(&zone.plan()), 0);
     // A move is on its way through Raft.
     let mut zone = with_fifth();
-    let action = Action::Change { changes: zone.plan().changes };
+    let action = ZoneAction::Change { changes: zone.plan().changes };
     zone.seen.on_placing(7, crate::place::placing(&action, &zone.state));
     assert_eq!(spares(&zone.plan()), 0);
     zone.seen.on_entry_applied(7);

@@ -2,14 +2,14 @@
 
 use super::scenes::REFUSED;
 use super::*;
-use crate::describe::{Health, Stuck, health};
+use crate::describe::{ChunkHealth, StuckReason, health};
 
 /// What is said of a chunk whose primary alone is in sync, with no other replica begun.
-fn alone(zone: &Zone) -> Stuck {
+fn alone(zone: &Zone) -> StuckReason {
     let config = zone.config(0);
     let config = ChunkConfig { in_sync: [config.primary].into(), ..config };
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-    let Health::Stuck(stuck) = health(&config, &zone.state, &zone.seen, &verdicts) else {
+    let ChunkHealth::Stuck(stuck) = health(&config, &zone.state, &zone.seen, &verdicts) else {
         panic!("not stuck")
     };
     stuck

@@ -3,19 +3,23 @@
 use super::*;
 use crate::drain::{self, DrainRefusal};
 use crate::moves::MOVES_PER_NODE_MAX;
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::stages::{MoveStage, stage};
 use ashlar_types::message::cluster::RemovalReason;
 use ashlar_types::{Lsn, Term};
 
-pub(super) fn mark(zone: &mut Zone, node: u32, cancel: bool) -> Result<Answer, Refusal> {
-    zone.apply(Action::Drain { token: None, node: NodeId(node), cancel }).answer
+pub(super) fn mark(
+    zone: &mut Zone,
+    node: u32,
+    cancel: bool,
+) -> Result<CommandResult, CommandRefusal> {
+    zone.apply(ZoneAction::Drain { token: None, node: NodeId(node), cancel }).answer
 }
 
 fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let (state, node) = (&zone.state, NodeId(node));
-    let space = Space::of(state, &zone.seen, &verdicts);
+    let space = ZoneSpace::of(state, &zone.seen, &verdicts);
     let homes = drain::find_homes(node, state, space.clone());
     let found = drain::check(node, state, space);
     // What is found without a look at the replicas is what a look at each finds.
@@ -32,7 +36,7 @@ fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
     found
 }
 
-pub(super) fn progress(zone: &Zone, node: u32) -> drain::Progress {
+pub(super) fn progress(zone: &Zone, node: u32) -> drain::DrainProgress {
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     drain::progress(NodeId(node), &zone.state, &zone.seen, &verdicts)
 }
@@ -41,7 +45,7 @@ pub(super) fn progress(zone: &Zone, node: u32) -> drain::Progress {
 fn counts_are_right(zone: &Zone, node: NodeId) {
     let (state, seen) = (&zone.state, &zone.seen);
     let verdicts = judge_all(zone.now, state, seen);
-    let space = Space::of(state, seen, &verdicts);
+    let space = ZoneSpace::of(state, seen, &verdicts);
     let stage_of = |config| stage(config, node, state, seen, &verdicts, &space);
     let stages: Vec<MoveStage> = state.configs_of_node(node).map(stage_of).collect();
     let moving = stages.iter().filter(|stage| **stage == MoveStage::Moving).count();
@@ -54,11 +58,11 @@ fn counts_are_right(zone: &Zone, node: NodeId) {
     check(zone, node.0).ok();
 }
 
-fn kinds(plan: &Plan) -> Vec<ChangeKind> {
+fn kinds(plan: &LeaderPlan) -> Vec<ChangeKind> {
     plan.changes.iter().map(|change| change.kind.clone()).collect()
 }
 
-pub(super) fn spares(plan: &Plan) -> usize {
+pub(super) fn spares(plan: &LeaderPlan) -> usize {
     kinds(plan).iter().filter(|kind| matches!(kind, ChangeKind::AddSpare { .. })).count()
 }
 
@@ -98,13 +102,13 @@ fn nodes_act(zone: &mut Zone) {
 }
 
 /// One round: what is planned is committed, and the nodes do their part.
-pub(super) fn round(zone: &mut Zone) -> Plan {
+pub(super) fn round(zone: &mut Zone) -> LeaderPlan {
     all_report(zone);
     nodes_act(zone);
     zone.state.draining().for_each(|record| counts_are_right(zone, record.node));
     let plan = zone.carry_out();
     zone.seen.note_moves(zone.now, plan.moves, zone.search);
-    zone.apply(Action::Forget { replicas: plan.erased.clone() }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas: plan.erased.clone() }).answer.unwrap();
     zone.run(300);
     plan
 }
@@ -125,7 +129,7 @@ fn a_drained_node_ends_with_nothing_and_no_chunk_is_ever_short_of_a_copy() {
         assert_eq!((config.in_sync.len(), config.learners.len(), config.stale.len()), (3, 0, 0));
     }
     assert_eq!(zone.state.primaries_on(NodeId(1)), 0);
-    assert_eq!(progress(&zone, 1), drain::Progress::default());
+    assert_eq!(progress(&zone, 1), drain::DrainProgress::default());
     assert_eq!(spares(&round(&mut zone)), 0, "nothing goes on moving");
 }
 
@@ -200,7 +204,7 @@ fn a_drained_node_takes_no_new_replicas_until_it_is_cancelled() {
     mark(&mut zone, 2, true).unwrap();
     zone.create(None, "w").unwrap();
     assert!(zone.state.replicas_on(NodeId(2)) > 0);
-    assert_eq!(mark(&mut zone, 9, false), Err(Refusal::UnknownNode(NodeId(9))));
+    assert_eq!(mark(&mut zone, 9, false), Err(CommandRefusal::UnknownNode(NodeId(9))));
 }
 
 #[test]
@@ -273,7 +277,7 @@ fn the_rules_of_a_spare_and_of_a_release_are_held_to_when_they_are_applied() {
     assert_eq!(zone.change(0, there), Err("the node holds a replica of the chunk".into()));
     zone.change(0, ChangeKind::AddSpare { place: place(outsider) }).unwrap();
     assert_eq!(zone.change(0, release(secondary)), Err(refused.into()), "a learner is not in sync");
-    zone.apply(Action::RegisterNode { node: record(5) }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: record(5) }).answer.unwrap();
     let second = ChangeKind::AddSpare { place: place(5) };
     let text = "more than 3 replicas are in sync or being filled already";
     assert_eq!(zone.change(0, second.clone()), Err(text.into()));

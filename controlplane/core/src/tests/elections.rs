@@ -1,7 +1,7 @@
 //! Elections: which come first, and what they wait for.
 
 use super::*;
-use crate::command::Evidence;
+use crate::command::RemovalEvidence;
 use alloc::vec;
 
 /// Chunks to elect for, as (volume, index), in order.
@@ -22,7 +22,7 @@ fn attached_volumes_come_first_then_what_has_waited_for_longest() {
     for name in ["a", "b", "c"] {
         zone.create(None, name).unwrap();
     }
-    let action = Action::Attach {
+    let action = ZoneAction::Attach {
         token: None,
         volume: volume_id(3),
         client_name: "client".into(),
@@ -52,7 +52,7 @@ fn an_election_waits_for_no_other_change_of_its_chunk() {
     assert!(zone.seen.is_proposed(chunk(0), epoch), "other changes wait for it");
     // The other change was committed first: the election is made again.
     let replica = zone.config(0).secondaries().next().unwrap();
-    let evidence = Evidence::Unreachable {};
+    let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer: lost, replica, evidence }).unwrap();
     assert_eq!(order(&zone), [(1, 0)]);
 }

@@ -12,13 +12,13 @@ fn noted(number: u128, upto: u64) -> NotedVolume {
 fn a_volume_has_ended_once_it_is_deleted_and_its_last_replica_is_erased() {
     let mut zone = Zone::with_volume();
     assert!(!zone.state.has_ended(&noted(1, 1)), "it lives");
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
     let left: Vec<_> = zone.state.erasures().collect();
     let (last, others) = left.split_last().unwrap();
-    zone.apply(Action::Forget { replicas: others.to_vec() }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas: others.to_vec() }).answer.unwrap();
     assert!(!zone.state.has_ended(&noted(1, 1)), "{last:?} may still name the others");
-    zone.apply(Action::Forget { replicas: [*last].into() }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas: [*last].into() }).answer.unwrap();
     assert!(zone.state.has_ended(&noted(1, 1)));
 }
 

@@ -30,7 +30,7 @@ fn very_many_confirmed_erasures_are_forgotten_one_part_after_the_other() {
     for (chunk, replica) in &first {
         zone.seen.forget_report(*chunk, *replica);
     }
-    zone.apply(Action::Forget { replicas: first }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas: first }).answer.unwrap();
     assert_eq!(zone.plan().erased, [(erased(count - 1), replica)]);
 }
 
@@ -43,7 +43,7 @@ fn what_was_to_be_erased_on_a_disk_that_was_replaced_is_not_looked_at_again_and_
     }
     assert_eq!(zone.state.awaited_erasures().count(), 1_000);
     let node = NodeRecord { stores: [StoreId(77)].into(), ..record(replica.node.0) };
-    zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     assert_eq!(looks(|| assert_eq!(zone.state.awaited_erasures().next(), None)), 0);
     let (chunk, other) = (chunk(0), zone.config(0).in_sync[1]);
     zone.state.erase(chunk, other, &mut BTreeSet::new());
@@ -85,10 +85,10 @@ fn replaced_disks_are_given_up_when_too_much_was_to_be_erased_there() {
         }
         assert_eq!(zone.state.stores_to_give_up(0), [], "it is there, and will erase them");
         let node = NodeRecord { stores: [StoreId(77 + store.0)].into(), ..record(node) };
-        zone.apply(Action::RegisterNode { node }).answer.unwrap();
+        zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     }
     assert_eq!(zone.state.stores_to_give_up(400), [], "configurations name them");
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
     assert_eq!(zone.state.stores_to_give_up(806), [], "they may come back");
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
@@ -96,13 +96,13 @@ fn replaced_disks_are_given_up_when_too_much_was_to_be_erased_there() {
     assert_eq!(stores, [place(2)]);
     // One of these has come back meanwhile.
     let stores = [place(2), place(3)].into();
-    zone.apply(Action::GiveUpStores { stores }).answer.unwrap();
-    let register = |zone: &mut Zone, node| zone.apply(Action::RegisterNode { node }).answer;
+    zone.apply(ZoneAction::GiveUpStores { stores }).answer.unwrap();
+    let register = |zone: &mut Zone, node| zone.apply(ZoneAction::RegisterNode { node }).answer;
     register(&mut zone, record(3)).unwrap();
-    let refused = Refusal::NodeRemoved { node: NodeId(2), store: StoreId(2) };
+    let refused = CommandRefusal::NodeRemoved { node: NodeId(2), store: StoreId(2) };
     assert_eq!(register(&mut zone, record(2)), Err(refused));
     let replicas = zone.plan().erased;
     assert!(replicas.len() == 503 && replicas.iter().all(|(_, replica)| replica.node == NodeId(2)));
-    zone.apply(Action::Forget { replicas }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas }).answer.unwrap();
     assert_eq!((zone.plan().erased, zone.state.stores_to_give_up(400)), (vec![], vec![]));
 }

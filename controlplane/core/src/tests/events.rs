@@ -24,7 +24,7 @@ fn kinds(events: &[(EventKind, String)]) -> Vec<EventKind> {
 #[test]
 fn a_lost_node_and_the_writes_that_wait_for_it_are_told_once_and_so_is_their_end() {
     let (mut zone, mut told) = (Zone::with_volume(), EventDetector::default());
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     let events = look(&mut zone, &mut told, false);
     let leads = String::from("member-2 leads the control plane now");
     assert_eq!(events, [(EventKind::Leader, leads)]);

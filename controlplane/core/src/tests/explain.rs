@@ -1,13 +1,15 @@
 //! What is said of the places of replicas is what is done.
 
 use super::*;
-use crate::command::Evidence;
-use crate::place::explain::{Explained, Explanation, Outcome, explain_chunk, explain_volume};
-use crate::place::{Space, place_volume};
+use crate::command::RemovalEvidence;
+use crate::place::explain::{
+    Explanation, NodeExplanation, NodeOutcome, explain_chunk, explain_volume,
+};
+use crate::place::{ZoneSpace, place_volume};
 use alloc::string::ToString;
 
-fn space(zone: &Zone) -> Space<'_> {
-    Space::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
+fn space(zone: &Zone) -> ZoneSpace<'_> {
+    ZoneSpace::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
 }
 
 fn of_chunk(zone: &Zone) -> Explanation {
@@ -16,7 +18,7 @@ fn of_chunk(zone: &Zone) -> Explanation {
     explanation
 }
 
-fn with(explanation: &Explanation, outcome: Outcome) -> Vec<&Explained> {
+fn with(explanation: &Explanation, outcome: NodeOutcome) -> Vec<&NodeExplanation> {
     explanation.nodes.iter().filter(|node| node.outcome == outcome).collect()
 }
 
@@ -28,15 +30,15 @@ fn the_node_that_is_said_to_be_chosen_gets_the_copy_and_the_others_are_told_apar
     zone.create(None, "v").unwrap();
     let config = zone.config(0);
     let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
-    let evidence = Evidence::Unreachable {};
+    let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
     let explanation = of_chunk(&zone);
     assert_eq!((explanation.problem.as_str(), explanation.bytes), ("", 64 * MIB));
-    assert_eq!(with(&explanation, Outcome::Holds).len(), 3);
-    let refused = with(&explanation, Outcome::Refused);
+    assert_eq!(with(&explanation, NodeOutcome::Holds).len(), 3);
+    let refused = with(&explanation, NodeOutcome::Refused);
     assert!(refused.iter().all(|node| node.why.contains("its rack has a replica")), "{refused:?}");
     assert_eq!(refused.len(), 2, "{explanation:?}");
-    let [chosen] = with(&explanation, Outcome::Chosen)[..] else { panic!("{explanation:?}") };
+    let [chosen] = with(&explanation, NodeOutcome::Chosen)[..] else { panic!("{explanation:?}") };
     zone.propose(0, Change::SeekLearner);
     let plan = zone.plan();
     let placed = plan.changes.iter().find_map(|change| match &change.kind {
@@ -55,21 +57,21 @@ fn a_node_without_room_is_named_with_the_numbers_and_one_that_is_drained_or_dead
     let said = |zone: &Zone| {
         let explanation = of_chunk(zone);
         let node = explanation.nodes.into_iter().find(|node| node.node == other).unwrap();
-        assert_eq!(explanation.problem.is_empty(), node.outcome == Outcome::Chosen);
+        assert_eq!(explanation.problem.is_empty(), node.outcome == NodeOutcome::Chosen);
         (node.outcome, node.why)
     };
-    assert_eq!(said(&zone).0, Outcome::Chosen);
+    assert_eq!(said(&zone).0, NodeOutcome::Chosen);
     zone.seen.on_heartbeat(zone.now, other, beat_of(other.0, 1_000 * MIB));
     let full = "24 MiB free, 64 MiB needed for the next chunk".into();
-    assert_eq!(said(&zone), (Outcome::Refused, full));
+    assert_eq!(said(&zone), (NodeOutcome::Refused, full));
     zone.beat();
-    zone.apply(Action::Drain { token: None, node: other, cancel: false }).answer.unwrap();
-    assert_eq!(said(&zone), (Outcome::Refused, "it is drained".into()));
-    zone.apply(Action::Drain { token: None, node: other, cancel: true }).answer.unwrap();
+    zone.apply(ZoneAction::Drain { token: None, node: other, cancel: false }).answer.unwrap();
+    assert_eq!(said(&zone), (NodeOutcome::Refused, "it is drained".into()));
+    zone.apply(ZoneAction::Drain { token: None, node: other, cancel: true }).answer.unwrap();
     zone.stop(other.0);
     zone.probe(other.0, scenes::REFUSED);
     let (outcome, why) = said(&zone);
-    assert!(outcome == Outcome::Refused && why.contains("refuse connections"), "{why}");
+    assert!(outcome == NodeOutcome::Refused && why.contains("refuse connections"), "{why}");
 }
 
 #[test]
@@ -80,12 +82,12 @@ fn a_new_volume_is_explained_by_where_it_would_go_or_by_what_it_lacks() {
     let placed = place_volume(geometry, 3, space(&zone)).unwrap();
     let mut placed: Vec<NodeId> = placed.0[0].iter().map(|place| place.node).collect();
     placed.sort_unstable();
-    let chosen = with(&explanation, Outcome::Chosen);
+    let chosen = with(&explanation, NodeOutcome::Chosen);
     assert_eq!(chosen.iter().map(|node| node.node).collect::<Vec<_>>(), placed);
     assert!(chosen.iter().all(|node| node.copies == 1));
-    assert_eq!(with(&explanation, Outcome::Possible).len(), 1);
+    assert_eq!(with(&explanation, NodeOutcome::Possible).len(), 1);
     let explanation = explain_volume(geometry, 5, space(&zone));
     let refusal = place_volume(geometry, 5, space(&zone)).unwrap_err();
     assert_eq!(explanation.problem, refusal.to_string());
-    assert_eq!(with(&explanation, Outcome::Possible).len(), 4);
+    assert_eq!(with(&explanation, NodeOutcome::Possible).len(), 4);
 }

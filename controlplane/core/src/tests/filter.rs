@@ -1,10 +1,10 @@
 //! Filters of lists: which volumes they let through.
 
 use super::*;
-use crate::describe::Counts;
+use crate::describe::HealthCounts;
 use crate::filter::Filter;
 
-fn admitted(zone: &Zone, filter: &str, counts: Counts) -> Vec<String> {
+fn admitted(zone: &Zone, filter: &str, counts: HealthCounts) -> Vec<String> {
     let filter = Filter::parse(filter).unwrap();
     let volumes = zone.state.volumes();
     volumes
@@ -18,9 +18,9 @@ fn a_volume_is_listed_if_every_term_of_the_filter_holds() {
     let mut zone = Zone::with_volume();
     zone.create(None, "db-1").unwrap();
     zone.create(None, "db-2").unwrap();
-    zone.apply(Action::MarkReady { volumes: [volume_id(1), volume_id(2)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1), volume_id(2)].into() });
     zone.attach("client", false).unwrap();
-    let whole = Counts { total: 4, whole: 4, ..Counts::default() };
+    let whole = HealthCounts { total: 4, whole: 4, ..HealthCounts::default() };
     for (filter, wanted) in [
         ("", &["v", "db-1", "db-2"][..]),
         ("state=in-use", &["v"]),
@@ -37,7 +37,7 @@ fn a_volume_is_listed_if_every_term_of_the_filter_holds() {
         assert_eq!(admitted(&zone, filter, whole), wanted, "{filter}");
     }
     let (degraded, stuck) =
-        (Counts { degraded: 1, ..whole }, Counts { degraded: 1, stuck: 1, ..whole });
+        (HealthCounts { degraded: 1, ..whole }, HealthCounts { degraded: 1, stuck: 1, ..whole });
     assert_eq!(admitted(&zone, "name=v AND chunks=degraded", degraded), ["v"]);
     // As it is shown: by its worst chunk.
     assert_eq!(admitted(&zone, "name=v AND chunks=degraded", stuck), Vec::<String>::new());

@@ -1,7 +1,7 @@
 //! Commands as each version writes them: what is in a log is read by every later release.
 
 use super::*;
-use crate::command::{COMMAND_VERSION, Evidence, StoreLocation};
+use crate::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
 
 /// Version 6: replicas that are away with their store.
 const VERSION_6: &str = "\
@@ -20,7 +20,7 @@ const VERSION_7: &str = "\
 #[test]
 fn statements_about_attachments_are_written_as_version_7_has_them() {
     let (volume, generation, by) = (volume_id(1), Generation(3), "ada".into());
-    holds(VERSION_7, 7, Action::StateFenced { volume, generation, by });
+    holds(VERSION_7, 7, ZoneAction::StateFenced { volume, generation, by });
 }
 
 /// Version 8: drain.
@@ -30,7 +30,7 @@ const VERSION_8: &str =
 #[test]
 fn a_drain_is_written_as_version_8_has_it() {
     let token = Some(token_use("token", "parameters"));
-    holds(VERSION_8, 8, Action::Drain { token, node: NodeId(3), cancel: true });
+    holds(VERSION_8, 8, ZoneAction::Drain { token, node: NodeId(3), cancel: true });
 }
 
 /// Version 9: racks of nodes. Before, a node ended with its other stores.
@@ -47,9 +47,9 @@ const NODE_OF_VERSION_8: &str = "\
 fn a_node_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
     let stores = [StoreId(7), StoreId(107)].into();
     let node = NodeRecord { stores, rack: "r7".into(), ..record(7) };
-    holds(VERSION_9, 9, Action::RegisterNode { node: node.clone() });
+    holds(VERSION_9, 9, ZoneAction::RegisterNode { node: node.clone() });
     let node = NodeRecord { rack: String::new(), ..node };
-    holds(NODE_OF_VERSION_8, 8, Action::RegisterNode { node });
+    holds(NODE_OF_VERSION_8, 8, ZoneAction::RegisterNode { node });
 }
 
 /// Version 9: how long requests of a volume wait. Before, its places were the last that was said.
@@ -66,7 +66,7 @@ const CREATION_OF_VERSION_8: &str = "\
 #[test]
 fn a_volume_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
-    let creation = |millis| Action::CreateVolume {
+    let creation = |millis| ZoneAction::CreateVolume {
         token: None,
         volume: volume_id(1),
         name: "v".into(),
@@ -94,10 +94,10 @@ fn a_growth_is_written_as_version_10_has_it() {
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
     let placement = crate::command::Placement([[place(1), place(2)].into()].into());
     let (volume, size_bytes) = (volume_id(1), 128 * MIB);
-    let growth = Action::GrowVolume { token: None, volume, size_bytes, placement };
+    let growth = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
     holds(GROWTH_OF_VERSION_10, 10, growth);
     let grown = [(volume, size_bytes)].into();
-    holds(END_OF_GROWTH_OF_VERSION_10, 10, Action::FinishGrowth { grown });
+    holds(END_OF_GROWTH_OF_VERSION_10, 10, ZoneAction::FinishGrowth { grown });
 }
 
 /// Version 12: removal of nodes.
@@ -109,12 +109,12 @@ const VERSION_12: &str = "\
 fn a_removal_is_written_as_version_12_has_it_and_all_else_as_before() {
     let token = Some(token_use("token", "parameters"));
     let (node, start) = (NodeId(3), StartNumber(1));
-    let removal = Action::RemoveNode { token, node, start };
+    let removal = ZoneAction::RemoveNode { token, node, start };
     holds(VERSION_12, 12, removal.clone());
-    let version = |action| Command { at_millis: 9, action }.encode()[0];
+    let version = |action| ZoneCommand { at_millis: 9, action }.encode()[0];
     assert_eq!(version(removal), 12);
-    assert_eq!(version(Action::Settle { chunks: Vec::new(), found: Vec::new() }), 11);
-    assert_eq!(version(Action::MarkReady { volumes: Vec::new() }), 10);
+    assert_eq!(version(ZoneAction::Settle { chunks: Vec::new(), found: Vec::new() }), 11);
+    assert_eq!(version(ZoneAction::MarkReady { volumes: Vec::new() }), 10);
 }
 
 /// Version 13: disks that were replaced.
@@ -123,7 +123,7 @@ const VERSION_13: &str = "0d0009000000000000001501000000030000000700000000000000
 #[test]
 fn stores_that_are_given_up_are_written_as_version_13_has_them() {
     let stores = [StoreLocation { node: NodeId(3), store: StoreId(7) }].into();
-    holds(VERSION_13, 13, Action::GiveUpStores { stores });
+    holds(VERSION_13, 13, ZoneAction::GiveUpStores { stores });
 }
 
 /// Version 14: an operator's limit.
@@ -136,8 +136,9 @@ fn a_limit_is_written_as_version_14_has_it() {
         copy_bytes_per_second: MIB,
         closed: [NodeId(3)].into(),
     };
-    holds(VERSION_14, 14, Action::LimitRemirrors { token: None, limit });
-    let giving_up = Command { at_millis: 9, action: Action::GiveUpStores { stores: Vec::new() } };
+    holds(VERSION_14, 14, ZoneAction::LimitRemirrors { token: None, limit });
+    let giving_up =
+        ZoneCommand { at_millis: 9, action: ZoneAction::GiveUpStores { stores: Vec::new() } };
     assert_eq!(giving_up.encode()[0], 13);
 }
 
@@ -149,7 +150,7 @@ fn replicas_that_are_away_are_written_as_version_6_has_them() {
         incarnation: ashlar_types::Incarnation(1),
     };
     let (proposer, away) = (replica(1), replica(2));
-    let evidence = Evidence::StoreAway {};
+    let evidence = RemovalEvidence::StoreAway {};
     let place = StoreLocation { node: NodeId(2), store: StoreId(77) };
     let changes = [
         (0, ChangeKind::RemoveSecondary { proposer, replica: away, evidence }),
@@ -158,16 +159,16 @@ fn replicas_that_are_away_are_written_as_version_6_has_them() {
     let changes = changes
         .map(|(index, kind)| ChunkChange { chunk: chunk(index), epoch: Epoch(3), kind })
         .into();
-    holds(VERSION_6, 6, Action::Change { changes });
+    holds(VERSION_6, 6, ZoneAction::Change { changes });
 }
 
 /// Whether the bytes are read as this command, and, while their version is the newest, written so.
-fn holds(fixture: &str, version: u16, action: Action) {
-    let command = Command { at_millis: 9, action };
+fn holds(fixture: &str, version: u16, action: ZoneAction) {
+    let command = ZoneCommand { at_millis: 9, action };
     let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     let digit = |at: usize| u8::from_str_radix(&fixture[2 * at..2 * at + 2], 16).unwrap();
     let bytes: Vec<u8> = (0..fixture.len() / 2).map(digit).collect();
-    assert_eq!(Command::decode(&bytes).as_ref(), Ok(&command), "{written}");
+    assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
     if COMMAND_VERSION == version {
         assert_eq!(written, fixture);
     }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::{Placement, StoreLocation};
 use crate::grow::GrowthRefusal;
-use crate::place::{NoPlacement, Space, place_growth};
+use crate::place::{NoPlacement, ZoneSpace, place_growth};
 use alloc::vec;
 use ashlar_types::limit::{CHUNKS_MAX, GROWTH_CHUNKS_MAX};
 
@@ -13,11 +13,11 @@ impl Zone {
     /// Volume 1 with four chunks that serve.
     fn ready() -> Self {
         let mut zone = Self::with_volume();
-        zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+        zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
         zone
     }
 
-    fn volume(&self) -> Volume {
+    fn volume(&self) -> VolumeRecord {
         self.state.volume(volume_id(1)).unwrap().clone()
     }
 
@@ -26,13 +26,18 @@ impl Zone {
         let to = self.state.check_growth(&volume, size_bytes).unwrap();
         let Some(to) = to else { return Ok(Placement::default()) };
         let verdicts = judge_all(self.now, &self.state, &self.seen);
-        place_growth(&volume, to, Space::of(&self.state, &self.seen, &verdicts))
+        place_growth(&volume, to, ZoneSpace::of(&self.state, &self.seen, &verdicts))
     }
 
-    fn grow(&mut self, token: Option<&str>, size_bytes: u64) -> Result<Answer, Refusal> {
+    fn grow(
+        &mut self,
+        token: Option<&str>,
+        size_bytes: u64,
+    ) -> Result<CommandResult, CommandRefusal> {
         let placement = self.placed(size_bytes).unwrap();
         let token = token.map(|token| token_use(token, &format!("{size_bytes}")));
-        self.apply(Action::GrowVolume { token, volume: volume_id(1), size_bytes, placement }).answer
+        self.apply(ZoneAction::GrowVolume { token, volume: volume_id(1), size_bytes, placement })
+            .answer
     }
 
     /// The primaries of these chunks serve.
@@ -45,7 +50,7 @@ impl Zone {
 
     fn finish(&mut self) {
         let grown = self.plan().grown;
-        self.apply(Action::FinishGrowth { grown }).answer.unwrap();
+        self.apply(ZoneAction::FinishGrowth { grown }).answer.unwrap();
     }
 
     fn size(&self) -> u64 {
@@ -105,13 +110,13 @@ fn the_same_call_is_the_same_growth_and_the_same_size_none() {
     assert_eq!(zone.grow(Some("t"), 384 * MIB), Ok(first), "what was answered then");
     zone.grow(None, 384 * MIB).unwrap();
     assert_eq!((zone.size(), zone.state.grows_to(volume_id(1))), (384 * MIB, None));
-    let other = Action::GrowVolume {
+    let other = ZoneAction::GrowVolume {
         token: Some(token_use("t", "other")),
         volume: volume_id(1),
         size_bytes: 448 * MIB,
         placement: Placement::default(),
     };
-    assert_eq!(zone.apply(other).answer, Err(Refusal::TokenMismatch));
+    assert_eq!(zone.apply(other).answer, Err(CommandRefusal::TokenMismatch));
 }
 
 #[test]
@@ -121,26 +126,26 @@ fn a_volume_never_shrinks_and_grows_one_step_at_a_time() {
     let refused = |zone: &mut Zone, size_bytes: u64| {
         let placement = Placement::default();
         let action =
-            Action::GrowVolume { token: None, volume: volume_id(1), size_bytes, placement };
+            ZoneAction::GrowVolume { token: None, volume: volume_id(1), size_bytes, placement };
         zone.apply(action).answer.unwrap_err()
     };
-    assert_eq!(refused(&mut zone, 384 * MIB), Refusal::Growth(GrowthRefusal::Creating));
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
-    let shrinks = |size_bytes| Refusal::Growth(GrowthRefusal::Shrinks { size_bytes });
+    assert_eq!(refused(&mut zone, 384 * MIB), CommandRefusal::Growth(GrowthRefusal::Creating));
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
+    let shrinks = |size_bytes| CommandRefusal::Growth(GrowthRefusal::Shrinks { size_bytes });
     assert_eq!(refused(&mut zone, 255 * MIB), shrinks(256 * MIB));
     assert_eq!(refused(&mut zone, 1), shrinks(256 * MIB));
     zone.grow(None, 384 * MIB).unwrap();
     assert_eq!(refused(&mut zone, 256 * MIB), shrinks(384 * MIB), "it grows to more");
     let growing = GrowthRefusal::Growing { size_bytes: 384 * MIB };
-    assert_eq!(refused(&mut zone, 448 * MIB), Refusal::Growth(growing));
+    assert_eq!(refused(&mut zone, 448 * MIB), CommandRefusal::Growth(growing));
     assert_eq!(zone.state.volume_configs(volume_id(1)).count(), 6);
-    let unknown = Action::GrowVolume {
+    let unknown = ZoneAction::GrowVolume {
         token: None,
         volume: volume_id(9),
         size_bytes: 1,
         placement: Placement::default(),
     };
-    assert_eq!(zone.apply(unknown).answer, Err(Refusal::VolumeNotFound(volume_id(9))));
+    assert_eq!(zone.apply(unknown).answer, Err(CommandRefusal::VolumeNotFound(volume_id(9))));
 }
 
 #[test]
@@ -170,8 +175,8 @@ fn nothing_is_half_done_when_the_places_do_not_fit() {
     let before = zone.state.volume_configs(volume_id(1)).count();
     for placement in [unknown, short, long] {
         let (volume, size_bytes) = (volume_id(1), 384 * MIB);
-        let action = Action::GrowVolume { token: None, volume, size_bytes, placement };
-        assert_eq!(zone.apply(action).answer, Err(Refusal::Placement));
+        let action = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
+        assert_eq!(zone.apply(action).answer, Err(CommandRefusal::Placement));
         assert_eq!(zone.state.volume_configs(volume_id(1)).count(), before);
         assert_eq!(zone.state.grows_to(volume_id(1)), None);
     }
@@ -182,7 +187,7 @@ fn a_late_word_about_another_growth_ends_none() {
     let mut zone = Zone::ready();
     zone.grow(None, 320 * MIB).unwrap();
     zone.serve(4..5);
-    let late = Action::FinishGrowth { grown: zone.plan().grown };
+    let late = ZoneAction::FinishGrowth { grown: zone.plan().grown };
     zone.apply(late.clone());
     zone.grow(None, 384 * MIB).unwrap();
     zone.apply(late);
@@ -219,7 +224,7 @@ fn the_last_chunk_grows_without_a_new_one_and_its_promise_with_it() {
     assert_eq!(promised(&zone), 3 * 300 * MIB);
     zone.grow(None, 321 * MIB).unwrap();
     assert_eq!(promised(&zone), 3 * 321 * MIB);
-    zone.apply(Action::DeleteVolume { token: None, volume: volume_id(1), force: false })
+    zone.apply(ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false })
         .answer
         .unwrap();
     assert_eq!((promised(&zone), zone.state.growths().count()), (0, 0));
@@ -250,7 +255,7 @@ fn what_is_on_its_way_is_counted() {
     let zone = Zone::ready();
     let placement = zone.placed(384 * MIB + 1).unwrap();
     let (volume, size_bytes) = (volume_id(1), 384 * MIB + 1);
-    let action = Action::GrowVolume { token: None, volume, size_bytes, placement };
+    let action = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
     let placing = crate::place::placing(&action, &zone.state);
     let bytes: Vec<u64> = placing.iter().map(|one| one.bytes).collect();
     assert_eq!(bytes, vec![64 * MIB, 64 * MIB, 4096]);

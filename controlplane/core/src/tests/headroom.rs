@@ -1,9 +1,9 @@
 //! Headroom: what volumes leave to lost replicas, and that these get it. And room that deleted replicas still take.
 
 use super::*;
-use crate::place::explain::{Outcome, explain_volume};
+use crate::place::explain::{NodeOutcome, explain_volume};
 use crate::place::headroom::HEADROOM_PERCENT;
-use crate::place::{NoPlacement, Space, place_growth, place_volume};
+use crate::place::{NoPlacement, ZoneSpace, place_growth, place_volume};
 use crate::verdict::Verdict;
 use alloc::string::ToString;
 
@@ -16,12 +16,12 @@ fn nodes(count: u32) -> Zone {
 }
 
 /// All room that there is while these nodes are dead.
-fn space<'a>(zone: &'a Zone, dead: &[u32]) -> Space<'a> {
+fn space<'a>(zone: &'a Zone, dead: &[u32]) -> ZoneSpace<'a> {
     let mut verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     for node in dead {
         verdicts.insert(NodeId(*node), Verdict::Dead { cause: "it is dead".into() });
     }
-    Space::of(&zone.state, &zone.seen, &verdicts)
+    ZoneSpace::of(&zone.state, &zone.seen, &verdicts)
 }
 
 /// What is kept on node 1 while these nodes are dead.
@@ -94,7 +94,7 @@ fn what_was_promised_on_dead_and_drained_nodes_is_kept_if_that_is_more() {
     assert_eq!(kept(&zone, &[10], 20), NODE / 9);
     assert_eq!(kept(&zone, &[9, 10], 20), lost / 8);
     for node in [9, 10] {
-        zone.apply(Action::Drain { token: None, node: NodeId(node), cancel: false })
+        zone.apply(ZoneAction::Drain { token: None, node: NodeId(node), cancel: false })
             .answer
             .unwrap();
     }
@@ -132,7 +132,7 @@ fn a_refusal_names_the_headroom_only_if_that_would_be_enough() {
     assert!(explanation.problem.contains("kept free for lost replicas"), "{explanation:?}");
     let lacks_room = |why: &str| why.contains(" free beside what is kept for lost replicas");
     for node in explanation.nodes {
-        assert!(node.outcome == Outcome::Refused && lacks_room(&node.why), "{node:?}");
+        assert!(node.outcome == NodeOutcome::Refused && lacks_room(&node.why), "{node:?}");
     }
 }
 
@@ -172,7 +172,7 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
     create(&mut zone, NODE, 0).unwrap();
     all_use(&mut zone, NODE);
     assert_eq!(giving_back(&zone, NODE), [], "it is in use");
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
     assert_eq!(giving_back(&zone, NODE), [1, 2, 3].map(NodeId));
     assert_eq!(giving_back(&zone, 2 * NODE), [], "it would not be enough");
@@ -182,7 +182,7 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
     for (chunk, replica) in &replicas {
         zone.report(chunk.index.0, *replica, ReplicaState::Gone);
     }
-    zone.apply(Action::Forget { replicas }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas }).answer.unwrap();
     assert_eq!(giving_back(&zone, NODE), [1, 2, 3].map(NodeId));
     zone.run(10_000);
     all_use(&mut zone, NODE);

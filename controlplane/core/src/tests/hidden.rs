@@ -1,7 +1,7 @@
 //! Primaries that clients cannot reach, and primaries that hear nobody.
 
 use super::*;
-use crate::command::Evidence;
+use crate::command::RemovalEvidence;
 use crate::verdict::{Verdict, without_replication};
 use alloc::vec;
 
@@ -38,7 +38,7 @@ fn a_node_without_its_primary_network_loses_its_primaries_and_can_be_filled_agai
         assert_eq!(zone.ask() > 0, heard_by_control);
         zone.run(300);
         let plan = zone.carry_out();
-        let evidence = Evidence::Unreachable {};
+        let evidence = RemovalEvidence::Unreachable {};
         assert!(plan.changes.iter().any(|change| {
             change.chunk == chunk(index)
                 && matches!(change.kind, ChangeKind::Elect { evidence: e, .. } if e == evidence)
@@ -163,7 +163,7 @@ fn a_living_primary_whose_copy_is_needed_is_replaced_only_if_it_agrees_to_follow
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
-    let evidence = Evidence::Unreachable {};
+    let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
     let primary = proposer.node.0;
     let others: Vec<u32> = (1..=4).filter(|node| *node != primary).collect();
@@ -195,18 +195,22 @@ fn only_the_primary_agrees_for_itself() {
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let [primary, by] = config.secondaries().collect::<Vec<_>>()[..] else { panic!() };
-    let evidence = Evidence::Agreed { by };
+    let evidence = RemovalEvidence::Agreed { by };
     let refused = zone.change(0, ChangeKind::Elect { primary, evidence }).unwrap_err();
     assert!(refused.contains("not the primary"), "{refused}");
     let replica = by;
     let proposer = config.primary;
     zone.change(
         0,
-        ChangeKind::RemoveSecondary { proposer, replica, evidence: Evidence::Unreachable {} },
+        ChangeKind::RemoveSecondary {
+            proposer,
+            replica,
+            evidence: RemovalEvidence::Unreachable {},
+        },
     )
     .unwrap();
     // Agreement is no word about who leaves.
-    let evidence = Evidence::Agreed { by: proposer };
+    let evidence = RemovalEvidence::Agreed { by: proposer };
     let kind = ChangeKind::RemoveSecondary { proposer, replica: primary, evidence };
     assert!(zone.change(0, kind).unwrap_err().contains("would remain"));
 }

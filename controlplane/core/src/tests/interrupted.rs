@@ -1,7 +1,7 @@
 //! Who counts as lost, and what is planned while many are.
 
 use super::*;
-use crate::command::Evidence;
+use crate::command::RemovalEvidence;
 use crate::interruption::lost_nodes;
 use ashlar_types::message::cluster::RemovalReason;
 
@@ -100,7 +100,7 @@ fn a_search_does_not_wait_while_the_last_two_in_sync_do_not_reach_each_other() {
     zone.search = SearchBudget::of_urgent(1);
     let proposer = zone.config(0).primary;
     let secondaries: Vec<ReplicaId> = zone.config(0).secondaries().collect();
-    let (replica, evidence) = (secondaries[0], Evidence::Unreachable {});
+    let (replica, evidence) = (secondaries[0], RemovalEvidence::Unreachable {});
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
     let (one, other) = (proposer.node.0, secondaries[1].node.0);
     zone.down.extend([(one, other, SILENT), (other, one, SILENT)]);

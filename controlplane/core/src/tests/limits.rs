@@ -4,7 +4,7 @@ use super::*;
 use crate::grow::GrowthRefusal;
 use crate::index::counted::looks;
 use crate::interruption::lost_nodes;
-use crate::place::{Space, place_volume};
+use crate::place::{ZoneSpace, place_volume};
 use crate::quota::{TOKENS_FOR_VOLUMES_MAX, admit};
 use crate::state::{NODES_MAX, TOKEN_LIFE_MILLIS, TokenRecord, may_have};
 use crate::verdict::Verdict;
@@ -16,8 +16,8 @@ fn geometry(chunks: u64) -> Geometry {
 }
 
 /// A volume as the state has it, without its chunks.
-fn volume(number: u128, chunks: u64) -> Volume {
-    Volume {
+fn volume(number: u128, chunks: u64) -> VolumeRecord {
+    VolumeRecord {
         id: volume_id(number),
         name: String::new(),
         geometry: geometry(chunks),
@@ -31,8 +31,12 @@ fn volume(number: u128, chunks: u64) -> Volume {
 }
 
 /// Commits without what [`Zone::apply`] checks on the way, which takes long in a large zone.
-fn commit(zone: &mut Zone, at_millis: u64, action: Action) -> Result<Answer, Refusal> {
-    zone.state.apply(&Command { at_millis, action }).answer
+fn commit(
+    zone: &mut Zone,
+    at_millis: u64,
+    action: ZoneAction,
+) -> Result<CommandResult, CommandRefusal> {
+    zone.state.apply(&ZoneCommand { at_millis, action }).answer
 }
 
 #[test]
@@ -43,8 +47,8 @@ fn a_zone_takes_10_000_volumes_and_another_one_when_one_is_deleted() {
     commit(&mut zone, 0, last).unwrap();
     assert_eq!(zone.state.volumes().count(), 10_000);
     let another = zone.creation("another");
-    assert_eq!(commit(&mut zone, 0, another.clone()), Err(Refusal::TooManyVolumes));
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(2), force: false };
+    assert_eq!(commit(&mut zone, 0, another.clone()), Err(CommandRefusal::TooManyVolumes));
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(2), force: false };
     commit(&mut zone, 0, delete).unwrap();
     commit(&mut zone, 0, another).unwrap();
 }
@@ -60,7 +64,7 @@ fn nodes_take_no_more_replicas_of_new_volumes_than_they_may_have() {
     let mut zone = Zone::of((1..=4).map(record));
     let place = |zone: &Zone, chunks| {
         let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-        let space = Space::of(&zone.state, &zone.seen, &verdicts).with_replicas_max(6);
+        let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_replicas_max(6);
         place_volume(geometry(chunks), 3, space)
     };
     assert_eq!(place(&zone, 9).unwrap_err().chunk, ChunkIndex(8));
@@ -78,7 +82,7 @@ fn what_256_nodes_say_of_each_other_costs_as_much_as_it_changes() {
     assert_eq!(nodes, 256);
     let mut zone = Zone::of((1..=4).map(record));
     for number in 5..=nodes {
-        commit(&mut zone, 0, Action::RegisterNode { node: record(number) }).unwrap();
+        commit(&mut zone, 0, ZoneAction::RegisterNode { node: record(number) }).unwrap();
         zone.seen.on_connected(zone.now, NodeId(number));
     }
     // Everybody reaches everybody else but the last one, which was silent for so long.
@@ -123,7 +127,7 @@ fn a_volume_grows_to_65_536_chunks() {
 fn five_copies_have_places_on_five_nodes() {
     let mut zone = Zone::of((1..=5).map(record));
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-    let space = Space::of(&zone.state, &zone.seen, &verdicts);
+    let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let placement = place_volume(geometry(1), 5, space).unwrap();
     zone.create_at(geometry(1), placement);
     assert_eq!(zone.config(0).in_sync.len(), 5);
@@ -135,13 +139,13 @@ fn a_zone_takes_100_000_changing_calls_in_24_hours_and_others_after_them() {
     let begun = zone.state.clock_millis();
     let call = |zone: &mut Zone, at_millis: u64, token: &str| {
         let token = Some(token_use(token, ""));
-        commit(zone, at_millis, Action::AcknowledgeSalvage { token, volume: volume_id(1) })
+        commit(zone, at_millis, ZoneAction::AcknowledgeSalvage { token, volume: volume_id(1) })
     };
     let expires_millis = begun + TOKEN_LIFE_MILLIS;
-    let earlier = TokenRecord { request_hash: 0, answer: Answer::Done {}, expires_millis };
+    let earlier = TokenRecord { request_hash: 0, answer: CommandResult::Done {}, expires_millis };
     (1..100_000).for_each(|number| zone.state.put_token(format!("{number}"), earlier.clone()));
     let last = call(&mut zone, begun, "last").unwrap();
-    assert_eq!(call(&mut zone, begun, "another"), Err(Refusal::TooManyTokens));
+    assert_eq!(call(&mut zone, begun, "another"), Err(CommandRefusal::TooManyTokens));
     assert_eq!(call(&mut zone, begun, "last"), Ok(last), "a repeated call is no other one");
     call(&mut zone, expires_millis, "another").unwrap();
 }
@@ -151,7 +155,7 @@ fn remember(zone: &mut Zone, calls: u64) {
     let now = zone.state.clock_millis();
     for number in 0..calls {
         let expires_millis = now + 5 + number;
-        let call = TokenRecord { request_hash: 0, answer: Answer::Done {}, expires_millis };
+        let call = TokenRecord { request_hash: 0, answer: CommandResult::Done {}, expires_millis };
         zone.state.put_token(format!("{number}"), call);
     }
 }
@@ -175,14 +179,14 @@ fn what_cannot_wait_is_taken_when_no_more_calls_can_be_remembered() {
     let (token, volume) = (Some(token_use("t", "")), volume_id(1));
     let attach = |force| {
         let (token, client_name) = (token.clone(), "client".into());
-        Action::Attach { token, volume, client_name, force }
+        ZoneAction::Attach { token, volume, client_name, force }
     };
     assert_eq!(admit(attach(false), &zone.state, now, 0), Err(5));
     let (node, cancel, generation, force) = (NodeId(1), true, Generation(0), true);
     for call in [
         attach(true),
-        Action::Detach { token: token.clone(), volume, generation, force },
-        Action::Drain { token: token.clone(), node, cancel },
+        ZoneAction::Detach { token: token.clone(), volume, generation, force },
+        ZoneAction::Drain { token: token.clone(), node, cancel },
     ] {
         let admitted = admit(call, &zone.state, now, 0).unwrap();
         commit(&mut zone, now, admitted).unwrap();

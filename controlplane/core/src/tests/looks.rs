@@ -4,11 +4,11 @@ use super::balance::fill;
 use super::drain::{mark, progress};
 use super::scenes::REFUSED;
 use super::*;
-use crate::command::{CHANGES_PER_COMMAND_MAX, Evidence, Placement, StoreLocation};
+use crate::command::{CHANGES_PER_COMMAND_MAX, Placement, RemovalEvidence, StoreLocation};
 use crate::describe::attach_blocked_on;
 use crate::drain;
 use crate::index::counted::looks;
-use crate::place::Space;
+use crate::place::ZoneSpace;
 use crate::sharing::PEERS_PER_NODE_MAX;
 
 /// What is planned costs as much as there is to do, however much else there is.
@@ -19,10 +19,10 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
     let away = config.secondaries().next().unwrap();
     zone.stop(away.node.0);
     zone.probe(away.node.0, [ProbeResult::Refused; 2]);
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     let kind = ChangeKind::RemoveSecondary { proposer: config.primary, replica: away, evidence };
     zone.change(0, kind).unwrap();
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() }).answer.unwrap();
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() }).answer.unwrap();
     zone.propose(0, Change::SeekLearner);
     let cost = |zone: &Zone| {
         let (state, seen) = (&zone.state, &zone.seen);
@@ -40,7 +40,7 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
     let nodes = zone.state.nodes().map(|record| record.node.0);
     let others: Vec<u32> = nodes.filter(|node| *node != away.node.0).collect();
     fill(&mut zone, 1_000, 64 * MIB, Some(&others[..]));
-    zone.apply(Action::MarkReady { volumes: [volume_id(2)].into() }).answer.unwrap();
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(2)].into() }).answer.unwrap();
     for index in (0..20_000).map(ChunkIndex) {
         zone.state.erase(ChunkId { volume: volume_id(9), index }, away, &mut BTreeSet::new());
     }
@@ -79,14 +79,17 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     for _ in 0..4 {
         fill(&mut zone, 1_000, 64 * MIB, Some(&nodes[..3]));
     }
-    zone.apply(Action::MarkReady { volumes: (1..=5).map(volume_id).collect() });
+    zone.apply(ZoneAction::MarkReady { volumes: (1..=5).map(volume_id).collect() });
     let chunk = ChunkId { volume: volume_id(5), index: ChunkIndex(999) };
     let config = zone.state.config(chunk).unwrap().clone();
     let (proposer, replica) = (config.primary, config.secondaries().next().unwrap());
-    let kind =
-        ChangeKind::RemoveSecondary { proposer, replica, evidence: Evidence::Unreachable {} };
+    let kind = ChangeKind::RemoveSecondary {
+        proposer,
+        replica,
+        evidence: RemovalEvidence::Unreachable {},
+    };
     let changes = [ChunkChange { chunk, epoch: config.epoch, kind }].into();
-    zone.apply(Action::Change { changes }).outcomes[0].result.unwrap();
+    zone.apply(ZoneAction::Change { changes }).outcomes[0].result.unwrap();
     zone.stop(proposer.node.0);
     zone.probe(proposer.node.0, REFUSED);
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
@@ -111,18 +114,18 @@ fn change_all(zone: &mut Zone, volume: u128, kind: impl Fn(&ChunkConfig) -> Chan
         ChunkChange { chunk, epoch, kind: kind(config) }
     };
     let changes = zone.state.volume_configs(volume_id(volume)).map(change).collect();
-    let applied = zone.apply(Action::Change { changes });
+    let applied = zone.apply(ZoneAction::Change { changes });
     assert!(applied.outcomes.iter().all(|outcome| outcome.result.is_ok()));
 }
 
 /// The replica on a node is lost.
 fn without(config: &ChunkConfig, node: u32) -> ChangeKind {
     let replica = config.in_sync.iter().copied().find(|replica| replica.node == NodeId(node));
-    let (proposer, evidence) = (config.primary, Evidence::NodeDead {});
+    let (proposer, evidence) = (config.primary, RemovalEvidence::NodeDead {});
     ChangeKind::RemoveSecondary { proposer, replica: replica.unwrap(), evidence }
 }
 
-fn planned(zone: &Zone) -> Plan {
+fn planned(zone: &Zone) -> LeaderPlan {
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     plan(zone.now, &zone.state, &zone.seen, &verdicts, zone.search, PEERS_PER_NODE_MAX)
 }
@@ -164,7 +167,7 @@ fn elections_that_nobody_waits_for_are_not_looked_at_beyond_the_quota_and_all_ha
 fn a_node_that_leads_many_chunks_may_restart_without_an_election_that_nobody_waits_for() {
     let mut zone = led_by_the_dead(&[2_000, 10, 5]);
     // The third volume is still being created.
-    zone.apply(Action::MarkReady { volumes: [1, 2].map(volume_id).into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [1, 2].map(volume_id).into() });
     zone.seen.on_asked_for(zone.now, volume_id(2));
     zone.run(14_000);
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 10 + 5));
@@ -176,7 +179,7 @@ fn a_node_that_leads_many_chunks_may_restart_without_an_election_that_nobody_wai
 #[test]
 fn a_node_that_ends_after_each_start_is_waited_for_for_a_minute() {
     let mut zone = led_by_the_dead(&[2_000]);
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     for round in 1..=6 {
         zone.run(10_000);
         zone.seen.on_connected(zone.now, NodeId(1));
@@ -190,7 +193,7 @@ fn a_node_that_ends_after_each_start_is_waited_for_for_a_minute() {
 #[test]
 fn no_node_is_waited_for_once_a_second_one_is_dead() {
     let mut zone = led_by_the_dead(&[2_000]);
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     assert_eq!(elected(&zone).changes, []);
     zone.stop(2);
     zone.probe(2, REFUSED);
@@ -206,8 +209,11 @@ fn chunks_that_lack_a_copy_and_are_not_stuck_are_not_looked_at_each_second() {
     let cost = looks(|| {
         let stuck = stuck_chunks(&zone.state, &zone.seen, &verdicts);
         let counts = |volume| volume_counts_by(volume_id(volume), &zone.state, &stuck);
-        assert_eq!(counts(1), Counts { total: 5, stuck: 5, ..Counts::default() });
-        assert_eq!(counts(2), Counts { total: 1_000, degraded: 1_000, ..Counts::default() });
+        assert_eq!(counts(1), HealthCounts { total: 5, stuck: 5, ..HealthCounts::default() });
+        assert_eq!(
+            counts(2),
+            HealthCounts { total: 1_000, degraded: 1_000, ..HealthCounts::default() }
+        );
     });
     assert!(cost < 10, "{cost}");
 }
@@ -290,11 +296,11 @@ fn stale_replicas_that_cannot_be_given_up_yet_hold_up_no_others() {
 fn what_is_being_filled_and_what_a_volume_had_before_it_grew_is_not_looked_at() {
     let mut zone = Zone::new();
     fill(&mut zone, 1_000, 64 * MIB, Some(&[1, 2, 3]));
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
     let placement = Placement([[1, 2, 3].map(place).into()].into());
     let (volume, size_bytes) = (volume_id(1), 1_001 * 64 * MIB);
-    let growth = Action::GrowVolume { token: None, volume, size_bytes, placement };
+    let growth = ZoneAction::GrowVolume { token: None, volume, size_bytes, placement };
     zone.apply(growth).answer.unwrap();
     change_all(&mut zone, 1, |config| without(config, 3));
     change_all(&mut zone, 1, |config| ChangeKind::AddLearnerOn {
@@ -351,7 +357,7 @@ fn the_progress_of_a_drain_costs_a_bounded_look_and_counts_all_copies() {
     fill(&mut zone, 5_000, 64 * MIB, Some(&[1, 2, 3]));
     mark(&mut zone, 1, false).unwrap();
     let counted = |zone: &Zone| {
-        let mut told = drain::Progress::default();
+        let mut told = drain::DrainProgress::default();
         let cost = looks(|| told = progress(zone, 1));
         assert!(cost < 2_100, "{cost}");
         let first = told.named.first().map(|blocked| blocked.chunk);
@@ -372,7 +378,7 @@ fn whether_a_node_can_be_drained_costs_no_look_while_there_is_plenty_of_room() {
     let mut zone = Zone::of((1..=12).map(record));
     fill(&mut zone, 1_000, MIB, None);
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-    let space = Space::of(&zone.state, &zone.seen, &verdicts);
+    let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let mut found = None;
     let cost = looks(|| found = drain::check(NodeId(1), &zone.state, space).ok());
     let copies = zone.state.replicas_on(NodeId(1));
@@ -391,8 +397,8 @@ fn a_deletion_costs_one_look_at_each_chunk_of_the_volume() {
     let place = StoreLocation { node: NodeId(4), store: StoreId(4) };
     let filled = ChangeKind::AddLearnerOn { proposer: zone.config(7).primary, place };
     zone.change(7, filled).unwrap();
-    let action = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
-    let command = Command { at_millis: 0, action: action.clone() };
+    let action = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let command = ZoneCommand { at_millis: 0, action: action.clone() };
     let mut state = zone.state.clone();
     assert_eq!(looks(|| state.apply(&command).answer.map(drop).unwrap()), 1_000);
     // This compares all that is looked up with what a member has that loads the state.

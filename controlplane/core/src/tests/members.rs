@@ -8,18 +8,18 @@ fn before() -> Vec<(u64, String)> {
     (1..=3).map(|id| (id, format!("127.0.0.{id}:1"))).collect()
 }
 
-fn add(zone: &mut Zone, member: u64) -> Result<Answer, Refusal> {
+fn add(zone: &mut Zone, member: u64) -> Result<CommandResult, CommandRefusal> {
     let address = format!("127.0.0.9:{member}");
-    zone.apply(Action::AddMember { token: None, member, address, before: before() }).answer
+    zone.apply(ZoneAction::AddMember { token: None, member, address, before: before() }).answer
 }
 
 fn remove(zone: &mut Zone, member: u64) {
-    let action = Action::RemoveMember { token: None, member, before: before() };
+    let action = ZoneAction::RemoveMember { token: None, member, before: before() };
     zone.apply(action).answer.unwrap();
 }
 
-fn start(zone: &mut Zone, member: u64, store: u128) -> Result<Answer, Refusal> {
-    zone.apply(Action::StartMember { member, store }).answer
+fn start(zone: &mut Zone, member: u64, store: u128) -> Result<CommandResult, CommandRefusal> {
+    zone.apply(ZoneAction::StartMember { member, store }).answer
 }
 
 #[test]
@@ -42,15 +42,23 @@ fn the_first_change_brings_in_the_members_that_were_configured() {
 #[test]
 fn a_member_starts_with_one_store_only_and_the_first_ones_with_none() {
     let mut zone = Zone::new();
-    assert_eq!(start(&mut zone, 107, 5), Err(Refusal::UnknownMember(107)));
+    assert_eq!(start(&mut zone, 107, 5), Err(CommandRefusal::UnknownMember(107)));
     add(&mut zone, 107).unwrap();
     start(&mut zone, 107, 5).unwrap();
     // A lost answer is asked for again.
     start(&mut zone, 107, 5).unwrap();
-    assert_eq!(start(&mut zone, 107, 6), Err(Refusal::MemberRan(107)), "it forgot its votes");
-    assert_eq!(start(&mut zone, 1, 6), Err(Refusal::MemberRan(1)), "it has voted since the start");
+    assert_eq!(
+        start(&mut zone, 107, 6),
+        Err(CommandRefusal::MemberRan(107)),
+        "it forgot its votes"
+    );
+    assert_eq!(
+        start(&mut zone, 1, 6),
+        Err(CommandRefusal::MemberRan(1)),
+        "it has voted since the start"
+    );
     remove(&mut zone, 107);
-    assert_eq!(start(&mut zone, 107, 5), Err(Refusal::RemovedMember(107)));
+    assert_eq!(start(&mut zone, 107, 5), Err(CommandRefusal::RemovedMember(107)));
 }
 
 #[test]
@@ -58,23 +66,23 @@ fn a_lost_member_is_noted_until_it_takes_part_again() {
     let mut zone = Zone::new();
     let note = |zone: &mut Zone, member, cause: &str| {
         let (cause, before) = (cause.into(), before());
-        zone.apply(Action::NoteLost { member, cause, before }).answer
+        zone.apply(ZoneAction::NoteLost { member, cause, before }).answer
     };
     let lost = |zone: &Zone| zone.state.member(2).map(|member| member.lost.clone()).unwrap();
     note(&mut zone, 2, &"damaged \u{e9}".repeat(100)).unwrap();
     assert!(lost(&zone).starts_with("damaged") && lost(&zone).len() <= 256);
     note(&mut zone, 2, "").unwrap();
     assert_eq!(lost(&zone), "");
-    assert_eq!(note(&mut zone, 9, "x"), Err(Refusal::UnknownMember(9)));
+    assert_eq!(note(&mut zone, 9, "x"), Err(CommandRefusal::UnknownMember(9)));
     remove(&mut zone, 2);
-    assert_eq!(note(&mut zone, 2, "x"), Err(Refusal::RemovedMember(2)));
+    assert_eq!(note(&mut zone, 2, "x"), Err(CommandRefusal::RemovedMember(2)));
 }
 
 #[test]
 fn a_repeated_call_to_add_gets_the_number_given_first() {
     let mut zone = Zone::new();
     let token = TokenUse { token: "t".into(), request_hash: request_hash(9, &[b"x"]) };
-    let answer = zone.apply(Action::AddMember {
+    let answer = zone.apply(ZoneAction::AddMember {
         token: Some(token.clone()),
         member: 107,
         address: "127.0.0.9:1".into(),
@@ -82,26 +90,26 @@ fn a_repeated_call_to_add_gets_the_number_given_first() {
     });
     assert_eq!(zone.state.replay(Some(&token)), Ok(answer.answer.as_ref().ok()));
     let other = TokenUse { request_hash: request_hash(9, &[b"y"]), ..token };
-    assert_eq!(zone.state.replay(Some(&other)), Err(Refusal::TokenMismatch));
+    assert_eq!(zone.state.replay(Some(&other)), Err(CommandRefusal::TokenMismatch));
 }
 
 #[test]
 fn commands_about_members_survive_the_log() {
     for action in [
-        Action::AddMember { token: None, member: 107, address: "a".into(), before: before() },
-        Action::RemoveMember { token: None, member: 2, before: vec![] },
-        Action::StartMember { member: 107, store: 1 << 100 },
-        Action::NoteLost { member: 2, cause: "c".into(), before: before() },
+        ZoneAction::AddMember { token: None, member: 107, address: "a".into(), before: before() },
+        ZoneAction::RemoveMember { token: None, member: 2, before: vec![] },
+        ZoneAction::StartMember { member: 107, store: 1 << 100 },
+        ZoneAction::NoteLost { member: 2, cause: "c".into(), before: before() },
     ] {
-        let command = Command { at_millis: 5, action };
-        assert_eq!(Command::decode(&command.encode()), Ok(command));
+        let command = ZoneCommand { at_millis: 5, action };
+        assert_eq!(ZoneCommand::decode(&command.encode()), Ok(command));
     }
     // What the release before wrote is read: version 1, then the same bytes.
     let command =
-        Command { at_millis: 5, action: Action::MarkReady { volumes: vec![volume_id(1)] } };
+        ZoneCommand { at_millis: 5, action: ZoneAction::MarkReady { volumes: vec![volume_id(1)] } };
     let mut old = command.encode();
     old[..2].copy_from_slice(&1_u16.to_le_bytes());
-    assert_eq!(Command::decode(&old), Ok(command));
+    assert_eq!(ZoneCommand::decode(&old), Ok(command));
     let record = MemberRecord {
         member: 107,
         address: "a".into(),

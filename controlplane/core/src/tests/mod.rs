@@ -30,13 +30,17 @@ mod scenes;
 mod snapshot;
 mod stores;
 
-use crate::apply::{Answer, Applied, Refusal};
-use crate::command::{Action, ChangeKind, ChunkChange, Command, ErrorAfter, NodeRecord, TokenUse};
-use crate::describe::{Counts, Health, health, stuck_chunks, volume_counts, volume_counts_by};
+use crate::apply::{CommandEffects, CommandRefusal, CommandResult};
+use crate::command::{
+    ChangeKind, ChunkChange, ErrorAfter, NodeRecord, TokenUse, ZoneAction, ZoneCommand,
+};
+use crate::describe::{
+    ChunkHealth, HealthCounts, health, stuck_chunks, volume_counts, volume_counts_by,
+};
 use crate::elect::{Elections, Primaries, elections};
 use crate::observe::{Observations, ProbeResult, SILENT_VOTE_MILLIS};
-use crate::plan::{Plan, plan};
-use crate::state::{Key, Volume, ZoneState};
+use crate::plan::{LeaderPlan, plan};
+use crate::state::{Key, VolumeRecord, ZoneState};
 use crate::verdict::judge_all;
 use crate::votes::{Ballot, votes};
 use alloc::collections::BTreeSet;
@@ -134,7 +138,7 @@ impl Zone {
         };
         for record in nodes {
             let node = record.node;
-            zone.apply(Action::RegisterNode { node: record }).answer.unwrap();
+            zone.apply(ZoneAction::RegisterNode { node: record }).answer.unwrap();
             zone.seen.on_connected(zone.now, node);
             zone.beating.insert(node.0);
         }
@@ -149,10 +153,10 @@ impl Zone {
         zone
     }
 
-    pub(super) fn apply(&mut self, action: Action) -> Applied {
+    pub(super) fn apply(&mut self, action: ZoneAction) -> CommandEffects {
         let at_millis = self.now.as_nanos() / 1_000_000;
-        let command = Command { at_millis, action };
-        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        let command = ZoneCommand { at_millis, action };
+        assert_eq!(ZoneCommand::decode(&command.encode()).as_ref(), Ok(&command));
         let before = self.state.clone();
         let applied = self.state.apply(&command);
         // What is reported as changed is exactly what is different.
@@ -171,19 +175,23 @@ impl Zone {
         applied
     }
 
-    pub(super) fn create(&mut self, token: Option<&str>, name: &str) -> Result<Answer, Refusal> {
+    pub(super) fn create(
+        &mut self,
+        token: Option<&str>,
+        name: &str,
+    ) -> Result<CommandResult, CommandRefusal> {
         let mut action = self.creation(name);
-        if let Action::CreateVolume { token: used, .. } = &mut action {
+        if let ZoneAction::CreateVolume { token: used, .. } = &mut action {
             *used = token.map(|token| token_use(token, name));
         }
         self.apply(action).answer
     }
 
     /// A volume of four chunks with its places, to be created.
-    pub(super) fn creation(&self, name: &str) -> Action {
+    pub(super) fn creation(&self, name: &str) -> ZoneAction {
         let geometry = Geometry::new(256 * MIB, 64 * MIB).unwrap();
         let verdicts = judge_all(self.now, &self.state, &self.seen);
-        let space = crate::place::Space::of(&self.state, &self.seen, &verdicts);
+        let space = crate::place::ZoneSpace::of(&self.state, &self.seen, &verdicts);
         let placement = crate::place::place_volume(geometry, 3, space).unwrap();
         self.creation_at(name, geometry, placement)
     }
@@ -194,9 +202,9 @@ impl Zone {
         name: &str,
         geometry: Geometry,
         placement: crate::command::Placement,
-    ) -> Action {
+    ) -> ZoneAction {
         let copies_wanted = u8::try_from(placement.0[0].len()).unwrap();
-        Action::CreateVolume {
+        ZoneAction::CreateVolume {
             token: None,
             volume: volume_id(self.state.volumes().count() as u128 + 1),
             name: name.into(),
@@ -220,12 +228,18 @@ impl Zone {
         volume_id(number)
     }
 
-    pub(super) fn attach(&mut self, client: &str, force: bool) -> Result<Volume, Refusal> {
+    pub(super) fn attach(
+        &mut self,
+        client: &str,
+        force: bool,
+    ) -> Result<VolumeRecord, CommandRefusal> {
         let (volume, client_name) = (volume_id(1), String::from(client));
-        let action = Action::Attach { token: None, volume, client_name, force };
+        let action = ZoneAction::Attach { token: None, volume, client_name, force };
         match self.apply(action).answer? {
-            Answer::Volume { volume } => Ok(volume),
-            other @ (Answer::Done { .. } | Answer::Deleted { .. } | Answer::Member { .. }) => {
+            CommandResult::Volume { volume } => Ok(volume),
+            other @ (CommandResult::Done { .. }
+            | CommandResult::Deleted { .. }
+            | CommandResult::Member { .. }) => {
                 panic!("{other:?}")
             }
         }
@@ -234,7 +248,7 @@ impl Zone {
     pub(super) fn change(&mut self, index: u32, kind: ChangeKind) -> Result<Epoch, String> {
         let epoch = self.config(index).epoch;
         let change = ChunkChange { chunk: chunk(index), epoch, kind };
-        let applied = self.apply(Action::Change { changes: [change].into() });
+        let applied = self.apply(ZoneAction::Change { changes: [change].into() });
         applied.outcomes[0].result.map_err(|refusal| format!("{refusal}"))
     }
 
@@ -318,15 +332,15 @@ impl Zone {
     }
 
     /// How a volume's chunks are, each of them looked at.
-    fn looked_at(&self, volume: VolumeId) -> Counts {
+    fn looked_at(&self, volume: VolumeId) -> HealthCounts {
         let verdicts = judge_all(self.now, &self.state, &self.seen);
-        let mut counts = Counts::default();
+        let mut counts = HealthCounts::default();
         for config in self.state.volume_configs(volume) {
             counts.total += 1;
             match health(config, &self.state, &self.seen, &verdicts) {
-                Health::Whole => counts.whole += 1,
-                Health::Degraded => counts.degraded += 1,
-                Health::Stuck(_) => counts.stuck += 1,
+                ChunkHealth::Whole => counts.whole += 1,
+                ChunkHealth::Degraded => counts.degraded += 1,
+                ChunkHealth::Stuck(_) => counts.stuck += 1,
             }
         }
         counts
@@ -342,7 +356,7 @@ impl Zone {
     }
 
     /// What is planned, elections first.
-    pub(super) fn plan(&self) -> Plan {
+    pub(super) fn plan(&self) -> LeaderPlan {
         let mut elections = self.elections();
         let mut seen = self.seen.clone();
         for election in &elections {
@@ -352,13 +366,13 @@ impl Zone {
         let peers_max = crate::sharing::PEERS_PER_NODE_MAX;
         let mut plan = plan(self.now, &self.state, &seen, &verdicts, self.search, peers_max);
         elections.append(&mut plan.changes);
-        Plan { changes: elections, ..plan }
+        LeaderPlan { changes: elections, ..plan }
     }
 
     /// Commits what is planned.
-    pub(super) fn carry_out(&mut self) -> Plan {
+    pub(super) fn carry_out(&mut self) -> LeaderPlan {
         let plan = self.plan();
-        for outcome in self.apply(Action::Change { changes: plan.changes.clone() }).outcomes {
+        for outcome in self.apply(ZoneAction::Change { changes: plan.changes.clone() }).outcomes {
             outcome.result.unwrap();
         }
         self.seen.forget_proposals(&plan.judged);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::{Placement, StoreLocation};
-use crate::place::{Space, place_volume, placing};
+use crate::place::{ZoneSpace, place_volume, placing};
 use crate::sharing::PEERS_PER_NODE_MAX;
 use alloc::collections::BTreeMap;
 
@@ -26,9 +26,9 @@ fn heard(zone: &mut Zone, capacity_bytes: u64) {
     }
 }
 
-fn space(zone: &Zone) -> Space<'_> {
+fn space(zone: &Zone) -> ZoneSpace<'_> {
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
-    Space::of(&zone.state, &zone.seen, &verdicts)
+    ZoneSpace::of(&zone.state, &zone.seen, &verdicts)
 }
 
 fn volume(zone: &Zone, chunks: u64, copies: usize) -> (Geometry, Placement) {
@@ -36,15 +36,15 @@ fn volume(zone: &Zone, chunks: u64, copies: usize) -> (Geometry, Placement) {
     (geometry, place_volume(geometry, copies, space(zone)).unwrap())
 }
 
-fn creation(zone: &Zone, chunks: u64, copies: u8) -> Action {
+fn creation(zone: &Zone, chunks: u64, copies: u8) -> ZoneAction {
     let (geometry, placement) = volume(zone, chunks, usize::from(copies));
     let number = zone.state.volumes().count() + 1;
     zone.creation_at(&format!("v{number}"), geometry, placement)
 }
 
 /// Commits without what [`Zone::apply`] checks on the way, which takes long in a large zone.
-fn commit(zone: &mut Zone, action: Action) {
-    zone.state.apply(&Command { at_millis: 1, action }).answer.unwrap();
+fn commit(zone: &mut Zone, action: ZoneAction) {
+    zone.state.apply(&ZoneCommand { at_millis: 1, action }).answer.unwrap();
 }
 
 fn racks_of(zone: &Zone, config: &ChunkConfig) -> BTreeSet<String> {
@@ -104,7 +104,7 @@ fn a_new_home_is_in_a_rack_without_a_copy_if_one_has_room_whichever_has_most() {
     let rack = |node: NodeId| zone.state.node(node).unwrap().rack.clone();
     let same = zone.state.nodes().find(|n| n.node != lost.node && n.rack == rack(lost.node));
     let same = same.unwrap().node;
-    let evidence = crate::command::Evidence::Unreachable {};
+    let evidence = crate::command::RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     zone.propose(0, Change::SeekLearner);
     // Less room there than anywhere else.
@@ -127,9 +127,9 @@ fn a_new_home_is_in_a_rack_without_a_copy_if_one_has_room_whichever_has_most() {
 #[test]
 fn a_node_that_comes_with_another_label_is_in_that_rack_from_then_on() {
     let mut zone = racks(4, &["x", "y", "z"]);
-    zone.apply(Action::RegisterNode { node: in_rack(4, "w") }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: in_rack(4, "w") }).answer.unwrap();
     assert_eq!(zone.state.node(NodeId(4)).unwrap().rack, "w");
-    zone.apply(Action::RegisterNode { node: record(4) }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: record(4) }).answer.unwrap();
     assert_eq!(zone.state.node(NodeId(4)).unwrap().rack, "");
 }
 
@@ -155,7 +155,7 @@ fn in_a_zone_of_a_hundred_nodes_none_shares_with_more_than_the_bound_and_all_are
 fn a_node_that_comes_alone_into_full_groups_takes_nothing_until_others_come_with_it() {
     let mut zone = Zone::of((1..=33).map(record));
     let come = |zone: &mut Zone, node: u32| {
-        zone.apply(Action::RegisterNode { node: record(node) }).answer.unwrap();
+        zone.apply(ZoneAction::RegisterNode { node: record(node) }).answer.unwrap();
         zone.seen.on_connected(zone.now, NodeId(node));
         zone.beating.insert(node);
         heard(zone, 1 << 40);
@@ -202,7 +202,7 @@ fn after_a_death_new_homes_are_spread_over_the_peers_and_the_bound_holds() {
 
 /// A chunk loses the replica of a dead node, and another is filled in its place.
 fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation {
-    let (chunk, evidence) = (config.chunk, crate::command::Evidence::NodeDead {});
+    let (chunk, evidence) = (config.chunk, crate::command::RemovalEvidence::NodeDead {});
     let replica = *config.in_sync.iter().find(|replica| replica.node == dead).unwrap();
     let other = *config.in_sync.iter().find(|replica| replica.node != dead).unwrap();
     let leaves = if replica == config.primary {
@@ -211,13 +211,13 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
         ChangeKind::RemoveSecondary { proposer: config.primary, replica, evidence }
     };
     let change =
-        |epoch, kind| Action::Change { changes: [ChunkChange { chunk, epoch, kind }].into() };
+        |epoch, kind| ZoneAction::Change { changes: [ChunkChange { chunk, epoch, kind }].into() };
     commit(zone, change(config.epoch, leaves));
     let mut verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     verdicts.insert(dead, crate::verdict::Verdict::Dead { cause: "dead".into() });
     let config = zone.state.config(chunk).unwrap().clone();
     let wanted = crate::moves::wanted(&config, &zone.state, &zone.seen);
-    let place = Space::of(&zone.state, &zone.seen, &verdicts).take_one(&wanted).unwrap();
+    let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).take_one(&wanted).unwrap();
     let kind = ChangeKind::AddLearnerOn { proposer: config.primary, place };
     commit(zone, change(config.epoch, kind));
     assert!(zone.state.config(chunk).unwrap().learners.iter().any(|r| r.node == place.node));
@@ -230,9 +230,9 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
     let mut zone = Zone::of((1..=7).map(record));
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let geometry = Geometry::new(20 * 64 * MIB, 64 * MIB).unwrap();
-    let space = Space::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
+    let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
     let placement = place_volume(geometry, 3, space).unwrap();
-    let action = Action::CreateVolume {
+    let action = ZoneAction::CreateVolume {
         token: None,
         volume: volume_id(1),
         name: "v".into(),
@@ -246,7 +246,7 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
     let mut groups: BTreeSet<usize> = BTreeSet::new();
     for config in zone.state.configs() {
         let wanted = crate::moves::wanted(config, &zone.state, &zone.seen);
-        let mut space = Space::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
+        let mut space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
         let place = space.take_one(&wanted).unwrap();
         let peers = zone.state.peers_of(config.primary.node);
         groups.insert(peers);
@@ -284,7 +284,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
     for index in 0..4 {
         let config = zone.config(index);
         let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
-        let evidence = crate::command::Evidence::Unreachable {};
+        let evidence = crate::command::RemovalEvidence::Unreachable {};
         zone.change(index, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence })
             .unwrap();
     }
@@ -301,7 +301,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
             places.push(place);
             zone.seen.on_proposed(zone.now, change.chunk, change.epoch);
         }
-        let action = Action::Change { changes: plan.changes.clone() };
+        let action = ZoneAction::Change { changes: plan.changes.clone() };
         zone.seen.on_placing(u64::from(index), placing(&action, &zone.state));
         zone.seen.forget_proposals(&plan.judged);
     }
@@ -316,13 +316,13 @@ fn who_is_away_shares_as_others_do_and_the_count_is_the_same_however_the_state_c
     zone.apply(action).answer.unwrap();
     let config = zone.config(0);
     let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
-    let evidence = crate::command::Evidence::Unreachable {};
+    let evidence = crate::command::RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     assert!(config.in_sync.iter().all(|replica| zone.state.peers_of(replica.node) == 2));
     let again = ZoneState::from_snapshot(zone_id(), &zone.state.to_snapshot()).unwrap();
     assert_eq!(again, zone.state);
     let volume = volume_id(1);
-    zone.apply(Action::DeleteVolume { token: None, volume, force: true }).answer.unwrap();
+    zone.apply(ZoneAction::DeleteVolume { token: None, volume, force: true }).answer.unwrap();
     assert!(zone.state.nodes().all(|node| zone.state.peers_of(node.node) == 0));
 }
 
@@ -335,7 +335,7 @@ fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_th
     assert_eq!(zone.state.crowded().len(), 1);
     assert!(zone.plan().changes.is_empty(), "nobody of another rack is there");
     let before = zone.config(0);
-    zone.apply(Action::RegisterNode { node: in_rack(5, "z") }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: in_rack(5, "z") }).answer.unwrap();
     zone.seen.on_connected(zone.now, NodeId(5));
     zone.beating.insert(5);
     zone.run(900);

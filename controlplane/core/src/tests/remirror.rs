@@ -1,8 +1,8 @@
 //! What is said of replicas that are missing: from the loss to the last block.
 
 use super::*;
-use crate::command::{Evidence, StoreLocation};
-use crate::place::Space;
+use crate::command::{RemovalEvidence, StoreLocation};
+use crate::place::ZoneSpace;
 use crate::remirror::{Remirror, RemirrorContext, RemirrorState};
 use core::ops::Bound;
 use core::time::Duration;
@@ -17,7 +17,7 @@ fn told(zone: &Zone) -> (Option<Remirror>, u64) {
 fn told_with_estimate(zone: &Zone) -> (Option<Remirror>, u64, Option<Duration>) {
     let (now, state, seen) = (zone.now, &zone.state, &zone.seen);
     let verdicts = judge_all(zone.now, state, seen);
-    let space = Space::of(state, seen, &verdicts);
+    let space = ZoneSpace::of(state, seen, &verdicts);
     let (verdicts, space, search) = (&verdicts, &space, zone.search);
     let known =
         RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for: None };
@@ -39,7 +39,7 @@ fn a_missing_copy_has_its_cause_whom_it_waits_for_and_its_progress_until_it_is_i
     let other = zone.state.nodes().map(|record| record.node).find(is_free).unwrap();
     zone.stop(lost.node.0);
     zone.probe(lost.node.0, scenes::REFUSED);
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     let since = zone.seen.unrestored_since(chunk(0));
     let waits = told(&zone).0.unwrap();
@@ -78,7 +78,7 @@ fn a_node_that_is_away_is_waited_for_as_long_as_its_copies_primary_says() {
     let (proposer, lost) = (config.primary, config.secondaries().next().unwrap());
     zone.stop(lost.node.0);
     zone.probe(lost.node.0, scenes::REFUSED);
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     let told_after = |zone: &mut Zone, millis: u64| {
         zone.run(millis);
@@ -100,7 +100,7 @@ fn it_is_said_that_writes_wait_because_no_node_has_room_for_another_copy() {
     for lost in config.secondaries() {
         zone.stop(lost.node.0);
         zone.probe(lost.node.0, scenes::REFUSED);
-        let evidence = Evidence::NodeDead {};
+        let evidence = RemovalEvidence::NodeDead {};
         zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     }
     let is_free = |node: &NodeId| config.replicas().all(|replica| replica.node != *node);

@@ -2,22 +2,22 @@
 
 use super::drain::{mark, round};
 use super::*;
-use crate::removal::{self, Obstacle};
+use crate::removal::{self, RemovalObstacle};
 use core::fmt::Debug;
 
-fn check(zone: &Zone, node: u32) -> Result<(), Refusal> {
+fn check(zone: &Zone, node: u32) -> Result<(), CommandRefusal> {
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     removal::check(NodeId(node), &zone.state, &verdicts)
 }
 
-fn remove(zone: &mut Zone, node: u32, start: u64) -> Result<Answer, Refusal> {
+fn remove(zone: &mut Zone, node: u32, start: u64) -> Result<CommandResult, CommandRefusal> {
     let (node, start) = (NodeId(node), StartNumber(start));
-    zone.apply(Action::RemoveNode { token: None, node, start }).answer
+    zone.apply(ZoneAction::RemoveNode { token: None, node, start }).answer
 }
 
-fn kept_by<T: Debug>(result: Result<T, Refusal>) -> Vec<Obstacle> {
+fn kept_by<T: Debug>(result: Result<T, CommandRefusal>) -> Vec<RemovalObstacle> {
     match result {
-        Err(Refusal::NodeNeeded { obstacles, .. }) => obstacles,
+        Err(CommandRefusal::NodeNeeded { obstacles, .. }) => obstacles,
         other => panic!("{other:?}"),
     }
 }
@@ -27,18 +27,18 @@ fn dies(zone: &mut Zone, node: u32) {
     zone.probe(node, [ProbeResult::Refused; 2]);
 }
 
-fn register(zone: &mut Zone, node: u32, store: u128) -> Result<Answer, Refusal> {
+fn register(zone: &mut Zone, node: u32, store: u128) -> Result<CommandResult, CommandRefusal> {
     let node = NodeRecord { stores: [StoreId(store)].into(), ..record(node) };
-    zone.apply(Action::RegisterNode { node }).answer
+    zone.apply(ZoneAction::RegisterNode { node }).answer
 }
 
 #[test]
 fn a_node_is_removed_once_it_is_dead_and_holds_nothing() {
     let mut zone = Zone::with_volume();
-    let holds = Obstacle::Holds { copies: 3, volumes: ["v".into()].into() };
+    let holds = RemovalObstacle::Holds { copies: 3, volumes: ["v".into()].into() };
     let kept = kept_by(check(&zone, 1));
     assert_eq!(kept[0], holds);
-    assert!(matches!(kept[1..], [Obstacle::Lives { .. }]), "{kept:?}");
+    assert!(matches!(kept[1..], [RemovalObstacle::Lives { .. }]), "{kept:?}");
     // Nor does a leader's mistake remove it.
     assert_eq!(kept_by(remove(&mut zone, 1, 1)), [holds]);
     mark(&mut zone, 1, false).unwrap();
@@ -48,13 +48,17 @@ fn a_node_is_removed_once_it_is_dead_and_holds_nothing() {
     });
     assert!(is_empty);
     let kept = kept_by(check(&zone, 1));
-    assert!(matches!(kept[..], [Obstacle::Lives { .. }]), "{kept:?}");
+    assert!(matches!(kept[..], [RemovalObstacle::Lives { .. }]), "{kept:?}");
     dies(&mut zone, 1);
     assert_eq!(check(&zone, 1), Ok(()));
-    assert_eq!(kept_by(remove(&mut zone, 1, 2)), [Obstacle::Returned], "another process is up");
+    assert_eq!(
+        kept_by(remove(&mut zone, 1, 2)),
+        [RemovalObstacle::Returned],
+        "another process is up"
+    );
     remove(&mut zone, 1, 1).unwrap();
     assert!(zone.state.node(NodeId(1)).is_none() && !zone.state.is_draining(NodeId(1)));
-    assert_eq!(remove(&mut zone, 1, 1), Err(Refusal::UnknownNode(NodeId(1))));
+    assert_eq!(remove(&mut zone, 1, 1), Err(CommandRefusal::UnknownNode(NodeId(1))));
     assert_eq!(zone.state.fenced_nodes(), 0, "no write is at risk for it after a rescue");
 }
 
@@ -63,7 +67,7 @@ fn what_a_removed_node_still_has_never_counts_again() {
     let mut zone = Zone::with_volume();
     // Its disk was replaced, and the volume deleted since: the old disk still holds that.
     register(&mut zone, 1, 77).unwrap();
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
     let on_it = |zone: &Zone| zone.state.erasures().filter(|(_, r)| r.node == NodeId(1)).count();
     assert_eq!(on_it(&zone), 3);
@@ -71,12 +75,12 @@ fn what_a_removed_node_still_has_never_counts_again() {
     remove(&mut zone, 1, 1).unwrap();
     assert_eq!(on_it(&zone), 0, "nobody is left to erase it");
     for (by, store) in [(1, 1), (1, 77), (9, 1), (9, 77)] {
-        let refused = Refusal::NodeRemoved { node: NodeId(by), store: StoreId(store) };
+        let refused = CommandRefusal::NodeRemoved { node: NodeId(by), store: StoreId(store) };
         assert_eq!(register(&mut zone, by, store), Err(refused));
     }
     // With an empty store it is a new node. What the former one had is refused all the same.
     register(&mut zone, 1, 78).unwrap();
-    let refused = Refusal::NodeRemoved { node: NodeId(1), store: StoreId(1) };
+    let refused = CommandRefusal::NodeRemoved { node: NodeId(1), store: StoreId(1) };
     assert_eq!(register(&mut zone, 1, 1), Err(refused));
     assert_eq!(zone.state.fenced_nodes(), 0, "nobody said that the new node is fenced");
 }
@@ -97,5 +101,5 @@ fn no_node_is_removed_while_others_may_know_of_copies_on_it() {
     register(&mut zone, 5, 5).unwrap();
     let left = (1, "127.0.0.1:1".into());
     zone.state.rescue(&crate::rescue::Statement { left, ..Default::default() });
-    assert_eq!(kept_by(remove(&mut zone, 5, 1)), [Obstacle::Unsettled { chunks: 4 }]);
+    assert_eq!(kept_by(remove(&mut zone, 5, 1)), [RemovalObstacle::Unsettled { chunks: 4 }]);
 }

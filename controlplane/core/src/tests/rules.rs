@@ -3,11 +3,11 @@
 use super::*;
 use crate::change::{ChangeRefusal, next};
 use crate::clock::CommandClock;
-use crate::command::{CommandError, Evidence};
-use crate::state::{StateError, TOKEN_LIFE_MILLIS};
+use crate::command::{CommandError, RemovalEvidence};
+use crate::state::{TOKEN_LIFE_MILLIS, ZoneStateError};
 use core::time::Duration;
 
-fn remove(zone: &Zone, at: usize, evidence: Evidence) -> ChangeKind {
+fn remove(zone: &Zone, at: usize, evidence: RemovalEvidence) -> ChangeKind {
     let config = zone.config(0);
     ChangeKind::RemoveSecondary {
         proposer: config.primary,
@@ -20,10 +20,10 @@ fn remove(zone: &Zone, at: usize, evidence: Evidence) -> ChangeKind {
 fn a_change_is_a_compare_and_set_on_the_epoch() {
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     for epoch in [Epoch(0), Epoch(2)] {
         let change = ChunkChange { chunk: chunk(0), epoch, kind: kind.clone() };
-        let outcome = zone.apply(Action::Change { changes: [change].into() }).outcomes;
+        let outcome = zone.apply(ZoneAction::Change { changes: [change].into() }).outcomes;
         let refused = ChangeRefusal::OtherEpoch { current: config.epoch };
         assert_eq!(outcome[0].result, Err(refused));
     }
@@ -42,7 +42,7 @@ fn only_the_primary_changes_its_secondaries_and_learners() {
         ChangeKind::RemoveSecondary {
             proposer: other,
             replica: config.secondaries().nth(1).unwrap(),
-            evidence: Evidence::NodeDead {},
+            evidence: RemovalEvidence::NodeDead {},
         },
         ChangeKind::AddLearner { proposer: other, node: spare },
         ChangeKind::ReadoptStale { proposer: other, replica: other },
@@ -62,18 +62,18 @@ fn only_the_primary_changes_its_secondaries_and_learners() {
 #[test]
 fn fewer_than_copies_min_remain_only_if_the_node_is_dead_or_the_replica_says_so() {
     for (evidence, allowed) in [
-        (Evidence::Unreachable {}, false),
-        (Evidence::NodeDead {}, true),
-        (Evidence::ReportedGone {}, true),
+        (RemovalEvidence::Unreachable {}, false),
+        (RemovalEvidence::NodeDead {}, true),
+        (RemovalEvidence::ReportedGone {}, true),
     ] {
         let mut zone = Zone::with_volume();
-        let first = remove(&zone, 0, Evidence::Unreachable {});
+        let first = remove(&zone, 0, RemovalEvidence::Unreachable {});
         assert_eq!(zone.change(0, first), Ok(Epoch(2)));
         let second = remove(&zone, 0, evidence);
         assert_eq!(zone.change(0, second).is_ok(), allowed, "{evidence:?}");
         // The same holds for an election, which also takes one replica out.
         let mut zone = Zone::with_volume();
-        let first = remove(&zone, 0, Evidence::Unreachable {});
+        let first = remove(&zone, 0, RemovalEvidence::Unreachable {});
         zone.change(0, first).unwrap();
         let primary = zone.config(0).secondaries().next().unwrap();
         let elect = ChangeKind::Elect { primary, evidence };
@@ -86,9 +86,9 @@ fn only_an_in_sync_member_is_elected_and_the_old_primary_becomes_stale() {
     let mut zone = Zone::with_volume();
     let old = zone.config(0);
     let gone = old.secondaries().next().unwrap();
-    let first = remove(&zone, 0, Evidence::Unreachable {});
+    let first = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, first).unwrap();
-    let elect = |primary| ChangeKind::Elect { primary, evidence: Evidence::NodeDead {} };
+    let elect = |primary| ChangeKind::Elect { primary, evidence: RemovalEvidence::NodeDead {} };
     assert_eq!(zone.change(0, elect(gone)), Err("the replica is not in sync".into()));
     zone.change(0, ChangeKind::ReadoptStale { proposer: old.primary, replica: gone }).unwrap();
     assert_eq!(zone.change(0, elect(gone)), Err("the replica is not in sync".into()));
@@ -110,7 +110,7 @@ fn only_learners_are_promoted_and_only_stale_replicas_readopted() {
     let promote = |replica| ChangeKind::PromoteLearner { proposer, replica, durable };
     let readopt = |replica| ChangeKind::ReadoptStale { proposer, replica };
     assert_eq!(zone.change(0, readopt(secondary)), Err("the replica is not known as stale".into()));
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     assert_eq!(zone.change(0, promote(secondary)), Err("the replica is not a learner".into()));
     zone.change(0, readopt(secondary)).unwrap();
@@ -122,11 +122,11 @@ fn only_learners_are_promoted_and_only_stale_replicas_readopted() {
 #[test]
 fn a_learner_that_was_filled_under_another_election_is_not_promoted() {
     let mut zone = Zone::with_volume();
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let (replica, _) = zone.config(0).stale[0];
     let proposer = zone.config(0).secondaries().next().unwrap();
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     zone.change(0, ChangeKind::Elect { primary: proposer, evidence }).unwrap();
     zone.change(0, ChangeKind::ReadoptStale { proposer, replica }).unwrap();
     let promote = |durable| ChangeKind::PromoteLearner { proposer, replica, durable };
@@ -166,7 +166,7 @@ fn a_learner_that_was_never_in_sync_is_forgotten_and_erased() {
 fn a_readopted_replica_whose_filling_fails_is_stale_again_and_a_base_for_nothing() {
     let mut zone = Zone::with_volume();
     let proposer = zone.config(0).primary;
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let remembered = zone.config(0).stale.clone();
     assert!(!remembered[0].1.suspect);
@@ -185,7 +185,7 @@ fn a_readopted_replica_whose_filling_fails_is_stale_again_and_a_base_for_nothing
 fn a_replica_that_its_store_has_lost_part_of_comes_back_under_another_name_only() {
     let mut zone = Zone::with_volume();
     let proposer = zone.config(0).primary;
-    let kind = remove(&zone, 0, Evidence::ReportedGone {});
+    let kind = remove(&zone, 0, RemovalEvidence::ReportedGone {});
     zone.change(0, kind).unwrap();
     let (replica, info) = zone.config(0).stale[0];
     assert!(info.suspect);
@@ -205,23 +205,23 @@ fn a_replica_that_its_store_has_lost_part_of_comes_back_under_another_name_only(
 fn attach_and_detach_raise_the_generation_and_every_epoch() {
     let mut zone = Zone::with_volume();
     assert_eq!(zone.attach("one", false).unwrap().generation, Generation(1));
-    assert!(matches!(zone.attach("two", false), Err(Refusal::Attached { .. })));
+    assert!(matches!(zone.attach("two", false), Err(CommandRefusal::Attached { .. })));
     assert_eq!(zone.attach("two", true).unwrap().generation, Generation(2));
     for config in zone.state.configs() {
         assert_eq!((config.epoch, config.generation), (Epoch(3), Generation(2)));
     }
-    let detach = |generation, force| Action::Detach {
+    let detach = |generation, force| ZoneAction::Detach {
         token: None,
         volume: volume_id(1),
         generation: Generation(generation),
         force,
     };
-    let refused = Refusal::OtherGeneration { current: Generation(2) };
+    let refused = CommandRefusal::OtherGeneration { current: Generation(2) };
     assert_eq!(zone.apply(detach(1, false)).answer, Err(refused));
-    assert!(matches!(zone.apply(detach(0, false)).answer, Err(Refusal::Attached { .. })));
+    assert!(matches!(zone.apply(detach(0, false)).answer, Err(CommandRefusal::Attached { .. })));
     zone.apply(detach(2, false)).answer.unwrap();
     assert_eq!(zone.config(3).generation, Generation(3));
-    assert_eq!(zone.apply(detach(0, true)).answer, Err(Refusal::NotAttached));
+    assert_eq!(zone.apply(detach(0, true)).answer, Err(CommandRefusal::NotAttached));
 }
 
 #[test]
@@ -229,17 +229,17 @@ fn an_operators_statement_is_about_the_present_attachment_and_ends_with_it() {
     let mut zone = Zone::with_volume();
     let state = |zone: &mut Zone, generation| {
         let (volume, generation) = (volume_id(1), Generation(generation));
-        zone.apply(Action::StateFenced { volume, generation, by: "ada".into() }).answer
+        zone.apply(ZoneAction::StateFenced { volume, generation, by: "ada".into() }).answer
     };
-    assert_eq!(state(&mut zone, 0), Err(Refusal::NotAttached));
+    assert_eq!(state(&mut zone, 0), Err(CommandRefusal::NotAttached));
     let volume = zone.attach("one", false).unwrap();
-    let blocked = |zone: &Zone, volume: &Volume| {
+    let blocked = |zone: &Zone, volume: &VolumeRecord| {
         let on = crate::describe::attach_blocked_on;
         on(volume, volume.generation, &zone.state, &zone.seen).len()
     };
     assert_eq!(blocked(&zone, &volume), 4);
     let current = Generation(1);
-    assert_eq!(state(&mut zone, 2), Err(Refusal::OtherGeneration { current }));
+    assert_eq!(state(&mut zone, 2), Err(CommandRefusal::OtherGeneration { current }));
     assert!(crate::describe::attach_stuck(&volume, &zone.state, &zone.seen).is_some());
     state(&mut zone, 1).unwrap();
     assert_eq!(zone.state.fenced(volume_id(1)).unwrap().by, "ada");
@@ -248,7 +248,7 @@ fn an_operators_statement_is_about_the_present_attachment_and_ends_with_it() {
     let volume = zone.attach("two", true).unwrap();
     assert_eq!((zone.state.fenced(volume_id(1)), blocked(&zone, &volume)), (None, 4));
     state(&mut zone, 2).unwrap();
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: true };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: true };
     zone.apply(delete).answer.unwrap();
     assert_eq!(zone.state.fenced(volume_id(1)), None);
 }
@@ -259,19 +259,19 @@ fn a_repeated_request_has_one_effect_and_one_answer_until_its_token_expires() {
     let first = zone.create(Some("t"), "v");
     assert_eq!(zone.create(Some("t"), "v"), first);
     assert_eq!(zone.state.volumes().count(), 1);
-    assert_eq!(zone.create(Some("t"), "w"), Err(Refusal::TokenMismatch));
-    assert_eq!(zone.create(None, "v"), Err(Refusal::NameTaken { by: volume_id(1) }));
+    assert_eq!(zone.create(Some("t"), "w"), Err(CommandRefusal::TokenMismatch));
+    assert_eq!(zone.create(None, "v"), Err(CommandRefusal::NameTaken { by: volume_id(1) }));
     zone.now = zone.now + Duration::from_millis(TOKEN_LIFE_MILLIS);
     zone.beat();
-    assert!(matches!(zone.create(Some("t"), "v"), Err(Refusal::NameTaken { .. })));
+    assert!(matches!(zone.create(Some("t"), "v"), Err(CommandRefusal::NameTaken { .. })));
 }
 
 #[test]
 fn a_deleted_volume_leaves_erasures_until_they_are_confirmed() {
     let mut zone = Zone::with_volume();
     zone.attach("one", false).unwrap();
-    let delete = |force| Action::DeleteVolume { token: None, volume: volume_id(1), force };
-    assert!(matches!(zone.apply(delete(false)).answer, Err(Refusal::Attached { .. })));
+    let delete = |force| ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force };
+    assert!(matches!(zone.apply(delete(false)).answer, Err(CommandRefusal::Attached { .. })));
     let held: Vec<_> = zone
         .state
         .configs()
@@ -285,7 +285,7 @@ fn a_deleted_volume_leaves_erasures_until_they_are_confirmed() {
     zone.report(first.index.0, replica, ReplicaState::Gone);
     let erased = zone.plan().erased;
     assert_eq!(erased, [(first, replica)]);
-    zone.apply(Action::Forget { replicas: erased }).answer.unwrap();
+    zone.apply(ZoneAction::Forget { replicas: erased }).answer.unwrap();
     assert_eq!(zone.state.erasures().count(), held.len() - 1);
 }
 
@@ -293,9 +293,12 @@ fn a_deleted_volume_leaves_erasures_until_they_are_confirmed() {
 fn a_store_is_bound_to_its_node_and_never_set_back() {
     let zone = Zone::with_volume();
     let foreign = NodeRecord { stores: alloc::vec![StoreId(2)], ..record(9) };
-    assert!(matches!(zone.state.check_registration(&foreign), Err(Refusal::StoreTaken { .. })));
+    assert!(matches!(
+        zone.state.check_registration(&foreign),
+        Err(CommandRefusal::StoreTaken { .. })
+    ));
     let back = NodeRecord { start: StartNumber(0), ..record(1) };
-    assert!(matches!(zone.state.check_registration(&back), Err(Refusal::StartBack { .. })));
+    assert!(matches!(zone.state.check_registration(&back), Err(CommandRefusal::StartBack { .. })));
 }
 
 #[test]
@@ -305,7 +308,7 @@ fn a_stale_replica_is_retired_only_while_as_many_as_wanted_are_in_sync() {
     let member = config.secondaries().next().unwrap();
     let retire = |replica| ChangeKind::Retire { replica };
     assert_eq!(zone.change(0, retire(member)), Err("the replica is not known as stale".into()));
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let refused = "fewer than 3 replicas are in sync".into();
     assert_eq!(zone.change(0, retire(member)), Err(refused));
@@ -324,18 +327,18 @@ fn a_stale_replica_is_retired_only_while_as_many_as_wanted_are_in_sync() {
 fn come_with(zone: &mut Zone, node: u32, stores: &[u128]) {
     let stores = stores.iter().map(|store| StoreId(*store)).collect();
     let node = NodeRecord { stores, ..record(node) };
-    zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
 }
 
 #[test]
 fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     let mut zone = Zone::with_volume();
     let refused = Err("the node has the replica's store".into());
-    let away = remove(&zone, 0, Evidence::StoreAway {});
+    let away = remove(&zone, 0, RemovalEvidence::StoreAway {});
     assert_eq!(zone.change(0, away.clone()), refused);
     let config = zone.config(0);
     let (member, other) = (config.secondaries().next().unwrap(), config.secondaries().nth(1));
-    let elect = ChangeKind::Elect { primary: member, evidence: Evidence::StoreAway {} };
+    let elect = ChangeKind::Elect { primary: member, evidence: RemovalEvidence::StoreAway {} };
     assert_eq!(zone.change(0, elect.clone()), refused);
     // Below the minimum it is enough, and what is away may be whole.
     come_with(&mut zone, member.node.0, &[77]);
@@ -343,7 +346,7 @@ fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     assert_eq!(zone.config(0).stale, [(member, stale_since(1))]);
     come_with(&mut zone, config.primary.node.0, &[78]);
     let primary = other.unwrap();
-    let elect = ChangeKind::Elect { primary, evidence: Evidence::StoreAway {} };
+    let elect = ChangeKind::Elect { primary, evidence: RemovalEvidence::StoreAway {} };
     zone.change(0, elect).unwrap();
     assert_eq!(zone.config(0).in_sync, [primary]);
     assert_eq!(zone.config(0).stale[1], (config.primary, stale_since(2)));
@@ -357,14 +360,14 @@ fn who_is_gone_with_its_store_is_neither_elected_nor_promoted_nor_counted() {
     let config = zone.config(0);
     let (member, other) = (config.secondaries().next().unwrap(), config.secondaries().nth(1));
     come_with(&mut zone, member.node.0, &[77]);
-    let elect = |primary| ChangeKind::Elect { primary, evidence: Evidence::NodeDead {} };
+    let elect = |primary| ChangeKind::Elect { primary, evidence: RemovalEvidence::NodeDead {} };
     assert_eq!(zone.change(0, elect(member)), gone());
     zone.change(0, elect(other.unwrap())).unwrap();
 
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let (proposer, member) = (config.primary, config.secondaries().next().unwrap());
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let spare = (1..=4).map(NodeId).find(|n| config.replicas().all(|r| r.node != *n)).unwrap();
     zone.change(0, ChangeKind::AddLearner { proposer, node: spare }).unwrap();
@@ -391,7 +394,7 @@ fn a_replica_that_is_away_gives_way_on_its_own_node_only_and_is_erased_when_it_r
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let (proposer, away) = (config.primary, config.secondaries().next().unwrap());
-    let kind = remove(&zone, 0, Evidence::Unreachable {});
+    let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let spare = (1..=4).map(NodeId).find(|n| config.replicas().all(|r| r.node != *n)).unwrap();
     let on = |node: NodeId, store| crate::command::StoreLocation { node, store: StoreId(store) };
@@ -424,7 +427,7 @@ fn a_volume_that_is_deleted_while_a_store_is_away_is_erased_when_it_comes_back()
         .configs()
         .flat_map(|config| config.replicas().map(|replica| (config.chunk, replica)))
         .collect();
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: false };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
     let on_it = |zone: &Zone| zone.state.erasures().filter(|(_, r)| r.node == NodeId(1)).count();
     assert_eq!(on_it(&zone), held.iter().filter(|(_, r)| r.node == NodeId(1)).count());
@@ -441,18 +444,19 @@ fn a_volume_that_is_deleted_while_a_store_is_away_is_erased_when_it_comes_back()
 #[test]
 fn newer_versions_and_foreign_zones_are_refused_by_name() {
     let zone = Zone::with_volume();
-    let command = Command { at_millis: 1, action: Action::MarkReady { volumes: Vec::new() } };
+    let command =
+        ZoneCommand { at_millis: 1, action: ZoneAction::MarkReady { volumes: Vec::new() } };
     let mut bytes = command.encode();
     let found = crate::command::COMMAND_VERSION + 1;
     bytes[..2].copy_from_slice(&found.to_le_bytes());
-    assert_eq!(Command::decode(&bytes), Err(CommandError::NewerVersion { found }));
-    assert!(Command::decode(&bytes[..4]).is_err());
+    assert_eq!(ZoneCommand::decode(&bytes), Err(CommandError::NewerVersion { found }));
+    assert!(ZoneCommand::decode(&bytes[..4]).is_err());
     let mut snapshot = zone.state.to_snapshot();
     let foreign = ZoneState::from_snapshot("b".parse().unwrap(), &snapshot);
-    assert!(matches!(foreign, Err(StateError::Zone { .. })));
+    assert!(matches!(foreign, Err(ZoneStateError::Zone { .. })));
     snapshot[0] = 9;
     let newer = ZoneState::from_snapshot(zone_id(), &snapshot);
-    assert!(matches!(newer, Err(StateError::NewerVersion { found: 9, .. })));
+    assert!(matches!(newer, Err(ZoneStateError::NewerVersion { found: 9, .. })));
 }
 
 #[test]
@@ -460,13 +464,13 @@ fn damaged_bytes_are_refused_or_read_never_a_panic() {
     let mut zone = Zone::with_volume();
     zone.attach("one", false).unwrap();
     let snapshot = zone.state.to_snapshot();
-    let command = Command {
+    let command = ZoneCommand {
         at_millis: 1,
-        action: Action::Change {
+        action: ZoneAction::Change {
             changes: [ChunkChange {
                 chunk: chunk(0),
                 epoch: Epoch(1),
-                kind: remove(&zone, 0, Evidence::NodeDead {}),
+                kind: remove(&zone, 0, RemovalEvidence::NodeDead {}),
             }]
             .into(),
         },
@@ -484,10 +488,10 @@ fn damaged_bytes_are_refused_or_read_never_a_panic() {
     for at in 0..command.len() {
         let mut damaged = command.clone();
         damaged[at] ^= 0x41;
-        if let Ok(command) = Command::decode(&damaged) {
+        if let Ok(command) = ZoneCommand::decode(&damaged) {
             zone.state.clone().apply(&command);
         }
-        assert!(Command::decode(&command[..at]).is_err());
+        assert!(ZoneCommand::decode(&command[..at]).is_err());
     }
 }
 
@@ -500,7 +504,7 @@ fn a_volume_is_ready_once_every_primary_serves() {
         zone.report(index, primary, ReplicaState::Serving);
     }
     assert_eq!(zone.plan().ready, [volume_id(1)]);
-    zone.apply(Action::MarkReady { volumes: [volume_id(1)].into() });
+    zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     assert!(zone.state.volume(volume_id(1)).unwrap().ready);
     assert!(zone.plan().ready.is_empty());
 }
@@ -508,10 +512,10 @@ fn a_volume_is_ready_once_every_primary_serves() {
 #[test]
 fn unknown_chunks_are_refused() {
     let mut zone = Zone::new();
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     let kind = ChangeKind::Elect { primary: ReplicaId::default(), evidence };
     let change = ChunkChange { chunk: chunk(0), epoch: Epoch(1), kind };
-    let outcome = zone.apply(Action::Change { changes: [change].into() }).outcomes;
+    let outcome = zone.apply(ZoneAction::Change { changes: [change].into() }).outcomes;
     assert_eq!(outcome[0].result, Err(ChangeRefusal::UnknownChunk));
 }
 
@@ -529,7 +533,7 @@ fn a_learner_goes_to_a_known_node_only() {
 fn how_long_requests_of_a_volume_wait_is_kept_with_it_and_goes_with_it() {
     let mut zone = Zone::new();
     let mut action = zone.creation("v");
-    if let Action::CreateVolume { error_after, .. } = &mut action {
+    if let ZoneAction::CreateVolume { error_after, .. } = &mut action {
         error_after.millis = 30_000;
     }
     zone.apply(action).answer.unwrap();
@@ -540,7 +544,7 @@ fn how_long_requests_of_a_volume_wait_is_kept_with_it_and_goes_with_it() {
     let again = ZoneState::from_snapshot(zone_id(), &zone.state.to_snapshot()).unwrap();
     assert_eq!(again.error_after_millis(volume_id(1)), 30_000);
     let volume = volume_id(1);
-    zone.apply(Action::DeleteVolume { token: None, volume, force: false }).answer.unwrap();
+    zone.apply(ZoneAction::DeleteVolume { token: None, volume, force: false }).answer.unwrap();
     assert_eq!(waits(&zone, volume), 0);
 }
 
@@ -553,11 +557,11 @@ fn command_at(
     clock: &mut CommandClock,
     passed: u64,
     wall_millis: u64,
-    action: Action,
-) -> Result<Answer, Refusal> {
+    action: ZoneAction,
+) -> Result<CommandResult, CommandRefusal> {
     let now = zone.now + Duration::from_millis(passed);
     let at_millis = clock.millis(now, wall_millis, &zone.state);
-    zone.state.apply(&Command { at_millis, action }).answer
+    zone.state.apply(&ZoneCommand { at_millis, action }).answer
 }
 
 /// The same of a call.
@@ -567,15 +571,15 @@ fn call_at(
     passed: u64,
     wall_millis: u64,
     name: &str,
-) -> Result<Answer, Refusal> {
+) -> Result<CommandResult, CommandRefusal> {
     let token = Some(token_use(name, name));
-    let action = Action::Drain { token, node: NodeId(1), cancel: true };
+    let action = ZoneAction::Drain { token, node: NodeId(1), cancel: true };
     command_at(zone, clock, passed, wall_millis, action)
 }
 
 /// What a leader commits now and then, whatever happens.
-fn nothing() -> Action {
-    Action::MarkReady { volumes: Vec::new() }
+fn nothing() -> ZoneAction {
+    ZoneAction::MarkReady { volumes: Vec::new() }
 }
 
 /// Somebody whose answer was lost repeats the call.
@@ -634,7 +638,7 @@ fn a_clock_that_was_wrong_once_does_not_end_all_calls() {
         for nth in 0..2_000 {
             let name = format!("{hour}-{nth}");
             let answer = call(hour * HOUR, began + hour * HOUR, &name);
-            assert_eq!(answer, Ok(Answer::Done {}), "{name}");
+            assert_eq!(answer, Ok(CommandResult::Done {}), "{name}");
         }
     }
 }

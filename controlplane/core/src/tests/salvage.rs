@@ -1,7 +1,7 @@
 //! Salvage: each rule by a case that only that rule refuses, and what follows from it.
 
 use super::*;
-use crate::command::{ChunkSalvage, Evidence, StoreLocation};
+use crate::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
 use crate::salvage::SalvageRefusal;
 
 /// A zone whose chunk 0 has lost both in-sync replicas after a third had become stale.
@@ -20,7 +20,7 @@ impl Lost {
         let mut zone = Zone::with_volume();
         let config = zone.config(0);
         let stale = config.secondaries().next().unwrap();
-        let (proposer, evidence) = (config.primary, Evidence::Unreachable {});
+        let (proposer, evidence) = (config.primary, RemovalEvidence::Unreachable {});
         zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: stale, evidence }).unwrap();
         let in_sync = zone.config(0).in_sync;
         assert_eq!(in_sync.len(), 2);
@@ -32,7 +32,11 @@ impl Lost {
         ChunkSalvage { chunk: chunk(0), epoch, primary: self.stale, confirmed: Vec::new() }
     }
 
-    fn salvage(&mut self, one: ChunkSalvage, fenced: &[ReplicaId]) -> Result<Answer, Refusal> {
+    fn salvage(
+        &mut self,
+        one: ChunkSalvage,
+        fenced: &[ReplicaId],
+    ) -> Result<CommandResult, CommandRefusal> {
         self.salvage_all([one].into(), fenced)
     }
 
@@ -40,11 +44,11 @@ impl Lost {
         &mut self,
         chunks: Vec<ChunkSalvage>,
         fenced: &[ReplicaId],
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<CommandResult, CommandRefusal> {
         let fenced = fenced.iter().copied().map(place).collect();
         let (token, volume, by) = (None, volume_id(1), "an operator".into());
         let before = self.zone.state.clone();
-        let action = Action::Salvage { token, volume, chunks, fenced, by };
+        let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
         let answer = self.zone.apply(action).answer;
         if answer.is_err() {
             // What is refused changes nothing; no store is revoked by it.
@@ -53,9 +57,9 @@ impl Lost {
         answer
     }
 
-    fn cause(result: Result<Answer, Refusal>) -> SalvageRefusal {
+    fn cause(result: Result<CommandResult, CommandRefusal>) -> SalvageRefusal {
         match result {
-            Err(Refusal::Salvage { cause, .. }) => cause,
+            Err(CommandRefusal::Salvage { cause, .. }) => cause,
             other => panic!("{other:?}"),
         }
     }
@@ -69,7 +73,7 @@ fn a_stale_replica_takes_over_once_all_that_were_in_sync_are_fenced() {
     let before = lost.zone.config(0);
     let others = lost.zone.config(1);
     let wanted = lost.wanted();
-    let Ok(Answer::Volume { volume }) = lost.salvage(wanted, &in_sync) else { panic!() };
+    let Ok(CommandResult::Volume { volume }) = lost.salvage(wanted, &in_sync) else { panic!() };
     let after = lost.zone.config(0);
     assert_eq!((after.primary, after.in_sync), (stale, alloc::vec![stale]));
     assert_eq!((after.epoch, after.elected), (before.epoch.next(), before.epoch.next()));
@@ -99,7 +103,7 @@ fn every_replica_in_sync_must_be_out_of_the_way_first() {
     }
     // One whose node came without the store, and one that says itself that it is no use, do no harm.
     let node = NodeRecord { stores: alloc::vec![StoreId(77)], ..record(first.node.0) };
-    lost.zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     let wanted = ChunkSalvage { confirmed: alloc::vec![second], ..lost.wanted() };
     lost.salvage(wanted, &[]).unwrap();
     // It keeps its data, as a suspect: it is filled from nothing under another name, or not at all.
@@ -150,7 +154,7 @@ fn a_salvage_is_a_compare_and_set_of_all_its_chunks_or_none() {
     assert_eq!(Lost::cause(lost.salvage_all(both, &in_sync)), not_stale);
     let twice = alloc::vec![good.clone(), good];
     assert_eq!(Lost::cause(lost.salvage_all(twice, &in_sync)), SalvageRefusal::UnknownChunk);
-    assert_eq!(lost.salvage_all(Vec::new(), &in_sync), Err(Refusal::NothingToSalvage));
+    assert_eq!(lost.salvage_all(Vec::new(), &in_sync), Err(CommandRefusal::NothingToSalvage));
 }
 
 #[test]
@@ -161,22 +165,25 @@ fn a_revoked_store_is_never_admitted_again_and_counts_as_gone_everywhere() {
     lost.salvage(wanted, &in_sync).unwrap();
     let (node, store) = (in_sync[0].node, in_sync[0].store);
     let back = NodeRecord { start: StartNumber(9), ..record(node.0) };
-    let refused = Err(Refusal::StoreRevoked { node, store });
+    let refused = Err(CommandRefusal::StoreRevoked { node, store });
     assert_eq!(lost.zone.state.check_registration(&back), refused);
-    assert_eq!(lost.zone.apply(Action::RegisterNode { node: back }).answer.map(|_| ()), refused);
+    assert_eq!(
+        lost.zone.apply(ZoneAction::RegisterNode { node: back }).answer.map(|_| ()),
+        refused
+    );
     // Nor under another number.
     let moved = NodeRecord { stores: alloc::vec![StoreId(88), store], ..record(9) };
     assert_eq!(lost.zone.state.check_registration(&moved), refused);
     // With an empty store in its place the node is welcome.
     let anew = NodeRecord { stores: alloc::vec![StoreId(88)], ..record(node.0) };
-    lost.zone.apply(Action::RegisterNode { node: anew }).answer.unwrap();
+    lost.zone.apply(ZoneAction::RegisterNode { node: anew }).answer.unwrap();
     // What it held of other chunks is gone as well: others are elected, and what is stale
     // gives way.
     let other = (1..4).find(|at| lost.zone.config(*at).in_sync.contains(&in_sync[1])).unwrap();
     assert!(lost.zone.state.is_store_gone(in_sync[1]));
     let config = lost.zone.config(other);
     let held = config.in_sync.iter().copied().find(|r| r.store == in_sync[1].store).unwrap();
-    let evidence = Evidence::StoreAway {};
+    let evidence = RemovalEvidence::StoreAway {};
     let kind = if config.primary == held {
         let primary = config.secondaries().next().unwrap();
         ChangeKind::Elect { primary, evidence }
@@ -185,7 +192,7 @@ fn a_revoked_store_is_never_admitted_again_and_counts_as_gone_everywhere() {
     };
     lost.zone.change(other, kind).unwrap();
     let anew = NodeRecord { stores: alloc::vec![StoreId(89)], ..record(held.node.0) };
-    lost.zone.apply(Action::RegisterNode { node: anew }).answer.unwrap();
+    lost.zone.apply(ZoneAction::RegisterNode { node: anew }).answer.unwrap();
     let place = StoreLocation { node: held.node, store: StoreId(89) };
     let proposer = lost.zone.config(other).primary;
     let kind = ChangeKind::AddLearnerInstead { proposer, place, away: held };
@@ -203,13 +210,13 @@ fn what_is_at_risk_is_kept_until_it_is_acknowledged() {
     assert_eq!(lost.zone.state.at_risk(volume_id(2)).count(), 0);
     assert_eq!(lost.zone.state.at_risk(volume_id(1)).count(), 1);
     let (token, volume) = (None, volume_id(1));
-    lost.zone.apply(Action::AcknowledgeSalvage { token, volume }).answer.unwrap();
+    lost.zone.apply(ZoneAction::AcknowledgeSalvage { token, volume }).answer.unwrap();
     assert_eq!(lost.zone.state.at_risk(volume_id(1)).count(), 0);
     // A deleted volume has nothing at risk.
     let mut lost = Lost::new();
     let wanted = lost.wanted();
     lost.salvage(wanted, &in_sync).unwrap();
-    let delete = Action::DeleteVolume { token: None, volume: volume_id(1), force: true };
+    let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: true };
     lost.zone.apply(delete).answer.unwrap();
     assert_eq!(lost.zone.state.at_risk(volume_id(1)).count(), 0);
 }
@@ -238,14 +245,14 @@ fn salvages_of_command_version_5_are_read_for_ever() {
     let fenced = alloc::vec![place(replica(1, 1))];
     let (volume, by) = (volume_id(1), "an operator".into());
     let token = Some(token_use("token", "parameters"));
-    let salvage = Action::Salvage { token: token.clone(), volume, chunks, fenced, by };
-    let acknowledge = Action::AcknowledgeSalvage { token, volume };
+    let salvage = ZoneAction::Salvage { token: token.clone(), volume, chunks, fenced, by };
+    let acknowledge = ZoneAction::AcknowledgeSalvage { token, volume };
     for (action, fixture) in [salvage, acknowledge].into_iter().zip(VERSION_5) {
-        let command = Command { at_millis: 9, action };
+        let command = ZoneCommand { at_millis: 9, action };
         let digit = |at: usize| u8::from_str_radix(&fixture[2 * at..2 * at + 2], 16).unwrap();
         let bytes: Vec<u8> = (0..fixture.len() / 2).map(digit).collect();
         let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(Command::decode(&bytes).as_ref(), Ok(&command), "{written}");
+        assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
         // As long as this is the newest version it is what is written, too.
         if crate::command::COMMAND_VERSION == 5 {
             assert_eq!(written, fixture);

@@ -1,10 +1,10 @@
 //! What a leader plans when an operator asks for a salvage: each check by a case that only it stops.
 
 use super::*;
-use crate::command::{ChunkSalvage, Evidence, StoreLocation};
+use crate::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
 use crate::salvage::SalvageRefusal;
 use crate::salvage_plan::{
-    SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, Unusable, plan_salvage,
+    SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason, plan_salvage,
 };
 
 /// A zone whose chunk 0 has one stale replica on a node that is up, and two in sync on nodes that are
@@ -20,7 +20,7 @@ impl Lost {
         let mut zone = Zone::with_volume();
         let config = zone.config(0);
         let stale = config.secondaries().next().unwrap();
-        let (proposer, evidence) = (config.primary, Evidence::Unreachable {});
+        let (proposer, evidence) = (config.primary, RemovalEvidence::Unreachable {});
         zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: stale, evidence }).unwrap();
         let in_sync: [ReplicaId; 2] = zone.config(0).in_sync.try_into().unwrap();
         let mut lost = Self { zone, stale, in_sync };
@@ -72,7 +72,7 @@ fn the_stale_replica_takes_over_and_only_what_is_needed_is_revoked() {
     // What was planned is allowed.
     let fenced = plan.revoked.iter().copied().collect();
     let (token, volume, by) = (None, volume_id(1), "an operator".into());
-    let action = Action::Salvage { token, volume, chunks: plan.salvages(), fenced, by };
+    let action = ZoneAction::Salvage { token, volume, chunks: plan.salvages(), fenced, by };
     lost.zone.apply(action).answer.unwrap();
     assert_eq!(lost.zone.config(0).primary, lost.stale);
 }
@@ -162,7 +162,7 @@ fn only_a_replica_that_can_serve_now_takes_over() {
         other => panic!("{other:?}"),
     };
     let from = Some(lost.in_sync[0].node);
-    assert_eq!(unfit(&lost, &SalvageRequest { from, ..request.clone() }), Unusable::NotNamed);
+    assert_eq!(unfit(&lost, &SalvageRequest { from, ..request.clone() }), UnusableReason::NotNamed);
     let from = Some(stale.node);
     assert!(matches!(
         lost.step(&SalvageRequest { from, ..request.clone() }),
@@ -170,21 +170,21 @@ fn only_a_replica_that_can_serve_now_takes_over() {
     ));
     // Its store has failed, and the registration without it is on its way.
     lost.zone.seen.on_heartbeat(lost.zone.now, stale.node, Heartbeat::default());
-    assert_eq!(unfit(&lost, &request), Unusable::StoreUnheard);
+    assert_eq!(unfit(&lost, &request), UnusableReason::StoreUnheard);
     lost.zone.beat();
     lost.zone.report(0, stale, ReplicaState::Gone);
-    assert_eq!(unfit(&lost, &request), Unusable::Erased);
+    assert_eq!(unfit(&lost, &request), UnusableReason::Erased);
     // Its store has lost part of it since it left the in-sync set.
     lost.zone.report(0, stale, ReplicaState::Suspect);
     let damaged = SalvageRefusal::Suspect { node: stale.node };
-    assert_eq!(unfit(&lost, &request), Unusable::Refused(damaged));
+    assert_eq!(unfit(&lost, &request), UnusableReason::Refused(damaged));
     lost.zone.report(0, stale, ReplicaState::Stale);
     lost.dies(stale.node);
-    assert!(matches!(unfit(&lost, &request), Unusable::NodeDown(_)));
+    assert!(matches!(unfit(&lost, &request), UnusableReason::NodeDown(_)));
     let node = NodeRecord { stores: [StoreId(88)].into(), ..record(stale.node.0) };
-    lost.zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     let gone = SalvageRefusal::Gone { node: stale.node };
-    assert_eq!(unfit(&lost, &request), Unusable::Refused(gone));
+    assert_eq!(unfit(&lost, &request), UnusableReason::Refused(gone));
 }
 
 #[test]
@@ -193,7 +193,7 @@ fn of_several_the_replica_that_lost_least_takes_over() {
     let [primary, secondary] = lost.in_sync;
     // The other secondary leaves as well, later: it has more.
     lost.returns(secondary.node);
-    let evidence = Evidence::NodeDead {};
+    let evidence = RemovalEvidence::NodeDead {};
     let change = ChangeKind::RemoveSecondary { proposer: primary, replica: secondary, evidence };
     lost.zone.change(0, change).unwrap();
     let request = SalvageRequest { fenced_nodes: [primary.node].into(), ..lost.request() };
@@ -217,7 +217,7 @@ fn a_store_that_was_gone_when_its_chunk_was_salvaged_never_comes_back() {
     let [first, second] = lost.in_sync;
     // Its node has come without that store.
     let node = NodeRecord { stores: [StoreId(77)].into(), ..record(first.node.0) };
-    lost.zone.apply(Action::RegisterNode { node }).answer.unwrap();
+    lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     lost.returns(first.node);
     let request = SalvageRequest { fenced_nodes: [second.node].into(), ..lost.request() };
     let plan = lost.ask(&request).unwrap();
@@ -226,12 +226,12 @@ fn a_store_that_was_gone_when_its_chunk_was_salvaged_never_comes_back() {
     let chunks: Vec<ChunkSalvage> = plan.salvages();
     let (token, volume, by) = (None, volume_id(1), "an operator".into());
     let fenced = alloc::vec![StoreLocation::of(second)];
-    lost.zone.apply(Action::Salvage { token, volume, chunks, fenced, by }).answer.unwrap();
+    lost.zone.apply(ZoneAction::Salvage { token, volume, chunks, fenced, by }).answer.unwrap();
     let back = record(first.node.0);
     let (node, store) = (first.node, first.store);
     assert_eq!(
         lost.zone.state.check_registration(&back),
-        Err(Refusal::StoreRevoked { node, store })
+        Err(CommandRefusal::StoreRevoked { node, store })
     );
 }
 
@@ -249,7 +249,7 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
         let kind = ChangeKind::RemoveSecondary {
             proposer: last,
             replica: *replica,
-            evidence: Evidence::NodeDead {},
+            evidence: RemovalEvidence::NodeDead {},
         };
         zone.change(0, kind).unwrap();
     }

@@ -1,11 +1,11 @@
 //! A zone that has lost more than it has room for: the reserve, the gate, an operator's limit, and quarantine.
 
 use super::*;
-use crate::command::Evidence;
-use crate::gate::Gate;
+use crate::command::RemovalEvidence;
+use crate::gate::SearchGate;
 use crate::limit::RemirrorLimit;
-use crate::place::explain::{Outcome, explain_chunk};
-use crate::place::{Space, place_volume};
+use crate::place::explain::{NodeOutcome, explain_chunk};
+use crate::place::{ZoneSpace, place_volume};
 use crate::quarantine::quarantine;
 use crate::state::Key;
 
@@ -21,8 +21,8 @@ fn filled(percent: u64) -> Zone {
     zone
 }
 
-fn space(zone: &Zone) -> Space<'_> {
-    Space::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
+fn space(zone: &Zone) -> ZoneSpace<'_> {
+    ZoneSpace::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
 }
 
 /// A node dies, and its replicas leave their in-sync sets.
@@ -31,7 +31,7 @@ fn lose(zone: &mut Zone, node: u32) {
     zone.probe(node, scenes::REFUSED);
     let change = |config: &ChunkConfig| {
         let replica = *config.in_sync.iter().find(|replica| replica.node.0 == node)?;
-        let (proposer, evidence) = (config.primary, Evidence::NodeDead {});
+        let (proposer, evidence) = (config.primary, RemovalEvidence::NodeDead {});
         let kind = match config.secondaries().next()? {
             primary if replica == proposer => ChangeKind::Elect { primary, evidence },
             _ => ChangeKind::RemoveSecondary { proposer, replica, evidence },
@@ -39,7 +39,7 @@ fn lose(zone: &mut Zone, node: u32) {
         Some(ChunkChange { chunk: config.chunk, epoch: config.epoch, kind })
     };
     let changes = zone.state.configs().filter_map(change).collect();
-    zone.apply(Action::Change { changes });
+    zone.apply(ZoneAction::Change { changes });
 }
 
 /// Every chunk that lacks a replica searches once. Gives how many found a place.
@@ -63,13 +63,13 @@ fn rebuild(zone: &mut Zone) {
             Some(ChunkChange { chunk: config.chunk, epoch: config.epoch, kind })
         };
         let changes = zone.state.configs().filter_map(promotion).collect();
-        let applied = zone.apply(Action::Change { changes });
+        let applied = zone.apply(ZoneAction::Change { changes });
         assert!(applied.outcomes.iter().all(|one| one.result.is_ok()));
     }
 }
 
-fn limit(zone: &mut Zone, limit: RemirrorLimit) -> Result<Answer, Refusal> {
-    zone.apply(Action::LimitRemirrors { token: None, limit }).answer
+fn limit(zone: &mut Zone, limit: RemirrorLimit) -> Result<CommandResult, CommandRefusal> {
+    zone.apply(ZoneAction::LimitRemirrors { token: None, limit }).answer
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn earlier_releases_read_the_entry_of_a_limit_and_so_refuse_it() {
 
 #[test]
 fn the_gate_closes_when_room_is_gone_and_opens_by_steps_when_a_node_is_added() {
-    let (mut zone, mut gate) = (filled(85), Gate::default());
+    let (mut zone, mut gate) = (filled(85), SearchGate::default());
     let mut budget = |zone: &mut Zone, millis| {
         zone.run(millis);
         gate.look(zone.now, &zone.state, || space(zone));
@@ -144,7 +144,7 @@ fn the_gate_closes_when_room_is_gone_and_opens_by_steps_when_a_node_is_added() {
     rebuild(&mut zone);
     assert_eq!(budget(&mut zone, 300).most_per_second, Some(0));
     for node in 11..=14 {
-        zone.apply(Action::RegisterNode { node: record(node) }).answer.unwrap();
+        zone.apply(ZoneAction::RegisterNode { node: record(node) }).answer.unwrap();
         zone.seen.on_connected(zone.now, NodeId(node));
         zone.beating.insert(node);
     }
@@ -162,10 +162,10 @@ fn an_operator_stops_searches_and_then_lets_only_new_nodes_take_replicas() {
     assert_eq!(zone.state.within_limit(SearchBudget::FULL).most_per_second, Some(0));
     let closed =
         |last| RemirrorLimit { closed: (1..=last).map(NodeId).collect(), ..Default::default() };
-    assert_eq!(limit(&mut zone, closed(11)), Err(Refusal::UnknownNode(NodeId(11))));
+    assert_eq!(limit(&mut zone, closed(11)), Err(CommandRefusal::UnknownNode(NodeId(11))));
     limit(&mut zone, closed(10)).unwrap();
     assert_eq!(search(&mut zone), 0);
-    zone.apply(Action::RegisterNode { node: record(11) }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: record(11) }).answer.unwrap();
     zone.seen.on_connected(zone.now, NodeId(11));
     zone.beating.insert(11);
     zone.run(600);
@@ -217,7 +217,7 @@ fn a_node_that_has_failed_gets_no_new_replica_until_its_chunks_have_all_theirs()
     assert!(!gets_some(&zone, 3));
     let other = zone.state.configs().find(|config| config.is_whole()).unwrap();
     let said = explain_chunk(other, &zone.seen, space(&zone)).nodes.remove(3);
-    assert!(said.outcome == Outcome::Possible && said.why.contains("quarantined"), "{said:?}");
+    assert!(said.outcome == NodeOutcome::Possible && said.why.contains("quarantined"), "{said:?}");
     let closed = [1, 2, 3, 5, 6, 7].map(NodeId).into();
     limit(&mut zone, RemirrorLimit { closed, ..Default::default() }).unwrap();
     let small = Geometry::new(CHUNK, CHUNK).unwrap();

@@ -26,13 +26,13 @@ fn a_snapshot_that_is_made_while_the_state_changes_is_one_of_its_end() {
         let mut draft = SnapshotDraft::default();
         let force = true;
         let delete =
-            |volume| Action::DeleteVolume { token: None, volume: volume_id(volume), force };
+            |volume| ZoneAction::DeleteVolume { token: None, volume: volume_id(volume), force };
         let mut first = zone.creation("before all others");
-        if let Action::CreateVolume { volume, .. } = &mut first {
+        if let ZoneAction::CreateVolume { volume, .. } = &mut first {
             *volume = volume_id(0);
         }
         let (volume, client_name) = (volume_id(1), String::from("client"));
-        let attach = Action::Attach { token: None, volume, client_name, force };
+        let attach = ZoneAction::Attach { token: None, volume, client_name, force };
         for action in [attach, delete(2), first, delete(1)] {
             draft.write_more(&zone.state, at_once);
             let applied = zone.apply(action);
@@ -44,7 +44,7 @@ fn a_snapshot_that_is_made_while_the_state_changes_is_one_of_its_end() {
             draft.write_more(&zone.state, at_once);
             zone.now = zone.now + Duration::from_secs(13 * 60 * 60);
             let replicas = zone.state.erasures().step_by(5).collect();
-            draft.on_changed(&zone.apply(Action::Forget { replicas }).changed);
+            draft.on_changed(&zone.apply(ZoneAction::Forget { replicas }).changed);
         }
         let made = draft.finish(&zone.state).into_bytes();
         assert!(made == bytes_of(&zone.state), "{at_once} at once");

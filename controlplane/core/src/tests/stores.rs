@@ -16,7 +16,7 @@ fn two_stores(node: u32) -> NodeRecord {
 fn zone() -> Zone {
     let mut zone = Zone::new();
     for node in 1..=4 {
-        zone.apply(Action::RegisterNode { node: two_stores(node) }).answer.unwrap();
+        zone.apply(ZoneAction::RegisterNode { node: two_stores(node) }).answer.unwrap();
     }
     zone.run(900);
     zone
@@ -25,7 +25,7 @@ fn zone() -> Zone {
 fn lose(zone: &mut Zone, store: ReplicaId) {
     let known = zone.state.node(store.node).unwrap().clone();
     let stores = known.stores.iter().copied().filter(|id| *id != store.store).collect();
-    zone.apply(Action::RegisterNode { node: NodeRecord { stores, ..known } }).answer.unwrap();
+    zone.apply(ZoneAction::RegisterNode { node: NodeRecord { stores, ..known } }).answer.unwrap();
     zone.run(900);
 }
 
@@ -66,8 +66,8 @@ fn a_store_without_room_takes_nothing_while_the_other_one_does() {
     // A store that no heartbeat has told of has no room either.
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let mut unheard = Zone::new();
-    unheard.apply(Action::RegisterNode { node: two_stores(1) }).answer.unwrap();
-    let mut space = crate::place::Space::of(&unheard.state, &unheard.seen, &verdicts);
+    unheard.apply(ZoneAction::RegisterNode { node: two_stores(1) }).answer.unwrap();
+    let mut space = crate::place::ZoneSpace::of(&unheard.state, &unheard.seen, &verdicts);
     let not: Vec<NodeId> = (2..=4).map(NodeId).collect();
     let wanted = crate::place::WantedReplica { bytes: 1, not, ..Default::default() };
     assert_eq!(space.take_one(&wanted), Some(StoreLocation { node: NodeId(1), store: StoreId(1) }));
@@ -118,10 +118,10 @@ fn a_number_is_one_process_and_a_store_one_nodes() {
     let other = NodeRecord { stores: vec![StoreId(77), StoreId(103)], ..record(9) };
     assert!(matches!(
         zone.state.check_registration(&other),
-        Err(Refusal::StoreTaken { node: NodeId(3) })
+        Err(CommandRefusal::StoreTaken { node: NodeId(3) })
     ));
     let back = NodeRecord { stores: vec![StoreId(101)], start: StartNumber(0), ..record(1) };
-    assert!(matches!(zone.state.check_registration(&back), Err(Refusal::StartBack { .. })));
+    assert!(matches!(zone.state.check_registration(&back), Err(CommandRefusal::StartBack { .. })));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn what_was_committed_when_nodes_had_one_store_reads_as_before() {
     assert_eq!(placement, Placement(vec![vec![only(1), only(2)], vec![only(3)]]));
     let mut zone = Zone::new();
     let mut volume = zone.creation("v");
-    if let Action::CreateVolume { placement, .. } = &mut volume {
+    if let ZoneAction::CreateVolume { placement, .. } = &mut volume {
         placement.0.iter_mut().flatten().for_each(|place| place.store = StoreId(0));
     }
     zone.apply(volume).answer.unwrap();
@@ -158,7 +158,7 @@ fn a_chunk_whose_stores_are_all_gone_is_stuck_and_says_so_though_their_nodes_are
     in_sync.iter().for_each(|replica| lose(&mut zone, *replica));
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let health = health(&zone.config(0), &zone.state, &zone.seen, &verdicts);
-    let Health::Stuck(stuck) = health else { panic!("{health:?}") };
+    let ChunkHealth::Stuck(stuck) = health else { panic!("{health:?}") };
     assert!(stuck.cause.contains("has lost all of the chunk"), "{}", stuck.cause);
     assert_eq!(stuck.blocked_on.len(), in_sync.len());
     assert!(stuck.next_action.contains("operator"), "{}", stuck.next_action);

@@ -8,7 +8,7 @@ use raft::prelude::Entry;
 fn few_large_entries_stay_behind_a_snapshot_however_many_may() {
     let (log, snapshots) = (Arc::new(MemDisk::new()), Arc::new(MemDisk::new()));
     let sizes = LogOptions { segment_bytes: 64 << 10, spare_segments: 1 };
-    let mut storage = RaftStorage::open(log, snapshots, sizes, &[1], Start::Bootstrap).unwrap();
+    let mut storage = RaftStorage::open(log, snapshots, sizes, &[1], StartMode::Bootstrap).unwrap();
     let entry = |index| Entry { index, term: 1, data: vec![7; 20_000].into(), ..Entry::default() };
     storage.append((2..=41).map(entry).collect()).unwrap();
     storage.sync().unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::message::WireSnapshot;
-use crate::storage::{RaftStorage, Start, StorageError};
+use crate::storage::{RaftStorage, StartMode, StorageError};
 use ashlar_env::disk::{Disk, OpenHow};
 use raft::prelude::{Entry, HardState};
 
@@ -32,11 +32,11 @@ fn copy(disk: &MemDisk) -> MemDisk {
 }
 
 /// A byte of a file, by chance, where something was ever written.
-fn live_byte(disk: &MemDisk, dice: &mut SeededDice) -> (String, u64) {
+fn live_byte(disk: &MemDisk, rng: &mut SeededRng) -> (String, u64) {
     let names: Vec<String> =
         disk.list().unwrap().into_iter().filter(|name| !name.starts_with("spare")).collect();
     loop {
-        let name = &names[usize::try_from(dice.below(names.len() as u64)).unwrap()];
+        let name = &names[usize::try_from(rng.below(names.len() as u64)).unwrap()];
         let bytes = content(disk, name);
         let pages: Vec<usize> = (0..bytes.len().div_ceil(PAGE))
             .filter(|page| bytes.iter().skip(page * PAGE).take(PAGE).any(|byte| *byte != 0))
@@ -44,16 +44,16 @@ fn live_byte(disk: &MemDisk, dice: &mut SeededDice) -> (String, u64) {
         if pages.is_empty() {
             continue;
         }
-        let page = pages[usize::try_from(dice.below(pages.len() as u64)).unwrap()];
+        let page = pages[usize::try_from(rng.below(pages.len() as u64)).unwrap()];
         let used = bytes.iter().skip(page * PAGE).take(PAGE).rposition(|byte| *byte != 0);
-        let within = dice.below(used.unwrap_or(0) as u64 + 1);
+        let within = rng.below(used.unwrap_or(0) as u64 + 1);
         return (name.clone(), page as u64 * PAGE as u64 + within);
     }
 }
 
 fn open(log: &MemDisk, snapshots: &MemDisk) -> Result<RaftStorage, StorageError> {
     let (log, snapshots) = (Arc::new(log.clone()), Arc::new(snapshots.clone()));
-    RaftStorage::open(log, snapshots, options(2, false).log, &[1, 2, 3], Start::Again)
+    RaftStorage::open(log, snapshots, options(2, false).log, &[1, 2, 3], StartMode::Again)
 }
 
 /// Votes, entries and snapshots of a while, all members stopped after an idle moment.
@@ -77,14 +77,14 @@ fn lived_in() -> Group {
 #[test]
 fn a_flipped_bit_is_refused_or_changes_nothing_that_was_promised() {
     let group = lived_in();
-    let mut dice = SeededDice::new(45);
+    let mut rng = SeededRng::new(45);
     let mut refused = 0;
     for flip in 0..flips() {
         let member = &group.members[&(1 + flip % 3)];
         let whole = open(&copy(&member.log), &copy(&member.snapshots)).unwrap();
         let (log, snapshots) = (copy(&member.log), copy(&member.snapshots));
         let disk = if flip % 4 == 3 { &snapshots } else { &log };
-        let (name, offset) = live_byte(disk, &mut dice);
+        let (name, offset) = live_byte(disk, &mut rng);
         disk.flip(&name, offset).unwrap();
         match open(&log, &snapshots) {
             Err(_) => refused += 1,
@@ -114,9 +114,14 @@ fn an_install_cut_at_any_step_leaves_the_old_log_or_the_whole_snapshot() {
     for stop in 1..40 {
         let (log, snapshots) = (MemDisk::new(), MemDisk::new());
         let disks = (Arc::new(log.clone()), Arc::new(snapshots.clone()));
-        let mut storage =
-            RaftStorage::open(disks.0, disks.1, options(2, true).log, &[1, 2, 3], Start::Bootstrap)
-                .unwrap();
+        let mut storage = RaftStorage::open(
+            disks.0,
+            disks.1,
+            options(2, true).log,
+            &[1, 2, 3],
+            StartMode::Bootstrap,
+        )
+        .unwrap();
         storage.append((2..30).map(|index| entry(index, 2)).collect()).unwrap();
         let hard = HardState { term: 2, vote: 1, commit: 20, ..HardState::default() };
         storage.set_hard_state(&hard).unwrap();
@@ -129,9 +134,9 @@ fn an_install_cut_at_any_step_leaves_the_old_log_or_the_whole_snapshot() {
             log.stop_after(stop - 12);
         }
         let done = storage.install(&snapshot).is_ok();
-        let mut dice = SeededDice::new(stop);
-        log.crash(&mut dice);
-        snapshots.crash(&mut dice);
+        let mut rng = SeededRng::new(stop);
+        log.crash(&mut rng);
+        snapshots.crash(&mut rng);
         let found = open(&log, &snapshots).unwrap();
         let installed = found.base_index() == 500;
         assert!(installed || (!done && found.promises() == before), "stop {stop}");
@@ -149,7 +154,7 @@ fn what_waits_for_no_sync_does_not_keep_the_last_vote_and_entry_unsealed() {
     let (log, snapshots) = (MemDisk::new(), MemDisk::new());
     let disks = (Arc::new(log.clone()), Arc::new(snapshots.clone()));
     let mut storage =
-        RaftStorage::open(disks.0, disks.1, options(2, true).log, &[1, 2, 3], Start::Bootstrap)
+        RaftStorage::open(disks.0, disks.1, options(2, true).log, &[1, 2, 3], StartMode::Bootstrap)
             .unwrap();
     storage.append(vec![entry(2, 2)]).unwrap();
     let mut hard = HardState { term: 2, vote: 1, commit: 1, ..HardState::default() };

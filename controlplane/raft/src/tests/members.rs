@@ -212,7 +212,7 @@ fn what_a_member_remembers_of_version_1_is_read() {
     log.sync().unwrap();
     drop(log);
     let snapshots = Arc::new(MemDisk::new());
-    let storage = RaftStorage::open(disk, snapshots, log_options, &[], Start::Again).unwrap();
+    let storage = RaftStorage::open(disk, snapshots, log_options, &[], StartMode::Again).unwrap();
     assert_eq!(storage.voters(), [1, 2, 3]);
     assert!(storage.learners().is_empty());
     assert_eq!((storage.promises().0, storage.promises().1), (3, 2));

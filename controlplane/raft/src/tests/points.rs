@@ -12,7 +12,7 @@
 
 use super::*;
 use crate::message::WireSnapshot;
-use crate::storage::{RaftStorage, Start, StorageError};
+use crate::storage::{RaftStorage, StartMode, StorageError};
 use ashlar_env::disk::mem::Survivors;
 use ashlar_env::disk::mem::record::Recorder;
 use raft::prelude::{Entry, HardState};
@@ -30,7 +30,7 @@ fn seeds(few: u64, many: u64) -> u64 {
     part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
 }
 
-fn open(disks: &[MemDisk], start: Start) -> Result<RaftStorage, StorageError> {
+fn open(disks: &[MemDisk], start: StartMode) -> Result<RaftStorage, StorageError> {
     let [log, snapshots] = disks else { panic!("two folders") };
     let (log, snapshots) = (Arc::new(log.clone()), Arc::new(snapshots.clone()));
     RaftStorage::open(log, snapshots, LOG, &[1, 2, 3], start)
@@ -80,7 +80,7 @@ struct Load {
     disks: Vec<MemDisk>,
     recorder: Recorder,
     storage: RaftStorage,
-    dice: SeededDice,
+    rng: SeededRng,
     history: Vec<Model>,
     promises: Vec<Promise>,
     snapshot: u64,
@@ -97,13 +97,13 @@ impl Load {
     fn new(seed: u64) -> Self {
         let (disks, recorder) = (vec![MemDisk::new(), MemDisk::new()], Recorder::new());
         disks.iter().for_each(|disk| recorder.watch(disk));
-        let storage = open(&disks, Start::Bootstrap).unwrap();
+        let storage = open(&disks, StartMode::Bootstrap).unwrap();
         let history = vec![Model::of(&storage)];
         let promises = vec![Promise { at: 0, snapshot: 0 }];
-        let dice = SeededDice::stream(seed, "points");
+        let rng = SeededRng::stream(seed, "points");
         let (snapshot, committed) = (0, 1);
         let mut load =
-            Self { disks, recorder, storage, dice, history, promises, snapshot, committed };
+            Self { disks, recorder, storage, rng, history, promises, snapshot, committed };
         load.promise();
         load
     }
@@ -126,10 +126,10 @@ impl Load {
     /// Entries, perhaps in place of a suffix, under a term that may be new; synced.
     fn append(&mut self) {
         let now = self.now();
-        let new_leader = self.dice.chance(1, 3);
+        let new_leader = self.rng.chance(1, 3);
         let term = now.term + u64::from(new_leader);
         let from = if new_leader {
-            self.committed + 1 + self.dice.below(now.last() - self.committed + 1)
+            self.committed + 1 + self.rng.below(now.last() - self.committed + 1)
         } else {
             now.last() + 1
         };
@@ -137,8 +137,8 @@ impl Load {
             self.step(|model| model.cut(from));
         }
         let mut entries = Vec::new();
-        for index in from..from + 1 + self.dice.below(4) {
-            let size = if self.dice.chance(1, 4) { 5_000 } else { 40 };
+        for index in from..from + 1 + self.rng.below(4) {
+            let size = if self.rng.chance(1, 4) { 5_000 } else { 40 };
             let bytes = vec![u8::try_from(self.history.len() % 251).unwrap(); size];
             let mut entry = Entry { index, term, ..Entry::default() };
             entry.data = bytes.clone().into();
@@ -154,7 +154,7 @@ impl Load {
     }
 
     fn vote(&mut self, term: u64) {
-        let vote = if self.dice.chance(1, 2) { 1 + self.dice.below(3) } else { 0 };
+        let vote = if self.rng.chance(1, 2) { 1 + self.rng.below(3) } else { 0 };
         let hard = HardState { term, vote, commit: self.committed, ..HardState::default() };
         self.storage.set_hard_state(&hard).unwrap();
         self.step(|model| (model.term, model.vote) = (term, vote));
@@ -162,9 +162,9 @@ impl Load {
 
     fn compact(&mut self) {
         let now = self.now();
-        let nth = usize::try_from(self.dice.below(8)).unwrap();
+        let nth = usize::try_from(self.rng.below(8)).unwrap();
         let Some(applied) = now.entries.get(nth).map(|entry| entry.0) else { return };
-        let keep_from = (applied + 1).saturating_sub(self.dice.below(4));
+        let keep_from = (applied + 1).saturating_sub(self.rng.below(4));
         self.committed = self.committed.max(applied);
         let base = keep_from.min(applied + 1).saturating_sub(1);
         if applied <= self.snapshot || base <= now.base {
@@ -178,9 +178,9 @@ impl Load {
 
     fn install(&mut self) {
         let now = self.now();
-        let index = self.committed + 1 + self.dice.below(12);
+        let index = self.committed + 1 + self.rng.below(12);
         let term = now.term + 1;
-        let voters = vec![1, 2, 3 + self.dice.below(5)];
+        let voters = vec![1, 2, 3 + self.rng.below(5)];
         if index <= self.snapshot {
             return;
         }
@@ -197,7 +197,7 @@ impl Load {
     }
 
     fn run_one(&mut self) {
-        match self.dice.below(20) {
+        match self.rng.below(20) {
             0..10 => self.append(),
             10..13 => {
                 let term = self.now().term + 1;
@@ -209,7 +209,7 @@ impl Load {
             16 => self.install(),
             17..19 => self.storage.seal().unwrap(),
             _ => {
-                self.storage = open(&self.disks, Start::Again).unwrap();
+                self.storage = open(&self.disks, StartMode::Again).unwrap();
                 assert_eq!(Model::of(&self.storage), self.now());
             }
         }
@@ -219,7 +219,7 @@ impl Load {
     /// Opens the memory on an image and judges it; gives its place in the history.
     fn judge(&self, image: &[MemDisk], noted: u64) -> (RaftStorage, usize) {
         // A member that was promised nothing yet may have to begin anew.
-        let start = if noted == 0 { Start::Bootstrap } else { Start::Again };
+        let start = if noted == 0 { StartMode::Bootstrap } else { StartMode::Again };
         let storage = open(image, start).unwrap();
         let found = Model::of(&storage);
         let promise = self.promises[usize::try_from(noted).unwrap()];
@@ -255,23 +255,23 @@ fn look(load: &Load, image: &[MemDisk], noted: u64, whole: bool) -> usize {
     let (mut storage, place) = load.judge(image, noted);
     // What the first opening has found is what a power cut at once must leave.
     let second = fork(image);
-    second.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededDice::new(0)));
-    let again = open(&second, Start::Again).unwrap();
+    second.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededRng::new(0)));
+    let again = open(&second, StartMode::Again).unwrap();
     assert_eq!(Model::of(&again), load.history[place], "the second opening found another content");
     let mut entry = Entry { index: storage.last_index_term().0 + 1, ..Entry::default() };
     entry.term = load.history[place].term + 1;
     storage.append(vec![entry]).unwrap();
     storage.sync().unwrap();
     let after = Model::of(&storage);
-    image.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededDice::new(0)));
-    assert_eq!(Model::of(&open(image, Start::Again).unwrap()), after);
+    image.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededRng::new(0)));
+    assert_eq!(Model::of(&open(image, StartMode::Again).unwrap()), after);
     3 + if whole { cut_off_openings(load, &before, noted) } else { 0 }
 }
 
 fn cut_off_openings(load: &Load, image: &[MemDisk], noted: u64) -> usize {
     let recorder = Recorder::new();
     image.iter().for_each(|disk| recorder.watch(disk));
-    let start = if noted == 0 { Start::Bootstrap } else { Start::Again };
+    let start = if noted == 0 { StartMode::Bootstrap } else { StartMode::Again };
     open(image, start).unwrap();
     let (mut replay, mut openings) = (recorder.replay(), 0);
     while let Some(point) = replay.next_point() {
@@ -322,7 +322,7 @@ fn power_may_go_at_every_operation() {
 #[test]
 fn a_snapshot_whose_writer_was_killed_before_it_synced_the_folder_stays() {
     let disks = [MemDisk::new(), MemDisk::new()];
-    let mut storage = open(&disks, Start::Bootstrap).unwrap();
+    let mut storage = open(&disks, StartMode::Bootstrap).unwrap();
     let recorder = Recorder::new();
     disks.iter().for_each(|disk| recorder.watch(disk));
     let (voters, learners) = (vec![1, 2, 3], Vec::new());
@@ -331,9 +331,9 @@ fn a_snapshot_whose_writer_was_killed_before_it_synced_the_folder_stays() {
     let (mut replay, mut taken_over) = (recorder.replay(), 0);
     while let Some(point) = replay.next_point() {
         let image = point.after_kill();
-        let base = open(&image, Start::Again).unwrap().base_index();
-        image.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededDice::new(0)));
-        let storage = open(&image, Start::Again).unwrap();
+        let base = open(&image, StartMode::Again).unwrap().base_index();
+        image.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededRng::new(0)));
+        let storage = open(&image, StartMode::Again).unwrap();
         let newest = storage.newest_snapshot().unwrap().map_or(1, |snapshot| snapshot.index);
         assert!(storage.base_index() >= base && newest >= base, "{}: {newest}", point.what);
         taken_over += u32::from(base == 40);

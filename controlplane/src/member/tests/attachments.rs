@@ -134,7 +134,7 @@ fn a_client_that_calls_no_more_is_seen_to_be_silent() {
 
     // Watchers are not told of each second of silence.
     let leader = world.serving().unwrap();
-    world.feed(leader, Input::Watched);
+    world.feed(leader, MemberInput::Watched);
     let changed = |world: &World| {
         let last = world.published_zones.iter().flatten().next_back().unwrap();
         (last.number, last.volumes.values().next().unwrap().since)

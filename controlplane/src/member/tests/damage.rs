@@ -9,7 +9,7 @@ fn rounds() -> u64 {
 }
 
 /// Flips a byte, by chance, in a page of a file that holds something; gives where.
-fn flip(disk: &MemDisk, dice: &mut SeededDice) -> Option<(String, u64)> {
+fn flip(disk: &MemDisk, rng: &mut SeededRng) -> Option<(String, u64)> {
     const PAGE: usize = 4096;
     let mut live = Vec::new();
     for name in disk.list().unwrap().into_iter().filter(|name| !name.starts_with("spare")) {
@@ -22,9 +22,9 @@ fn flip(disk: &MemDisk, dice: &mut SeededDice) -> Option<(String, u64)> {
             }
         }
     }
-    let at = usize::try_from(dice.below(live.len().max(1) as u64)).unwrap();
+    let at = usize::try_from(rng.below(live.len().max(1) as u64)).unwrap();
     let (name, page, last) = live.get(at)?;
-    let offset = page + dice.below(last + 1);
+    let offset = page + rng.below(last + 1);
     disk.flip(name, offset).unwrap();
     Some((name.clone(), offset))
 }
@@ -45,7 +45,7 @@ fn a_zone_goes_on_with_a_damaged_member_and_nothing_wrong_is_applied() {
         world.start(id);
     }
     world.settle();
-    let mut dice = SeededDice::new(46);
+    let mut rng = SeededRng::new(46);
     let (mut refused, mut names) = (0, 0);
     for round in 0..rounds() {
         let victim = 1 + round % 3;
@@ -61,7 +61,7 @@ fn a_zone_goes_on_with_a_damaged_member_and_nothing_wrong_is_applied() {
         for node in world.nodes.values_mut() {
             node.session = node.session.filter(|(member, _)| *member != victim);
         }
-        let Some((name, offset)) = flip(&disk, &mut dice) else {
+        let Some((name, offset)) = flip(&disk, &mut rng) else {
             world.start(victim);
             continue;
         };

@@ -1,16 +1,18 @@
 //! What a node is told of its chunks, and in which order.
 
 use super::*;
-use crate::member::due::Due;
+use crate::member::due::DueOrders;
 use crate::member::relay::Relay;
-use ashlar_controlplane_core::command::{Action, ErrorAfter, NodeRecord, Placement, StoreLocation};
+use ashlar_controlplane_core::command::{
+    ErrorAfter, NodeRecord, Placement, StoreLocation, ZoneAction,
+};
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_types::{Epoch, Geometry, VolumeId};
 
 /// A volume of so many chunks, to be created on node 1.
-fn creation(number: u128, chunks: u32) -> Action {
+fn creation(number: u128, chunks: u32) -> ZoneAction {
     let place = StoreLocation { node: NodeId(1), store: StoreId(1) };
-    Action::CreateVolume {
+    ZoneAction::CreateVolume {
         token: None,
         volume: VolumeId { zone: "a".parse().unwrap(), uuid: number },
         name: format!("v{number}"),
@@ -22,9 +24,9 @@ fn creation(number: u128, chunks: u32) -> Action {
     }
 }
 
-fn commit(state: &mut ZoneState, actions: [Action; 2]) {
+fn commit(state: &mut ZoneState, actions: [ZoneAction; 2]) {
     for action in actions {
-        state.apply(&Command { at_millis: 1, action }).answer.unwrap();
+        state.apply(&ZoneCommand { at_millis: 1, action }).answer.unwrap();
     }
 }
 
@@ -32,7 +34,7 @@ fn commit(state: &mut ZoneState, actions: [Action; 2]) {
 fn zone(chunks: u32) -> ZoneState {
     let mut state = ZoneState::new("a".parse().unwrap());
     let node = NodeRecord::from(&registration(1));
-    commit(&mut state, [Action::RegisterNode { node }, creation(1, chunks)]);
+    commit(&mut state, [ZoneAction::RegisterNode { node }, creation(1, chunks)]);
     state
 }
 
@@ -48,7 +50,7 @@ fn serving(config: &ChunkConfig) -> ReplicaReport {
 }
 
 /// The chunks that the node is told of in so many messages, if it has said so much.
-fn told(due: &mut Due, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
+fn told(due: &mut DueOrders, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
     let mut chunks = Vec::new();
     let has_adopted = |config: &ChunkConfig| seen.says_adopted(NodeId(1), config);
     let told = due.tell(state, NodeId(1), messages, has_adopted, |message| {
@@ -62,7 +64,7 @@ fn told(due: &mut Due, state: &ZoneState, seen: &Observations, messages: usize) 
 #[test]
 fn what_changes_while_a_node_is_told_everything_does_not_wait_for_the_rest() {
     let (state, seen) = (zone(1_000), Observations::new(Time::ZERO));
-    let mut due = Due::everything();
+    let mut due = DueOrders::everything();
     let mut first = told(&mut due, &state, &seen, 1);
     assert!(first.len() < 500, "{} at once", first.len());
     let last = state.configs().last().unwrap().chunk;
@@ -76,7 +78,7 @@ fn what_changes_while_a_node_is_told_everything_does_not_wait_for_the_rest() {
 #[test]
 fn a_node_that_was_restarted_is_told_only_what_it_does_not_say_to_have_adopted() {
     let (state, mut seen) = (zone(1_000), Observations::new(Time::ZERO));
-    let mut due = Due::everything();
+    let mut due = DueOrders::everything();
     let early = told(&mut due, &state, &seen, 1).len();
     let missed = [900, 901];
     let report = |config: &ChunkConfig| {
@@ -100,7 +102,7 @@ fn a_node_with_many_replicas_is_told_no_further_than_it_has_reported_until_it_re
     let (mut state, mut seen) = (zone(1_000), Observations::new(Time::ZERO));
     commit(&mut state, [creation(2, 1_000), creation(3, 5)]);
     let at = Time::from_millis;
-    let mut due = Due::for_new_stream(at(0), &state, NodeId(1));
+    let mut due = DueOrders::for_new_stream(at(0), &state, NodeId(1));
     assert_eq!(told(&mut due, &state, &seen, 100), [0_u32; 0]);
     due.configs.insert(state.configs().last().unwrap().chunk);
     assert_eq!(told(&mut due, &state, &seen, 100), [4], "what changes waits for no report");
@@ -128,7 +130,7 @@ fn a_node_without_its_primary_network_is_told_little_at_a_time_and_of_chunks_in_
     let mut state = zone(2_000);
     let volume = VolumeId { zone: state.zone(), uuid: 2 };
     let client_name = "client".into();
-    let attach = Action::Attach { token: None, volume, client_name, force: false };
+    let attach = ZoneAction::Attach { token: None, volume, client_name, force: false };
     commit(&mut state, [creation(2, 10), attach]);
     commit(&mut state, [creation(3, 10), creation(4, 10)]);
     let mut seen = Observations::new(Time::ZERO);
@@ -141,7 +143,8 @@ fn a_node_without_its_primary_network_is_told_little_at_a_time_and_of_chunks_in_
         let mut out = Vec::new();
         relay.flush(now, (NodeId(1), ControlTerm(1)), &state, seen, 100, &mut out);
         let chunks = |output| {
-            let Output::Node { message: ControlDown::Relay { message, .. }, .. } = output else {
+            let MemberOutput::Node { message: ControlDown::Relay { message, .. }, .. } = output
+            else {
                 panic!("{output:?}")
             };
             let ControlDown::Configs(configs) = *message else { panic!("{message:?}") };

@@ -2,7 +2,7 @@
 
 use super::*;
 use ashlar_controlplane_core::command::{
-    Action, CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, StoreLocation,
+    CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, StoreLocation, ZoneAction,
 };
 use ashlar_controlplane_core::inquiry::SETTLED_AT_ONCE_MAX;
 use ashlar_controlplane_core::rescue::SettledChunk;
@@ -34,19 +34,19 @@ fn the_longest_commands_that_are_planned_fit_into_an_entry() {
     let place = StoreLocation::of(replica);
     let kind = ChangeKind::AddLearnerInstead { proposer: replica, place, away: replica };
     let planned = [
-        Action::Change {
+        ZoneAction::Change {
             changes: vec![ChunkChange { chunk, epoch, kind }; CHANGES_PER_COMMAND_MAX],
         },
-        Action::Forget { replicas: vec![(chunk, replica); CHANGES_PER_COMMAND_MAX] },
-        Action::Settle {
+        ZoneAction::Forget { replicas: vec![(chunk, replica); CHANGES_PER_COMMAND_MAX] },
+        ZoneAction::Settle {
             chunks: vec![settled; SETTLED_AT_ONCE_MAX],
             found: vec![config; SETTLED_AT_ONCE_MAX],
         },
-        Action::MarkReady { volumes: vec![volume; VOLUMES_MAX] },
-        Action::FinishGrowth { grown: vec![(volume, 0); VOLUMES_MAX] },
+        ZoneAction::MarkReady { volumes: vec![volume; VOLUMES_MAX] },
+        ZoneAction::FinishGrowth { grown: vec![(volume, 0); VOLUMES_MAX] },
     ];
     for action in planned {
-        let bytes = Command { at_millis: 0, action }.encode().len();
+        let bytes = ZoneCommand { at_millis: 0, action }.encode().len();
         assert!(bytes <= ENTRY_BYTES_MAX, "{bytes} bytes");
     }
 }

@@ -22,7 +22,7 @@ fn replace_disk(world: &mut World) {
     let leader = world.serving().unwrap();
     let (session, stores) = (SessionKey(9_999), vec![StoreId(77)]);
     let registration = Registration { stores, ..registration(1) };
-    world.feed(leader, Input::NodeOpened { session, registration });
+    world.feed(leader, MemberInput::NodeOpened { session, registration });
 }
 
 fn delete(world: &mut World, volume: &str) {

@@ -4,7 +4,9 @@
 use super::*;
 use crate::member::salvage::check_count;
 use crate::member::volumes::{check_name, copies_wanted, error_after, geometry};
-use ashlar_controlplane_core::command::{Action, NodeRecord, Placement, StoreLocation, TokenUse};
+use ashlar_controlplane_core::command::{
+    NodeRecord, Placement, StoreLocation, TokenUse, ZoneAction,
+};
 use ashlar_types::VolumeId;
 
 /// What is said of a value that is beyond its limit.
@@ -113,8 +115,8 @@ fn a_zone_that_remembers_no_more_calls_says_for_how_long_and_lets_volumes_be_tak
     let at_millis = state.clock_millis();
     let taken = (0..100_000).filter(|number: &u32| {
         let token = Some(TokenUse { token: number.to_string(), request_hash: 0 });
-        let action = Action::Drain { token, node: NodeId(1), cancel: true };
-        state.apply(&Command { at_millis, action }).answer.is_ok()
+        let action = ZoneAction::Drain { token, node: NodeId(1), cancel: true };
+        state.apply(&ZoneCommand { at_millis, action }).answer.is_ok()
     });
     assert!(taken.count() > 99_000);
     let create = v1::CreateVolumeRequest {
@@ -149,7 +151,7 @@ fn a_zone_with_all_its_volumes_refuses_another_one_also_in_a_dry_run() {
     let first = state.volumes().next().unwrap().id;
     let place = StoreLocation::of(state.configs().next().unwrap().primary);
     for uuid in 2..=10_000 {
-        let action = Action::CreateVolume {
+        let action = ZoneAction::CreateVolume {
             token: None,
             volume: VolumeId { uuid, ..first },
             name: String::new(),
@@ -159,7 +161,7 @@ fn a_zone_with_all_its_volumes_refuses_another_one_also_in_a_dry_run() {
             placement: Placement(vec![vec![place]]),
             error_after: error_after(0).unwrap(),
         };
-        state.apply(&Command { at_millis: 0, action }).answer.unwrap();
+        state.apply(&ZoneCommand { at_millis: 0, action }).answer.unwrap();
     }
     let create = v1::CreateVolumeRequest { size_bytes: MIB, dry_run: true, ..Default::default() };
     assert_eq!(world.refusal(Request::CreateVolume(create)).reason, Reason::VolumeLimitExceeded);
@@ -185,8 +187,8 @@ fn a_zone_takes_256_nodes() {
     let add = |world: &mut World, numbers: std::ops::RangeInclusive<u32>| {
         let state = &mut world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap().state;
         for number in numbers {
-            let action = Action::RegisterNode { node: NodeRecord::from(&registration(number)) };
-            state.apply(&Command { at_millis: 0, action }).answer.unwrap();
+            let action = ZoneAction::RegisterNode { node: NodeRecord::from(&registration(number)) };
+            state.apply(&ZoneCommand { at_millis: 0, action }).answer.unwrap();
         }
     };
     let newcomer = |number| Registration {

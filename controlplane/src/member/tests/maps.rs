@@ -13,11 +13,11 @@ fn whoever_waits_for_a_map_converts_its_chunks() {
     let consistency = v1::Consistency::Stale.into();
     let map = v1::GetVolumeMapRequest { volume: "v".into(), consistency, ..Default::default() };
     let (call, deadline) = (CallId(9_999), now.time + Duration::from_secs(1));
-    let input = Input::Call { call, request: Request::GetVolumeMap(map), deadline };
+    let input = MemberInput::Call { call, request: Request::GetVolumeMap(map), deadline };
     let mut out = Vec::new();
     member.handle(now, input, &mut out).unwrap();
     let answer = out.into_iter().find_map(|output| match output {
-        Output::Answer { result, .. } => Some((*result).unwrap()),
+        MemberOutput::Answer { result, .. } => Some((*result).unwrap()),
         _ => None,
     });
     let chunks = |reply: &Reply| match reply {

@@ -125,12 +125,12 @@ fn nodes_and_clients_are_told_where_the_members_are() {
 
 #[test]
 fn one_that_joins_hears_everybody_until_it_knows_the_zone() {
-    let known = |joining| Members {
+    let known = |joining| MemberAddresses {
         addresses: [(2, "127.0.0.2:1".to_owned())].into(),
         removed: [3].into(),
         joining,
     };
-    let admitted = |members: &Members| [1, 2, 3, 107].map(|peer| members.admits(peer));
+    let admitted = |members: &MemberAddresses| [1, 2, 3, 107].map(|peer| members.admits(peer));
     // A follower may have spoken first: the leader must be heard all the same.
     assert_eq!(admitted(&known(true)), [true, true, false, true]);
     assert_eq!(admitted(&known(false)), [false, true, false, true]);
@@ -291,7 +291,7 @@ fn what_a_removed_member_says_counts_no_more() {
     let term = world.status(leader).term;
     // Without pre-vote it would raise the term of the others, again and again.
     let mut vote = raft_vote(gone, leader, term + 5);
-    world.feed(leader, Input::Raft { peer: gone, bytes: std::mem::take(&mut vote) });
+    world.feed(leader, MemberInput::Raft { peer: gone, bytes: std::mem::take(&mut vote) });
     (0..40).for_each(|_| world.tick());
     assert_eq!((world.leader(), world.status(leader).term), (leader, term));
 }

@@ -78,7 +78,7 @@ fn a_rack_is_kept_shown_and_changed_and_one_that_is_no_label_is_refused() {
     for (number, rack) in [(1_001, "r7"), (1_002, "r8"), (1_003, "")] {
         let session = SessionKey(number);
         let registration = Registration { rack: rack.into(), ..registration(1) };
-        world.feed(leader, Input::NodeOpened { session, registration });
+        world.feed(leader, MemberInput::NodeOpened { session, registration });
         world.until("the label is committed", |world| shown(world) == rack);
     }
     let registration = Registration { rack: "row 7".into(), ..registration(1) };
@@ -141,7 +141,7 @@ fn a_new_node_without_a_heartbeat_is_no_lack_of_room() {
     world.settle();
     let session = SessionKey(1_005);
     let leader = world.serving().unwrap();
-    world.feed(leader, Input::NodeOpened { session, registration: registration(5) });
+    world.feed(leader, MemberInput::NodeOpened { session, registration: registration(5) });
     let refusal = |world: &mut World| {
         world.refusal(Request::CreateVolume(v1::CreateVolumeRequest {
             name: "v".into(),

@@ -44,7 +44,7 @@ fn a_read_without_enough_time_says_so_and_nothing_of_the_members() {
     let call = world.call(leader, get(v1::Consistency::Linearizable), 20);
     // The others answer later.
     world.millis += 50;
-    world.feed(leader, Input::Tick);
+    world.feed(leader, MemberInput::Tick);
     let error = world.answers.remove(&call).unwrap().unwrap_err();
     assert_eq!(error.reason, Reason::DeadlineExceeded, "{error:?}");
 }
@@ -103,10 +103,10 @@ fn states_are_published_only_while_somebody_watches_and_mark_what_has_changed() 
     }
     let leader = world.serving().unwrap();
     assert!(world.published_zones.is_empty());
-    world.feed(leader, Input::Watched);
+    world.feed(leader, MemberInput::Watched);
     world.create("two").unwrap();
     world.until("it is in the published state", |world| {
-        world.feed(leader, Input::Watched);
+        world.feed(leader, MemberInput::Watched);
         matches!(world.published_zones.last(), Some(Some(published)) if published.volumes.len() == 2)
     });
     let published_zones: Vec<Arc<PublishedZone>> =

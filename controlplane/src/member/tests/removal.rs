@@ -28,7 +28,7 @@ fn a_dead_node_is_removed_once_for_all_and_refused_by_name_when_it_returns() {
     assert_eq!(listed(&mut world), [1, 2, 3, 4], "a dry run changed something");
 
     let serving = world.serving().unwrap();
-    world.feed(serving, Input::Watched);
+    world.feed(serving, MemberInput::Watched);
     for _ in 0..2 {
         let Reply::RemoveNode(reply) = world.ask(&removal("remove", false)).unwrap() else {
             panic!("the answer of another call")

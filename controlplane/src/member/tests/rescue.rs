@@ -3,8 +3,8 @@
 use super::*;
 
 impl World {
-    fn rescue(&self, left: u64, lost: &[u64], dry_run: bool) -> Result<Rescued, RescueError> {
-        let (options, disks) = self.opened(left, Start::Again);
+    fn rescue(&self, left: u64, lost: &[u64], dry_run: bool) -> Result<RescueResult, RescueError> {
+        let (options, disks) = self.opened(left, StartMode::Again);
         let lost = lost.iter().copied().collect();
         let (by, at_millis) = ("an operator".to_owned(), self.millis);
         let request = RescueRequest { lost, by, at_millis, ..RescueRequest::default() };
@@ -67,7 +67,7 @@ fn a_rescue_that_is_cut_off_is_done_or_not_done() {
     let left = world.lose_majority(|_| {});
     // The log is there, and the metadata store has heard nothing of it.
     let meta = Arc::new(MemStore::new());
-    let (options, mut disks) = world.opened(left, Start::Again);
+    let (options, mut disks) = world.opened(left, StartMode::Again);
     let old = std::mem::replace(&mut disks.meta, Arc::clone(&meta) as Arc<dyn MetaStore>);
     let mut batch = ashlar_env::meta::MetaBatch::new(old.applied_index().unwrap());
     for kind in 0..=0x10 {
@@ -123,7 +123,7 @@ fn a_control_plane_of_one_is_rescued_again_with_all_that_it_has_committed() {
     let before = chunks(&world);
     assert_eq!(before, 21 * 4);
     world.crash(left);
-    let (options, disks) = world.opened(left, Start::Again);
+    let (options, disks) = world.opened(left, StartMode::Again);
     let request = RescueRequest { fenced_nodes: [NodeId(1)].into(), ..RescueRequest::default() };
     let again = rescue(&options, disks, &request, false).unwrap();
     assert_eq!((again.dropped_entries, again.chunks), (0, before));
@@ -140,7 +140,7 @@ fn a_control_plane_of_one_is_rescued_again_only_to_fence_more() {
     world.rescue(left, &others(left), false).unwrap();
     let refused = world.rescue(left, &[], false);
     assert!(matches!(refused, Err(RescueError::NothingLost)), "{refused:?}");
-    let (options, disks) = world.opened(left, Start::Again);
+    let (options, disks) = world.opened(left, StartMode::Again);
     let fenced_nodes = [NodeId(1)].into();
     let request = RescueRequest { fenced_nodes, ..RescueRequest::default() };
     let again = rescue(&options, disks, &request, false).unwrap();

@@ -194,7 +194,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     // What it says of itself is known, so its stream is open at once.
     let session = SessionKey(9_999);
     let registration = registration(last.node.0);
-    world.feed(leader, Input::NodeOpened { session, registration });
+    world.feed(leader, MemberInput::NodeOpened { session, registration });
     let is_open = |world: &World| {
         let member = world.hosts[&leader].member.as_ref().unwrap();
         member.lead.as_ref().unwrap().sessions.contains_key(&session)
@@ -215,7 +215,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     assert_ne!(by, last.node.0);
     let beat = ControlUp::Heartbeat(Heartbeat::default());
     let message = relayed(last.node.0, beat);
-    world.feed(leader, Input::NodeSaid { session, message });
+    world.feed(leader, MemberInput::NodeSaid { session, message });
     let member = world.hosts[&leader].member.as_ref().unwrap();
     assert!(member.lead.as_ref().unwrap().relays.is_empty());
 }

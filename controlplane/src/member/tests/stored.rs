@@ -1,7 +1,7 @@
 //! What the metadata store does not keep is in the snapshots and in the log.
 
 use super::*;
-use ashlar_env::meta::{MetaBatch, MetaError, MetaOp, Pair};
+use ashlar_env::meta::{KeyValue, MetaBatch, MetaError, MetaOp};
 
 /// A store that has reached its limit.
 #[derive(Debug)]
@@ -12,7 +12,7 @@ impl MetaStore for Full {
         self.0.get(key)
     }
 
-    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<Pair>, MetaError> {
+    fn scan_prefix(&self, prefix: &[u8]) -> Result<Vec<KeyValue>, MetaError> {
         self.0.scan_prefix(prefix)
     }
 

@@ -25,11 +25,11 @@ fn a_newer_stream_of_a_node_ends_the_older_one() {
     let now = world.now();
     let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
     let mut out = Vec::new();
-    let opened = Input::NodeOpened { session, registration: registration(1) };
+    let opened = MemberInput::NodeOpened { session, registration: registration(1) };
     member.handle(now, opened, &mut out).unwrap();
     assert!(out.iter().any(|output| matches!(
         output,
-        Output::CloseNode { session, error }
+        MemberOutput::CloseNode { session, error }
             if *session == old && error.reason == Reason::SessionReplaced
     )));
 }
@@ -82,12 +82,12 @@ fn nodes_that_only_report_for_a_while_are_not_called_dead() {
     world.settle();
     for _ in 0..60 {
         world.millis += TICK_MILLIS;
-        (1..=3).for_each(|id| world.feed(id, Input::Tick));
+        (1..=3).for_each(|id| world.feed(id, MemberInput::Tick));
         world.deliver();
         for number in 1..=NODES {
             let (member, session) = world.nodes[&number].session.unwrap();
             let message = ControlUp::Replicas(Vec::new());
-            world.feed(member, Input::NodeSaid { session, message });
+            world.feed(member, MemberInput::NodeSaid { session, message });
         }
     }
     let leader = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
@@ -129,14 +129,14 @@ fn a_node_that_does_not_read_is_told_later_on_the_same_stream() {
     let mut world = World::new(15);
     world.settle();
     let (leader, session) = world.nodes[&1].session.unwrap();
-    world.feed(leader, Input::NodeRoom { session, messages: 0 });
+    world.feed(leader, MemberInput::NodeRoom { session, messages: 0 });
     for name in ["one", "two", "three"] {
         world.create(name).unwrap();
     }
     (0..40).for_each(|_| world.tick());
     assert!(world.nodes[&1].all.is_empty());
     assert!(!world.nodes[&2].all.is_empty());
-    world.feed(leader, Input::NodeRoom { session, messages: 1_024 });
+    world.feed(leader, MemberInput::NodeRoom { session, messages: 1_024 });
     world.until("it is told", |world| !world.nodes[&1].all.is_empty());
     assert_eq!(world.nodes[&1].session, Some((leader, session)));
 }
@@ -147,7 +147,7 @@ fn refused_proposals_take_no_room_from_configurations() {
     let mut world = World::new(16);
     world.settle();
     let (leader, session) = world.nodes[&1].session.unwrap();
-    world.feed(leader, Input::NodeRoom { session, messages: 0 });
+    world.feed(leader, MemberInput::NodeRoom { session, messages: 0 });
     let create = v1::CreateVolumeRequest {
         name: "v".into(),
         size_bytes: 10 << 30,
@@ -165,13 +165,15 @@ fn refused_proposals_take_no_room_from_configurations() {
         Proposal { chunk, epoch, proposer, change: Change::SeekLearner }
     };
     let message = ControlUp::Propose(led.map(seek).collect());
-    let inputs =
-        [Input::NodeRoom { session, messages: NODE_QUEUE }, Input::NodeSaid { session, message }];
+    let inputs = [
+        MemberInput::NodeRoom { session, messages: NODE_QUEUE },
+        MemberInput::NodeSaid { session, message },
+    ];
     let mut out = Vec::new();
     member.handle_all(now, inputs, &mut out).unwrap();
     let told = |is_it: fn(&ControlDown) -> bool| {
         let messages = out.iter().filter_map(|output| match output {
-            Output::Node { session: to, message, .. } if *to == session => Some(message),
+            MemberOutput::Node { session: to, message, .. } if *to == session => Some(message),
             _other => None,
         });
         messages.filter(|message| is_it(message)).count()
@@ -189,7 +191,7 @@ fn what_a_peer_relays_for_another_store_or_for_a_node_that_is_heard_is_void() {
     let leader = world.serving().unwrap();
     let session = world.nodes[&2].session.unwrap().1;
     let says = |world: &mut World, message| {
-        world.feed(leader, Input::NodeSaid { session, message });
+        world.feed(leader, MemberInput::NodeSaid { session, message });
         let member = world.hosts[&leader].member.as_ref().unwrap();
         member.lead.as_ref().unwrap().relays.len()
     };
@@ -216,7 +218,7 @@ fn what_a_peer_relays_for_an_earlier_process_is_void() {
         let (start, store) = (StartNumber(registered + later), registration(1).stores[0]);
         let message = Box::new(ControlUp::Heartbeat(Heartbeat::default()));
         let said = Relayed { node: NodeId(1), store, start: Some(start), message };
-        world.feed(leader, Input::NodeSaid { session, message: ControlUp::Relayed(said) });
+        world.feed(leader, MemberInput::NodeSaid { session, message: ControlUp::Relayed(said) });
         let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();
         member.lead.as_mut().unwrap().relays.remove(&NodeId(1)).is_some()
     };

@@ -4,28 +4,28 @@ use super::*;
 
 impl World {
     /// What that thread does with an input; what is left is for the member, which may be busy.
-    pub(super) fn serve(&mut self, id: u64, input: Input) -> Option<Input> {
+    pub(super) fn serve(&mut self, id: u64, input: MemberInput) -> Option<MemberInput> {
         let raft = self.hosts.get(&id)?.member.as_ref()?.raft.clone();
         let now = self.now().time;
         let (served, comes) = match input {
-            Input::Raft { peer, bytes } => {
+            MemberInput::Raft { peer, bytes } => {
                 let served = raft.serve([RaftInput::Message { peer, bytes, came: now }], false);
-                (served, served == Served::News && self.dice.chance(2, 3))
+                (served, served == RaftOutput::News && self.rng.chance(2, 3))
             }
-            Input::Tick => (raft.serve([], true), self.dice.chance(4, 5)),
+            MemberInput::Tick => (raft.serve([], true), self.rng.chance(4, 5)),
             other => return Some(other),
         };
         self.collect(id);
-        assert_ne!(served, Served::Stop);
+        assert_ne!(served, RaftOutput::Stop);
         // A tick that comes early does no harm.
-        comes.then_some(Input::Tick)
+        comes.then_some(MemberInput::Tick)
     }
 
     /// Puts on the wire what that thread has sent.
     pub(super) fn collect(&mut self, id: u64) {
         let Some(host) = self.hosts.get(&id) else { return };
         let sent = std::mem::take(&mut *host.sent.lock().unwrap());
-        sent.into_iter().for_each(|(to, bytes)| self.take(id, Output::Raft { to, bytes }));
+        sent.into_iter().for_each(|(to, bytes)| self.take(id, MemberOutput::Raft { to, bytes }));
     }
 
     /// Raft is served everywhere, and one member does nothing.
@@ -36,7 +36,7 @@ impl World {
             member.raft.serve([], true);
             self.collect(id);
             if id != busy {
-                self.feed(id, Input::Tick);
+                self.feed(id, MemberInput::Tick);
             }
         }
         while let Some((peer, to, bytes)) = self.wire.pop_front() {

@@ -9,7 +9,7 @@ fn watch_until_equal(world: &mut World) -> Vec<u64> {
     world.until("watchers have what the status has", |world| {
         let status = world.ask(&Request::GetStatus(v1::GetStatusRequest::default()));
         let Ok(Reply::GetStatus(status)) = status else { panic!("{status:?}") };
-        world.feed(status.leader, Input::Watched);
+        world.feed(status.leader, MemberInput::Watched);
         let Some(Some(published)) = world.published_zones.last() else { return false };
         changed = published.volumes.values().map(|volume| volume.since).collect();
         let shown = published.volumes.values().map(|volume| counts(&volume.value));

@@ -6,7 +6,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use super::{Survivors, count};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 const SECTOR: usize = 512;
 const PAGE: usize = 4096;
@@ -19,45 +19,49 @@ pub(super) struct Inode {
     pub(super) durable: Pages,
     pub(super) size: u64,
     durable_size: u64,
-    pending: Vec<Pending>,
+    pending: Vec<UnsyncedChange>,
 }
 
 #[derive(Clone, Debug)]
-enum Pending {
+enum UnsyncedChange {
     Write { offset: u64, bytes: Vec<u8> },
     Cut { size: u64 },
 }
 
 impl Inode {
-    /// Applies a power cut: decides which pending changes survive (by `dice`, if `fate` allows any
+    /// Applies a power cut: decides which pending changes survive (by `rng`, if `fate` allows any
     /// subset). Afterwards durable and current content are equal.
-    pub(super) fn crash(&mut self, fate: Survivors, dice: &mut dyn Dice) {
+    pub(super) fn crash(&mut self, fate: Survivors, rng: &mut dyn Rng) {
         let pending = std::mem::take(&mut self.pending);
-        let last = pending.iter().rposition(|change| matches!(change, Pending::Write { .. }));
+        let last =
+            pending.iter().rposition(|change| matches!(change, UnsyncedChange::Write { .. }));
         for (nth, change) in pending.into_iter().enumerate() {
             match (change, fate) {
                 (_, Survivors::Nothing) => {}
-                (Pending::Write { offset, bytes }, Survivors::Torn) if Some(nth) == last => {
+                (UnsyncedChange::Write { offset, bytes }, Survivors::Torn) if Some(nth) == last => {
                     let torn = (offset + count(bytes.len()) - 1) % count(SECTOR) / 2 + 1;
                     let kept = bytes.len().saturating_sub(usize::try_from(torn).unwrap_or(0));
                     self.keep(offset, bytes.get(..kept).unwrap_or_default());
                 }
-                (Pending::Write { offset, bytes }, Survivors::Everything | Survivors::Torn) => {
+                (
+                    UnsyncedChange::Write { offset, bytes },
+                    Survivors::Everything | Survivors::Torn,
+                ) => {
                     self.keep(offset, &bytes);
                 }
-                (Pending::Write { offset, bytes }, Survivors::Any) => {
+                (UnsyncedChange::Write { offset, bytes }, Survivors::Any) => {
                     // Mostly mixed results, but "all" and "none" must also occur often.
-                    let mode = dice.below(4);
+                    let mode = rng.below(4);
                     let mut at = offset;
                     for sector in sectors(offset, &bytes) {
-                        if mode == 0 || (mode > 1 && dice.chance(1, 2)) {
+                        if mode == 0 || (mode > 1 && rng.chance(1, 2)) {
                             self.keep(at, sector);
                         }
                         at += count(sector.len());
                     }
                 }
-                (Pending::Cut { size }, _) => {
-                    if fate != Survivors::Any || dice.chance(1, 2) {
+                (UnsyncedChange::Cut { size }, _) => {
+                    if fate != Survivors::Any || rng.chance(1, 2) {
                         cut_pages(&mut self.durable, size);
                         self.durable_size = size;
                     }
@@ -79,7 +83,7 @@ impl Inode {
     }
 
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
-        self.pending.push(Pending::Write { offset, bytes: bytes.to_vec() });
+        self.pending.push(UnsyncedChange::Write { offset, bytes: bytes.to_vec() });
         write_pages(&mut self.now, offset, bytes);
         self.size = self.size.max(offset.saturating_add(count(bytes.len())));
     }
@@ -87,7 +91,7 @@ impl Inode {
     pub(super) fn set_size(&mut self, size: u64) {
         if size < self.size {
             cut_pages(&mut self.now, size);
-            self.pending.push(Pending::Cut { size });
+            self.pending.push(UnsyncedChange::Cut { size });
         }
         self.size = size;
     }
@@ -96,10 +100,10 @@ impl Inode {
     pub(super) fn lose_half(&mut self) {
         for (nth, change) in std::mem::take(&mut self.pending).into_iter().enumerate() {
             match change {
-                Pending::Write { offset, bytes } if nth % 2 == 1 => {
+                UnsyncedChange::Write { offset, bytes } if nth % 2 == 1 => {
                     write_pages(&mut self.durable, offset, &bytes);
                 }
-                Pending::Write { .. } | Pending::Cut { .. } => {}
+                UnsyncedChange::Write { .. } | UnsyncedChange::Cut { .. } => {}
             }
         }
     }
@@ -129,13 +133,13 @@ impl Inode {
 
     /// Makes everything durable.
     pub(super) fn sync(&mut self) {
-        let cut = self.pending.iter().any(|p| matches!(p, Pending::Cut { .. }));
+        let cut = self.pending.iter().any(|p| matches!(p, UnsyncedChange::Cut { .. }));
         if cut {
             self.durable = self.now.clone();
             self.pending.clear();
         }
         for change in self.pending.drain(..) {
-            if let Pending::Write { offset, bytes } = change {
+            if let UnsyncedChange::Write { offset, bytes } = change {
                 let last = (offset + count(bytes.len())).saturating_sub(1) / count(PAGE);
                 for page in offset / count(PAGE)..=last {
                     if let Some(content) = self.now.get(&page) {

@@ -3,7 +3,7 @@
 //!
 //! The workload runs once. Every changing call (create, remove, rename, write, change of size, sync
 //! of a file or folder) on every watched disk becomes one numbered **operation**, in the order in
-//! which they happened across all disks. [`Replay`] then repeats the operations one by one on
+//! which they happened across all disks. [`CrashReplay`] then repeats the operations one by one on
 //! copies, and at each of them provides the disks as the next process could find them. The
 //! operation at the crash point is in progress: what it writes may survive, and what it would sync
 //! is not synced yet.
@@ -14,11 +14,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{FolderChange, MemDisk, Survivors};
-use crate::dice::SeededDice;
+use crate::rng::SeededRng;
 
 /// One changing call. Files are identified by their number on the disk.
 #[derive(Clone, Debug)]
-pub(super) enum Operation {
+pub(super) enum DiskOperation {
     Folder(FolderChange),
     SyncFolder,
     Write { file: u64, offset: u64, bytes: Arc<[u8]> },
@@ -34,7 +34,7 @@ pub(super) struct Tap {
 }
 
 impl Tap {
-    pub(super) fn note(&self, operation: Operation) {
+    pub(super) fn note(&self, operation: DiskOperation) {
         self.recorder.lock().operations.push((self.disk, operation));
     }
 }
@@ -42,14 +42,14 @@ impl Tap {
 /// Records the operations of the disks that it watches. Clones share one recording.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder {
-    shared: Arc<Mutex<Recorded>>,
+    shared: Arc<Mutex<RecordedOps>>,
 }
 
 #[derive(Debug, Default)]
-struct Recorded {
+struct RecordedOps {
     /// Copies of the disks, taken when watching began.
     before: Vec<MemDisk>,
-    operations: Vec<(usize, Operation)>,
+    operations: Vec<(usize, DiskOperation)>,
     /// Notes, each with the number of the operation that followed it.
     notes: Vec<(usize, u64)>,
 }
@@ -61,7 +61,7 @@ impl Recorder {
         Self::default()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Recorded> {
+    fn lock(&self) -> MutexGuard<'_, RecordedOps> {
         // Plain lists: they stay consistent if another thread panics with the lock held.
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -93,9 +93,9 @@ impl Recorder {
 
     /// Prepares the recording so far for a replay.
     #[must_use]
-    pub fn replay(&self) -> Replay {
+    pub fn replay(&self) -> CrashReplay {
         let recorded = self.lock();
-        Replay {
+        CrashReplay {
             disks: recorded.before.iter().map(MemDisk::fork).collect(),
             operations: recorded.operations.clone(),
             notes: recorded.notes.clone(),
@@ -107,18 +107,18 @@ impl Recorder {
 
 /// Steps through a recording; see the module.
 #[derive(Debug)]
-pub struct Replay {
+pub struct CrashReplay {
     disks: Vec<MemDisk>,
-    operations: Vec<(usize, Operation)>,
+    operations: Vec<(usize, DiskOperation)>,
     notes: Vec<(usize, u64)>,
     at: usize,
     /// The sync in progress at the last crash point, not applied yet.
-    late: Option<(usize, Operation)>,
+    late: Option<(usize, DiskOperation)>,
 }
 
 /// A crash point: one operation is in progress.
 #[derive(Debug)]
-pub struct Point<'r> {
+pub struct CrashPoint<'r> {
     /// Number of the operation, from 1. After the last operation comes one more point.
     pub number: usize,
     /// Description of the operation.
@@ -128,10 +128,10 @@ pub struct Point<'r> {
     disks: &'r [MemDisk],
 }
 
-impl Replay {
+impl CrashReplay {
     /// The next crash point; the last one follows all operations.
     #[must_use]
-    pub fn next_point(&mut self) -> Option<Point<'_>> {
+    pub fn next_point(&mut self) -> Option<CrashPoint<'_>> {
         if let Some((disk, operation)) = self.late.take() {
             self.redo(disk, &operation);
         }
@@ -142,10 +142,12 @@ impl Replay {
         if let Some((disk, operation)) = self.operations.get(self.at).cloned() {
             what = self.disks.get(disk).map_or_else(String::new, |d| in_words(&operation, d));
             match operation {
-                Operation::Sync { .. } | Operation::SyncFolder => {
+                DiskOperation::Sync { .. } | DiskOperation::SyncFolder => {
                     self.late = Some((disk, operation));
                 }
-                Operation::Folder(_) | Operation::Write { .. } | Operation::Size { .. } => {
+                DiskOperation::Folder(_)
+                | DiskOperation::Write { .. }
+                | DiskOperation::Size { .. } => {
                     self.redo(disk, &operation);
                 }
             }
@@ -154,41 +156,41 @@ impl Replay {
         let noted = noted.checked_sub(1).and_then(|last| self.notes.get(last));
         let noted = noted.map_or(0, |(_, value)| *value);
         self.at += 1;
-        Some(Point { number: self.at, what, noted, disks: &self.disks })
+        Some(CrashPoint { number: self.at, what, noted, disks: &self.disks })
     }
 
-    fn redo(&self, disk: usize, operation: &Operation) {
+    fn redo(&self, disk: usize, operation: &DiskOperation) {
         let Some(disk) = self.disks.get(disk) else { return };
         let mut disk = disk.lock();
         match operation {
-            Operation::Folder(FolderChange::Create(name, _)) => disk.create(name),
-            Operation::Folder(change) => disk.change_names(change.clone()),
-            Operation::SyncFolder => disk.sync_names(),
-            Operation::Write { file, offset, bytes } => disk.write(*file, *offset, bytes),
-            Operation::Size { file, size } => disk.set_size(*file, *size),
-            Operation::Sync { file } => disk.sync(*file),
+            DiskOperation::Folder(FolderChange::Create(name, _)) => disk.create(name),
+            DiskOperation::Folder(change) => disk.change_names(change.clone()),
+            DiskOperation::SyncFolder => disk.sync_names(),
+            DiskOperation::Write { file, offset, bytes } => disk.write(*file, *offset, bytes),
+            DiskOperation::Size { file, size } => disk.set_size(*file, *size),
+            DiskOperation::Sync { file } => disk.sync(*file),
         }
     }
 }
 
-fn in_words(operation: &Operation, disk: &MemDisk) -> String {
+fn in_words(operation: &DiskOperation, disk: &MemDisk) -> String {
     let named = |id: u64| {
         let shared = disk.lock();
         let found = shared.names.iter().find(|(_, file)| **file == id);
         found.map_or_else(|| format!("file {id}"), |(name, _)| name.clone())
     };
     match operation {
-        Operation::Folder(change) => format!("{change:?}"),
-        Operation::SyncFolder => "sync of the folder".to_owned(),
-        Operation::Write { file, offset, bytes } => {
+        DiskOperation::Folder(change) => format!("{change:?}"),
+        DiskOperation::SyncFolder => "sync of the folder".to_owned(),
+        DiskOperation::Write { file, offset, bytes } => {
             format!("write of {} bytes at {offset} of {}", bytes.len(), named(*file))
         }
-        Operation::Size { file, size } => format!("size {size} of {}", named(*file)),
-        Operation::Sync { file } => format!("sync of {}", named(*file)),
+        DiskOperation::Size { file, size } => format!("size {size} of {}", named(*file)),
+        DiskOperation::Sync { file } => format!("sync of {}", named(*file)),
     }
 }
 
-impl Point<'_> {
+impl CrashPoint<'_> {
     /// The outcomes to test here: nothing, everything and a torn sector once each, and `subsets`
     /// random subsets. Only one if everything is synced.
     #[must_use]
@@ -206,9 +208,9 @@ impl Point<'_> {
     #[must_use]
     pub fn after_power_cut(&self, (fate, seed): (Survivors, u64)) -> Vec<MemDisk> {
         let number = u64::try_from(self.number).unwrap_or(0);
-        let mut dice = SeededDice::new(number.wrapping_mul(1_000_003).wrapping_add(seed));
+        let mut rng = SeededRng::new(number.wrapping_mul(1_000_003).wrapping_add(seed));
         let images: Vec<_> = self.disks.iter().map(MemDisk::fork).collect();
-        images.iter().for_each(|disk| disk.crash_with(fate, &mut dice));
+        images.iter().for_each(|disk| disk.crash_with(fate, &mut rng));
         images
     }
 
@@ -276,7 +278,7 @@ mod tests {
         assert_eq!(at(5, Survivors::Nothing, "f"), Some(vec![1; 1024]));
         assert_eq!(at(6, Survivors::Everything, "g"), Some(vec![2; 1024]));
         let mut replay = recorder.replay();
-        let fates = |point: &Point<'_>| point.fates(8).len();
+        let fates = |point: &CrashPoint<'_>| point.fates(8).len();
         let all: Vec<usize> =
             std::iter::from_fn(|| replay.next_point().map(|point| fates(&point))).collect();
         assert_eq!(all, [11, 11, 11, 11, 11, 11, 11]);
@@ -295,7 +297,7 @@ mod tests {
                 assert!(torn[..768].iter().all(|b| *b == 2) && torn[768..].iter().all(|b| *b == 1));
                 let killed = &point.after_kill()[0];
                 assert_eq!(content(killed, "f"), Some(vec![2; 1024]));
-                killed.crash_with(Survivors::Nothing, &mut SeededDice::new(0));
+                killed.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
                 assert_eq!(content(killed, "f"), Some(vec![1; 1024]));
                 return;
             }

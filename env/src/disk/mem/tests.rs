@@ -1,7 +1,7 @@
 //! What the in-memory disk promises: synced writes survive, unsynced ones may be lost.
 
 use super::*;
-use crate::dice::SeededDice;
+use crate::rng::SeededRng;
 
 const EIO: i32 = 5;
 
@@ -21,7 +21,7 @@ fn synced_writes_survive_unsynced_ones_may_be_torn_by_sector() {
         file.write_at(&[1; 1024], 0).unwrap();
         file.sync_data().unwrap();
         file.write_at(&[2; 1024], 0).unwrap();
-        disk.crash(&mut SeededDice::new(seed));
+        disk.crash(&mut SeededRng::new(seed));
         assert_eq!(file.sync_data(), Err(DiskError::PoweredOff));
         let file = disk.open("f", OpenHow::EXISTING).unwrap();
         let back = read(&*file, 0, 1024);
@@ -46,7 +46,7 @@ fn folder_changes_survive_in_order_or_after_sync_dir() {
         disk.sync_dir().unwrap();
         disk.open("b", OpenHow::CREATE).unwrap();
         disk.rename("b", "c").unwrap();
-        disk.crash(&mut SeededDice::new(seed));
+        disk.crash(&mut SeededRng::new(seed));
         let names = disk.list().unwrap();
         assert!(names.contains(&"a".to_owned()));
         assert!(["a", "a b", "a c"].contains(&&*names.join(" ")), "{names:?}");
@@ -65,7 +65,7 @@ fn a_lying_sync_loses_data() {
         file.preallocate(512).unwrap();
         file.write_at(&[1; 512], 0).unwrap();
         file.sync_data().unwrap();
-        disk.crash(&mut SeededDice::new(seed));
+        disk.crash(&mut SeededRng::new(seed));
         let file = disk.open("f", OpenHow::EXISTING).unwrap();
         file.size().unwrap() == 0 || read(&*file, 0, 512) == [0; 512]
     });
@@ -99,7 +99,7 @@ fn writes_dropped_by_a_failed_sync_do_not_come_back_with_the_next() {
     assert!(file.sync_data().is_err());
     assert_eq!(file.sync_data(), Ok(()));
     assert_eq!(read(&*file, 0, 1), [1], "the page cache still shows it");
-    disk.crash(&mut SeededDice::new(1));
+    disk.crash(&mut SeededRng::new(1));
     let file = disk.open("f", OpenHow::EXISTING).unwrap();
     assert_eq!(read(&*file, 0, 1), [0], "the medium never had it");
 }

@@ -1,8 +1,8 @@
 //! Requests of clients.
 
 use super::DataCore;
-use crate::outbox::{ConnectionId, Effect, Endpoint, Outbox};
-use crate::replica::Role;
+use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
+use crate::replica::ReplicaRole;
 use alloc::boxed::Box;
 use ashlar_types::Time;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
@@ -14,9 +14,9 @@ impl DataCore {
         now: Time,
         connection: ConnectionId,
         message: DataMessage,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) {
-        let reply = |message| Effect::Send { to: Endpoint::Client(connection), message };
+        let reply = |message| NodeEffect::Send { to: Endpoint::Client(connection), message };
         let (id, stamp) = match &message {
             DataMessage::Read { id, stamp, .. }
             | DataMessage::Survey { id, stamp, .. }
@@ -54,15 +54,15 @@ impl DataCore {
         }
         self.touched.insert(stamp.chunk);
         self.with_replica(now, stamp.chunk, out, |replica, context| match &mut replica.role {
-            Role::Primary(primary) => {
+            ReplicaRole::Primary(primary) => {
                 primary.on_client(connection, message, &mut replica.durable, context);
             }
             // If this replica was the primary, nobody serves the chunk until another one is elected.
-            Role::Suspect if replica.durable.config.primary == replica.durable.replica => {
+            ReplicaRole::Suspect if replica.durable.config.primary == replica.durable.replica => {
                 let refusal = Refusal::NotReady(NotReady::OpeningTerm);
                 context.reply(connection, DataMessage::Refused { id, refusal });
             }
-            Role::Secondary(_) | Role::Stale | Role::Suspect => {
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => {
                 let config = Box::new(replica.durable.config.clone());
                 let refusal = Refusal::NotPrimary(config);
                 context.reply(connection, DataMessage::Refused { id, refusal });
@@ -76,7 +76,7 @@ impl DataCore {
         &mut self,
         now: Time,
         stamp: Stamp,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) -> Option<Refusal> {
         let (volume, session) = (stamp.chunk.volume, (stamp.generation, stamp.session));
         let newest = self.sessions.entry(volume).or_default();

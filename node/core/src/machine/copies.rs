@@ -1,8 +1,8 @@
 //! Fills and copies that go on between ticks.
 
 use super::DataCore;
-use crate::outbox::Outbox;
-use crate::replica::Role;
+use crate::outbox::NodeOutbox;
+use crate::replica::ReplicaRole;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Time};
 
@@ -11,7 +11,7 @@ const TRIES_PER_PLACE: usize = 4;
 
 impl DataCore {
     /// Most fills after a short absence are over within a moment: the next ones do not wait for a tick.
-    pub(super) fn begin_next_fills(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn begin_next_fills(&mut self, now: Time, out: &mut NodeOutbox) {
         let tries = self.fills.take_ended().saturating_mul(TRIES_PER_PLACE);
         let next = self.next_fills.len().min(tries);
         let next: Vec<ChunkId> = self.next_fills.drain(..next).collect();
@@ -26,12 +26,12 @@ impl DataCore {
 
     /// Sends the copies and the acknowledgements that are due (`copy_pace.rs`). With ticks alone they would leave in
     /// bursts, behind which requests wait.
-    pub(super) fn continue_copies(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn continue_copies(&mut self, now: Time, out: &mut NodeOutbox) {
         while let Some(ack) = self.copy_pace.next_held(now) {
             self.with_replica(now, ack.chunk, out, |replica, context| {
                 // Behind the records of this replica's store, as it would have been at first.
                 if replica.durable.replica == ack.replica
-                    && matches!(replica.role, Role::Secondary(_))
+                    && matches!(replica.role, ReplicaRole::Secondary(_))
                 {
                     context.send(ack.to, ack.message);
                 }
@@ -40,7 +40,7 @@ impl DataCore {
         for _ in 0..self.copy_pace.waiting() {
             let Some(chunk) = self.copy_pace.next_waiting(now, &self.timing) else { break };
             self.with_replica(now, chunk, out, |replica, context| {
-                if let Role::Primary(primary) = &mut replica.role {
+                if let ReplicaRole::Primary(primary) = &mut replica.role {
                     primary.send_ready_copies(&replica.durable, context);
                 }
             });

@@ -1,9 +1,9 @@
 //! The turns of chunks whose first writes wait for those of others (`allocations.rs`).
 
 use super::DataCore;
-use crate::allocations::{ALLOCATIONS_MAX, Turn};
-use crate::outbox::Outbox;
-use crate::replica::{Replica, Role};
+use crate::allocations::{ALLOCATIONS_MAX, AllocationCaller};
+use crate::outbox::NodeOutbox;
+use crate::replica::{Replica, ReplicaRole};
 use alloc::vec::Vec;
 use ashlar_types::Time;
 
@@ -18,7 +18,7 @@ impl DataCore {
     }
 
     /// Gives the room that has come back to the chunks that have waited longest.
-    pub(super) fn begin_next_first_writes(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn begin_next_first_writes(&mut self, now: Time, out: &mut NodeOutbox) {
         if !self.allocations.take_news() {
             return;
         }
@@ -26,12 +26,13 @@ impl DataCore {
         let mut busy = Vec::new();
         for _ in 0..common.allocations.queue.len() {
             let Some(chunk) = common.allocations.queue.pop_front() else { break };
-            let Some(Replica { role: Role::Primary(primary), durable, .. }) =
+            let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) =
                 replicas.get_mut(&chunk)
             else {
                 continue;
             };
-            common.allocations.turn = if busy.is_empty() { Turn::First } else { Turn::Queued };
+            common.allocations.turn =
+                if busy.is_empty() { AllocationCaller::First } else { AllocationCaller::Queued };
             let store = durable.replica.store;
             if !primary.on_first_writes_turn(durable, &mut common.at(store)) {
                 busy.push(chunk);
@@ -40,7 +41,7 @@ impl DataCore {
                 break;
             }
         }
-        common.allocations.turn = Turn::Nobody;
+        common.allocations.turn = AllocationCaller::Nobody;
         busy.into_iter().rev().for_each(|chunk| common.allocations.queue.push_front(chunk));
     }
 }

@@ -4,7 +4,7 @@ use super::DataCore;
 use crate::beats::BeatOrder;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
-use crate::outbox::{Alarm, Effect, Outbox};
+use crate::outbox::{Alarm, NodeEffect, NodeOutbox};
 use crate::replica::Replica;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{ControlUp, HeldConfig, ReplicaReport, ReplicaState};
@@ -38,7 +38,12 @@ impl DataCore {
     /// Creates an empty replica if a configuration names one here that does not exist yet. An intact store without this
     /// incarnation has never had it, so empty is correct. A store that has lost records cannot know that: there the
     /// replica is suspect, unless it is a learner, which is empty in any case.
-    pub(super) fn create_if_named(&mut self, now: Time, config: &ChunkConfig, out: &mut Outbox) {
+    pub(super) fn create_if_named(
+        &mut self,
+        now: Time,
+        config: &ChunkConfig,
+        out: &mut NodeOutbox,
+    ) {
         self.watch_members(now, config);
         let Some(named) = self.named_here(config) else { return };
         let chunk = config.chunk;
@@ -56,7 +61,7 @@ impl DataCore {
             None => config.check().is_err(),
         };
         if refused {
-            out.push(Effect::Alarm(Alarm::ConfigRefused { chunk }));
+            out.push(NodeEffect::Alarm(Alarm::ConfigRefused { chunk }));
             return;
         }
         let has_gaps = self.stores.get(named.store).is_some_and(|part| part.has_gaps);
@@ -94,7 +99,12 @@ impl DataCore {
     }
 
     /// Erases the former replica if the new one is on another store.
-    pub(super) fn leave_other_store(&mut self, chunk: ChunkId, named: ReplicaId, out: &mut Outbox) {
+    pub(super) fn leave_other_store(
+        &mut self,
+        chunk: ChunkId,
+        named: ReplicaId,
+        out: &mut NodeOutbox,
+    ) {
         let Some(former) = self.replicas.get(&chunk).map(Replica::store) else { return };
         if former != named.store
             && let Some(part) = self.stores.get_mut(former)
@@ -110,7 +120,7 @@ impl DataCore {
         now: Time,
         chunk: ChunkId,
         replica: ReplicaId,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) {
         if !self.is_ours(replica) {
             return;
@@ -134,7 +144,7 @@ impl DataCore {
     }
 
     /// Tells the control plane that a replica is erased, once that is durable.
-    fn report_gone(&mut self, chunk: ChunkId, replica: ReplicaId, out: &mut Outbox) {
+    fn report_gone(&mut self, chunk: ChunkId, replica: ReplicaId, out: &mut NodeOutbox) {
         let report = ReplicaReport {
             chunk,
             replica,
@@ -142,7 +152,7 @@ impl DataCore {
             generation: Generation(0),
             state: ReplicaState::Gone,
         };
-        let effect = Effect::Control(ControlUp::Replicas(alloc::vec![report]));
+        let effect = NodeEffect::Control(ControlUp::Replicas(alloc::vec![report]));
         let part = self.stores.get_mut(replica.store);
         if let Some(effect) = part.and_then(|part| part.gate.hold_answer((chunk, replica), effect))
         {
@@ -152,7 +162,7 @@ impl DataCore {
 
     /// The control plane says that volumes have ended: what is noted of their erased replicas goes. A replica that is
     /// still here contradicts that, and stays with all notes of its volume.
-    pub(super) fn forget_ended(&mut self, volumes: &[VolumeId], out: &mut Outbox) {
+    pub(super) fn forget_ended(&mut self, volumes: &[VolumeId], out: &mut NodeOutbox) {
         for volume in volumes {
             if !self.holds_any_of(*volume) && self.erased.end(*volume) {
                 self.stores.iter_mut().for_each(|part| part.forget(*volume, out));
@@ -180,7 +190,7 @@ impl DataCore {
     /// A store has failed. Its replicas are dropped at once, and nothing that rests on its journal is sent any more.
     /// Clients that wait are refused, and primaries are told. The shell registers the node without the store, and the
     /// control plane then removes the replicas from all configurations.
-    pub(super) fn on_store_failed(&mut self, now: Time, store: StoreId, out: &mut Outbox) {
+    pub(super) fn on_store_failed(&mut self, now: Time, store: StoreId, out: &mut NodeOutbox) {
         if !self.stores.has(store) {
             return;
         }
@@ -195,7 +205,7 @@ impl DataCore {
         if let Some(inspection) = self.tickets.forget(store) {
             inspection.refuse(Refusal::UnknownChunk, out);
         }
-        out.push(Effect::Alarm(Alarm::StoreLost { store, replicas: chunks.len() }));
+        out.push(NodeEffect::Alarm(Alarm::StoreLost { store, replicas: chunks.len() }));
     }
 
     /// Drops a replica and releases what it used of the node's budgets. Its incarnation stays refused.
@@ -203,7 +213,7 @@ impl DataCore {
         &mut self,
         now: Time,
         chunk: ChunkId,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
         last_words: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) {
         self.with_replica(now, chunk, out, last_words);
@@ -219,7 +229,7 @@ impl DataCore {
         let volume = chunk.volume;
         if !self.holds_any_of(volume) {
             self.sessions.remove(&volume);
-            out.push(Effect::VolumeLeft(volume));
+            out.push(NodeEffect::VolumeLeft(volume));
         }
     }
 }

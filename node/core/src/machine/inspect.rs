@@ -8,7 +8,7 @@
 use super::DataCore;
 use crate::context::ReadFor;
 use crate::durable::ReplicaDurable;
-use crate::outbox::{ConnectionId, Effect, Endpoint, Outbox};
+use crate::outbox::{ConnectionId, Endpoint, NodeEffect, NodeOutbox};
 use alloc::boxed::Box;
 use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
@@ -24,9 +24,9 @@ pub(crate) struct Inspection {
 
 impl Inspection {
     /// The client is shown nothing.
-    pub(super) fn refuse(self, refusal: Refusal, out: &mut Outbox) {
+    pub(super) fn refuse(self, refusal: Refusal, out: &mut NodeOutbox) {
         let to = Endpoint::Client(self.connection);
-        out.push(Effect::Send { to, message: DataMessage::Refused { id: self.id, refusal } });
+        out.push(NodeEffect::Send { to, message: DataMessage::Refused { id: self.id, refusal } });
     }
 }
 
@@ -38,7 +38,7 @@ impl DataCore {
         (connection, id): (ConnectionId, RequestId),
         stamp: Stamp,
         range: BlockRange,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) {
         let refusal = match self.may_show(stamp, range) {
             Ok((store, at)) => {
@@ -55,7 +55,7 @@ impl DataCore {
             Err(refusal) => refusal,
         };
         let (to, message) = (Endpoint::Client(connection), DataMessage::Refused { id, refusal });
-        out.push(Effect::Send { to, message });
+        out.push(NodeEffect::Send { to, message });
     }
 
     /// Store and position of the replica that is asked, if it may be shown now.
@@ -90,7 +90,7 @@ impl DataCore {
         (store, chunk, range): (StoreId, ChunkId, BlockRange),
         Inspection { connection, id, at }: Inspection,
         content: Option<BlockData>,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) {
         if let Some(part) = self.stores.get_mut(store) {
             part.inspections.end(now, range, content.as_ref());
@@ -104,7 +104,7 @@ impl DataCore {
             Some(data) => DataMessage::Inspected { id, at, data },
             None => DataMessage::Refused { id, refusal: Refusal::Unreadable(range) },
         };
-        out.push(Effect::Send { to: Endpoint::Client(connection), message });
+        out.push(NodeEffect::Send { to: Endpoint::Client(connection), message });
     }
 }
 

@@ -2,16 +2,16 @@
 
 use super::DataCore;
 use crate::context::ReadFor;
-use crate::outbox::{Alarm, Effect, Endpoint, Outbox, ReadTicket};
-use crate::replica::Role;
-use crate::scrub::{Scrubbed, digest};
+use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox, ReadTicket};
+use crate::replica::ReplicaRole;
+use crate::scrub::{ScrubResult, digest};
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, ChunkId, StoreId, Time};
 use core::ops::Bound;
 
 impl DataCore {
     /// Starts the scrub's next read of a store, if its budget allows.
-    pub(super) fn continue_scrubbing(&mut self, now: Time, store: StoreId, out: &mut Outbox) {
+    pub(super) fn continue_scrubbing(&mut self, now: Time, store: StoreId, out: &mut NodeOutbox) {
         let replicas = &self.replicas;
         let after = |last: Option<ChunkId>| {
             let mut behind =
@@ -19,9 +19,11 @@ impl DataCore {
             behind.find(|(_, replica)| replica.store() == store).map(|(chunk, _)| chunk)
         };
         let look = |chunk| match replicas.get(&chunk).filter(|replica| replica.store() == store) {
-            Some(replica) if replica.is_scrubbed() => Scrubbed::Now(replica.durable.config.blocks),
-            Some(_) => Scrubbed::Later,
-            None => Scrubbed::Never,
+            Some(replica) if replica.is_scrubbed() => {
+                ScrubResult::Now(replica.durable.config.blocks)
+            }
+            Some(_) => ScrubResult::Later,
+            None => ScrubResult::Never,
         };
         let Some(part) = self.stores.get_mut(store) else { return };
         let Some((chunk, range)) = part.scrub.take(after, look) else { return };
@@ -41,11 +43,11 @@ impl DataCore {
         now: Time,
         ticket: ReadTicket,
         content: Option<BlockData>,
-        out: &mut Outbox,
+        out: &mut NodeOutbox,
     ) {
         let Some((store, chunk, range, purpose)) = self.tickets.redeem(ticket) else { return };
         if content.is_none() {
-            out.push(Effect::Alarm(Alarm::Unreadable { chunk, range }));
+            out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));
         }
         if let ReadFor::Scrub(at) = purpose {
             if let Some(part) = self.stores.get_mut(store) {
@@ -64,13 +66,13 @@ impl DataCore {
         if let ReadFor::Fetch(to, _) | ReadFor::Recall(to, _) | ReadFor::Compare(to, _) = purpose {
             if let Some(message) = answer(chunk, range, purpose, content) {
                 let to = Endpoint::Peer(to, self.peers.via(to));
-                out.push(Effect::Send { to, message });
+                out.push(NodeEffect::Send { to, message });
             }
             return;
         }
         let ReadFor::Primary(term, wanted) = purpose else { return };
         self.with_replica(now, chunk, out, |replica, context| {
-            if let Role::Primary(primary) = &mut replica.role {
+            if let ReplicaRole::Primary(primary) = &mut replica.role {
                 let durable = &mut replica.durable;
                 primary.on_blocks((term, wanted), range, content, durable, context);
             }

@@ -2,7 +2,7 @@
 
 use super::DataCore;
 use crate::beats::BeatOrder;
-use crate::outbox::{Effect, Outbox};
+use crate::outbox::{NodeEffect, NodeOutbox};
 use crate::replica::Replica;
 use crate::urgency::Urgency;
 use alloc::collections::VecDeque;
@@ -12,7 +12,7 @@ use ashlar_types::{ChunkId, Time};
 use core::cmp::Reverse;
 
 impl DataCore {
-    pub(super) fn on_tick(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn on_tick(&mut self, now: Time, out: &mut NodeOutbox) {
         if now.since(self.last_tick) > self.timing.tick_gap {
             self.peers.listen_again(now);
         }
@@ -46,7 +46,7 @@ impl DataCore {
         self.report_changes(out);
     }
 
-    fn send_heartbeat(&mut self, now: Time, out: &mut Outbox) {
+    fn send_heartbeat(&mut self, now: Time, out: &mut NodeOutbox) {
         // A relay may lose the answer, and has enough to carry.
         let is_open = self.uplink.is_open();
         let noted = if is_open { self.erased.tell(now, &self.timing) } else { Vec::new() };
@@ -63,16 +63,16 @@ impl DataCore {
             primary_use,
             replication_use,
         };
-        out.push(Effect::Control(ControlUp::Heartbeat(heartbeat)));
+        out.push(NodeEffect::Control(ControlUp::Heartbeat(heartbeat)));
         let repeated = self.uplink.repeat(now, &self.replicas, &self.timing);
         if !repeated.is_empty() {
-            out.push(Effect::Control(ControlUp::Replicas(repeated)));
+            out.push(NodeEffect::Control(ControlUp::Replicas(repeated)));
         }
     }
 
     /// Looks at the replicas on the agenda. Chunks that lack replicas come first: the most urgent ones, and among these
     /// the one that has waited longest. They compete for a limited number of searches and fills.
-    fn tick_replicas(&mut self, now: Time, out: &mut Outbox) {
+    fn tick_replicas(&mut self, now: Time, out: &mut NodeOutbox) {
         for peer in self.peers.note_unresponsive(now, self.timing.silence) {
             // Their primaries propose to remove its replicas.
             self.with_followed_by(now, peer, out, |_, _, _| {});
@@ -116,7 +116,7 @@ impl DataCore {
     }
 
     /// Tells the beat core that the data core is alive, and what beats are to report.
-    pub(super) fn order_beats(&mut self, now: Time, out: &mut Outbox) {
+    pub(super) fn order_beats(&mut self, now: Time, out: &mut NodeOutbox) {
         let (short_of_space, has_control) = (self.stores.short_of_space(), self.uplink.is_open());
         out.order(BeatOrder::Progress { at: now, short_of_space, has_control });
         let replicas = &self.replicas;

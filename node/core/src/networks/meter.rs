@@ -12,18 +12,18 @@ const WINDOW: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Meter {
     began: Time,
-    all: Count,
-    by_node: BTreeMap<NodeId, Count>,
+    all: MeterCount,
+    by_node: BTreeMap<NodeId, MeterCount>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Count {
+struct MeterCount {
     bytes: u64,
     /// In the last window.
     per_second: u64,
 }
 
-impl Count {
+impl MeterCount {
     const fn end_window(&mut self, millis: u64) {
         self.per_second = self.bytes.saturating_mul(1_000) / millis;
         self.bytes = 0;
@@ -32,7 +32,7 @@ impl Count {
 
 impl Meter {
     pub(super) const fn new() -> Self {
-        let all = Count { bytes: 0, per_second: 0 };
+        let all = MeterCount { bytes: 0, per_second: 0 };
         Self { began: Time::ZERO, all, by_node: BTreeMap::new() }
     }
 

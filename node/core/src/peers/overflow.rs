@@ -5,7 +5,7 @@
 //! (`networks.rs`). Everything has to hold for a minute without a break, and nothing goes back before the primary network
 //! has been well for a minute. So a network that is bad for moments moves nothing, and neither does a load that ends.
 
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use ashlar_types::Time;
 use ashlar_types::limit::SLOW_ROUND_TRIP_MILLIS;
 use ashlar_types::message::cluster::PoorPath;
@@ -33,7 +33,7 @@ impl Overflow {
         now: Time,
         is_better: bool,
         last: Time,
-        timing: &Timing,
+        timing: &NodeTiming,
     ) -> bool {
         self.0 = is_better.then_some(self.0.unwrap_or(now));
         let has_lasted = self.0.is_some_and(|since| now.since(since) >= timing.overflow_after);

@@ -34,7 +34,7 @@ use super::Primary;
 use super::follower::{Follower, Retry};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
-use crate::outbox::Effect;
+use crate::outbox::NodeEffect;
 use crate::record::Record;
 use crate::urgency::FillPlace;
 use alloc::boxed::Box;
@@ -45,8 +45,8 @@ use ashlar_types::message::cluster::{Change, ControlUp, Proposal};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, Epoch, Lsn, StartNumber, Time};
 
-use copies::Copies;
-use lacks::{Copied, FillPlan};
+use copies::PendingCopies;
+use lacks::{CopiedRanges, FillPlan};
 use pieces::Pieces;
 
 /// Copies up to which a fill takes no place from others.
@@ -74,12 +74,12 @@ pub(super) struct Fill {
     /// Not looked at yet.
     missing: Pieces,
     /// What the learner has acknowledged, in this fill and in those that it goes on with.
-    copied: Copied,
+    copied: CopiedRanges,
     /// Blocks of the next survey: the more, the longer nothing but holes was found.
     survey_blocks: u32,
     /// Surveyed, and not read yet.
     known_data: VecDeque<BlockRange>,
-    copies: Copies,
+    copies: PendingCopies,
 }
 
 impl Fill {
@@ -197,7 +197,7 @@ impl Primary {
             copied,
             survey_blocks: SURVEY_BLOCKS_MAX,
             known_data: VecDeque::new(),
-            copies: Copies::new(context.timing),
+            copies: PendingCopies::new(context.timing),
         }));
     }
 
@@ -321,7 +321,7 @@ impl Primary {
         let config = &durable.config;
         let (chunk, epoch, proposer) = (config.chunk, config.epoch, durable.replica);
         let proposal = Proposal { chunk, epoch, proposer, change };
-        context.effect(Effect::Control(ControlUp::Propose(vec![proposal])));
+        context.effect(NodeEffect::Control(ControlUp::Propose(vec![proposal])));
     }
 
     /// Lets every complete fill try its proposal again after the epoch has changed.

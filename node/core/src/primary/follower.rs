@@ -1,9 +1,9 @@
 //! The replicas that a primary sends the chunk's writes: secondaries, and learners that are being filled.
 
+use super::failback::WayBack;
 use super::fill::Fill;
 use super::resend::ReceiveProgress;
 use super::silence::Silence;
-use super::way_back::WayBack;
 use crate::record::JournalSeq;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,7 +57,7 @@ pub(super) struct Follower {
     /// When it was asked last what it lacks.
     pub(super) asked_at: Option<Time>,
     /// It is sent no more for the moment.
-    pub(super) way_back: Option<WayBack>,
+    pub(super) failback: Option<WayBack>,
 }
 
 impl Follower {
@@ -85,7 +85,7 @@ impl Follower {
             wants_resync: false,
             trail: ReceiveProgress::default(),
             asked_at: None,
-            way_back: None,
+            failback: None,
         }
     }
 }

@@ -19,10 +19,12 @@ mod backlog;
 mod check;
 mod choose;
 mod differing;
+mod failback;
 mod fence;
 mod fill;
 mod first_writes;
 mod follower;
+mod idle;
 mod opening;
 mod parts;
 mod proposal_backoff;
@@ -31,13 +33,11 @@ mod read;
 mod repair;
 mod requests;
 mod resend;
-mod rest;
 mod search_backoff;
 mod silence;
 mod slow;
 mod space;
 mod turn;
-mod way_back;
 mod write;
 
 pub use backlog::Backlog;
@@ -65,10 +65,10 @@ use first_writes::FirstWrites;
 use follower::{Follower, Followers, Retry};
 use opening::OpeningPhase;
 use parts::Parts;
-use propose::Proposals;
+use propose::ProposalTimers;
 use read::Reads;
 use repair::Repairs;
-use requests::{Request, WaitingRequest};
+use requests::{ClientRequest, WaitingRequest};
 use silence::Silence;
 use slow::SharedClock;
 
@@ -122,7 +122,7 @@ pub(crate) struct Primary {
     parts: Parts,
     first_writes: FirstWrites,
     repairs: Repairs,
-    proposals: Proposals,
+    proposals: ProposalTimers,
     /// Number of the last copy read for a learner.
     copies: u64,
     /// Number of the last question to a follower.
@@ -167,7 +167,7 @@ impl Primary {
             parts: Parts::default(),
             first_writes: FirstWrites::default(),
             repairs: Repairs::default(),
-            proposals: Proposals::default(),
+            proposals: ProposalTimers::default(),
             copies: 0,
             questions: 0,
             base: Lsn::ZERO,
@@ -209,10 +209,10 @@ impl Primary {
             context.mirror_eagerly(follower.replica.node, message);
         }
         self.ask_after_change(durable, context);
-        for way_back in self.followers.iter_mut().filter_map(|follower| follower.way_back.as_mut())
+        for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
         {
             // The question may have been refused: it is asked again with the next tick.
-            way_back.asked = Time::ZERO;
+            failback.asked = Time::ZERO;
         }
         self.reads.ask_again();
         match self.phase {
@@ -220,7 +220,7 @@ impl Primary {
                 self.begin_collecting(durable, context);
             }
             OpeningPhase::Overwriting { .. } | OpeningPhase::Serving => {
-                self.advance(durable, context)
+                self.advance_commit(durable, context)
             }
             OpeningPhase::MissingCommitted => {}
         }
@@ -378,7 +378,7 @@ impl Primary {
             }
             PeerRefusal::LowerEpoch(_) | PeerRefusal::LowerTerm(_) | PeerRefusal::NotAdopted(_) => {
                 // This may have been the question that more waits for.
-                follower.way_back = None;
+                follower.failback = None;
                 follower.adopted = Epoch(0);
                 self.resync(at, durable, context)
             }
@@ -413,7 +413,7 @@ impl Primary {
         self.tick_opening(durable, context);
         self.reads.tick(context.now, context.timing.retry);
         self.settle_reads(durable, context);
-        self.tell_committed(durable, context);
+        self.announce_commit(durable, context);
         if self.is_serving() {
             self.continue_repairs(durable, context);
             self.begin_fills(durable, context);
@@ -426,7 +426,7 @@ impl Primary {
 
     /// All records of this chunk's own writes up to some number are durable.
     pub(crate) fn on_durable(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        self.advance(durable, context);
+        self.advance_commit(durable, context);
     }
 
     /// The store has answered a read that was asked in a term.

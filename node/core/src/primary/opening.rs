@@ -19,7 +19,7 @@ use super::follower::{Follower, Retry};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::lease::LeaseWait;
-use crate::outbox::{Alarm, Effect};
+use crate::outbox::{Alarm, NodeEffect};
 use crate::record::Record;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -148,7 +148,7 @@ impl Primary {
             histories.iter().map(|(_, h)| h.committed).fold(durable.committed, Lsn::max);
         if committed > durable.last {
             let (chunk, last) = (durable.config.chunk, durable.last);
-            context.out.push(Effect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
+            context.out.push(NodeEffect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
             context.dirty.insert(chunk);
             self.phase = OpeningPhase::MissingCommitted;
             self.leave_place(context);
@@ -289,7 +289,7 @@ impl Primary {
             self.resend_opening(at, durable, context);
         }
         self.overwrite_next(durable, context);
-        self.advance(durable, context);
+        self.advance_commit(durable, context);
     }
 
     /// Sends again what a follower needs to take part in the present phase.

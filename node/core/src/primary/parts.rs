@@ -9,16 +9,16 @@ use ashlar_types::{BlockData, BlockRange, Sums};
 use core::ops::Range;
 
 /// One bit for each part of a group.
-type Mask = u16;
+type PartMask = u16;
 
 /// Parts of one survey.
-const GROUP_PARTS: u32 = Mask::BITS;
+const GROUP_PARTS: u32 = PartMask::BITS;
 
 const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == SURVEY_BLOCKS_MAX);
 
 /// In the order of what a write to such a part has to fear.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum PartState {
+pub(super) enum PartAllocation {
     Allocated,
     Unknown,
     Empty,
@@ -26,33 +26,33 @@ pub(super) enum PartState {
 
 #[derive(Debug, Default)]
 struct Group {
-    allocated: Mask,
-    empty: Mask,
+    allocated: PartMask,
+    empty: PartMask,
     /// While a survey is under way: the parts that have not changed since it was asked for.
-    surveyed: Option<Mask>,
+    surveyed: Option<PartMask>,
 }
 
 impl Group {
-    fn set(&mut self, part: u32, state: PartState) {
+    fn set(&mut self, part: u32, state: PartAllocation) {
         let bit = bit_of(part);
         let only = |wanted| if state == wanted { bit } else { 0 };
-        self.allocated = self.allocated & !bit | only(PartState::Allocated);
-        self.empty = self.empty & !bit | only(PartState::Empty);
+        self.allocated = self.allocated & !bit | only(PartAllocation::Allocated);
+        self.empty = self.empty & !bit | only(PartAllocation::Empty);
         self.surveyed = self.surveyed.map(|unchanged| unchanged & !bit);
     }
 
-    const fn get(&self, part: u32) -> PartState {
+    const fn get(&self, part: u32) -> PartAllocation {
         if self.allocated & bit_of(part) != 0 {
-            PartState::Allocated
+            PartAllocation::Allocated
         } else if self.empty & bit_of(part) != 0 {
-            PartState::Empty
+            PartAllocation::Empty
         } else {
-            PartState::Unknown
+            PartAllocation::Unknown
         }
     }
 }
 
-const fn bit_of(part: u32) -> Mask {
+const fn bit_of(part: u32) -> PartMask {
     1 << (part % GROUP_PARTS)
 }
 
@@ -70,12 +70,12 @@ fn parts_in(group: u32) -> Range<u32> {
 pub(super) struct Parts(BTreeMap<u32, Group>);
 
 impl Parts {
-    fn get(&self, part: u32) -> PartState {
-        self.0.get(&(part / GROUP_PARTS)).map_or(PartState::Unknown, |group| group.get(part))
+    fn get(&self, part: u32) -> PartAllocation {
+        self.0.get(&(part / GROUP_PARTS)).map_or(PartAllocation::Unknown, |group| group.get(part))
     }
 
     /// The state of each part in which a write puts content.
-    pub(super) fn written_by(&self, data: &BlockData) -> impl Iterator<Item = PartState> {
+    pub(super) fn written_by(&self, data: &BlockData) -> impl Iterator<Item = PartAllocation> {
         let parts = if data.data_blocks() > 0 { parts_of(data.range) } else { 0..0 };
         parts.map(|part| self.get(part))
     }
@@ -85,7 +85,7 @@ impl Parts {
         let parts = parts_of(data.range);
         if matches!(data.sums, Sums::Full(_)) {
             for part in parts {
-                self.0.entry(part / GROUP_PARTS).or_default().set(part, PartState::Allocated);
+                self.0.entry(part / GROUP_PARTS).or_default().set(part, PartAllocation::Allocated);
             }
             return;
         }
@@ -94,9 +94,12 @@ impl Parts {
         let groups = parts.start / GROUP_PARTS..parts.end.div_ceil(GROUP_PARTS);
         for (number, group) in self.0.range_mut(groups) {
             for part in parts_in(*number).filter(|part| parts.contains(part)) {
-                let is_empty = whole.contains(&part) || group.get(part) == PartState::Empty;
-                let state =
-                    if only_holes && is_empty { PartState::Empty } else { PartState::Unknown };
+                let is_empty = whole.contains(&part) || group.get(part) == PartAllocation::Empty;
+                let state = if only_holes && is_empty {
+                    PartAllocation::Empty
+                } else {
+                    PartAllocation::Unknown
+                };
                 group.set(part, state);
             }
         }
@@ -107,9 +110,9 @@ impl Parts {
         parts_of(data.range).filter(|_| data.data_blocks() > 0).find_map(|part| {
             let number = part / GROUP_PARTS;
             let group = self.0.entry(number).or_default();
-            let is_needed = group.get(part) == PartState::Unknown && group.surveyed.is_none();
+            let is_needed = group.get(part) == PartAllocation::Unknown && group.surveyed.is_none();
             is_needed.then(|| {
-                group.surveyed = Some(Mask::MAX);
+                group.surveyed = Some(PartMask::MAX);
                 BlockRange::new(number * SURVEY_BLOCKS_MAX, SURVEY_BLOCKS_MAX)
             })
         })

@@ -73,14 +73,14 @@ impl ProposalBackoff {
         let before = self.0.take().filter(|last| last.is_still(change, known));
         let anew = Backoff::new(BackoffPolicy { first, max: WAIT_MAX });
         let mut backoff = before.map_or(anew, |last| last.backoff);
-        let until = context.now + backoff.next_wait(dice(config, context)).max(first);
+        let until = context.now + backoff.next_wait(rng(config, context)).max(first);
         self.0 = Some(Box::new(LastProposal { change: change.clone(), known, backoff, until }));
     }
 }
 
 /// Many chunks may have lost a replica together, and a core has no random numbers: so the time, the chunk and its primary
 /// spread what they do.
-pub(super) fn dice(config: &ChunkConfig, context: &Context<'_>) -> u64 {
+pub(super) fn rng(config: &ChunkConfig, context: &Context<'_>) -> u64 {
     // Many volumes have a single chunk, with the same number.
     let volume = u64::try_from(config.chunk.volume.uuid & u128::from(u64::MAX)).unwrap_or_default();
     let (index, node) = (u64::from(config.chunk.index.0), u64::from(context.me.node.0));

@@ -17,12 +17,12 @@
 use super::Primary;
 use super::choose::GivenUpLearners;
 use super::follower::Follower;
-use super::proposal_backoff::{ProposalBackoff, dice};
+use super::proposal_backoff::{ProposalBackoff, rng};
 use super::search_backoff::SearchBackoff;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::machine::QUIET_CHANGES_AT_ONCE;
-use crate::outbox::Effect;
+use crate::outbox::NodeEffect;
 use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal, RemovalReason};
@@ -43,7 +43,7 @@ struct Schedule {
 
 /// When to propose.
 #[derive(Debug, Default)]
-pub(super) struct Proposals {
+pub(super) struct ProposalTimers {
     /// See [`is_removal`].
     removals: Schedule,
     /// All other changes.
@@ -70,7 +70,7 @@ struct SlowSecondary {
     relapses: u32,
 }
 
-impl Proposals {
+impl ProposalTimers {
     pub(super) fn epoch_changed(&mut self, now: Time) {
         self.removals = Schedule { next_at: now, again: ProposalBackoff::default() };
         self.others = Schedule { next_at: now, again: ProposalBackoff::default() };
@@ -214,12 +214,12 @@ impl Primary {
         let (chunk, epoch, proposer) = (config.chunk, config.epoch, durable.replica);
         if change == Change::SeekLearner {
             context.searches.take(now, chunk, self.urgency(config).is_urgent());
-            self.proposals.search.take(now, dice(config, context), retry);
+            self.proposals.search.take(now, rng(config, context), retry);
         } else {
             self.proposals.schedule_mut(&change).again.note(&change, config, context);
         }
         let proposal = Proposal { chunk, epoch, proposer, change };
-        context.out.push(Effect::Control(ControlUp::Propose(vec![proposal])));
+        context.out.push(NodeEffect::Control(ControlUp::Propose(vec![proposal])));
     }
 
     /// The control plane wants another primary, and asks this one to stay as a secondary. Agreeing binds this replica
@@ -247,7 +247,7 @@ impl Primary {
         }
         let (chunk, proposer) = (config.chunk, durable.replica);
         let proposal = Proposal { chunk, epoch, proposer, change: Change::Follow };
-        context.out.push(Effect::Control(ControlUp::Propose(vec![proposal])));
+        context.out.push(NodeEffect::Control(ControlUp::Propose(vec![proposal])));
     }
 
     /// Whether nobody waits for a change that a node's absence brings about for all its chunks: a replica leaves, or
@@ -356,11 +356,15 @@ impl Primary {
         }
         let enough =
             config.in_sync.len() + config.learners.len() >= usize::from(config.copies_wanted);
-        if enough { None } else { self.wanted_replica(durable, context) }
+        if enough { None } else { self.search_for_replica(durable, context) }
     }
 
     /// A stale replica that is back and has room, or, after the re-adoption window, a new place.
-    fn wanted_replica(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Change> {
+    fn search_for_replica(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<Change> {
         let config = &durable.config;
         let (now, urgency) = (context.now, self.urgency(config));
         if !context.timing.prefers_former {

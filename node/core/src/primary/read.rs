@@ -50,7 +50,7 @@ enum ReadRepair {
 }
 
 #[derive(Debug)]
-struct Round {
+struct ConfirmRound {
     number: u64,
     unanswered: Vec<NodeId>,
     asked_at: Time,
@@ -65,9 +65,9 @@ pub(super) struct Reads {
     asked: u64,
     /// Number of the last round that all have answered.
     confirmed: u64,
-    open: Option<Round>,
+    open: Option<ConfirmRound>,
     /// The oldest round that was followed by another one before all had answered.
-    overdue: Option<Round>,
+    overdue: Option<ConfirmRound>,
 }
 
 impl Reads {
@@ -255,7 +255,7 @@ impl Primary {
         for node in &unanswered {
             context.mirror_eagerly(*node, DataMessage::Confirm { chunk, epoch, term, round });
         }
-        self.reads.open = Some(Round { number: round, unanswered, asked_at: context.now });
+        self.reads.open = Some(ConfirmRound { number: round, unanswered, asked_at: context.now });
     }
 
     /// Answers every read for which all three conditions hold. The role is checked by being here:

@@ -22,7 +22,7 @@ use super::follower::Follower;
 use super::opening::OpeningPhase;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
-use crate::outbox::{Alarm, Effect};
+use crate::outbox::{Alarm, NodeEffect};
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, Refusal};
@@ -226,7 +226,7 @@ impl Primary {
         self.repairs.lost.retain(|(known, _)| *known != range);
         self.repairs.lost.truncate(WAITING_MAX - 1);
         self.repairs.lost.push_front((range, context.now));
-        context.out.push(Effect::Alarm(Alarm::Lost { chunk, range }));
+        context.out.push(NodeEffect::Alarm(Alarm::Lost { chunk, range }));
         for (connection, id) in self.reads.fail_over(range) {
             let refusal = Refusal::Unreadable(range);
             context.reply(connection, DataMessage::Refused { id, refusal });
@@ -338,7 +338,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let (chunk, range) = (durable.config.chunk, data.range);
-        context.out.push(Effect::Alarm(Alarm::Repaired { chunk, range }));
+        context.out.push(NodeEffect::Alarm(Alarm::Repaired { chunk, range }));
         self.assign(data, None, durable, context);
         self.end_repair(durable, context);
     }
@@ -415,7 +415,7 @@ impl Primary {
         (self.repairs.unread, self.repairs.unread_looks) = (false, 0);
         self.note_for_others(range);
         self.leave_next_overwrite(durable, context);
-        self.advance(durable, context);
+        self.advance_commit(durable, context);
     }
 
     /// Whether a secondary's content stands in for what this replica cannot read while it opens.

@@ -1,8 +1,8 @@
 //! Requests of clients: refused at once, carried out, or kept until the chunk can carry them out.
 
 use super::Primary;
-use super::parts::PartState;
-use super::space::Room;
+use super::parts::PartAllocation;
+use super::space::SpaceCheck;
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
@@ -17,17 +17,17 @@ pub(super) struct WaitingRequest {
     pub(super) connection: ConnectionId,
     pub(super) id: RequestId,
     pub(super) stamp: Stamp,
-    pub(super) what: Request,
+    pub(super) what: ClientRequest,
 }
 
 impl WaitingRequest {
     /// Why it cannot be carried out under a configuration.
     fn objection(&self, config: &ChunkConfig) -> Option<Refusal> {
         let range = match &self.what {
-            Request::Read(range) | Request::Survey(range) => *range,
-            Request::Write(data) => data.range,
+            ClientRequest::Read(range) | ClientRequest::Survey(range) => *range,
+            ClientRequest::Write(data) => data.range,
         };
-        let surveys = matches!(self.what, Request::Survey(_));
+        let surveys = matches!(self.what, ClientRequest::Survey(_));
         let stamp = self.stamp;
         let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
         if is_former {
@@ -56,13 +56,13 @@ impl WaitingRequest {
 }
 
 #[derive(Debug)]
-pub(super) enum Request {
+pub(super) enum ClientRequest {
     Read(BlockRange),
     Survey(BlockRange),
     Write(BlockData),
 }
 
-impl Request {
+impl ClientRequest {
     /// Bytes of content that it holds while it waits.
     pub(super) fn bytes(&self) -> usize {
         match self {
@@ -88,9 +88,9 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let (id, stamp, what) = match message {
-            DataMessage::Read { id, stamp, range } => (id, stamp, Request::Read(range)),
-            DataMessage::Survey { id, stamp, range } => (id, stamp, Request::Survey(range)),
-            DataMessage::Write { id, stamp, data } => (id, stamp, Request::Write(data)),
+            DataMessage::Read { id, stamp, range } => (id, stamp, ClientRequest::Read(range)),
+            DataMessage::Survey { id, stamp, range } => (id, stamp, ClientRequest::Survey(range)),
+            DataMessage::Write { id, stamp, data } => (id, stamp, ClientRequest::Write(data)),
             _other => return,
         };
         // Readers are refused once half of the queue is in use, so that the attachment always finds a place.
@@ -101,8 +101,9 @@ impl Primary {
         }
         let request = WaitingRequest { connection, id, stamp, what };
         // Most reads meet no write that waits, and need not ask all stores.
-        let is_lone_read = self.waiting.is_empty() && !matches!(request.what, Request::Write(_));
-        let room = if is_lone_read { Room::Free } else { self.room(durable, context) };
+        let is_lone_read =
+            self.waiting.is_empty() && !matches!(request.what, ClientRequest::Write(_));
+        let room = if is_lone_read { SpaceCheck::Free } else { self.room(durable, context) };
         let held = |request: &WaitingRequest| self.is_held(&request.what, room);
         let first = !held(&request) && self.waiting.iter().all(held);
         if first && self.may_begin(&request.what, durable, context) {
@@ -112,7 +113,7 @@ impl Primary {
             && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
-            if room == Room::Busy && self.lacks_room(&request.what, room) {
+            if room == SpaceCheck::Busy && self.lacks_room(&request.what, room) {
                 self.note_first_writes_wait(true, durable, context);
             }
             self.waiting_bytes += request.what.bytes();
@@ -122,13 +123,18 @@ impl Primary {
         }
     }
 
-    fn may_begin(&self, what: &Request, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    fn may_begin(
+        &self,
+        what: &ClientRequest,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> bool {
         self.is_serving()
             && match what {
-                Request::Read(_) | Request::Survey(_) => {
+                ClientRequest::Read(_) | ClientRequest::Survey(_) => {
                     self.reads.len() < context.timing.waiting_max
                 }
-                Request::Write(_) => self.may_assign(durable, context),
+                ClientRequest::Write(_) => self.may_assign(durable, context),
             }
     }
 
@@ -144,20 +150,20 @@ impl Primary {
             return;
         }
         match request.what {
-            Request::Read(range) => {
+            ClientRequest::Read(range) => {
                 let op = (request.connection, request.id);
                 let number = self.reads.add(context.now, op, range, false);
                 let chunk = durable.config.chunk;
                 context.read_as_primary(self.term, chunk, range, PrimaryRead::Client(number));
             }
-            Request::Survey(range) => {
+            ClientRequest::Survey(range) => {
                 let op = (request.connection, request.id);
                 let number = self.reads.add(context.now, op, range, true);
                 let chunk = durable.config.chunk;
                 context.read_as_primary(self.term, chunk, range, PrimaryRead::Survey(number));
             }
-            Request::Write(data) => {
-                let is_new = |part: &PartState| *part != PartState::Allocated;
+            ClientRequest::Write(data) => {
+                let is_new = |part: &PartAllocation| *part != PartAllocation::Allocated;
                 let new_parts = self.parts.written_by(&data).filter(is_new).count();
                 self.assign(data, Some((request.connection, request.id)), durable, context);
                 if new_parts > 0 {
@@ -168,8 +174,8 @@ impl Primary {
     }
 
     /// Whether a request waits for something that others do not wait for.
-    fn is_held(&self, what: &Request, room: Room) -> bool {
-        let repaired = matches!(what, Request::Write(data) if self.repairs.hold(data.range));
+    fn is_held(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
+        let repaired = matches!(what, ClientRequest::Write(data) if self.repairs.hold(data.range));
         repaired || self.lacks_room(what, room)
     }
 
@@ -186,7 +192,7 @@ impl Primary {
             let room = *known_room.get_or_insert_with(|| self.room(durable, context));
             let is_refused = self.is_out_of_space(&next.what, room);
             if !is_refused && self.is_held(&next.what, room) {
-                first_writes_wait |= room == Room::Busy && self.lacks_room(&next.what, room);
+                first_writes_wait |= room == SpaceCheck::Busy && self.lacks_room(&next.what, room);
                 held += 1;
                 continue;
             }

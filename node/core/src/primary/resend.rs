@@ -86,14 +86,14 @@ impl Follower {
     pub(super) fn begin_new_way(&mut self) {
         self.resynced_at = None;
         self.trail.resent = 0;
-        self.way_back = None;
+        self.failback = None;
     }
 }
 
 impl Primary {
     /// Asks a follower how far it has read, and whether it lacks writes.
     pub(super) fn ask(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        if self.followers[at].way_back.is_some() {
+        if self.followers[at].failback.is_some() {
             return;
         }
         self.ask_how_far(at, durable, context);
@@ -131,7 +131,7 @@ impl Primary {
             follower.trail.open.pop_front();
         }
         // Later writes were not sent yet.
-        let upto = follower.way_back.map_or(durable.last, |back| back.upto);
+        let upto = follower.failback.map_or(durable.last, |back| back.upto);
         let asked = context.now;
         follower.trail.open.push_back(ResendKey { number, upto, asked });
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);

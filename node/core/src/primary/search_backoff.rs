@@ -7,7 +7,7 @@ use core::time::Duration;
 
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(60) };
-/// Most searches of a chunk within [`SEARCHES_WITHIN`], whatever the dice say. They may follow each other quickly: if
+/// Most searches of a chunk within [`SEARCHES_WITHIN`], whatever the rng say. They may follow each other quickly: if
 /// they were spread evenly, writes would wait for many seconds after a few that came too early.
 const SEARCHES_MAX: usize = 12;
 const SEARCHES_WITHIN: Duration = Duration::from_secs(60);
@@ -48,11 +48,11 @@ impl SearchBackoff {
     }
 
     /// It searches. No answer is expected before `retry`.
-    pub(super) fn take(&mut self, now: Time, dice: u64, retry: Duration) {
+    pub(super) fn take(&mut self, now: Time, rng: u64, retry: Duration) {
         self.searches.push_back(now);
         if self.searches.len() > SEARCHES_MAX {
             self.searches.pop_front();
         }
-        self.until = now + self.backoff.next_wait(dice).max(retry);
+        self.until = now + self.backoff.next_wait(rng).max(retry);
     }
 }

@@ -14,8 +14,8 @@
 //! empty replica. Its node has then erased the old one, much of which may have been trimmed since.
 
 use super::follower::Follower;
-use super::parts::PartState;
-use super::{Fill, Primary, Request};
+use super::parts::PartAllocation;
+use super::{ClientRequest, Fill, Primary};
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
@@ -25,7 +25,7 @@ const SURVEYS_MAX: usize = 16;
 
 /// Whether the stores of the required replicas take a first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum SpaceCheck {
     Free,
     /// Once others are acknowledged (`first_writes.rs`).
     Busy,
@@ -35,31 +35,31 @@ pub(super) enum Room {
 }
 
 impl Primary {
-    pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Room {
+    pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> SpaceCheck {
         if self.is_short_of_space(durable, context) {
             let is_stuck =
                 !durable.config.may_acknowledge() || self.too_few_answer(durable, context);
-            if is_stuck { Room::FullAndStuck } else { Room::Full }
+            if is_stuck { SpaceCheck::FullAndStuck } else { SpaceCheck::Full }
         } else if self.may_allocate(durable, context) {
-            Room::Free
+            SpaceCheck::Free
         } else {
-            Room::Busy
+            SpaceCheck::Busy
         }
     }
 
-    fn part_state(&self, what: &Request) -> PartState {
-        let Request::Write(data) = what else { return PartState::Allocated };
-        self.parts.written_by(data).max().unwrap_or(PartState::Allocated)
+    fn part_state(&self, what: &ClientRequest) -> PartAllocation {
+        let ClientRequest::Write(data) = what else { return PartAllocation::Allocated };
+        self.parts.written_by(data).max().unwrap_or(PartAllocation::Allocated)
     }
 
     /// Whether a request may need a slot that it cannot have now.
-    pub(super) fn lacks_room(&self, what: &Request, room: Room) -> bool {
-        room != Room::Free && self.part_state(what) != PartState::Allocated
+    pub(super) fn lacks_room(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
+        room != SpaceCheck::Free && self.part_state(what) != PartAllocation::Allocated
     }
 
     /// Whether a request is known to need a slot in a full store.
-    pub(super) fn is_out_of_space(&self, what: &Request, room: Room) -> bool {
-        room == Room::Full && self.part_state(what) == PartState::Empty
+    pub(super) fn is_out_of_space(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
+        room == SpaceCheck::Full && self.part_state(what) == PartAllocation::Empty
     }
 
     /// Time has passed: what waited for space goes on, if there is some.
@@ -96,13 +96,13 @@ impl Primary {
 
     /// Asks the store which of the writes that wait go to where content is.
     fn survey_parts(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        if self.waiting.is_empty() || self.room(durable, context) == Room::Free {
+        if self.waiting.is_empty() || self.room(durable, context) == SpaceCheck::Free {
             return;
         }
         let whole = BlockRange::new(0, durable.config.blocks);
         let surveys = self.waiting.iter().filter_map(|request| match &request.what {
-            Request::Write(data) => self.parts.next_survey(data)?.intersection(whole),
-            Request::Read(_) | Request::Survey(_) => None,
+            ClientRequest::Write(data) => self.parts.next_survey(data)?.intersection(whole),
+            ClientRequest::Read(_) | ClientRequest::Survey(_) => None,
         });
         for range in surveys.take(SURVEYS_MAX) {
             context.read_as_primary(self.term, durable.config.chunk, range, PrimaryRead::Parts);

@@ -7,7 +7,7 @@ use super::{InFlight, Primary};
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
-use crate::peers::Process;
+use crate::peers::PeerProcess;
 use crate::record::Record;
 use ashlar_types::limit::WRITES_IN_FLIGHT_PER_CHUNK_MAX;
 use ashlar_types::message::data::DataMessage;
@@ -42,7 +42,7 @@ impl Primary {
         assert!(lsn.term == self.term, "{chunk}: a write outside the term that is open");
         for follower in self.followers.iter() {
             let node = follower.replica.node;
-            let is_open = follower.acked.term == self.term && follower.way_back.is_none();
+            let is_open = follower.acked.term == self.term && follower.failback.is_none();
             if is_open && context.peers.reachable(node) {
                 let data = data.clone();
                 let message = DataMessage::Mirror { chunk, epoch, lsn, committed, data };
@@ -72,7 +72,7 @@ impl Primary {
     ) {
         let follower = &mut self.followers[at];
         let (epoch, start, base) = stream;
-        let is_present = |process: &Process| process.start == start;
+        let is_present = |process: &PeerProcess| process.start == start;
         let required = durable.config.is_in_sync(follower.replica)
             || durable.proposal.is_some_and(|p| p.learner == follower.replica);
         if !required {
@@ -110,7 +110,7 @@ impl Primary {
         if opened_now {
             self.send_writes(at, from, durable, context);
         }
-        self.advance(durable, context);
+        self.advance_commit(durable, context);
         self.continue_filling(at, durable, context);
     }
 
@@ -121,7 +121,11 @@ impl Primary {
     }
 
     /// Commits and acknowledges what every required replica has; then whatever waited for that.
-    pub(super) fn advance(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
+    pub(super) fn advance_commit(
+        &mut self,
+        durable: &mut ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         let journalled = context.gate.durable();
         if durable.last.term != self.term || self.opening_seq > journalled {
             return;
@@ -141,7 +145,7 @@ impl Primary {
             self.commit(reach);
         }
         self.book_first_writes(durable, context);
-        self.release_withheld(durable, context);
+        self.acknowledge_committed(durable, context);
         self.drop_finished(context);
         self.try_serve(durable, context);
         self.continue_repairs(durable, context);
@@ -160,7 +164,7 @@ impl Primary {
     }
 
     /// Acknowledges what is committed, if enough replicas are in sync.
-    fn release_withheld(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    fn acknowledge_committed(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if durable.config.may_acknowledge() {
             for (connection, id) in self.withheld.drain(..) {
                 context.reply(connection, DataMessage::WriteDone { id });
@@ -182,7 +186,7 @@ impl Primary {
     }
 
     /// Reports the committed position while no writes arrive. Otherwise the next write carries it.
-    pub(super) fn tell_committed(
+    pub(super) fn announce_commit(
         &mut self,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,

@@ -35,7 +35,7 @@ pub(crate) use secondary::Secondary;
 
 /// What the replica is at present.
 #[derive(Debug)]
-pub(crate) enum Role {
+pub(crate) enum ReplicaRole {
     /// Stale: keeps its data, takes no part.
     Stale,
     /// The store has lost part of it: takes no part, whatever the configuration says.
@@ -53,7 +53,7 @@ pub(crate) type Replicas = ChunkMap<Replica>;
 #[derive(Debug)]
 pub(crate) struct Replica {
     pub(crate) durable: ReplicaDurable,
-    pub(crate) role: Role,
+    pub(crate) role: ReplicaRole,
     /// The newest adopted epoch that is on stable media, and its generation: only these may be
     /// reported, since an attach returns on the strength of a report.
     pub(crate) adopted_durably: (Epoch, Generation),
@@ -82,7 +82,7 @@ impl Replica {
         let in_sync_history = InSyncHistory::of(&durable);
         let mut replica = Self {
             durable,
-            role: Role::Stale,
+            role: ReplicaRole::Stale,
             adopted_durably,
             lease_wait,
             asked: None,
@@ -99,7 +99,7 @@ impl Replica {
         let (config, in_sync_history) = (durable.config.clone(), InSyncHistory::of(&durable));
         let mut replica = Self {
             durable,
-            role: Role::Stale,
+            role: ReplicaRole::Stale,
             adopted_durably: Default::default(),
             lease_wait: LeaseWait::default(),
             asked: None,
@@ -148,7 +148,7 @@ impl Replica {
             let order = context.leases.except(former, chunk, epoch, context.out);
             self.lease_wait.ordered(context.now, order, former, epoch);
         }
-        let served = matches!(&self.role, Role::Primary(primary) if primary.is_serving());
+        let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
         self.note_absent(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
@@ -182,38 +182,41 @@ impl Replica {
         let me = self.durable.replica;
         if self.durable.suspect {
             self.step_down(context);
-            self.role = Role::Suspect;
+            self.role = ReplicaRole::Suspect;
         } else if config.primary == me {
             match &mut self.role {
-                Role::Primary(primary) if primary.term().elected == config.elected => {
+                ReplicaRole::Primary(primary) if primary.term().elected == config.elected => {
                     // It notes that itself.
                     self.absent.clear();
                     primary.reconfigured(&mut self.durable, context);
                 }
-                Role::Primary(_) | Role::Secondary(_) | Role::Stale | Role::Suspect => {
+                ReplicaRole::Primary(_)
+                | ReplicaRole::Secondary(_)
+                | ReplicaRole::Stale
+                | ReplicaRole::Suspect => {
                     self.step_down(context);
                     let absent = core::mem::take(&mut self.absent);
                     let primary =
                         Primary::elected(&mut self.durable, self.lease_wait, absent, context);
-                    self.role = Role::Primary(Box::new(primary));
+                    self.role = ReplicaRole::Primary(Box::new(primary));
                 }
             }
         } else if config.is_in_sync(me) || config.is_learner(me) {
             // In sync a fill is over, with what it kept of the writes meanwhile.
             let is_filled = config.is_in_sync(me);
             self.step_down(context);
-            if !matches!(self.role, Role::Secondary(_)) || is_filled {
-                self.role = Role::Secondary(Secondary::default());
+            if !matches!(self.role, ReplicaRole::Secondary(_)) || is_filled {
+                self.role = ReplicaRole::Secondary(Secondary::default());
             }
         } else {
             self.step_down(context);
-            self.role = Role::Stale;
+            self.role = ReplicaRole::Stale;
         }
     }
 
     /// Time passes.
     pub(crate) fn on_tick(&mut self, context: &mut Context<'_>) {
-        if let Role::Primary(primary) = &mut self.role {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
             primary.on_tick(&mut self.durable, context);
         }
         self.answer_collect(context);
@@ -222,14 +225,14 @@ impl Replica {
     /// Whether ticks may have something to do for it. For most replicas of a node they never have: for secondaries that
     /// owe no answer.
     pub(crate) fn may_be_due(&self) -> bool {
-        matches!(self.role, Role::Primary(_)) || self.asked.is_some()
+        matches!(self.role, ReplicaRole::Primary(_)) || self.asked.is_some()
     }
 
     /// Whether ticks do nothing until something else reaches it.
     pub(crate) fn rests(&self, context: &Context<'_>) -> bool {
         let rests = match &self.role {
-            Role::Primary(primary) => primary.rests(&self.durable, context),
-            Role::Secondary(_) | Role::Stale | Role::Suspect => true,
+            ReplicaRole::Primary(primary) => primary.rests(&self.durable, context),
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => true,
         };
         rests && self.asked.is_none()
     }
@@ -241,7 +244,7 @@ impl Replica {
     }
 
     fn after_lease_wait_changed(&mut self, context: &mut Context<'_>) {
-        if let Role::Primary(primary) = &mut self.role {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
             primary.on_lease_wait(self.lease_wait, &mut self.durable, context);
         }
         self.answer_collect(context);
@@ -249,9 +252,9 @@ impl Replica {
 
     /// Stops being primary: clients that wait are sent the new configuration.
     fn step_down(&mut self, context: &mut Context<'_>) {
-        if let Role::Primary(primary) = &mut self.role {
+        if let ReplicaRole::Primary(primary) = &mut self.role {
             primary.dismiss(&self.durable.config, context);
-            self.role = Role::Stale;
+            self.role = ReplicaRole::Stale;
         }
     }
 
@@ -276,7 +279,7 @@ impl Replica {
             | DataMessage::CopyAck { .. }
             | DataMessage::Recalled { .. }
             | DataMessage::PeerRefused { .. } => {
-                if let Role::Primary(primary) = &mut self.role {
+                if let ReplicaRole::Primary(primary) = &mut self.role {
                     primary.on_answer(from, message, &mut self.durable, context);
                 }
             }
@@ -288,15 +291,15 @@ impl Replica {
     pub(crate) fn report(&self) -> ReplicaReport {
         let config = &self.durable.config;
         let state = match &self.role {
-            Role::Primary(primary) if primary.is_serving() => ReplicaState::Serving,
-            Role::Primary(primary) if primary.is_unfit() => ReplicaState::Stale,
-            Role::Primary(_) => ReplicaState::Opening,
-            Role::Secondary(secondary) if config.is_learner(self.durable.replica) => {
+            ReplicaRole::Primary(primary) if primary.is_serving() => ReplicaState::Serving,
+            ReplicaRole::Primary(primary) if primary.is_unfit() => ReplicaState::Stale,
+            ReplicaRole::Primary(_) => ReplicaState::Opening,
+            ReplicaRole::Secondary(secondary) if config.is_learner(self.durable.replica) => {
                 ReplicaState::Filling { blocks_done: secondary.blocks_done() }
             }
-            Role::Secondary(_) => ReplicaState::Following,
-            Role::Stale => ReplicaState::Stale,
-            Role::Suspect => ReplicaState::Suspect,
+            ReplicaRole::Secondary(_) => ReplicaState::Following,
+            ReplicaRole::Stale => ReplicaState::Stale,
+            ReplicaRole::Suspect => ReplicaState::Suspect,
         };
         ReplicaReport {
             chunk: config.chunk,
@@ -314,24 +317,24 @@ impl Replica {
 
     /// Whether it is the primary of a chunk that wants more replicas than are in sync.
     pub(crate) fn lacks_replicas(&self) -> bool {
-        matches!(self.role, Role::Primary(_)) && !self.durable.config.is_whole()
+        matches!(self.role, ReplicaRole::Primary(_)) && !self.durable.config.is_whole()
     }
 
     /// Whether a client waits for it, or another replica, or primaries of other chunks that want its place.
     pub(crate) fn is_waited_for(&self) -> bool {
         self.asked.is_some()
             || self.has_place()
-            || matches!(&self.role, Role::Primary(primary) if primary.is_in_use())
+            || matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_in_use())
     }
 
     /// Whether it is a primary that does not serve yet.
     pub(crate) fn is_unserved(&self) -> bool {
-        matches!(&self.role, Role::Primary(primary) if !primary.is_serving())
+        matches!(&self.role, ReplicaRole::Primary(primary) if !primary.is_serving())
     }
 
     /// Whether it has one of the places for primaries that open their terms.
     pub(crate) fn has_place(&self) -> bool {
-        matches!(&self.role, Role::Primary(primary) if primary.has_place())
+        matches!(&self.role, ReplicaRole::Primary(primary) if primary.has_place())
     }
 
     /// Whether a learner is to be filled and no fill is under way.
@@ -345,16 +348,18 @@ impl Replica {
     pub(crate) fn urgency(&self) -> (Urgency, Option<Time>) {
         let config = &self.durable.config;
         match &self.role {
-            Role::Primary(primary) => (primary.urgency(config), primary.stuck_since()),
-            Role::Secondary(_) | Role::Stale | Role::Suspect => (Urgency::of(config, false), None),
+            ReplicaRole::Primary(primary) => (primary.urgency(config), primary.stuck_since()),
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => {
+                (Urgency::of(config, false), None)
+            }
         }
     }
 
     /// Bytes of content that it has in flight as a primary.
     pub(crate) fn in_flight_bytes(&self) -> usize {
         match &self.role {
-            Role::Primary(primary) => primary.in_flight_bytes(),
-            Role::Secondary(_) | Role::Stale | Role::Suspect => 0,
+            ReplicaRole::Primary(primary) => primary.in_flight_bytes(),
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => 0,
         }
     }
 
@@ -370,16 +375,18 @@ impl Replica {
 
     fn as_primary(&self) -> Option<&Primary> {
         match &self.role {
-            Role::Primary(primary) => Some(primary),
-            Role::Secondary(_) | Role::Stale | Role::Suspect => None,
+            ReplicaRole::Primary(primary) => Some(primary),
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => None,
         }
     }
 
     /// What it holds as a primary.
     pub(crate) fn backlog(&self) -> Backlog {
         match &self.role {
-            Role::Primary(primary) => primary.backlog(),
-            Role::Secondary(_) | Role::Stale | Role::Suspect => Backlog::default(),
+            ReplicaRole::Primary(primary) => primary.backlog(),
+            ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => {
+                Backlog::default()
+            }
         }
     }
 
@@ -395,14 +402,14 @@ impl Replica {
         assert!(self.adopted_durably.0 <= config.epoch, "{}: reports ahead", config.chunk);
         assert!(self.adopted_durably.1 <= config.generation, "{}: reports ahead", config.chunk);
         assert!(
-            self.durable.suspect == matches!(self.role, Role::Suspect),
+            self.durable.suspect == matches!(self.role, ReplicaRole::Suspect),
             "{}: takes part although its store has lost part of it",
             config.chunk
         );
         match &self.role {
-            Role::Suspect => {}
-            Role::Primary(primary) => primary.check(&self.durable),
-            Role::Secondary(_) => {
+            ReplicaRole::Suspect => {}
+            ReplicaRole::Primary(primary) => primary.check(&self.durable),
+            ReplicaRole::Secondary(_) => {
                 assert!(config.primary != me, "{}: follows itself", config.chunk);
                 assert!(
                     config.is_in_sync(me) || config.is_learner(me),
@@ -410,7 +417,7 @@ impl Replica {
                     config.chunk
                 );
             }
-            Role::Stale => assert!(
+            ReplicaRole::Stale => assert!(
                 !config.is_in_sync(me) && !config.is_learner(me),
                 "{}: stands aside although it is named",
                 config.chunk

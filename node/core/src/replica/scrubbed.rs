@@ -1,6 +1,6 @@
 //! The scrub at a replica: repairs what cannot be read, and compares secondaries with the primary.
 
-use super::{Replica, Role};
+use super::{Replica, ReplicaRole};
 use crate::context::{Context, ReadFor};
 use crate::scrub::digest;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
@@ -10,9 +10,9 @@ impl Replica {
     /// Whether the scrub reads this replica now. Nobody reads learners and stale replicas, nor repairs them.
     pub(crate) fn is_scrubbed(&self) -> bool {
         match &self.role {
-            Role::Primary(primary) => primary.is_serving(),
-            Role::Secondary(_) => self.durable.config.is_in_sync(self.durable.replica),
-            Role::Stale | Role::Suspect => false,
+            ReplicaRole::Primary(primary) => primary.is_serving(),
+            ReplicaRole::Secondary(_) => self.durable.config.is_in_sync(self.durable.replica),
+            ReplicaRole::Stale | ReplicaRole::Suspect => false,
         }
     }
 
@@ -26,10 +26,10 @@ impl Replica {
     ) {
         let (chunk, epoch) = (self.durable.config.chunk, self.durable.config.epoch);
         match (&mut self.role, content) {
-            (Role::Primary(primary), None) => {
+            (ReplicaRole::Primary(primary), None) => {
                 primary.on_scrub_damage(range, &mut self.durable, context);
             }
-            (Role::Primary(primary), Some(data)) => {
+            (ReplicaRole::Primary(primary), Some(data)) => {
                 let last = self.durable.last;
                 if primary.is_serving() && primary.untouched_since(at, range, last) {
                     let digest = digest(&data);
@@ -41,12 +41,13 @@ impl Replica {
                     }
                 }
             }
-            (Role::Secondary(_), None) => {
+            (ReplicaRole::Secondary(_), None) => {
                 let to = self.durable.config.primary.node;
                 let refusal = PeerRefusal::Damaged(range);
                 context.mirror_eagerly(to, DataMessage::PeerRefused { chunk, refusal });
             }
-            (Role::Secondary(_), Some(_)) | (Role::Stale | Role::Suspect, _) => {}
+            (ReplicaRole::Secondary(_), Some(_))
+            | (ReplicaRole::Stale | ReplicaRole::Suspect, _) => {}
         }
     }
 

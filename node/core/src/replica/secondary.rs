@@ -10,13 +10,13 @@
 //! - a learner ignores the opening of an earlier fill than its own, and names its fill in every acknowledgement;
 //! - a learner takes no content while its store is full, unless writes wait for it.
 
-use super::{Replica, Role};
+use super::{Replica, ReplicaRole};
 use crate::context::{Context, ReadFor};
 use crate::copy_pace::{CAN_WAIT, HeldAck};
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
 use crate::primary::is_question;
-use crate::ranges::{Newest, covers, union};
+use crate::ranges::{NewestWrites, covers, union};
 use crate::record::Record;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -30,21 +30,21 @@ const REPORTS_PER_FILL: u64 = 32;
 #[derive(Debug, Default)]
 pub(crate) struct Secondary {
     /// A learner's view of its fill; none after a restart, so copies of before are void.
-    receiving: Option<Receiving>,
+    receiving: Option<IncomingFill>,
 }
 
 #[derive(Debug)]
-struct Receiving {
+struct IncomingFill {
     base: Lsn,
     /// Last write to each block since the stream began.
-    touched: Newest,
+    touched: NewestWrites,
     blocks_done: u32,
     /// The last write that was dropped because the store was full.
     declined: Option<Lsn>,
     is_required: bool,
 }
 
-impl Receiving {
+impl IncomingFill {
     /// Notes a write that would be declined. True once one has come again uncommitted: the primary has proposed the
     /// promotion, waits for this replica, and sends it only what it would send a secondary.
     fn is_waited_for(&mut self, lsn: Lsn, committed: Lsn) -> bool {
@@ -121,7 +121,7 @@ impl Replica {
         if epoch < config.epoch || from != config.primary.node {
             return Err(PeerRefusal::LowerEpoch(Box::new(config.clone())));
         }
-        if !matches!(self.role, Role::Secondary(_)) {
+        if !matches!(self.role, ReplicaRole::Secondary(_)) {
             return Err(PeerRefusal::NotHeld);
         }
         Ok(())
@@ -257,7 +257,7 @@ impl Replica {
         if !config.is_learner(self.durable.replica) {
             return Err(PeerRefusal::Gap(self.durable.last));
         }
-        let Role::Secondary(secondary) = &mut self.role else {
+        let ReplicaRole::Secondary(secondary) = &mut self.role else {
             unreachable!("{}: a learner follows its primary", config.chunk)
         };
         let known = secondary.receiving.as_ref().map(|receiving| receiving.base);
@@ -266,9 +266,9 @@ impl Replica {
             return Ok(());
         }
         if known != Some(base) {
-            secondary.receiving = Some(Receiving {
+            secondary.receiving = Some(IncomingFill {
                 base,
-                touched: Newest::default(),
+                touched: NewestWrites::default(),
                 blocks_done: 0,
                 declined: None,
                 is_required: false,
@@ -300,7 +300,8 @@ impl Replica {
         }
         if lsn == self.durable.last.next() {
             let declines = self.declines(&data, context);
-            if let Role::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role {
+            if let ReplicaRole::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role
+            {
                 if declines && !receiving.is_waited_for(lsn, committed) {
                     return Ok(());
                 }
@@ -325,10 +326,10 @@ impl Replica {
     /// What this replica has on stable media once its journal is synced, for its primary.
     fn prefix(&self, to: NodeId) -> Acknowledge {
         let fill = match &self.role {
-            Role::Secondary(secondary) => {
+            ReplicaRole::Secondary(secondary) => {
                 secondary.receiving.as_ref().map(|receiving| receiving.base)
             }
-            Role::Primary(_) | Role::Stale | Role::Suspect => None,
+            ReplicaRole::Primary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => None,
         };
         Acknowledge { to, epoch: self.durable.config.epoch, lsn: self.durable.last, fill }
     }
@@ -336,7 +337,7 @@ impl Replica {
     /// The connection to its primary is new. A process that has just started asks before it can be reached: that answer
     /// would be missed until the question is repeated.
     pub(crate) fn answer_again(&mut self, context: &mut Context<'_>) {
-        if !matches!(self.role, Role::Secondary(_)) {
+        if !matches!(self.role, ReplicaRole::Secondary(_)) {
             return;
         }
         if self.may_owe_acknowledgement() {
@@ -352,8 +353,7 @@ impl Replica {
 
     /// Whether its primary may not have heard all that it acknowledged: it does not know yet that this is committed.
     fn may_owe_acknowledgement(&self) -> bool {
-        let is_filled =
-            matches!(&self.role, Role::Secondary(secondary) if secondary.receiving.is_some());
+        let is_filled = matches!(&self.role, ReplicaRole::Secondary(secondary) if secondary.receiving.is_some());
         is_filled || self.durable.last > self.durable.committed
     }
 
@@ -402,7 +402,8 @@ impl Replica {
             return Ok(());
         }
         let (chunk, blocks) = (config.chunk, config.blocks);
-        let Role::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role else {
+        let ReplicaRole::Secondary(Secondary { receiving: Some(receiving) }) = &mut self.role
+        else {
             return Err(PeerRefusal::Gap(self.durable.last));
         };
         // Read before this fill began: a write in between may not have come here.

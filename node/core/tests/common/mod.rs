@@ -5,8 +5,8 @@
 
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::{
-    ConnectionId, Effect, Endpoint, Input, JournalSeq, NodeCore, NodeIdentity, Outbox, Process,
-    ReadTicket, Record, Timing,
+    ConnectionId, Endpoint, JournalSeq, NodeCore, NodeEffect, NodeIdentity, NodeInput, NodeOutbox,
+    NodeTiming, PeerProcess, ReadTicket, Record,
 };
 use ashlar_types::message::cluster::{
     Change, ControlDown, ControlUp, NetworkUse, NotedVolume, Order, ReplicaState, SearchTime,
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 thread_local! {
     /// Durations of the nodes that a test makes from then on; each test has a thread of its own.
-    pub static TIMING: Cell<Option<Timing>> = const { Cell::new(None) };
+    pub static TIMING: Cell<Option<NodeTiming>> = const { Cell::new(None) };
 }
 
 pub const CLIENT: Endpoint = Endpoint::Client(ConnectionId(1));
@@ -67,13 +67,13 @@ pub fn without_2_in_sync() -> [ChunkConfig; 2] {
 }
 
 /// The present leader of the control plane says something.
-pub fn order(message: ControlDown) -> Input {
-    Input::Control(Order { term: ControlTerm(1), message })
+pub fn order(message: ControlDown) -> NodeInput {
+    NodeInput::Control(Order { term: ControlTerm(1), message })
 }
 
 /// A process of a node with one store, which has the node's number.
-pub fn process(node: u32, start: u64) -> Process {
-    Process { stores: vec![StoreId(u128::from(node))], start: StartNumber(start) }
+pub fn process(node: u32, start: u64) -> PeerProcess {
+    PeerProcess { stores: vec![StoreId(u128::from(node))], start: StartNumber(start) }
 }
 
 pub fn block(at: u32, fill: u8) -> BlockData {
@@ -125,7 +125,7 @@ impl Hands {
             node: NodeId(node),
             start: StartNumber(start),
         };
-        let mut out = Outbox::default();
+        let mut out = NodeOutbox::default();
         let now = Time::from_millis(1_000);
         let timing = TIMING.get().unwrap_or_default();
         let found = [(StoreId(u128::from(node)), recovered)];
@@ -162,74 +162,77 @@ impl Hands {
     }
 
     pub fn link_up(&mut self, peer: u32, start: u64) -> Vec<(NodeId, DataMessage)> {
-        self.feed(Input::LinkUp {
+        self.feed(NodeInput::LinkUp {
             node: NodeId(peer),
             network: Network::Primary,
             process: process(peer, start),
         })
     }
 
-    pub fn take(&mut self, mut out: Outbox) -> Vec<(NodeId, DataMessage)> {
+    pub fn take(&mut self, mut out: NodeOutbox) -> Vec<(NodeId, DataMessage)> {
         let mut sent = vec![];
         for effect in out.drain() {
             match effect {
-                Effect::Send { to: Endpoint::Peer(node, network), message } => {
+                NodeEffect::Send { to: Endpoint::Peer(node, network), message } => {
                     if matches!(message, DataMessage::Mirror { .. }) {
                         self.mirrored_over.insert(node, network);
                     }
                     sent.push((node, message));
                 }
-                Effect::Send { to: Endpoint::Client(_), message } => {
+                NodeEffect::Send { to: Endpoint::Client(_), message } => {
                     sent.push((NodeId(0), message))
                 }
-                Effect::Persist { seq, record, .. } => {
+                NodeEffect::Persist { seq, record, .. } => {
                     assert_eq!(seq.0, self.newest.0 + 1, "records are numbered without gaps");
                     self.newest = seq;
                     self.journal.push(record);
                 }
-                Effect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
-                Effect::Control(ControlUp::Propose(proposals)) => {
+                NodeEffect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
+                NodeEffect::Control(ControlUp::Propose(proposals)) => {
                     let searches = proposals.iter().filter(|p| p.change == Change::SeekLearner);
                     self.searched.extend(searches.map(|p| p.chunk));
                     self.proposed.extend(proposals.into_iter().map(|p| p.change));
                 }
-                Effect::Control(ControlUp::Replicas(reports)) => {
+                NodeEffect::Control(ControlUp::Replicas(reports)) => {
                     let gone = reports.iter().filter(|report| report.state == ReplicaState::Gone);
                     self.erasures += gone.count();
                 }
-                Effect::Control(ControlUp::Heartbeat(beat)) => {
+                NodeEffect::Control(ControlUp::Heartbeat(beat)) => {
                     self.noted.extend(beat.noted);
                     self.search_times = beat.search_times;
                     self.network_use = [beat.primary_use, beat.replication_use];
                 }
-                Effect::Control(_) => {}
-                Effect::VolumeLeft(_) | Effect::Told(_) => {}
-                Effect::Alarm(_) => self.alarms += 1,
+                NodeEffect::Control(_) => {}
+                NodeEffect::VolumeLeft(_) | NodeEffect::Told(_) => {}
+                NodeEffect::Alarm(_) => self.alarms += 1,
             }
         }
         sent
     }
 
-    pub fn feed(&mut self, input: Input) -> Vec<(NodeId, DataMessage)> {
-        let mut out = Outbox::default();
+    pub fn feed(&mut self, input: NodeInput) -> Vec<(NodeId, DataMessage)> {
+        let mut out = NodeOutbox::default();
         self.core.handle(self.now, input, &mut out);
         self.take(out)
     }
 
     pub fn peer_says(&mut self, peer: u32, message: DataMessage) -> Vec<(NodeId, DataMessage)> {
-        self.feed(Input::Frame { from: Endpoint::Peer(NodeId(peer), Network::Primary), message })
+        self.feed(NodeInput::Frame {
+            from: Endpoint::Peer(NodeId(peer), Network::Primary),
+            message,
+        })
     }
 
     pub fn client_says(&mut self, message: DataMessage) -> Vec<(NodeId, DataMessage)> {
-        let mut sent = self.feed(Input::Frame { from: CLIENT, message });
-        sent.extend(self.feed(Input::BatchEnd));
+        let mut sent = self.feed(NodeInput::Frame { from: CLIENT, message });
+        sent.extend(self.feed(NodeInput::BatchEnd));
         sent
     }
 
     /// The journal's group commit.
     pub fn sync(&mut self) -> Vec<(NodeId, DataMessage)> {
         let seq = self.newest;
-        self.feed(Input::Durable { store: StoreId(u128::from(self.node)), seq })
+        self.feed(NodeInput::Durable { store: StoreId(u128::from(self.node)), seq })
     }
 
     /// The store answers every read with one byte value, or as holes.
@@ -240,14 +243,14 @@ impl Hands {
                 1 => block(range.first, fill),
                 _ => BlockData::holes(range),
             };
-            sent.extend(self.feed(Input::BlocksRead { ticket, content: Some(content) }));
+            sent.extend(self.feed(NodeInput::BlocksRead { ticket, content: Some(content) }));
         }
         sent
     }
 
     pub fn tick_after(&mut self, wait: Duration) -> Vec<(NodeId, DataMessage)> {
         self.now = self.now + wait;
-        self.feed(Input::Tick)
+        self.feed(NodeInput::Tick)
     }
 
     pub fn state(&self) -> ReplicaState {
@@ -373,9 +376,12 @@ pub fn lacks(
         _ => None,
     });
     let from = Endpoint::Peer(NodeId(peer), network);
-    hands.feed(Input::Frame { from, message: answer.unwrap() });
+    hands.feed(NodeInput::Frame { from, message: answer.unwrap() });
     let refusal = PeerRefusal::Gap(last);
-    hands.feed(Input::Frame { from, message: DataMessage::PeerRefused { chunk: chunk(), refusal } })
+    hands.feed(NodeInput::Frame {
+        from,
+        message: DataMessage::PeerRefused { chunk: chunk(), refusal },
+    })
 }
 
 /// Node 2 as a secondary of node 1's first term.

@@ -1,7 +1,7 @@
 //! Which connection is used, and when one is closed.
 
 use super::super::dial::Sources;
-use super::super::{EVENTS_MAX, Net};
+use super::super::{EVENTS_MAX, NetContext};
 use super::*;
 use crate::admission::Admission;
 use crate::startup_gate;
@@ -33,7 +33,7 @@ impl Rig {
         let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
         let sources = Sources { primary: ip, replication: ip };
         let diallers = Diallers::new(
-            Net::new(
+            NetContext::new(
                 me,
                 stores,
                 Arc::new(Admission::empty()),
@@ -54,7 +54,7 @@ impl Rig {
         Arc::new(near)
     }
 
-    fn on(&mut self, event: NetEvent) -> Vec<Input> {
+    fn on(&mut self, event: NetEvent) -> Vec<NodeInput> {
         let mut inputs = Vec::new();
         self.table.on_event(event, &mut inputs);
         inputs
@@ -62,7 +62,7 @@ impl Rig {
 
     async fn peer_open(&mut self, number: u64, start: u64) {
         let stream = self.stream().await;
-        let process = Process { stores: vec![StoreId(9)], start: StartNumber(start) };
+        let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(start) };
         let (connection, network) = (ConnectionNumber(number), Network::Primary);
         self.on(NetEvent::PeerOpen { connection, stream, node: PEER, network, process });
     }
@@ -90,10 +90,10 @@ impl Rig {
         let mut inputs = Vec::new();
         self.table.update_peers(&[peer], &mut inputs);
         let (connection, stream) = (ConnectionNumber(70), self.stream().await);
-        let process = Process { stores: vec![StoreId(9)], start: StartNumber(1) };
+        let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(1) };
         let dialler = DiallerNumber(1);
         let inputs = self.on(NetEvent::Linked { dialler, connection, stream, process });
-        assert!(matches!(inputs.as_slice(), [Input::LinkUp { node: PEER, .. }]), "{inputs:?}");
+        assert!(matches!(inputs.as_slice(), [NodeInput::LinkUp { node: PEER, .. }]), "{inputs:?}");
     }
 }
 
@@ -118,9 +118,9 @@ async fn the_link_to_a_peer_that_has_left_is_closed_and_its_dialler_counts_no_mo
     rig.linked().await;
     let mut inputs = Vec::new();
     rig.table.update_peers(&[], &mut inputs);
-    assert!(matches!(inputs.as_slice(), [Input::LinkDown { node: PEER, .. }]), "{inputs:?}");
+    assert!(matches!(inputs.as_slice(), [NodeInput::LinkDown { node: PEER, .. }]), "{inputs:?}");
     let (connection, stream) = (ConnectionNumber(71), rig.stream().await);
-    let process = Process { stores: vec![StoreId(9)], start: StartNumber(1) };
+    let process = PeerProcess { stores: vec![StoreId(9)], start: StartNumber(1) };
     let late = NetEvent::Linked { dialler: DiallerNumber(1), connection, stream, process };
     assert!(rig.on(late).is_empty());
     let failed = NetEvent::DialFailed { dialler: DiallerNumber(1), refused: true };
@@ -152,7 +152,7 @@ async fn a_peer_that_takes_nothing_is_given_up_when_too_much_waits() {
         sent += 1;
         assert!(sent < 400, "the queue has no bound");
     }
-    assert!(matches!(inputs.as_slice(), [Input::LinkDown { node: PEER, .. }]), "{inputs:?}");
+    assert!(matches!(inputs.as_slice(), [NodeInput::LinkDown { node: PEER, .. }]), "{inputs:?}");
     assert!(sent * 256 * BLOCK_SIZE > PEER_OUTBOUND_BYTES_MAX);
     // The task that waits for the socket ends with the connection.
     while let Some(event) = rig.events.recv().await {

@@ -86,7 +86,7 @@ fn a_write_of_a_caller_that_has_failed_is_not_tried_again_by_the_journal_thread(
 }
 
 /// A store in memory with its threads, and its events.
-fn running(disk: &MemDisk) -> (Opened, Receiver<StoreEvent>) {
+fn running(disk: &MemDisk) -> (OpenedStore, Receiver<StoreEvent>) {
     disk.say_never_waits();
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| {
@@ -94,8 +94,8 @@ fn running(disk: &MemDisk) -> (Opened, Receiver<StoreEvent>) {
             drop(tx.send(event));
         }
     });
-    let mut dice = SeededDice::new(1);
-    let opened = Store::open(Arc::new(disk.clone()), SMALL, owner(), &mut dice, sink).unwrap();
+    let mut rng = SeededRng::new(1);
+    let opened = Store::open(Arc::new(disk.clone()), SMALL, owner(), &mut rng, sink).unwrap();
     (opened, events)
 }
 

@@ -217,7 +217,7 @@ fn run_with(
     }
     let stopped = disk.is_powered_off();
     for round in 0..2u64 {
-        disk.crash(&mut SeededDice::new(seed ^ round));
+        disk.crash(&mut SeededRng::new(seed ^ round));
         let durable = usize::try_from(run.rig.durable()).unwrap();
         let start = run.rig.parts.superblock.start;
         let mut rig = Rig::try_open(disk, &options)
@@ -408,11 +408,11 @@ fn a_process_that_dies_in_every_start_does_not_brick_the_store() {
     let durable = rig.durable();
     for seed in 0..40 {
         // Each start writes a checkpoint to the journal and crashes before applying it.
-        disk.crash(&mut SeededDice::new(seed));
+        disk.crash(&mut SeededRng::new(seed));
         rig = Rig::open(&disk);
         while rig.step().unwrap() == CommitStep::Wrote {}
     }
-    disk.crash(&mut SeededDice::new(99));
+    disk.crash(&mut SeededRng::new(99));
     rig = Rig::open(&disk);
     rig.checkpoint().unwrap();
     assert!(rig.blocks().unwrap().len() as u64 >= durable - 1);

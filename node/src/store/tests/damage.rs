@@ -156,7 +156,7 @@ fn doubt_outlives_a_crash_at_every_change() {
                 let _ended = rig.checkpoint();
             }
             let stopped = disk.is_powered_off();
-            disk.crash(&mut SeededDice::new(stop));
+            disk.crash(&mut SeededRng::new(stop));
             let rig = Rig::open(&disk);
             assert_eq!(suspects(&rig), expected, "{file}, change {stop}");
             assert_eq!(rig.parts.state.has_gaps(), expected.len() > 1, "{file}, change {stop}");
@@ -170,9 +170,9 @@ fn doubt_outlives_a_crash_at_every_change() {
 }
 
 /// Opens with a different random stream, so that a new store gets a different id.
-fn open_anew(disk: &MemDisk) -> Result<Parts, OpenError> {
+fn open_anew(disk: &MemDisk) -> Result<StoreComponents, OpenError> {
     let reporter = Reporter(Arc::new(|_| {}));
-    open::open(&handle(disk), &SMALL, owner(), &mut SeededDice::new(77), &reporter)
+    open::open(&handle(disk), &SMALL, owner(), &mut SeededRng::new(77), &reporter)
 }
 
 fn bytes_of(disk: &MemDisk, name: &str) -> Option<Vec<u8>> {
@@ -239,7 +239,7 @@ fn setting_a_store_aside_may_be_cut_off_anywhere() {
             let before = files(&disk, "");
             disk.stop_after(stop);
             let cut = open_anew(&disk).is_err();
-            disk.crash(&mut SeededDice::new(stop));
+            disk.crash(&mut SeededRng::new(stop));
             let parts = open_anew(&disk).unwrap();
             assert!(parts.state.is_empty());
             let kept = files(&disk, ".damaged-1") == before;
@@ -439,7 +439,7 @@ fn a_verification_may_be_cut_off_anywhere() {
         disk.flip("super", 70).unwrap();
         disk.stop_after(stop);
         let cut = verify(&mut rig).is_err();
-        disk.crash(&mut SeededDice::new(stop));
+        disk.crash(&mut SeededRng::new(stop));
         let mut rig = Rig::open(&disk);
         let marked = suspects(&rig);
         assert!(marked.is_empty() || (cut && marked == [0]), "change {stop}: {marked:?}");

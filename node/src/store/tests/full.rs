@@ -32,12 +32,12 @@ fn take(rig: &mut Rig, record: &Record) {
     panic!("the store announced space, but there is none");
 }
 
-fn space(rig: &Rig) -> Space {
+fn space(rig: &Rig) -> StoreUsage {
     rig.parts.shared.lock().space()
 }
 
-fn of(total_slots: u32, used_slots: u32) -> Space {
-    Space { total_slots, used_slots }
+fn of(total_slots: u32, used_slots: u32) -> StoreUsage {
+    StoreUsage { total_slots, used_slots }
 }
 
 /// A full data file on a full file system: all slots of the file are allocated, except for the
@@ -216,7 +216,7 @@ fn without_room_of_the_file_system_what_has_a_position_is_taken_and_trims_bring_
     let mut expected = [vec![1; room as usize], vec![2; positioned as usize]].concat();
     assert_eq!(all(&mut rig), expected);
     // Carried-over content survives a power cut, and a start without space.
-    disk.crash(&mut SeededDice::new(3));
+    disk.crash(&mut SeededRng::new(3));
     let mut rig = Rig::try_open(&disk, &PROMISED).unwrap();
     assert_eq!(all(&mut rig), expected);
     rig.append([fill(4, 12, 1, 3)]).unwrap();

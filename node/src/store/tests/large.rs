@@ -50,8 +50,8 @@ fn large_content_is_kept_in_memory_only_until_it_is_durable() {
     let on_disk = |rig: &Rig| {
         let request =
             ReadRequest { ticket: 1, chunk: chunk(0), range: BlockRange::new(3, 1), survey: false };
-        let resolved = Shared::begin_read(&mut rig.parts.shared.lock(), request);
-        matches!(resolved, Resolved::Disk(_))
+        let resolved = StoreShared::begin_read(&mut rig.parts.shared.lock(), request);
+        matches!(resolved, ResolvedRead::Disk(_))
     };
     assert!(!on_disk(&rig), "read from memory before it is written");
     rig.step().unwrap();
@@ -99,9 +99,9 @@ fn superseded_places_are_free_after_two_checkpoints() {
 fn begun(rig: &Rig, first: u32, count: u32) -> ReadJob {
     let range = BlockRange::new(first, count);
     let request = ReadRequest { ticket: 9, chunk: chunk(0), range, survey: false };
-    match Shared::begin_read(&mut rig.parts.shared.lock(), request) {
-        Resolved::Disk(job) => job,
-        Resolved::Memory(_) => panic!("answered from memory"),
+    match StoreShared::begin_read(&mut rig.parts.shared.lock(), request) {
+        ResolvedRead::Disk(job) => job,
+        ResolvedRead::Memory(_) => panic!("answered from memory"),
     }
 }
 

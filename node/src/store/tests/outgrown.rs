@@ -239,7 +239,7 @@ fn a_state_that_is_not_synced_is_noticed() {
         rig.outgrow_at(0);
         rig.append([adopt(0, 1, 1)]).unwrap();
         rig.checkpoint().unwrap();
-        disk.crash_with(Survivors::Nothing, &mut SeededDice::new(0));
+        disk.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
         assert_eq!(Rig::open(&disk).parts.new, lies);
     }
 }
@@ -339,7 +339,7 @@ fn a_store_that_waits_for_space_says_so_and_can_be_closed() {
     fill_up(&disk, true);
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| drop(tx.send(event)));
-    let opened = Store::open(handle(&disk), SMALL, owner(), &mut SeededDice::new(1), sink).unwrap();
+    let opened = Store::open(handle(&disk), SMALL, owner(), &mut SeededRng::new(1), sink).unwrap();
     let mut records = (0..MANY).map(|n| (JournalSeq(u64::from(n) + 1), adopt(n, 1, 1))).collect();
     opened.store.append(&mut records).unwrap();
     let mut durable = 0;

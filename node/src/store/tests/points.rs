@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 
 use ashlar_env::disk::Disk;
 use ashlar_env::disk::mem::Survivors;
-use ashlar_env::disk::mem::record::{Point, Recorder};
-use ashlar_env::{dice::Dice, disk::mem::record::Replay};
+use ashlar_env::disk::mem::record::{CrashPoint, Recorder};
+use ashlar_env::{disk::mem::record::CrashReplay, rng::Rng};
 use ashlar_types::message::data::Uncommitted;
 use ashlar_types::{Lsn, Term};
 
@@ -53,7 +53,7 @@ struct Recording {
 struct Load {
     disk: MemDisk,
     rig: Rig,
-    dice: SeededDice,
+    rng: SeededRng,
     /// Number of records that were durable when this process started.
     base: usize,
     made: Recording,
@@ -69,23 +69,23 @@ fn seeds(few: u64, many: u64) -> u64 {
     part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
 }
 
-fn small(dice: &mut SeededDice, bound: u32) -> u32 {
-    u32::try_from(dice.below(u64::from(bound))).unwrap()
+fn small(rng: &mut SeededRng, bound: u32) -> u32 {
+    u32::try_from(rng.below(u64::from(bound))).unwrap()
 }
 
 /// A record that a core could hand over after everything before.
-fn any_record(dice: &mut SeededDice, model: &Model, mark: u8) -> Record {
-    let n = small(dice, 3);
+fn any_record(rng: &mut SeededRng, model: &Model, mark: u8) -> Record {
+    let n = small(rng, 3);
     let chunk = chunk(n);
     let known = model.state.get(chunk);
-    let pick = dice.below(100);
-    let range = match dice.below(8) {
-        0..4 => (small(dice, 6), 1 + small(dice, 3)),
+    let pick = rng.below(100);
+    let range = match rng.below(8) {
+        0..4 => (small(rng, 6), 1 + small(rng, 3)),
         // Across the border of two slots.
-        4 => (252 + small(dice, 4), 1 + small(dice, 6)),
-        _ => (small(dice, CHUNK_BLOCKS - 8), 1 + small(dice, 4)),
+        4 => (252 + small(rng, 4), 1 + small(rng, 6)),
+        _ => (small(rng, CHUNK_BLOCKS - 8), 1 + small(rng, 4)),
     };
-    let large = (small(dice, 15) * 16 + small(dice, 3), 16 + small(dice, 4));
+    let large = (small(rng, 15) * 16 + small(rng, 3), 16 + small(rng, 4));
     let Some(replica) = known else {
         let erased = model.state.erased().find(|(erased, _)| *erased == chunk);
         let epoch = erased.map_or(1, |(_, epoch)| epoch.0 + 1);
@@ -110,7 +110,7 @@ fn any_record(dice: &mut SeededDice, model: &Model, mark: u8) -> Record {
         50..60 => Record::Fill { chunk, data: content(range.0, range.1, mark, false) },
         60..64 => fill(n, large.0, large.1, mark),
         64..70 => zero(n, range.0, range.1 * 8),
-        70..72 => zero(n, small(dice, 512), 512),
+        70..72 => zero(n, small(rng, 512), 512),
         72..78 => adopt(n, epoch + 1, replica.replica.incarnation.0),
         78..80 => adopt(n, epoch + 1, epoch + 1),
         80..83 => Record::Erase { chunk },
@@ -141,8 +141,8 @@ impl Load {
         let first = Promise { durable: 0, start: StartNumber(0) };
         let made = Recording { recorder, history: vec![Model::default()], promises: vec![first] };
         let rig = Rig::try_open(&disk, &RING).unwrap();
-        let dice = SeededDice::stream(seed, "points");
-        let mut load = Self { disk, rig, dice, base: 0, made, full: None, moves: None };
+        let rng = SeededRng::stream(seed, "points");
+        let mut load = Self { disk, rig, rng, base: 0, made, full: None, moves: None };
         load.promise();
         load
     }
@@ -164,7 +164,7 @@ impl Load {
     /// Lets the next checkpoint write the state elsewhere than the last one, or where it is.
     fn move_state(&mut self) {
         let is_out = self.rig.parts.applier.superblock.state.is_some();
-        let goes_out = self.dice.chance(3, 4);
+        let goes_out = self.rng.chance(3, 4);
         self.rig.outgrow_at(if goes_out { 0 } else { RING.journal_bytes / 8 });
         self.moves = self.moves.map(|moves| moves + usize::from(is_out != goes_out));
     }
@@ -181,7 +181,7 @@ impl Load {
         for _ in 0..count {
             let model = self.made.history.last().unwrap();
             let mark = u8::try_from(self.made.history.len() % 250).unwrap() + 1;
-            let record = any_record(&mut self.dice, model, mark);
+            let record = any_record(&mut self.rng, model, mark);
             if self.full.is_some() {
                 self.offer(record);
                 continue;
@@ -210,12 +210,12 @@ impl Load {
 
     /// Runs one random operation of the store.
     fn run_one(&mut self) {
-        if self.moves.is_some() && self.dice.chance(1, 4) {
+        if self.moves.is_some() && self.rng.chance(1, 4) {
             self.move_state();
         }
-        match self.dice.below(100) {
+        match self.rng.below(100) {
             0..45 => {
-                let count = if self.dice.chance(1, 4) { 1 + self.dice.below(4) } else { 1 };
+                let count = if self.rng.chance(1, 4) { 1 + self.rng.below(4) } else { 1 };
                 self.append(count);
             }
             45..80 => drop(self.rig.step().unwrap()),
@@ -252,11 +252,11 @@ impl Recording {
         self.history.push(next);
     }
 
-    fn replay(&self) -> Replay {
+    fn replay(&self) -> CrashReplay {
         self.recorder.replay()
     }
 
-    fn promised(&self, point: &Point<'_>) -> Promise {
+    fn promised(&self, point: &CrashPoint<'_>) -> Promise {
         self.promises[usize::try_from(point.noted).unwrap()]
     }
 
@@ -362,7 +362,7 @@ fn look(made: &Recording, image: &MemDisk, promise: Promise, whole: bool, again:
     let opened = Promise { durable: found, start: rig.parts.superblock.start };
     // What the first start has found must stay, and nothing else may appear.
     let second = image.fork();
-    second.crash_with(Survivors::Nothing, &mut SeededDice::new(0));
+    second.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
     let (_, same) = made.judge(&second, opened);
     assert!(same == found || made.history[same] == made.history[found], "another content");
     if again {
@@ -376,7 +376,7 @@ fn look(made: &Recording, image: &MemDisk, promise: Promise, whole: bool, again:
         rig.checkpoint().unwrap();
         rig.check_slots();
         assert_eq!(rig.blocks().unwrap(), after.blocks);
-        image.crash_with(Survivors::Nothing, &mut SeededDice::new(0));
+        image.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
         let mut rig = Rig::try_open(image, &RING).unwrap();
         let found = Model { blocks: rig.blocks().unwrap(), state: rig.parts.state.clone() };
         assert!(found == after, "what was written after the crash is not there");
@@ -472,7 +472,7 @@ fn a_store_whose_maker_was_killed_before_it_synced_the_folder_stays() {
         let mut rig = Rig::open(&image);
         rig.append([adopt(0, 1, 1)]).unwrap();
         rig.settle().unwrap();
-        image.crash_with(Survivors::Nothing, &mut SeededDice::new(0));
+        image.crash_with(Survivors::Nothing, &mut SeededRng::new(0));
         let rig = Rig::open(&image);
         assert!(rig.parts.state.get(chunk(0)).is_some(), "operation {}", point.number);
     }

@@ -5,17 +5,17 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use ashlar_env::clock::{Clock, ManualClock};
-use ashlar_env::dice::Dice;
+use ashlar_env::rng::Rng;
 
 use super::*;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn open_in(folder: &std::path::Path, options: StoreOptions) -> (Opened, Receiver<StoreEvent>) {
+fn open_in(folder: &std::path::Path, options: StoreOptions) -> (OpenedStore, Receiver<StoreEvent>) {
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| drop(tx.send(event)));
-    let mut dice = SeededDice::new(1);
-    let opened = Store::open_folder(folder, options, owner(), &mut dice, sink).unwrap();
+    let mut rng = SeededRng::new(1);
+    let opened = Store::open_folder(folder, options, owner(), &mut rng, sink).unwrap();
     (opened, events)
 }
 
@@ -26,7 +26,7 @@ fn folder_on_disk() -> tempfile::TempDir {
 
 /// A store under test and its expected content.
 struct Live {
-    opened: Opened,
+    opened: OpenedStore,
     events: Receiver<StoreEvent>,
     ring: Option<Arc<RingReader>>,
     seq: u64,
@@ -36,7 +36,7 @@ struct Live {
 }
 
 impl Live {
-    fn new((opened, events): (Opened, Receiver<StoreEvent>), model: Model) -> Self {
+    fn new((opened, events): (OpenedStore, Receiver<StoreEvent>), model: Model) -> Self {
         Self { opened, events, ring: None, seq: 0, durable: 0, model, answers: BTreeMap::new() }
     }
 
@@ -113,19 +113,19 @@ fn mixed_load(engine: EngineChoice, by_ring: bool) {
     if by_ring && !live.read_through_ring(Arc::new(ManualClock::new(0))) {
         return;
     }
-    let mut dice = SeededDice::new(5);
+    let mut rng = SeededRng::new(5);
     live.append(adopt(0, 1, 1));
-    let pick = |dice: &mut SeededDice| u32::try_from(dice.below(1000)).unwrap();
+    let pick = |rng: &mut SeededRng| u32::try_from(rng.below(1000)).unwrap();
     for i in 0..200_u32 {
         for _ in 0..8 {
-            let first = pick(&mut dice);
+            let first = pick(&mut rng);
             live.append(fill(first % 3, first, 1 + first % 2, (i % 250) as u8 + 1));
         }
         // Each read returns exactly what was appended before it and nothing later, whatever the
         // threads are doing.
         let mut expected = Vec::new();
         for ticket in 0..4 {
-            let (n, block) = (pick(&mut dice) % 3, pick(&mut dice));
+            let (n, block) = (pick(&mut rng) % 3, pick(&mut rng));
             expected.push(live.model.blocks.get(&(n, block)).copied());
             live.begin_read(ticket, n, block);
             live.append(fill(n, block, 1, 251));
@@ -189,7 +189,7 @@ fn wait_until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-fn begin_checkpoint(shared: &Shared) {
+fn begin_checkpoint(shared: &StoreShared) {
     shared.lock().checkpoint_wanted = true;
     shared.journal_wake.notify();
     wait_until("a checkpoint", || shared.lock().applying);
@@ -334,8 +334,8 @@ fn a_failure_is_reported_once_and_ends_everything() {
     let disk = MemDisk::new();
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| drop(tx.send(event)));
-    let mut dice = SeededDice::new(1);
-    let opened = Store::open(Arc::new(disk.clone()), SMALL, owner(), &mut dice, sink).unwrap();
+    let mut rng = SeededRng::new(1);
+    let opened = Store::open(Arc::new(disk.clone()), SMALL, owner(), &mut rng, sink).unwrap();
     disk.fail(ashlar_env::disk::mem::FaultOn::Sync, "journal", 0, 5);
     for seq in 1..100 {
         opened.store.append(&mut vec![(JournalSeq(seq), fill(0, 0, 1, 1))]).unwrap();

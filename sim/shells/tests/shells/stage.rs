@@ -2,11 +2,11 @@
 
 use crate::wires::Wires;
 use ashlar_client::control::ControlPlane;
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
+use ashlar_proto::deadline::{BoundedChannel, DefaultDeadline};
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use ashlar_proto::v1::volume_service_client::VolumeServiceClient;
-use ashlar_proto::within::{BoundedChannel, DefaultDeadline};
 use ashlar_types::ZoneId;
 use member::{MemberHost, PORT};
 use node::NodeHost;

@@ -1,6 +1,6 @@
 //! The simulated network behind the seam of the shells, and who has connections open on it.
 
-use ashlar_proto::reach::Reach;
+use ashlar_proto::connector::Connector;
 use futures::Stream;
 use hyper_util::rt::TokioIo;
 use std::collections::BTreeMap;
@@ -86,7 +86,7 @@ impl Wires {
 }
 
 #[tonic::async_trait]
-impl Reach for Wires {
+impl Connector for Wires {
     fn way(&self, endpoint: &Endpoint) -> Channel {
         endpoint.connect_with_connector_lazy(self.connector())
     }

@@ -25,7 +25,7 @@ use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
 use crate::primary::repair::RepairCause;
 use crate::primary::silence::HANGS_AFTER;
-use crate::timing::Timing;
+use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::limit::SURVEY_BLOCKS_MAX;
@@ -44,8 +44,8 @@ const ANSWER_STALLS: u32 = 4;
 
 /// All copies of a fill that the learner has not acknowledged.
 #[derive(Debug)]
-pub(super) struct Copies {
-    under_way: BTreeMap<u64, Copy>,
+pub(super) struct PendingCopies {
+    under_way: BTreeMap<u64, PendingCopy>,
     /// Numbers that copies were sent under before, with their present ones.
     replaced: BTreeMap<u64, u64>,
     /// How many were sent: this tells which one was sent first.
@@ -58,7 +58,7 @@ pub(super) struct Copies {
 
 /// One copy.
 #[derive(Debug)]
-struct Copy {
+struct PendingCopy {
     range: BlockRange,
     read_at: Lsn,
     state: CopyState,
@@ -74,8 +74,8 @@ enum CopyState {
     Sent { nth: u64, at: Time, read: Option<Time> },
 }
 
-impl Copies {
-    pub(super) const fn new(timing: &Timing) -> Self {
+impl PendingCopies {
+    pub(super) const fn new(timing: &NodeTiming) -> Self {
         Self {
             under_way: BTreeMap::new(),
             replaced: BTreeMap::new(),
@@ -105,14 +105,13 @@ impl Copies {
 
     /// Whether one was read that may show later writes than these, so that it is not sent.
     pub(super) fn show_more_than(&self, known: Lsn) -> bool {
-        let shows_more =
-            |copy: &Copy| matches!(&copy.state, CopyState::Read { seen, .. } if *seen > known);
+        let shows_more = |copy: &PendingCopy| matches!(&copy.state, CopyState::Read { seen, .. } if *seen > known);
         self.under_way.values().any(shows_more)
     }
 
     /// Since when one is on its way that nobody knows to have arrived.
     pub(super) fn oldest_sent(&self) -> Option<Time> {
-        let sent = |copy: &Copy| match &copy.state {
+        let sent = |copy: &PendingCopy| match &copy.state {
             CopyState::Sent { at, read: None, .. } => Some(*at),
             _other => None,
         };
@@ -154,7 +153,7 @@ impl Copies {
 
     /// Numbers and ranges of those that were sent and count as lost.
     fn lost(&self, is_way_new: bool, context: &Context<'_>) -> Vec<(u64, BlockRange)> {
-        let lost = |(number, copy): (&u64, &Copy)| match copy.state {
+        let lost = |(number, copy): (&u64, &PendingCopy)| match copy.state {
             CopyState::Sent { nth, read, .. } if is_way_new || self.is_lost(nth, read, context) => {
                 Some((*number, copy.range))
             }
@@ -181,7 +180,7 @@ impl Fill {
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        let copy = Copy { range, read_at: durable.last, state: CopyState::Reading };
+        let copy = PendingCopy { range, read_at: durable.last, state: CopyState::Reading };
         self.copies.under_way.insert(number, copy);
         let (start, is_long) = (self.learner_start, range.count > context.timing.copy_blocks);
         let wanted = if is_long {
@@ -308,7 +307,9 @@ impl Primary {
         let (seen, size) = (durable.last, context.timing.copy_blocks);
         let mut number = self.copies;
         let Some((at, fill)) = self.copy_of(of) else { return };
-        let Some(Copy { range, read_at, .. }) = fill.copies.under_way.remove(&of.2) else { return };
+        let Some(PendingCopy { range, read_at, .. }) = fill.copies.under_way.remove(&of.2) else {
+            return;
+        };
         match content {
             // The pieces say which of them cannot be read.
             None => fill.known_data.extend(range.pieces(size)),
@@ -327,7 +328,9 @@ impl Primary {
                 for hole in holes {
                     number += 1;
                     let state = CopyState::Read { data: BlockData::holes(hole), seen };
-                    fill.copies.under_way.insert(number, Copy { range: hole, read_at, state });
+                    fill.copies
+                        .under_way
+                        .insert(number, PendingCopy { range: hole, read_at, state });
                 }
             }
         }
@@ -344,7 +347,7 @@ impl Primary {
     ) {
         let (chunk, epoch, committed) =
             (durable.config.chunk, durable.config.epoch, self.committed);
-        for follower in self.followers.iter_mut().filter(|follower| follower.way_back.is_none()) {
+        for follower in self.followers.iter_mut().filter(|follower| follower.failback.is_none()) {
             let known = committed.max(follower.acked);
             let Some(fill) = &mut follower.fill else { continue };
             let (to, learner_start) = (follower.replica.node, fill.learner_start);

@@ -30,12 +30,12 @@ pub(crate) struct MissedWrites {
     /// It has everything up to here but `pieces`; none: up to the base of the term.
     complete_to: Option<Lsn>,
     pieces: Pieces,
-    copied: Copied,
+    copied: CopiedRanges,
 }
 
 /// What was copied to a learner, and which process of it acknowledged that.
 #[derive(Clone, Debug)]
-pub(super) struct Copied {
+pub(super) struct CopiedRanges {
     pub(super) by: StartNumber,
     pub(super) pieces: Pieces,
 }
@@ -43,7 +43,7 @@ pub(super) struct Copied {
 /// What a fill is to copy.
 pub(super) struct FillPlan {
     pub(super) pieces: Pieces,
-    pub(super) copied: Copied,
+    pub(super) copied: CopiedRanges,
     pub(super) complete_to: Option<Lsn>,
 }
 
@@ -73,7 +73,7 @@ impl MissedWrites {
     /// Nothing yet.
     fn of(replica: ReplicaId, complete_to: Option<Lsn>, context: &Context<'_>) -> Self {
         let pieces = Pieces::none(context.timing.copy_blocks);
-        let copied = Copied { by: StartNumber(0), pieces: pieces.clone() };
+        let copied = CopiedRanges { by: StartNumber(0), pieces: pieces.clone() };
         Self { replica, by_secondary: false, complete_to, pieces, copied }
     }
 
@@ -211,7 +211,7 @@ impl Primary {
 
 impl Fill {
     /// What the learner did not say to have on stable media, and what it did.
-    fn into_missing(mut self) -> (Pieces, Copied) {
+    fn into_missing(mut self) -> (Pieces, CopiedRanges) {
         self.known_data.iter().for_each(|range| self.missing.note(*range));
         self.copies.ranges().for_each(|range| self.missing.note(range));
         (self.missing, self.copied)

@@ -3,12 +3,12 @@
 use crate::wires::Wires;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
 use ashlar_controlplane::{Drive, MemberEnvironment, serve};
-use ashlar_env::dice::SeededDice;
 use ashlar_env::disk::mem::MemDisk;
 use ashlar_env::meta::MemStore;
+use ashlar_env::rng::SeededRng;
 use ashlar_log::LogOptions;
 use ashlar_types::ZoneId;
-use ashlar_zone_raft::{RaftOptions, Start};
+use ashlar_zone_raft::{RaftOptions, StartMode};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -57,7 +57,7 @@ impl MemberHost {
             raft: RaftOptions {
                 id,
                 voters: addresses.keys().copied().collect(),
-                start: Start::Again,
+                start: StartMode::Again,
                 heartbeat_ticks: 2,
                 election_ticks: 12,
                 log: LogOptions { segment_bytes: 1 << 20, spare_segments: 1 },
@@ -89,14 +89,14 @@ impl MemberHost {
         self.shutdown.replace(shutdown.clone());
         self.left.set(None);
         let mut options = self.options.clone();
-        options.raft.start = Start::bootstrap_if(!self.has_run.replace(true));
+        options.raft.start = StartMode::bootstrap_if(!self.has_run.replace(true));
         let disks = MemberDisks {
             log: Arc::new(self.log.clone()),
             snapshots: Arc::new(self.snapshots.clone()),
             meta: self.meta.clone(),
         };
-        let dice = || Box::new(SeededDice::system());
-        let member = Member::open(options, disks, dice(), dice())?;
+        let rng = || Box::new(SeededRng::system());
+        let member = Member::open(options, disks, rng(), rng())?;
         let ground = MemberEnvironment {
             reach: Arc::new(self.wires.clone()),
             drive: Drive::Task,
@@ -119,9 +119,9 @@ impl MemberHost {
 
     /// The process was killed: what it had not synced is lost, or some of it.
     pub(crate) fn lose_unsynced(&self) {
-        let mut dice = SeededDice::system();
-        self.log.crash(&mut dice);
-        self.snapshots.crash(&mut dice);
+        let mut rng = SeededRng::system();
+        self.log.crash(&mut rng);
+        self.snapshots.crash(&mut rng);
         self.meta.crash();
     }
 

@@ -1,0 +1,335 @@
+//! What can be wrong with a process: plain values, with their names for people.
+
+use std::fmt;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::ClockJump;
+
+/// One of the two networks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum FaultNetwork {
+    /// For clients, mirroring and control.
+    Primary,
+    /// For nodes among each other.
+    Replication,
+}
+
+impl FaultNetwork {
+    /// Its name, which is also that of the interfaces and of the networks in `docker-compose.yml`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Primary => "primary",
+            Self::Replication => "replication",
+        }
+    }
+}
+
+/// Direction of a fault, as seen from the process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Direction {
+    /// What it sends and what it receives.
+    #[default]
+    Both,
+    /// What it receives.
+    In,
+    /// What it sends.
+    Out,
+}
+
+impl Direction {
+    /// Whether both are about the same packets, or some of them.
+    pub(crate) fn meets(self, other: Self) -> bool {
+        self == other || self == Self::Both || other == Self::Both
+    }
+
+    /// What the process does with these packets.
+    fn verb(self) -> &'static str {
+        match self {
+            Self::Both => "sends and receives",
+            Self::In => "receives",
+            Self::Out => "sends",
+        }
+    }
+}
+
+/// Which packets a network loses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Packets {
+    /// Only those from and to this address.
+    pub peer: Option<IpAddr>,
+    /// Only those with more bytes.
+    pub above: Option<u16>,
+}
+
+impl fmt::Display for Packets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(bytes) = self.above {
+            write!(f, ", in packets above {bytes} bytes")?;
+        }
+        self.peer.map_or(Ok(()), |peer| write!(f, ", with {peer}"))
+    }
+}
+
+/// What is wrong with a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum DiskFault {
+    /// It stands still: writes and syncs wait.
+    Stall,
+    /// It has no room left.
+    Full,
+    /// It answers with errors only.
+    Error,
+    /// It has no power, nor has its process: writes that were not flushed are lost or torn.
+    PowerCut,
+    /// Single bits of its content have changed.
+    FlippedBits,
+    /// Its node is switched off, and finds it empty at the next start.
+    Replaced,
+    /// Its node starts with the store of another one.
+    Foreign,
+}
+
+impl DiskFault {
+    /// Whether its process is killed, and stays away until the fault ends.
+    pub(crate) const fn keeps_away(self) -> bool {
+        matches!(self, Self::PowerCut | Self::Replaced)
+    }
+}
+
+/// What a process can run out of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Resource {
+    /// Numbers for open files and connections.
+    Descriptors,
+    /// Memory of its own.
+    Memory,
+}
+
+/// What is wrong with a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fault {
+    /// Killed, and not started again.
+    Kill,
+    /// Stopped in order, and not started again.
+    Stop,
+    /// Suspended.
+    Pause,
+    /// Without a network.
+    Cut {
+        /// Which one.
+        network: FaultNetwork,
+        /// Which direction.
+        way: Direction,
+        /// Its address there, to be given back.
+        address: IpAddr,
+    },
+    /// On a network that loses packets.
+    Loss {
+        /// Which one.
+        network: FaultNetwork,
+        /// Which packets.
+        way: Direction,
+        /// How many of a hundred.
+        percent: u8,
+        /// Of these.
+        #[serde(default)]
+        only: Packets,
+    },
+    /// On a slow network.
+    Rate {
+        /// Which one.
+        network: FaultNetwork,
+        /// Which packets.
+        way: Direction,
+        /// Most that passes in each direction, in Mbit/s.
+        mbit: u32,
+    },
+    /// On a network that delivers late.
+    Delay {
+        /// Which one.
+        network: FaultNetwork,
+        /// By how much.
+        millis: u32,
+        /// How many of a hundred packets; the others overtake them.
+        percent: u8,
+    },
+    /// On a bad disk.
+    Disk(DiskFault),
+    /// With what it has, and no more.
+    Limit {
+        /// Of what.
+        resource: Resource,
+        /// Its soft limit before, to be given back; `None` if it had none.
+        before: Option<u64>,
+    },
+    /// With a wall clock that is wrong by so much.
+    Clock(ClockJump),
+    /// With a clock that is so many percent fast; slow, if that is below 0.
+    Drift(i8),
+    /// Running another release.
+    OtherRelease,
+}
+
+/// A fault of a process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProcessFault {
+    /// Name of the process.
+    pub process: String,
+    /// What is wrong with it.
+    pub fault: Fault,
+}
+
+impl ProcessFault {
+    /// Whether both are the same to the backend, so that healing one would heal the other.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let same = match (self.fault, other.fault) {
+            (Fault::Kill | Fault::Stop, Fault::Kill | Fault::Stop)
+            | (Fault::Pause, Fault::Pause)
+            | (Fault::Clock(_), Fault::Clock(_))
+            // Another release may know no drift.
+            | (Fault::Drift(_) | Fault::OtherRelease, Fault::Drift(_) | Fault::OtherRelease)
+            // Nothing can be written to a disk that stands still, or deleted there.
+            | (Fault::Disk(_), Fault::Disk(_)) => true,
+            (Fault::Kill | Fault::Stop, Fault::Disk(fault))
+            | (Fault::Disk(fault), Fault::Kill | Fault::Stop) => fault.keeps_away(),
+            (Fault::Cut { network, way, .. }, Fault::Cut { network: other, way: back, .. }) => {
+                network == other && way == back
+            }
+            (Fault::Loss { network, way, .. }, Fault::Loss { network: other, way: back, .. })
+            | (Fault::Rate { network, way, .. }, Fault::Rate { network: other, way: back, .. }) => {
+                network == other && way.meets(back)
+            }
+            (Fault::Delay { network, .. }, Fault::Delay { network: other, .. }) => network == other,
+            (Fault::Limit { resource, .. }, Fault::Limit { resource: other, .. }) => {
+                resource == other
+            }
+            _ => false,
+        };
+        same && self.process == other.process
+    }
+}
+
+impl fmt::Display for ProcessFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let process = &self.process;
+        match self.fault {
+            Fault::Kill => write!(f, "kill {process}"),
+            Fault::Stop => write!(f, "stop {process}"),
+            Fault::Pause => write!(f, "pause {process}"),
+            Fault::Cut { network, way, .. } => {
+                let way = match way {
+                    Direction::Both => "",
+                    Direction::In => " (it only sends)",
+                    Direction::Out => " (it only receives)",
+                };
+                write!(f, "cut {process} off the {} network{way}", network.name())
+            }
+            Fault::Loss { network, way, percent, only } => {
+                let (does, network) = (way.verb(), network.name());
+                write!(
+                    f,
+                    "lose {percent} % of what {process} {does} on the {network} network{only}"
+                )
+            }
+            Fault::Rate { network, way, mbit } => {
+                let (does, network) = (way.verb(), network.name());
+                write!(f, "slow what {process} {does} on the {network} network to {mbit} Mbit/s")
+            }
+            Fault::Delay { network, millis, percent } => {
+                let part = if percent < 100 { format!("{percent} % of ") } else { String::new() };
+                let network = network.name();
+                write!(
+                    f,
+                    "delay {part}what {process} receives on the {network} network by {millis} ms"
+                )
+            }
+            Fault::Disk(DiskFault::Stall) => write!(f, "stall the disk of {process}"),
+            Fault::Disk(DiskFault::Full) => write!(f, "fill the disk of {process}"),
+            Fault::Disk(DiskFault::Error) => write!(f, "break the disk of {process}"),
+            Fault::Disk(DiskFault::PowerCut) => write!(f, "cut the power of {process}"),
+            Fault::Disk(DiskFault::FlippedBits) => write!(f, "flip bits on the disk of {process}"),
+            Fault::Disk(DiskFault::Replaced) => write!(f, "give {process} an empty disk"),
+            Fault::Disk(DiskFault::Foreign) => write!(f, "give {process} the disk of another node"),
+            Fault::Limit { resource: Resource::Descriptors, .. } => {
+                write!(f, "give {process} no further descriptor")
+            }
+            Fault::Limit { resource: Resource::Memory, .. } => {
+                write!(f, "give {process} no more memory")
+            }
+            Fault::Clock(jump) => write!(f, "turn the clock of {process} by {jump}"),
+            Fault::Drift(percent) => {
+                write!(f, "let the clock of {process} drift by {percent:+} %")
+            }
+            Fault::OtherRelease => write!(f, "run {process} as the other release"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn kill(process: &str) -> ProcessFault {
+        ProcessFault { process: process.to_owned(), fault: Fault::Kill }
+    }
+
+    #[test]
+    fn cuts_are_alike_if_they_cut_the_same_network_the_same_way() {
+        let cut = |network, way| {
+            let fault = Fault::Cut { network, way, address: "10.1.1.1".parse().unwrap() };
+            ProcessFault { fault, ..kill("node-1") }
+        };
+        let one = cut(FaultNetwork::Primary, Direction::In);
+        assert!(one.is_like(&one.clone()));
+        assert!(!one.is_like(&cut(FaultNetwork::Primary, Direction::Out)));
+        assert!(!one.is_like(&cut(FaultNetwork::Replication, Direction::In)));
+        assert!(!one.is_like(&kill("node-1")) && !kill("node-1").is_like(&kill("node-2")));
+    }
+
+    #[test]
+    fn a_disk_has_one_fault_at_a_time() {
+        let injury = |fault| ProcessFault { fault: Fault::Disk(fault), ..kill("node-1") };
+        assert!(injury(DiskFault::Stall).is_like(&injury(DiskFault::Full)));
+        assert!(!injury(DiskFault::Error).is_like(&kill("node-1")));
+        assert_eq!(injury(DiskFault::Stall).to_string(), "stall the disk of node-1");
+    }
+
+    #[test]
+    fn one_direction_of_a_network_has_one_loss_and_one_rate_at_a_time() {
+        let injury = |fault| ProcessFault { fault, ..kill("node-1") };
+        let network = FaultNetwork::Primary;
+        let loss =
+            |way| injury(Fault::Loss { network, way, percent: 10, only: Packets::default() });
+        let rate = |way| injury(Fault::Rate { network, way, mbit: 5 });
+        assert!(loss(Direction::Both).is_like(&loss(Direction::In)));
+        assert!(rate(Direction::Out).is_like(&rate(Direction::Both)));
+        assert!(!loss(Direction::In).is_like(&loss(Direction::Out)));
+        assert!(!loss(Direction::In).is_like(&rate(Direction::In)));
+        let text = "lose 10 % of what node-1 receives on the primary network";
+        assert_eq!(loss(Direction::In).to_string(), text);
+        let text = "slow what node-1 sends and receives on the primary network to 5 Mbit/s";
+        assert_eq!(rate(Direction::Both).to_string(), text);
+    }
+
+    #[test]
+    fn packets_are_late_once_however_many_of_them() {
+        let late = |network, percent| ProcessFault {
+            fault: Fault::Delay { network, millis: 40, percent },
+            ..kill("node-1")
+        };
+        assert!(late(FaultNetwork::Primary, 100).is_like(&late(FaultNetwork::Primary, 20)));
+        assert!(!late(FaultNetwork::Primary, 100).is_like(&late(FaultNetwork::Replication, 100)));
+        let text = "delay what node-1 receives on the primary network by 40 ms";
+        assert_eq!(late(FaultNetwork::Primary, 100).to_string(), text);
+        let text = "delay 20 % of what node-1 receives on the primary network by 40 ms";
+        assert_eq!(late(FaultNetwork::Primary, 20).to_string(), text);
+    }
+}

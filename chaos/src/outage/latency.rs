@@ -1,0 +1,83 @@
+//! How long something takes before the faults and since, and how much longer it may take.
+
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+/// How much longer the slowest hundredth may take than before, in percent.
+const SLOWER_PERCENT: u32 = 120;
+
+/// As much longer is always allowed: less cannot be told from chance.
+const SLOWER_BY: Duration = Duration::from_millis(10);
+
+/// A call and a write wait about this often for a processor or the disk.
+const TURNS: u32 = 4;
+
+/// When something began, and how long it took.
+pub(super) type LatencySample = (Instant, Duration);
+
+/// The slowest hundredth of something, before the faults and since.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct P99Comparison {
+    /// How often it was measured since the first fault.
+    pub count: usize,
+    /// Time within which 99 of 100 were done before, in milliseconds.
+    pub before_millis: f64,
+    /// The same since the first fault.
+    pub since_millis: f64,
+}
+
+/// Compares what began before a moment with what began later.
+pub(super) fn compare(times: &[LatencySample], struck: Instant) -> P99Comparison {
+    let p99 = |is_meant: fn(Instant, Instant) -> bool| {
+        let meant = times.iter().filter(|(began, _)| is_meant(*began, struck));
+        let mut took: Vec<Duration> = meant.map(|(_, took)| *took).collect();
+        took.sort_unstable();
+        let slow = took.get(took.len().saturating_sub(1) * 99 / 100).copied();
+        (took.len(), slow.unwrap_or_default())
+    };
+    let (_, before) = p99(|began, struck| began < struck);
+    let (count, since) = p99(|began, struck| began >= struck);
+    let millis = |time: Duration| time.as_secs_f64() * 1e3;
+    P99Comparison { count, before_millis: millis(before), since_millis: millis(since) }
+}
+
+impl P99Comparison {
+    /// The time that it may take by now, in milliseconds, on a host that has become so much slower.
+    pub(super) fn allowed_millis(&self, host: &Self) -> f64 {
+        let slower = self.before_millis * f64::from(SLOWER_PERCENT) / 100.0;
+        let least = self.before_millis + SLOWER_BY.as_secs_f64() * 1e3;
+        let of_host = (host.since_millis - host.before_millis).max(0.0) * f64::from(TURNS);
+        slower.max(least) + of_host
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn compared(before_millis: f64, since_millis: f64) -> P99Comparison {
+        P99Comparison { count: 100, before_millis, since_millis }
+    }
+
+    #[test]
+    fn the_slowest_hundredth_before_is_beside_that_since() {
+        let struck = Instant::now() + Duration::from_secs(100);
+        let time = |number: u32| {
+            let early = Duration::from_millis(u64::from(number) + 1);
+            [(struck - early, early), (struck + early, early * 3)]
+        };
+        let times: Vec<LatencySample> = (1..=200).flat_map(time).collect();
+        let found = compare(&times, struck);
+        assert_eq!(found, P99Comparison { count: 200, ..compared(199.0, 597.0) });
+        assert_eq!(compare(&[], struck), P99Comparison::default());
+    }
+
+    #[test]
+    fn a_fifth_more_is_allowed_and_what_the_host_itself_is_slower() {
+        let calm = compared(2.0, 1.0);
+        assert_eq!(compared(100.0, 0.0).allowed_millis(&calm), 120.0);
+        assert_eq!(compared(5.0, 0.0).allowed_millis(&calm), 15.0);
+        assert_eq!(compared(100.0, 0.0).allowed_millis(&compared(1.0, 6.0)), 140.0);
+    }
+}

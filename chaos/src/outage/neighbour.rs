@@ -1,0 +1,207 @@
+//! A zone beside the one that is struck: how soon its control plane and its volumes answer, before and since.
+//!
+//! Callers also ask its members for volumes in the struck zone. In 2011 such calls filled a control plane that all zones
+//! shared.
+//!
+//! Both zones share the processors and the disk of one host, as real ones do not. So the host is measured as well:
+//! what it takes longer for a wake-up and a synced write is no fault of the zones.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use anyhow::Context;
+use ashlar_env::task::{Task, spawn_named, spawn_thread};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::fill::CHUNK_BYTES;
+use super::latency::LatencySample;
+use super::load::{LoadOutcome, OutageLoad};
+use super::verdict::NeighbourEvidence;
+use crate::api::ZoneApi;
+use crate::backends::RunningRegion;
+use crate::record::is_in_doubt;
+use crate::run::END_WITHIN;
+use crate::verdict::nothing_lost;
+
+/// Pause between two calls to the control plane, and between two measurements of the host.
+const PACE: Duration = Duration::from_millis(100);
+
+/// Rest of each writer between two requests: the slowest hundredth has to be known within seconds.
+const WRITER_PACE: Duration = Duration::from_millis(50);
+
+/// Time for a call, after which it counts as an error.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// Times that are added all the time; whoever waits for one is woken.
+type Samples = watch::Sender<Vec<LatencySample>>;
+
+/// What runs in the other zone, and the host that both share.
+#[derive(Debug)]
+pub(super) struct Neighbour {
+    zone: String,
+    load: OutageLoad,
+    calls: ApiLatencies,
+    /// Calls for the struck zone.
+    _through: ApiLatencies,
+    host: HostMonitor,
+}
+
+impl Neighbour {
+    /// Begins to use these volumes of a zone, and to call its control plane.
+    ///
+    /// # Errors
+    /// If a volume cannot be attached, or the host cannot be measured.
+    pub(super) async fn start(
+        region: &RunningRegion,
+        (zone, struck): (&str, &str),
+        ids: &[String],
+    ) -> anyhow::Result<Self> {
+        let endpoints = region.endpoints(zone);
+        let folder = region.undo.parent().unwrap_or(Path::new("."));
+        Ok(Self {
+            zone: zone.to_owned(),
+            load: OutageLoad::start(&endpoints, ids, WRITER_PACE).await?,
+            calls: ApiLatencies::start(ZoneApi::new(zone, endpoints.clone())?),
+            _through: ApiLatencies::start(ZoneApi::new(struck, endpoints)?),
+            host: HostMonitor::start(folder).context("measure the host")?,
+        })
+    }
+
+    /// Ends all that, and returns what was seen.
+    pub(super) async fn end(mut self) -> NeighbourEvidence {
+        let (calls, host, mut errors) =
+            (self.calls.times(), self.host.times(), self.calls.errors());
+        self.load.stop(END_WITHIN).await;
+        let LoadOutcome { events, errors: failed, last } = self.load.finish().await;
+        errors.extend(failed);
+        let kept = nothing_lost(&events, &last);
+        if !kept.passed {
+            errors.push(kept.found);
+        }
+        let writes = events.iter().filter(|event| event.write && !is_in_doubt(event));
+        let took = writes.map(|event| (event.began, event.ended.duration_since(event.began)));
+        NeighbourEvidence { zone: self.zone, calls, writes: took.collect(), host, errors }
+    }
+}
+
+/// Calls to a control plane.
+#[derive(Debug)]
+struct ApiLatencies {
+    times: Samples,
+    errors: Arc<Mutex<Vec<String>>>,
+    _task: Task<()>,
+}
+
+impl ApiLatencies {
+    /// Begins to call the control plane of a zone: for its state, and for a place for a volume.
+    fn start(api: ZoneApi) -> Self {
+        let (times, errors) = (Samples::default(), Arc::new(Mutex::new(Vec::new())));
+        let calling = call(api, times.clone(), errors.clone());
+        Self { times, errors, _task: spawn_named("chaos-neighbour", calling).abort_on_drop() }
+    }
+
+    /// How long each call took that was answered.
+    fn times(&self) -> Vec<LatencySample> {
+        all(&self.times)
+    }
+
+    /// The others, with the reason.
+    fn errors(&self) -> Vec<String> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+async fn call(mut api: ZoneApi, times: Samples, errors: Arc<Mutex<Vec<String>>>) {
+    for count in 0_u64.. {
+        let began = Instant::now();
+        let outcome = if count.is_multiple_of(2) {
+            api.status(ANSWER_WITHIN).await.map(drop)
+        } else {
+            api.plan_volume(CHUNK_BYTES, CHUNK_BYTES, ANSWER_WITHIN).await
+        };
+        match outcome {
+            Ok(()) => add(&times, began, began.elapsed()),
+            Err(error) => {
+                let mut errors = errors.lock().unwrap_or_else(PoisonError::into_inner);
+                errors.push(format!("{error:#}"));
+            }
+        }
+        sleep(PACE).await;
+    }
+}
+
+/// Measures the host.
+#[derive(Debug)]
+struct HostMonitor {
+    times: Samples,
+    ends: Arc<AtomicBool>,
+}
+
+impl HostMonitor {
+    /// Begins to measure how long it takes to wake up and to write to the disk of this folder.
+    ///
+    /// # Errors
+    /// If nothing can be written there.
+    fn start(folder: &Path) -> io::Result<Self> {
+        let path = folder.join("chaos.probe");
+        let file = File::create(&path)?;
+        // It is there for as long as it is open, so nobody has to clean it up.
+        fs::remove_file(path)?;
+        let host = Self { times: Samples::default(), ends: Arc::default() };
+        let (times, ends) = (host.times.clone(), host.ends.clone());
+        spawn_thread("chaos-host", move || measure(&file, &times, &ends))?;
+        Ok(host)
+    }
+
+    fn times(&self) -> Vec<LatencySample> {
+        all(&self.times)
+    }
+}
+
+impl Drop for HostMonitor {
+    fn drop(&mut self) {
+        self.ends.store(true, Ordering::Relaxed);
+    }
+}
+
+fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
+    while !ends.load(Ordering::Relaxed) {
+        let due = Instant::now() + PACE;
+        // How late it wakes up is part of what is measured.
+        std::thread::sleep(PACE);
+        let written = file.write_all_at(&[0; 4096], 0).and_then(|()| file.sync_data());
+        // A full disk is as good as none.
+        written.ok();
+        add(times, due, due.elapsed());
+    }
+}
+
+fn add(times: &Samples, began: Instant, took: Duration) {
+    times.send_modify(|times| times.push((began, took)));
+}
+
+fn all(times: &Samples) -> Vec<LatencySample> {
+    times.borrow().clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn the_host_is_measured_without_a_trace() {
+        let folder = tempfile::tempdir().unwrap();
+        let host = HostMonitor::start(folder.path()).unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
+        let mut times = host.times.subscribe();
+        let measured = times.wait_for(|times| !times.is_empty());
+        assert!(timeout(Duration::from_secs(10), measured).await.unwrap().is_ok());
+    }
+}

@@ -1,0 +1,271 @@
+//! Looks at a zone all the time: which volumes are stuck, how often its nodes search, and how much they copy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ashlar_env::task::{Task, spawn_named};
+use ashlar_proto::v1;
+use tokio::time::sleep;
+
+use super::april::mib;
+use super::load::volume_of_task;
+use crate::api::ZoneApi;
+use crate::record::SharedRecord;
+use crate::verdict::CheckResult;
+
+/// Pause between two looks.
+const EVERY: Duration = Duration::from_millis(500);
+
+/// A volume also counts as stuck if one of its requests has waited for longer: the control plane may not know.
+const WAITS_MAX: Duration = Duration::from_secs(3);
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// A zone at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct ZoneSample {
+    pub(super) at: Instant,
+    /// Number of its volumes.
+    pub(super) volumes: usize,
+    /// Number of their chunks.
+    pub(crate) chunks: u32,
+    /// Ids of those whose writes cannot proceed.
+    pub(super) stuck: BTreeSet<String>,
+    /// Number of volumes with a chunk that lacks copies.
+    pub(super) degraded: usize,
+    nodes: Vec<Counters>,
+}
+
+/// What a node has done since its process started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Counters {
+    node: u32,
+    start: u64,
+    done: RebuildWork,
+}
+
+/// What a node has done to restore copies.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct RebuildWork {
+    /// Searches for a place for another copy.
+    pub(super) searches: u64,
+    /// Bytes that its copies have received to be filled.
+    pub(super) copied_bytes: u64,
+}
+
+impl ZoneSample {
+    fn new(status: &v1::GetStatusResponse) -> Self {
+        let has = |volume: &v1::Volume, is_meant: fn(&v1::ChunkCounts) -> bool| {
+            volume.chunks.as_ref().is_some_and(is_meant)
+        };
+        let stuck = status.volumes.iter().filter(|volume| has(volume, |chunks| chunks.stuck > 0));
+        let degraded = status
+            .volumes
+            .iter()
+            .filter(|volume| has(volume, |chunks| chunks.whole < chunks.total));
+        let counters = |node: &v1::Node| Counters {
+            node: node.id,
+            start: node.start,
+            done: RebuildWork { searches: node.searches, copied_bytes: node.copied_bytes },
+        };
+        Self {
+            at: Instant::now(),
+            volumes: status.volumes.len(),
+            chunks: status.chunks.unwrap_or_default().total,
+            stuck: stuck.map(|volume| volume.id.clone()).collect(),
+            degraded: degraded.count(),
+            nodes: status.nodes.iter().map(counters).collect(),
+        }
+    }
+}
+
+/// Somebody who looks all the time.
+#[derive(Debug)]
+pub(crate) struct ZonePoller {
+    seen: Arc<Mutex<Vec<ZoneSample>>>,
+    _task: Task<()>,
+}
+
+impl ZonePoller {
+    /// Begins to look at a zone, and at the requests to these volumes there.
+    pub(crate) fn start(api: ZoneApi, load: SharedRecord, in_use: Vec<String>) -> Self {
+        let seen = Arc::new(Mutex::new(Vec::new()));
+        let looking = look(api, load, in_use, seen.clone());
+        Self { seen, _task: spawn_named("chaos-looks", looking).abort_on_drop() }
+    }
+
+    /// Everything that was seen until now, in order.
+    pub(crate) fn seen(&self) -> Vec<ZoneSample> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+async fn look(
+    mut api: ZoneApi,
+    load: SharedRecord,
+    in_use: Vec<String>,
+    seen: Arc<Mutex<Vec<ZoneSample>>>,
+) {
+    loop {
+        // Without an answer nothing is known: members elect a leader.
+        if let Ok(status) = api.look().await {
+            let mut now = ZoneSample::new(&status);
+            let waiting = load.waiting_for_longer(WAITS_MAX).into_iter().map(volume_of_task);
+            now.stuck.extend(waiting.filter_map(|volume| in_use.get(volume).cloned()));
+            seen.lock().unwrap_or_else(PoisonError::into_inner).push(now);
+        }
+        sleep(EVERY).await;
+    }
+}
+
+/// Longest time for which one of these volumes was stuck without a break, with its id.
+pub(super) fn longest_stuck(
+    seen: &[ZoneSample],
+    is_meant: impl Fn(&str) -> bool,
+) -> Option<(Duration, String)> {
+    let mut since: BTreeMap<&str, Instant> = BTreeMap::new();
+    let mut longest: Option<(Duration, String)> = None;
+    for look in seen {
+        since.retain(|id, _| look.stuck.contains(*id));
+        for id in look.stuck.iter().filter(|id| is_meant(id)) {
+            let began = *since.entry(id).or_insert(look.at);
+            let lasted = look.at.saturating_duration_since(began);
+            if longest.as_ref().is_none_or(|(most, _)| lasted > *most) {
+                longest = Some((lasted, id.clone()));
+            }
+        }
+    }
+    longest
+}
+
+/// What each node has done from the first of these looks to the last.
+pub(super) fn work(seen: &[ZoneSample]) -> BTreeMap<u32, RebuildWork> {
+    let sum = |steps: Vec<(Instant, RebuildWork)>| RebuildWork {
+        searches: steps.iter().map(|(_, more)| more.searches).sum(),
+        copied_bytes: steps.iter().map(|(_, more)| more.copied_bytes).sum(),
+    };
+    steps(seen).into_iter().map(|(node, steps)| (node, sum(steps))).collect()
+}
+
+/// What each node has done from one look to the next, with the time of that.
+fn steps(seen: &[ZoneSample]) -> BTreeMap<u32, Vec<(Instant, RebuildWork)>> {
+    let mut known: BTreeMap<u32, Counters> = BTreeMap::new();
+    let mut all: BTreeMap<u32, Vec<(Instant, RebuildWork)>> = BTreeMap::new();
+    for (at, now) in seen.iter().flat_map(|look| look.nodes.iter().map(|node| (look.at, *node))) {
+        let before = known.entry(now.node).or_insert(now);
+        if let Some(more) = since(*before, now) {
+            all.entry(now.node).or_default().push((at, more));
+            *before = now;
+        }
+    }
+    all
+}
+
+/// Most searches within a minute.
+fn most_in_a_minute(steps: &[(Instant, RebuildWork)]) -> u64 {
+    let from = |(first, (began, _)): (usize, &(Instant, RebuildWork))| {
+        let minute = steps.iter().skip(first).take_while(|(at, _)| *at - *began < MINUTE);
+        minute.map(|(_, more)| more.searches).sum()
+    };
+    steps.iter().enumerate().map(from).max().unwrap_or(0)
+}
+
+/// Whether every node has searched at most so often in any minute, from the first of these looks to the last.
+pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
+    let most = steps(seen).values().map(|steps| most_in_a_minute(steps)).max();
+    let work = work(seen);
+    let all: u64 = work.values().map(|done| done.searches).sum();
+    let copied = mib(work.values().map(|done| done.copied_bytes).sum());
+    CheckResult {
+        name: "searches",
+        promise: format!("no node searches for places more than {max} times a minute"),
+        passed: most.is_some_and(|most| most <= u64::from(max)),
+        found: most.map_or_else(
+            || "no node was seen".to_owned(),
+            |most| format!("at most {most}; in all {all} searches, and {copied:.1} MiB copied"),
+        ),
+    }
+}
+
+/// Nodes with another process at the last of these looks than at the first.
+pub(super) fn restarted(seen: &[ZoneSample]) -> Vec<u32> {
+    let Some((first, last)) = seen.first().zip(seen.last()) else { return Vec::new() };
+    let is_other = |now: &&Counters| {
+        let before = first.nodes.iter().find(|before| before.node == now.node);
+        before.is_some_and(|before| before.start != now.start)
+    };
+    last.nodes.iter().filter(is_other).map(|now| now.node).collect()
+}
+
+/// What a node has done between two looks; none if the second one tells nothing new of it.
+fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
+    if before.start != now.start {
+        // Until its first heartbeat, the numbers are still those of its former process.
+        return (before.done != now.done).then_some(now.done);
+    }
+    // A new leader has not heard it yet.
+    let searches = now.done.searches.checked_sub(before.done.searches)?;
+    let copied_bytes = now.done.copied_bytes.checked_sub(before.done.copied_bytes)?;
+    Some(RebuildWork { searches, copied_bytes })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// A look at a zone with two volumes and a node, some seconds after the first one.
+    pub(in crate::outage) fn look(
+        first: Instant,
+        seconds: u64,
+        stuck: &[&str],
+        (start, searches): (u64, u64),
+    ) -> ZoneSample {
+        let done = RebuildWork { searches, copied_bytes: searches * 10 };
+        ZoneSample {
+            at: first + Duration::from_secs(seconds),
+            volumes: 2,
+            chunks: 2,
+            stuck: stuck.iter().map(|id| (*id).to_owned()).collect(),
+            degraded: 0,
+            nodes: vec![Counters { node: 1, start, done }],
+        }
+    }
+
+    #[test]
+    fn a_volume_is_stuck_for_as_long_as_no_look_finds_it_well() {
+        let now = Instant::now();
+        let stuck = [&["a"][..], &["a", "b"], &["b"], &["a", "b"], &["b"]];
+        let seen: Vec<ZoneSample> =
+            (0..).zip(stuck).map(|(at, stuck)| look(now, at, stuck, (1, 0))).collect();
+        let longest = |only: &str| longest_stuck(&seen, |id| id == only).map(|(time, _)| time);
+        assert_eq!(longest("b"), Some(Duration::from_secs(3)));
+        assert_eq!(longest("a"), Some(Duration::from_secs(1)));
+        assert_eq!(longest("c"), None);
+    }
+
+    #[test]
+    fn searches_count_in_the_worst_minute() {
+        let now = Instant::now();
+        let at = |seconds| look(now, seconds, &[], (1, if seconds < 300 { 5 } else { 25 }));
+        let seen: Vec<ZoneSample> = (0..600).map(at).collect();
+        assert_eq!([19, 20].map(|max| searches(&seen, max).passed), [false, true]);
+        assert!(!searches(&[], 20).passed);
+        let at = |seconds| look(now, seconds, &[], (1, if seconds == 10 { 0 } else { 500 }));
+        assert!(searches(&(0..20).map(at).collect::<Vec<_>>(), 0).passed, "a new leader");
+    }
+
+    #[test]
+    fn counters_go_on_over_a_restart_and_another_leader() {
+        let now = Instant::now();
+        let done = |told: &[(u64, u64)]| {
+            let looks = (0..).zip(told).map(|(at, node)| look(now, at, &[], *node));
+            let looks: Vec<ZoneSample> = looks.collect();
+            assert_eq!(restarted(&looks).len(), usize::from(told[0].0 != told[told.len() - 1].0));
+            work(&looks)[&1].searches
+        };
+        assert_eq!(done(&[(1, 5), (1, 7), (1, 7)]), 2);
+        assert_eq!(done(&[(1, 5), (1, 0), (1, 9)]), 4, "a new leader");
+        assert_eq!(done(&[(1, 5), (2, 5), (2, 1), (2, 3)]), 3, "a new process");
+    }
+}

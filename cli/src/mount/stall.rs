@@ -1,0 +1,64 @@
+//! How long the last writes of a mount have made no progress. A slow volume may need any time for them, but one that is
+//! stuck answers none.
+
+use std::time::{Duration, Instant};
+
+use ashlar_client::daemon::DaemonStatus;
+
+/// Interval between questions to the attach daemon.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+
+/// Time without progress.
+#[derive(Debug)]
+pub(super) struct StallTimer {
+    since: Instant,
+    asked: Instant,
+    /// The oldest request in progress, as the daemon said last.
+    oldest: Option<u64>,
+}
+
+impl StallTimer {
+    /// Begins now.
+    pub(super) fn new(now: Instant) -> Self {
+        Self { since: now, asked: now, oldest: None }
+    }
+
+    /// How long it has lasted. `ask` gets the daemon's status, if it answers.
+    pub(super) fn lasts(
+        &mut self,
+        now: Instant,
+        ask: impl FnOnce() -> Option<DaemonStatus>,
+    ) -> Duration {
+        if now.duration_since(self.asked) >= ASK_EVERY {
+            self.asked = now;
+            if let Some(DaemonStatus { oldest_request, .. }) = ask() {
+                if self.oldest.is_some() && self.oldest != oldest_request {
+                    self.since = now;
+                }
+                self.oldest = oldest_request;
+            }
+        }
+        now.duration_since(self.since)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_time_in_which_no_request_is_answered_counts() {
+        let began = Instant::now();
+        let mut still = StallTimer::new(began);
+        let mut after = |seconds, oldest_request| {
+            let status = DaemonStatus { oldest_request, ..DaemonStatus::default() };
+            still.lasts(began + Duration::from_secs(seconds), || Some(status)).as_secs()
+        };
+        assert_eq!(after(3, Some(7)), 3, "it may be stuck");
+        assert_eq!(after(6, Some(8)), 0, "a request was answered");
+        assert_eq!(after(9, Some(8)), 3);
+        assert_eq!(after(12, None), 0, "that was the last one");
+        assert_eq!(after(15, None), 3);
+        assert_eq!(still.lasts(began + Duration::from_secs(18), || None).as_secs(), 6);
+    }
+}

@@ -1,0 +1,136 @@
+//! Changes that members of an earlier release cannot carry out.
+//!
+//! Such a member ends when it finds the command in its log, and again whenever it starts. So every other
+//! member is asked first whether it knows the call. Their versions do not tell: they may be the same.
+
+use super::{LEADER_POLL, LocalCalls};
+use crate::hop::Hop;
+use crate::methods::{Reply, Request, send};
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use futures::future::join_all;
+use std::time::{Duration, Instant};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+/// How long a member may take to say whether it knows a call, of the time that its caller has left: the rest is for the
+/// removal itself. A disk alone can keep a member for a second or two. All are asked at once.
+fn member_within(left: Duration) -> Duration {
+    left / 2
+}
+
+impl LocalCalls {
+    /// Has the own member carry out a request, if all others know what follows from it.
+    pub(super) async fn carry_out(
+        &self,
+        request: &Request,
+        until: Instant,
+    ) -> Result<Reply, ApiError> {
+        let left = || until.saturating_duration_since(Instant::now());
+        if let Request::RemoveNode(removal) = request {
+            let dry_run = v1::RemoveNodeRequest { dry_run: true, ..removal.clone() };
+            let checked = self.member.call(Request::RemoveNode(dry_run), left()).await?;
+            // Otherwise it was carried out before, under the same client token.
+            if matches!(&checked, Reply::RemoveNode(reply) if reply.dry_run) {
+                self.check_all_know_removal(until).await?;
+            } else {
+                return Ok(checked);
+            }
+        }
+        self.member.call(request.clone(), left()).await
+    }
+
+    async fn check_all_know_removal(&self, until: Instant) -> Result<(), ApiError> {
+        let leader = self.member.leadership().borrow().leader;
+        let mut others = self.member.members().addresses.clone();
+        others.retain(|id, _| Some(*id) != leader);
+        let asked = others.into_iter().map(|(member, address)| async move {
+            (member, self.knows_removal(&address, until).await)
+        });
+        let answers = join_all(asked).await;
+        let obstacles: Vec<String> =
+            answers.iter().filter_map(|(member, answer)| obstacle(*member, answer)).collect();
+        if obstacles.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "every member has to know the removal of nodes, or it ends when it learns of one: {}",
+            obstacles.join("; ")
+        );
+        Err(ApiError::new(Reason::UnsupportedVersion, text))
+    }
+
+    /// Asks a member to remove a node that there cannot be. If it knows the call, it refuses. One that is starting again
+    /// takes no connections until it has: it is asked as long as it may take to answer.
+    async fn knows_removal(&self, address: &str, until: Instant) -> Result<(), Status> {
+        let silence = || Status::deadline_exceeded("no answer in time");
+        let channel = self.way_to(address).ok_or_else(silence)?;
+        let began = Instant::now();
+        let until = began + member_within(until.saturating_duration_since(began));
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            let nobody = v1::RemoveNodeRequest { node: 0, dry_run: true, ..Default::default() };
+            let asked = send(channel.clone(), Request::RemoveNode(nobody), left, Hop::Leader);
+            let answer = timeout(left, asked).await.unwrap_or_else(|_| Err(silence())).map(drop);
+            let is_silent = answer.as_ref().is_err_and(tells_nothing);
+            if !is_silent || Instant::now() + LEADER_POLL >= until {
+                return answer;
+            }
+            sleep(LEADER_POLL).await;
+        }
+    }
+}
+
+/// Whether a member did not answer the question. One that does not know the call says so.
+fn tells_nothing(status: &Status) -> bool {
+    status.code() != Code::Unimplemented && ApiError::from_status(status).is_none()
+}
+
+/// Why a member that answered this way to the question keeps a node in the zone, and what helps.
+fn obstacle(member: u64, answer: &Result<(), Status>) -> Option<String> {
+    match answer {
+        Err(status) if status.code() == Code::Unimplemented => {
+            Some(format!("member {member} does not know it: upgrade it first"))
+        }
+        Err(status) if tells_nothing(status) => Some(format!(
+            "member {member} does not answer: start it, or remove it (`ashlar controlplane remove \
+             {member}`)"
+        )),
+        Ok(()) | Err(_) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::errors::api_error;
+    use crate::machine::tests::lone_member;
+    use ashlar_proto::connector::TcpConnector;
+    use std::sync::Arc;
+
+    #[test]
+    fn a_member_that_stands_still_for_a_moment_is_waited_for() {
+        // What a command has whose first member of three is asked.
+        assert!(member_within(Duration::from_millis(4_850)) > Duration::from_secs(2));
+    }
+
+    #[tokio::test]
+    async fn a_member_that_takes_no_connections_may_be_starting_and_is_asked_again() {
+        let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
+        let asked = Instant::now();
+        let answer = calls.knows_removal("127.0.0.1:1", asked + Duration::from_secs(1)).await;
+        assert!(tells_nothing(&answer.unwrap_err()));
+        assert!(asked.elapsed() >= Duration::from_millis(300), "{:?}", asked.elapsed());
+    }
+
+    #[test]
+    fn only_a_member_that_refuses_the_node_knows_the_call() {
+        let said = |status: Status| obstacle(2, &Err(status)).unwrap_or_default();
+        assert_eq!(said(api_error::invalid("node", "no node has number 0").into()), "");
+        assert_eq!(said(api_error::no_quorum().into()), "", "a follower refuses all calls");
+        assert!(said(Status::unimplemented("")).contains("member 2 does not know it: upgrade it"));
+        for silent in [Status::unavailable("refused"), Status::deadline_exceeded("late")] {
+            assert!(said(silent).contains("member 2 does not answer"));
+        }
+    }
+}

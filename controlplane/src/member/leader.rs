@@ -1,0 +1,636 @@
+//! What a leader holds while it leads, and how it carries out its plans.
+//!
+//! All of it is volatile: a new leader starts without it and learns it again from nodes and
+//! members.
+
+use super::calls::AfterCommit;
+use super::due::DueOrders;
+use super::erasing::ErasureWatch;
+use super::reads::UnconfirmedCalls;
+use super::relay::Relay;
+use super::sessions::NodeSession;
+use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
+use ashlar_controlplane_core::command::{
+    ChunkChange, GIVING_UP_VERSION, StoreLocation, ZoneAction, ZoneCommand,
+};
+use ashlar_controlplane_core::describe;
+use ashlar_controlplane_core::elect::{Elections, elections};
+use ashlar_controlplane_core::events::{self, LeaderView};
+use ashlar_controlplane_core::gate::SearchGate;
+use ashlar_controlplane_core::interruption::{Interruption, lost_nodes};
+use ashlar_controlplane_core::observe::Observations;
+use ashlar_controlplane_core::place::{self, ZoneSpace};
+use ashlar_controlplane_core::plan::{LeaderPlan, plan};
+use ashlar_controlplane_core::replaced;
+use ashlar_controlplane_core::spread::PrimaryBalancer;
+use ashlar_controlplane_core::state::{Key, REPLICAS_PER_NODE_MAX, ZoneState};
+use ashlar_controlplane_core::verdict::{self, Verdict, Verdicts};
+use ashlar_proto::reason::ApiError;
+use ashlar_types::message::cluster::{ControlDown, Proposal, SearchBudget};
+use ashlar_types::message::data::Network;
+use ashlar_types::{
+    ChunkConfig, ChunkId, ControlTerm, Epoch, Generation, NodeId, ReplicaId, StartNumber, Time,
+    VolumeId,
+};
+use ashlar_zone_raft::ProposeError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::time::Duration;
+
+/// Most changes that wait to be committed; more are answered THROTTLED.
+const PENDING_MAX: usize = 1_024;
+/// How long a process that was refused, and comes again, is the same one. It does so every second.
+const DOUBTED_FOR: Duration = Duration::from_secs(10);
+/// How often all chunks of the zone are checked for being stuck.
+const LOOK_FOR_STUCK_EVERY: Duration = Duration::from_secs(1);
+/// Several times as long as a plan takes for each chunk that it looks at: the rest of the time is for calls, and for what
+/// nodes say.
+const REST_PER_LOOK: Duration = Duration::from_micros(10);
+const PLAN_REST_MAX: Duration = Duration::from_millis(150);
+/// So much rest may be owed: nothing wakes the member for a plan before its next tick, and a search would wait for that.
+const PLAN_REST_OWED_MAX: Duration = Duration::from_millis(2);
+/// How far the zone's clock may be behind before it is committed by itself: tokens expire by it, and the next leader goes by
+/// what it shows.
+const CLOCK_BEHIND_MAX_MILLIS: u64 = 60 * 60 * 1_000;
+/// See [`replaced::ORDERS_KEPT_MAX`]. In tests few.
+const ORDERS_KEPT_MAX: usize = if cfg!(test) { 20 } else { replaced::ORDERS_KEPT_MAX };
+/// How often orders to erase are repeated to nodes that have not confirmed them.
+const REPEAT_ERASE_EVERY: Duration = Duration::from_secs(5);
+/// Most orders to erase that are repeated to a node at a time.
+const ERASURES_REPEATED_MAX: usize = 4_096;
+
+/// What waits for an entry to be committed.
+#[derive(Debug)]
+pub(super) enum CommitWaiter {
+    /// A call.
+    Call {
+        term: u64,
+        call: CallId,
+        after: AfterCommit,
+        /// The node that the call drains.
+        drains: Option<NodeId>,
+        deadline: Time,
+    },
+    /// A node's registration.
+    Node { term: u64, session: SessionKey },
+}
+
+impl CommitWaiter {
+    pub(super) const fn call(&self) -> Option<CallId> {
+        match self {
+            Self::Call { call, .. } => Some(*call),
+            Self::Node { .. } => None,
+        }
+    }
+
+    /// The node that is drained, or drained no more, by the call.
+    pub(super) const fn drains(&self) -> Option<NodeId> {
+        match self {
+            Self::Call { drains, .. } => *drains,
+            Self::Node { .. } => None,
+        }
+    }
+}
+
+/// An attachment that is committed and not yet adopted by nodes.
+#[derive(Debug)]
+pub(super) struct PendingAttach {
+    pub(super) call: CallId,
+    pub(super) volume: VolumeId,
+    pub(super) generation: Generation,
+    pub(super) deadline: Time,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(super) struct LeaderState {
+    pub(super) term: u64,
+    pub(super) seen: Observations,
+    pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
+    /// Nodes of which another process has come while the one before it still seemed to speak, and when.
+    pub(super) doubted: BTreeMap<NodeId, Time>,
+    /// Nodes whose stream is gone, and the peers that relay for them.
+    pub(super) relays: BTreeMap<NodeId, Relay>,
+    /// The last process of each node that has registered, or was relayed.
+    pub(super) starts: BTreeMap<NodeId, StartNumber>,
+    /// By log index.
+    pub(super) pending: BTreeMap<u64, Option<CommitWaiter>>,
+    pub(super) attachments: Vec<PendingAttach>,
+    /// Calls that wait until a majority confirms that this member is still the leader.
+    pub(super) unsure: UnconfirmedCalls,
+    /// Something happened that may change the plan.
+    pub(super) plan_due: bool,
+    /// The last plan took long: no other one is made before.
+    plan_rests_until: Time,
+    /// Something happened that may end an attachment's wait.
+    pub(super) attachments_due: bool,
+    /// The list of nodes changed.
+    pub(super) peers_due: bool,
+    /// The zone has got its key.
+    pub(super) key_due: bool,
+    /// The key is proposed.
+    key_proposed: bool,
+    /// The list of members changed.
+    pub(super) members_due: bool,
+    /// Stores were revoked: streams of nodes that have them end.
+    pub(super) revoked_due: bool,
+    /// Whether many nodes are lost at once.
+    pub(super) interruption: Interruption,
+    /// Whether there is room to search for.
+    pub(super) gate: SearchGate,
+    /// Gives nodes their share of primaries again.
+    spreading: PrimaryBalancer,
+    /// Members that lost their store, with the time at which this leader learned of it.
+    pub(super) lost_since: BTreeMap<u64, Time>,
+    /// Proposed, not applied yet.
+    readying: BTreeSet<VolumeId>,
+    forgetting: BTreeSet<(ChunkId, ReplicaId)>,
+    stuck_looked: Time,
+    erase_repeated: Time,
+    /// Whether nodes erase what they should.
+    pub(super) erasing: ErasureWatch,
+    /// What people were told.
+    told: events::EventDetector,
+}
+
+impl LeaderState {
+    pub(super) fn new(now: Time, term: u64) -> Self {
+        Self {
+            term,
+            seen: Observations::new(now),
+            sessions: BTreeMap::new(),
+            doubted: BTreeMap::new(),
+            relays: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            pending: BTreeMap::new(),
+            attachments: Vec::new(),
+            unsure: UnconfirmedCalls::default(),
+            plan_due: true,
+            plan_rests_until: now,
+            attachments_due: false,
+            peers_due: false,
+            key_due: false,
+            key_proposed: false,
+            members_due: false,
+            revoked_due: false,
+            interruption: Interruption::default(),
+            gate: SearchGate::default(),
+            spreading: PrimaryBalancer::default(),
+            lost_since: BTreeMap::new(),
+            readying: BTreeSet::new(),
+            forgetting: BTreeSet::new(),
+            stuck_looked: now,
+            erase_repeated: now,
+            erasing: ErasureWatch::new(now),
+            told: events::EventDetector::default(),
+        }
+    }
+
+    /// What nodes are told: they do not search for room that is not there.
+    pub(super) fn search_budget(&self, now: Time, state: &ZoneState) -> SearchBudget {
+        state.within_limit(self.gate.narrow(now, self.interruption.budget(now)))
+    }
+
+    /// The free space on all nodes, as this leader knows it.
+    pub(super) fn space<'a>(
+        &'a self,
+        state: &'a ZoneState,
+        verdicts: &Verdicts,
+        peers_per_node_max: usize,
+    ) -> ZoneSpace<'a> {
+        ZoneSpace::of(state, &self.seen, verdicts).with_peers_max(peers_per_node_max)
+    }
+
+    /// What new volumes, and volumes that grow, can have of it.
+    pub(super) fn space_for_volumes<'a>(
+        &'a self,
+        state: &'a ZoneState,
+        verdicts: &Verdicts,
+        options: &MemberOptions,
+    ) -> ZoneSpace<'a> {
+        let space = self.space(state, verdicts, options.peers_per_node_max);
+        space.without_headroom(options.headroom_percent).with_replicas_max(REPLICAS_PER_NODE_MAX)
+    }
+
+    /// Whether the process that a node had before still speaks. One that has just ended may not be known to have, so it
+    /// must have spoken since the next one came.
+    ///
+    /// # Errors
+    /// That is not clear yet.
+    pub(super) fn still_speaks(&mut self, now: Time, node: NodeId) -> Result<bool, ApiError> {
+        if !verdict::is_fresh(now, node, &self.seen) {
+            self.doubted.remove(&node);
+            return Ok(false);
+        }
+        let came = self.doubted.entry(node).or_insert(now);
+        if now.since(*came) >= DOUBTED_FOR {
+            *came = now;
+        }
+        let spoke = self.seen.node(node).and_then(|view| view.last_beat);
+        if spoke.is_some_and(|at| at > *came) {
+            return Ok(true);
+        }
+        Err(crate::errors::api_error::nodes_undecided(&[node]))
+    }
+
+    /// What is due to a node, on every way to it: a stream may be dead without this member knowing
+    /// it.
+    fn due_of(&mut self, node: NodeId) -> impl Iterator<Item = &mut DueOrders> {
+        let streams = self.sessions.values_mut().filter(move |s| s.active && s.node() == node);
+        let relay = self.relays.get_mut(&node).map(|relay| &mut relay.due);
+        streams.map(|session| &mut session.due).chain(relay)
+    }
+
+    /// Nodes that can be told something.
+    fn reached(&self) -> impl Iterator<Item = NodeId> {
+        let streams = self.sessions.values().filter(|session| session.active);
+        streams.map(NodeSession::node).chain(self.relays.keys().copied())
+    }
+
+    /// Whether a node's queue has room for a message that may as well be left out. If so, that room is taken.
+    fn takes_more(&mut self, node: NodeId) -> bool {
+        let relay = self.relays.get(&node).map(Relay::by);
+        let leads_to = |session: &&mut NodeSession| {
+            relay.map_or(session.node() == node, |relay| session.key == relay)
+        };
+        self.sessions.values_mut().find(leads_to).is_some_and(NodeSession::take_room)
+    }
+
+    /// A message to a node, over its stream or through the peer that relays for it.
+    pub(super) fn message_to(&self, node: NodeId, message: ControlDown) -> Option<MemberOutput> {
+        let term = ControlTerm(self.term);
+        if let Some(relay) = self.relays.get(&node) {
+            return Some(relay.message(node, term, message));
+        }
+        let mut sessions = self.sessions.values();
+        let session = sessions.find(|session| session.active && session.node() == node)?;
+        Some(MemberOutput::Node { session: session.key, term, message })
+    }
+
+    /// Tells primaries why nothing follows from what they proposed, as far as there is room: they propose it again.
+    fn refuse(&mut self, refused: Vec<(Proposal, String)>, out: &mut Vec<MemberOutput>) {
+        let is_logged = refused.len() <= CHANGES_LOGGED_MAX;
+        if !is_logged {
+            tracing::info!(refused = refused.len(), "refused proposals of primaries");
+        }
+        for (proposal, reason) in refused {
+            let (chunk, epoch, node) = (proposal.chunk, proposal.epoch, proposal.proposer.node);
+            if is_logged {
+                tracing::info!(%chunk, %epoch, %reason, "refused a proposal of a primary");
+            }
+            if self.takes_more(node) {
+                let message = ControlDown::ProposalRefused { chunk, epoch, reason };
+                out.extend(self.message_to(node, message));
+            }
+        }
+    }
+
+    /// Updates the state of a large interruption with the nodes that are lost now.
+    fn on_losses(&mut self, now: Now, nodes: usize, lost: BTreeSet<NodeId>) {
+        let before = self.interruption.is_on().is_some();
+        self.interruption.on_losses(now.time, nodes, lost);
+        match self.interruption.is_on() {
+            Some((_, lost)) if !before => {
+                tracing::info!(
+                    lost,
+                    nodes,
+                    "large interruption: searches for new replicas are limited"
+                );
+            }
+            None if before => tracing::info!("the large interruption has ended"),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Notes which nodes and tasks changed entries concern.
+    pub(super) fn note_changed(&mut self, state: &ZoneState, changed: &BTreeSet<Key>) {
+        self.plan_due = true;
+        self.attachments_due = true;
+        // By node: its stream is looked for once, and one command may concern hundreds of thousands of replicas.
+        let mut configs: BTreeMap<NodeId, Vec<ChunkId>> = BTreeMap::new();
+        let mut erase: BTreeMap<NodeId, Vec<(ChunkId, ReplicaId)>> = BTreeMap::new();
+        for key in changed {
+            match key {
+                Key::Chunk(chunk) => {
+                    for replica in state.config(*chunk).into_iter().flat_map(ChunkConfig::replicas)
+                    {
+                        configs.entry(replica.node).or_default().push(*chunk);
+                    }
+                }
+                Key::Erase(chunk, replica) if state.is_erasure(*chunk, *replica) => {
+                    erase.entry(replica.node).or_default().push((*chunk, *replica));
+                }
+                Key::Erase(chunk, replica) => {
+                    self.forgetting.remove(&(*chunk, *replica));
+                    self.seen.forget_report(*chunk, *replica);
+                }
+                Key::Volume(volume) | Key::Growth(volume) => {
+                    self.readying.remove(volume);
+                    if state.volume(*volume).is_none() {
+                        self.seen.forget_volume(*volume);
+                    }
+                }
+                Key::Node(node) => {
+                    self.peers_due = true;
+                    if state.node(*node).is_none() {
+                        self.seen.forget_node(*node);
+                    }
+                }
+                Key::ZoneKey => self.key_due = true,
+                Key::Member(_) => self.members_due = true,
+                Key::Revoked(_) => self.revoked_due = true,
+                // The plan is due whatever has changed.
+                Key::Clock
+                | Key::Token(_)
+                | Key::Salvaged(_)
+                | Key::Fenced(_)
+                | Key::Draining(_)
+                | Key::ErrorAfter(_)
+                | Key::Limit
+                | Key::Rescue => {}
+            }
+        }
+        for (node, chunks) in configs {
+            self.due_of(node).for_each(|due| due.configs.extend(&chunks));
+        }
+        for (node, orders) in erase {
+            self.due_of(node).for_each(|due| due.erase.extend(&orders));
+        }
+    }
+}
+
+/// The lead of a member that leads: for what only a leader does.
+#[track_caller]
+pub(super) fn leading(lead: &mut Option<LeaderState>) -> &mut LeaderState {
+    match lead {
+        Some(lead) => lead,
+        None => unreachable!("only a leader does this"),
+    }
+}
+
+impl Member {
+    /// Makes a plan if one is due and proposes it to Raft. True if something was proposed.
+    pub(super) fn plan_and_propose(&mut self, now: Now, out: &mut Vec<MemberOutput>) -> bool {
+        if !self.is_serving() {
+            return false;
+        }
+        let is_due = |lead: &LeaderState| {
+            lead.plan_due && now.time + PLAN_REST_OWED_MAX >= lead.plan_rests_until
+        };
+        if !self.lead.as_ref().is_some_and(is_due) {
+            return false;
+        }
+        let found = self.note_found(now);
+        let lead = leading(&mut self.lead);
+        lead.plan_due = false;
+        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let hidden = |(node, verdict): (&NodeId, &Verdict)| {
+            matches!(verdict, Verdict::Hidden { .. }).then_some(*node)
+        };
+        lead.seen.note_hidden(now.time, verdicts.iter().filter_map(hidden));
+        let elections = elections(now.time, &self.state, &lead.seen, &verdicts);
+        let elections_looks = elections.looks;
+        lead.seen.note_quiet_elections(now.time, elections.quiet);
+        let found = self.elect(now, elections, out) || found;
+        let lead = leading(&mut self.lead);
+        if self.limits_searches
+            && let Some(lost) = lost_nodes(now.time, &self.state, &lead.seen, &verdicts)
+        {
+            lead.on_losses(now, self.state.nodes().count(), lost);
+            lead.gate
+                .look(now.time, &self.state, || ZoneSpace::of(&self.state, &lead.seen, &verdicts));
+        }
+        let search = lead.interruption.budget(now.time);
+        let spread = &mut lead.spreading;
+        let spread = spread.hand_over(now.time, &self.state, &lead.seen, &verdicts, search);
+        let elections_looks = elections_looks + spread.looks;
+        let found = self.elect(now, spread, out) || found;
+        let lead = leading(&mut self.lead);
+        let peers_max = self.options.peers_per_node_max;
+        let mut plan = plan(now.time, &self.state, &lead.seen, &verdicts, search, peers_max);
+        let looks = u32::try_from(elections_looks + plan.looks).unwrap_or(u32::MAX);
+        let rest = (REST_PER_LOOK * looks).min(PLAN_REST_MAX);
+        lead.plan_rests_until = lead.plan_rests_until.max(now.time) + rest;
+        lead.seen.forget_proposals(&plan.judged);
+        lead.seen.note_slow(now.time, &plan.slow);
+        lead.seen.note_moves(now.time, plan.moves, search);
+        lead.seen.note_balance(now.time, plan.balance);
+        lead.seen.next_turn();
+        lead.seen.unserved.clone_from(&plan.unserved);
+        for node in &plan.probes {
+            lead.seen.on_probe_asked(now.time, *node);
+            out.extend(probes(*node, &self.state));
+        }
+        lead.refuse(std::mem::take(&mut plan.refused), out);
+        self.look_around(now);
+        let settled = self.continue_settling(now, out);
+        self.carry_out(now, plan) || found || settled
+    }
+
+    /// Proposes elections before anything else and in an entry of their own, and asks living
+    /// primaries to become secondaries.
+    fn elect(&mut self, now: Now, elections: Elections, out: &mut Vec<MemberOutput>) -> bool {
+        let Elections { changes, asks, .. } = elections;
+        let lead = leading(&mut self.lead);
+        let mut asked: BTreeMap<NodeId, Vec<(ChunkId, Epoch)>> = BTreeMap::new();
+        for (node, chunk, epoch) in asks {
+            lead.seen.on_asked(now.time, chunk, epoch);
+            asked.entry(node).or_default().push((chunk, epoch));
+        }
+        for (node, chunks) in asked {
+            tracing::info!(%node, chunks = chunks.len(), "asking a primary to follow another \
+                                                          replica");
+            out.extend(lead.message_to(node, ControlDown::AskToFollow(chunks)));
+        }
+        if changes.is_empty() {
+            return false;
+        }
+        tracing::info!(elections = changes.len(), "proposing elections");
+        let marks: Vec<_> = changes.iter().map(|change| (change.chunk, change.epoch)).collect();
+        let action = ZoneAction::Change { changes };
+        let data = self.command(now, action).encode();
+        if let Err(error) = self.raft.propose_urgent(data) {
+            note_not_taken(error);
+            return false;
+        }
+        let lead = leading(&mut self.lead);
+        marks.iter().for_each(|(chunk, epoch)| lead.seen.on_electing(now.time, *chunk, *epoch));
+        true
+    }
+
+    fn carry_out(&mut self, now: Now, plan: LeaderPlan) -> bool {
+        let mut proposed = false;
+        if !plan.changes.is_empty() {
+            tracing::info!(changes = plan.changes.len(), "proposing changes of configurations");
+            if plan.changes.len() <= CHANGES_LOGGED_MAX {
+                for ChunkChange { chunk, epoch, kind } in &plan.changes {
+                    tracing::debug!(%chunk, %epoch, ?kind, "proposing a change");
+                }
+            }
+            let marks: Vec<_> = plan
+                .changes
+                .iter()
+                .map(|ChunkChange { chunk, epoch, .. }| (*chunk, *epoch))
+                .collect();
+            if self.propose(now, ZoneAction::Change { changes: plan.changes }).is_ok() {
+                proposed = true;
+                let lead = leading(&mut self.lead);
+                for (chunk, epoch) in marks {
+                    lead.seen.on_proposed(now.time, chunk, epoch);
+                }
+            }
+        }
+        proposed |= self.propose_key(now);
+        let fresh = |set: &BTreeSet<VolumeId>, id: &VolumeId| !set.contains(id);
+        let lead = leading(&mut self.lead);
+        let volumes: Vec<VolumeId> =
+            plan.ready.into_iter().filter(|id| fresh(&lead.readying, id)).collect();
+        let replicas: Vec<_> =
+            plan.erased.into_iter().filter(|erased| !lead.forgetting.contains(erased)).collect();
+        let grown: Vec<(VolumeId, u64)> =
+            plan.grown.into_iter().filter(|(id, _)| fresh(&lead.readying, id)).collect();
+        lead.readying.extend(&volumes);
+        lead.readying.extend(grown.iter().map(|(id, _)| *id));
+        lead.forgetting.extend(&replicas);
+        if !volumes.is_empty() {
+            proposed |= self.propose(now, ZoneAction::MarkReady { volumes }).is_ok();
+        }
+        if !grown.is_empty() {
+            proposed |= self.propose(now, ZoneAction::FinishGrowth { grown }).is_ok();
+        }
+        if !replicas.is_empty() {
+            proposed |= self.propose(now, ZoneAction::Forget { replicas }).is_ok();
+        }
+        proposed
+    }
+
+    /// The zone's first leader proposes the zone's key. True if it was proposed now.
+    fn propose_key(&mut self, now: Now) -> bool {
+        let due = self.state.zone_key().is_none() && !leading(&mut self.lead).key_proposed;
+        let secret = self.options.zone_secret;
+        let proposed = due && self.propose(now, ZoneAction::SetZoneKey { secret }).is_ok();
+        leading(&mut self.lead).key_proposed |= proposed;
+        proposed
+    }
+
+    /// Periodic checks of the whole zone.
+    fn look_around(&mut self, now: Now) {
+        let clock_millis = self.command_millis(now);
+        let is_behind =
+            clock_millis.saturating_sub(self.state.clock_millis()) >= CLOCK_BEHIND_MAX_MILLIS;
+        let lead = leading(&mut self.lead);
+        if now.time.since(lead.stuck_looked) >= LOOK_FOR_STUCK_EVERY {
+            lead.stuck_looked = now.time;
+            let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+            let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
+            lead.seen.note_stuck(now.time, &stuck);
+            let events = lead.told.look(LeaderView {
+                now: now.time,
+                member: self.options.raft.id,
+                state: &self.state,
+                seen: &lead.seen,
+                verdicts: &verdicts,
+                is_interrupted: lead.interruption.is_on().is_some(),
+            });
+            self.watched.note_events((clock_millis, self.applied.0), events);
+            let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
+                self.state.is_erasure(*chunk, *replica) && !self.state.is_store_gone(*replica)
+            };
+            lead.erasing.look(now.time, is_awaited, self.state.awaited_erasures());
+        }
+        if now.time.since(lead.erase_repeated) >= REPEAT_ERASE_EVERY {
+            lead.erase_repeated = now.time;
+            // A proposal that Raft dropped is made again.
+            lead.readying.clear();
+            lead.key_proposed = false;
+            lead.forgetting.clear();
+            // To those who are there, and the first ones: the next follow once these are confirmed.
+            let there: BTreeSet<NodeId> = lead.reached().collect();
+            for node in there {
+                let orders = self.state.awaited_erasures_on(node, Bound::Unbounded);
+                let orders: Vec<_> = orders.take(ERASURES_REPEATED_MAX).collect();
+                lead.due_of(node).for_each(|due| due.erase.extend(&orders));
+            }
+            if is_behind {
+                // Changes nothing but the clock. If it is not taken now, it is due again soon.
+                self.propose(now, ZoneAction::MarkReady { volumes: Vec::new() }).ok();
+            }
+            self.give_up_replaced(now);
+        }
+    }
+
+    /// Has the zone give up disks that were replaced, if too much was to be erased there. A member of an earlier release
+    /// would end when it finds that in its log: it is upgraded first.
+    fn give_up_replaced(&mut self, now: Now) {
+        let stores = self.state.stores_to_give_up(ORDERS_KEPT_MAX);
+        if stores.is_empty() || !self.raft.all_read(GIVING_UP_VERSION.into()) {
+            return;
+        }
+        for StoreLocation { node, store } in &stores {
+            tracing::info!(%node, %store, "a disk that was replaced is given up: it must be emptied before it is used");
+        }
+        self.propose(now, ZoneAction::GiveUpStores { stores }).ok();
+    }
+
+    /// A command of this moment.
+    pub(super) fn command(&mut self, now: Now, action: ZoneAction) -> ZoneCommand {
+        ZoneCommand { at_millis: self.command_millis(now), action }
+    }
+
+    /// The time that it carries.
+    pub(super) fn command_millis(&mut self, now: Now) -> u64 {
+        self.clock.millis(now.time, now.wall_millis, &self.state)
+    }
+
+    /// Proposes a command to Raft. Returns the index that it has if it is committed.
+    pub(super) fn propose(&mut self, now: Now, action: ZoneAction) -> Result<u64, ApiError> {
+        let command = self.command(now, action);
+        let index = self.raft.propose(command.encode()).map_err(|error| {
+            note_not_taken(error);
+            match error {
+                ProposeError::NotLeader => self.not_leader(),
+                ProposeError::Busy => crate::errors::api_error::throttled("too many changes wait"),
+                ProposeError::TooLong(_) => {
+                    crate::errors::api_error::invalid("size_bytes", error.to_string())
+                }
+            }
+        })?;
+        let lead = leading(&mut self.lead);
+        lead.seen.on_placing(index, place::placing(&command.action, &self.state));
+        Ok(index)
+    }
+
+    /// Checks that another call may wait for an entry.
+    ///
+    /// # Errors
+    /// If too many wait.
+    pub(super) fn check_pending(&self) -> Result<(), ApiError> {
+        let waits =
+            |lead: &LeaderState| lead.pending.len() + lead.attachments.len() + lead.unsure.len();
+        let waiting = self.lead.as_ref().map_or(0, waits);
+        if waiting >= PENDING_MAX {
+            return Err(crate::errors::api_error::throttled("too many calls wait"));
+        }
+        Ok(())
+    }
+}
+
+/// What was planned and not taken is planned again. What is too long is so each time: without this nobody would know.
+fn note_not_taken(error: ProposeError) {
+    match error {
+        ProposeError::TooLong(_) => tracing::error!(%error, "a change can never be committed"),
+        ProposeError::NotLeader | ProposeError::Busy => {
+            tracing::debug!(%error, "Raft does not take a change now");
+        }
+    }
+}
+
+fn probes(node: NodeId, state: &ZoneState) -> Vec<MemberOutput> {
+    let Some(record) = state.node(node) else { return Vec::new() };
+    [
+        (Network::Primary, &record.primary_address),
+        (Network::Replication, &record.replication_address),
+    ]
+    .map(|(network, address)| MemberOutput::Probe { node, network, address: address.clone() })
+    .into()
+}

@@ -1,0 +1,266 @@
+//! Calls to one other zone: connections to its members, and a bulkhead for each kind of call.
+//!
+//! Which member is asked, and for how long, is decided in `controlplane/core/src/remote_calls.rs`.
+
+use super::gate::{Permit, ZoneGate, now};
+use crate::errors::api_error;
+use crate::hop::Hop;
+use crate::methods::{Reply, Request, api_of, send};
+use crate::server::{ServerError, endpoint};
+use crate::watch::{self, WatchMessage, WatchRequest};
+use ashlar_controlplane_core::bulkhead::CallOutcome;
+use ashlar_controlplane_core::remote_calls::{Attempt, Attempts, CallClass, OPEN, PROBE_WITHIN};
+use ashlar_env::task::spawn_named;
+use ashlar_proto::client::root_cause;
+use ashlar_proto::connector::Connector;
+use ashlar_proto::reason::{ApiError, Reason};
+use ashlar_proto::v1;
+use ashlar_types::{Time, ZoneId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// The way to another zone.
+#[derive(Clone, Debug)]
+pub(super) struct ZoneRoute {
+    zone: ZoneId,
+    members: Arc<RemoteMembers>,
+    gates: [ZoneGate; CallClass::ALL.len()],
+}
+
+#[derive(Debug)]
+struct RemoteMembers {
+    addresses: Vec<String>,
+    channels: Vec<Channel>,
+    /// The one that answered last.
+    preferred: AtomicUsize,
+}
+
+impl ZoneRoute {
+    /// Connections to a zone's members, made when they are first used. Probes end with `stop`.
+    ///
+    /// # Errors
+    /// An address is malformed.
+    pub(super) fn new(
+        zone: ZoneId,
+        addresses: &[String],
+        reach: &dyn Connector,
+        stop: &CancellationToken,
+    ) -> Result<Self, ServerError> {
+        let channels = addresses
+            .iter()
+            .map(|address| Ok(reach.way(&endpoint(address)?)))
+            .collect::<Result<_, ServerError>>()?;
+        let addresses = addresses.to_vec();
+        let members = RemoteMembers { addresses, channels, preferred: AtomicUsize::new(0) };
+        let gates = CallClass::ALL.map(|api| ZoneGate::new(api.limits()));
+        let way = Self { zone, members: Arc::new(members), gates };
+        for gate in &way.gates {
+            let probes = probe(way.clone(), gate.clone());
+            let stop = stop.clone();
+            drop(spawn_named("zone-probe", async move {
+                tokio::select! {
+                    () = probes => {}
+                    () = stop.cancelled() => {}
+                }
+            }));
+        }
+        Ok(way)
+    }
+
+    fn gate(&self, api: CallClass) -> &ZoneGate {
+        let [describe, change, attach] = &self.gates;
+        match api {
+            CallClass::Describe => describe,
+            CallClass::Change => change,
+            CallClass::Attach => attach,
+        }
+    }
+
+    /// What is known of the zone.
+    pub(super) fn describe(&self) -> v1::Zone {
+        let open = self.gate(CallClass::Describe).open_since();
+        v1::Zone {
+            name: self.zone.to_string(),
+            members: self.members.addresses.clone(),
+            reachable: open.is_none(),
+            cause: open.map_or_else(String::new, |since| {
+                format!("it has not answered for {} s", now().since(since).as_secs())
+            }),
+        }
+    }
+
+    /// Makes a call, if the bulkhead admits it.
+    pub(super) async fn call(&self, request: Request, until: Instant) -> Result<Reply, Status> {
+        let api = api_of(&request);
+        let until = until.min(Instant::now() + api.within_max());
+        let pass = self.enter(api, until).await?;
+        let result = self.try_members(&request, until, &pass).await;
+        let outcome = match &result {
+            Err(status) if is_silence(status) => CallOutcome::Failed,
+            Ok(_) | Err(_) => CallOutcome::Answered,
+        };
+        pass.end(outcome);
+        result.map_err(|status| self.explain(status, &request))
+    }
+
+    /// Waits for a place in the bulkhead.
+    async fn enter(&self, api: CallClass, until: Instant) -> Result<Permit, Status> {
+        let left = until.saturating_duration_since(Instant::now());
+        match timeout(left, self.gate(api).enter(now() + left)).await {
+            Ok(Ok(pass)) => Ok(pass),
+            Ok(Err(refusal)) => {
+                Err(api_error::zone_refused(self.zone, api.name(), &refusal).into())
+            }
+            Err(_elapsed) => Err(api_error::zone_full(self.zone, api.name(), OPEN.first).into()),
+        }
+    }
+
+    /// Opens a watch at one of the zone's members. Only opening it takes a place in the bulkhead,
+    /// not the stream.
+    pub(super) async fn watch<W: WatchRequest>(
+        &self,
+        watch: W,
+        until: Instant,
+    ) -> Result<WatchMessage<W::WatchMessage>, Status> {
+        let pass = self.enter(CallClass::Describe, until).await?;
+        let count = self.members.channels.len();
+        let first = self.members.preferred.load(Ordering::Relaxed);
+        let mut tries = Attempts::new(
+            first,
+            count,
+            true,
+            now() + until.saturating_duration_since(Instant::now()),
+        );
+        loop {
+            let Attempt { member, until } = tries.next(now());
+            let channel = self.members.channels.get(member).cloned();
+            let silence = || Status::unavailable("no answer in time");
+            let opened = match channel {
+                Some(channel) => {
+                    let open = watch.clone().open(channel, Hop::Zone);
+                    timeout(until.since(now()), open).await.unwrap_or_else(|_| Err(silence()))
+                }
+                None => Err(silence()),
+            };
+            let silent = opened.as_ref().is_err_and(is_silence);
+            self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
+            if !silent || !tries.goes_on(now()) || !pass.may_retry() {
+                pass.end(if silent { CallOutcome::Failed } else { CallOutcome::Answered });
+                return opened.map(watch::passed_on).map_err(|status| {
+                    let typed = ApiError::from_status(&status).is_some();
+                    if typed { status } else { self.unreachable(&status).into() }
+                });
+            }
+        }
+    }
+
+    /// Calls the member that answered last, then others while that may help.
+    async fn try_members(
+        &self,
+        request: &Request,
+        until: Instant,
+        pass: &Permit,
+    ) -> Result<Reply, Status> {
+        let count = self.members.channels.len();
+        let first = self.members.preferred.load(Ordering::Relaxed);
+        let deadline = now() + until.saturating_duration_since(Instant::now());
+        let mut tries = Attempts::new(first, count, request.is_repeatable(), deadline);
+        loop {
+            let Attempt { member, until } = tries.next(now());
+            let result = self.ask_member(member, request.clone(), until.since(now())).await;
+            let silent = result.as_ref().is_err_and(is_silence);
+            self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
+            if !silent || !tries.goes_on(now()) || !pass.may_retry() {
+                return result;
+            }
+        }
+    }
+
+    async fn ask_member(
+        &self,
+        index: usize,
+        request: Request,
+        limit: Duration,
+    ) -> Result<Reply, Status> {
+        let Some(channel) = self.members.channels.get(index) else {
+            return Err(Status::unavailable("the configuration names no member of the zone"));
+        };
+        match timeout(limit, send(channel.clone(), request, limit, Hop::Zone)).await {
+            Ok(result) => result,
+            Err(_elapsed) => Err(Status::deadline_exceeded("no answer in time")),
+        }
+    }
+
+    fn unreachable(&self, status: &Status) -> ApiError {
+        api_error::zone_unreachable(self.zone, &root_cause(status))
+    }
+
+    /// An error from the zone stays as it is; silence becomes a typed error.
+    fn explain(&self, status: Status, request: &Request) -> Status {
+        if ApiError::from_status(&status).is_some() {
+            return status;
+        }
+        let error = self.unreachable(&status);
+        // Whether a member acted before the connection broke is unknown.
+        let reads = request.consistency().is_some();
+        if reads { error.into() } else { error.with("outcome", "unknown").into() }
+    }
+}
+
+/// Whether the zone, or the member that was asked, did not answer.
+#[must_use]
+pub fn is_silence(status: &Status) -> bool {
+    match ApiError::from_status(status) {
+        // Its leader has to hear from nodes first.
+        Some(error) if error.metadata.contains_key("nodes") => false,
+        Some(error) => matches!(
+            error.reason,
+            Reason::NoQuorum | Reason::NotLeader | Reason::ShuttingDown | Reason::StorageFailed
+        ),
+        None => matches!(
+            status.code(),
+            Code::Unavailable | Code::Cancelled | Code::DeadlineExceeded | Code::Unknown
+        ),
+    }
+}
+
+/// Probes the zone whenever that is due, so that no call has to wait to find out whether it
+/// answers.
+async fn probe(way: ZoneRoute, gate: ZoneGate) {
+    let mut due = gate.probe_at();
+    while due.changed().await.is_ok() {
+        let at: Option<Time> = *due.borrow_and_update();
+        let Some(at) = at else { continue };
+        tokio::time::sleep(at.since(now())).await;
+        let index = way.members.preferred.load(Ordering::Relaxed);
+        let request = Request::ListMembers(v1::ListMembersRequest::default());
+        let outcome = match way.ask_member(index, request, PROBE_WITHIN).await {
+            Err(status) if is_silence(&status) => {
+                // The next probe goes to another member.
+                let next = (index + 1) % way.members.channels.len().max(1);
+                way.members.preferred.store(next, Ordering::Relaxed);
+                CallOutcome::Failed
+            }
+            Ok(_) | Err(_) => CallOutcome::Answered,
+        };
+        tracing::info!(zone = %way.zone, ?outcome, "probed a zone that had not answered");
+        gate.probed(outcome);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ashlar_types::NodeId;
+
+    #[test]
+    fn a_zone_whose_leader_has_to_hear_from_nodes_is_not_silent() {
+        assert!(is_silence(&api_error::no_quorum().to_status()));
+        assert!(!is_silence(&api_error::homes_settling(&[NodeId(1)]).to_status()));
+    }
+}

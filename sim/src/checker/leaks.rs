@@ -1,0 +1,59 @@
+//! What is kept at the end of a run follows what exists, not what has happened.
+
+use crate::control::member::{COMPACT_AFTER, KEEP_ENTRIES, right_wall_millis};
+use crate::world::World;
+use ashlar_controlplane::member::Member;
+use ashlar_types::VolumeId;
+use std::time::Duration;
+
+/// Nodes ask about a deleted volume again after 18 s.
+const FORGOTTEN_WITHIN: Duration = Duration::from_secs(60);
+/// A leader believes its wall clock at once if that is less than a day ahead.
+const CLOCK_AHEAD_MAX_MILLIS: u64 = 24 * 3_600 * 1_000;
+
+impl World {
+    /// Checks that nothing is kept of deleted volumes, that logs are cut, and that the zone's clock has followed no
+    /// wrong one: it would make all remembered calls expire, and then none for years.
+    pub(crate) fn check_kept(&mut self) {
+        if !self.checker.violations.is_empty() {
+            return;
+        }
+        self.run_until(self.now + FORGOTTEN_WITHIN, |world| world.kept_too_long().is_none());
+        if let Some(detail) = self.kept_too_long() {
+            self.checker.violated(self.now, "kept for ever", detail);
+        }
+        let clock_millis = self.control.state().map_or(0, |state| state.clock_millis());
+        let ahead = clock_millis.saturating_sub(right_wall_millis(self.now));
+        if ahead > CLOCK_AHEAD_MAX_MILLIS {
+            self.checker.violated(self.now, "the zone's clock is ahead", format!("by {ahead} ms"));
+        }
+    }
+
+    fn kept_too_long(&self) -> Option<String> {
+        let of_node = self.nodes.iter().find_map(|(id, node)| {
+            let volume = node.core()?.noted_volumes().find(|volume| self.has_ended(*volume))?;
+            Some(format!("{id} has notes of {volume}"))
+        });
+        let mut members = self.control.members().filter_map(|(_, member)| member.process());
+        of_node.or_else(|| members.find_map(|member| self.kept_by(member)))
+    }
+
+    fn kept_by(&self, member: &Member) -> Option<String> {
+        let (id, entries) = (member.id(), member.log_entries());
+        let most = COMPACT_AFTER.max(member.state().entry_count() / 8) + usize::from(KEEP_ENTRIES);
+        if entries > most {
+            return Some(format!("member {id} has {entries} entries in its log, {most} at most"));
+        }
+        let volume = member.observations()?.volumes().find(|volume| self.has_ended(*volume))?;
+        Some(format!("member {id} has observations of {volume}"))
+    }
+
+    /// Whether a volume is deleted, and no replica of it can turn up: on a disk that was exchanged, or that the lost
+    /// members of a rescued zone knew of.
+    fn has_ended(&self, volume: VolumeId) -> bool {
+        self.passing.is_deleted(volume)
+            && self.control.state().is_some_and(|state| {
+                state.rescued().is_none() && state.erasures_of_volume(volume).next().is_none()
+            })
+    }
+}
