@@ -37,7 +37,10 @@ pub(crate) struct NodeHost {
 
 impl NodeHost {
     pub(crate) fn new(zone: ZoneId, number: u32, members: Vec<String>) -> Self {
-        let folder = tempfile::tempdir().expect("a folder for what the node keeps");
+        // Random names repeat between processes, whose clocks are simulated. After a few collisions `tempfile`
+        // reseeds from the world's generator, which would change the run.
+        let prefix = format!("ashlar-shells-{}-", std::process::id());
+        let folder = tempfile::TempDir::with_prefix(prefix).expect("a folder for the node's files");
         Self { zone, number, members, folder, wires: Wires::default(), starts: Cell::default() }
     }
 
