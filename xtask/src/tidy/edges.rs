@@ -132,7 +132,7 @@ fn check_package(package: &Package, metadata: &Metadata, report: &mut TidyReport
         let ours = metadata.ours().any(|other| other.name == name);
         if ours && !allowed.contains(&name) {
             report.problems.push(format!(
-                "{} imports {name}: the edge is not allowed (design.md section 13)",
+                "{} imports {name}: the edge is not allowed (xtask/src/tidy/edges.rs)",
                 package.name
             ));
         }

@@ -14,6 +14,7 @@ mod edges;
 mod generated;
 mod licence;
 mod metadata;
+mod names;
 pub(crate) mod reference;
 mod sources;
 mod supply;
@@ -49,6 +50,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<TidyReport> {
     generated::check(&files, &mut report);
     files.retain(|file| !file.path.starts_with(generated::FOLDER));
     sources::check(&files, &mut report);
+    names::check(&files, &mut report);
     documents::check(root, &files, &mut report);
     ties::check(&files, &mut report);
     waits::check(&files, &mut report);
