@@ -1,5 +1,14 @@
-//! What failed in April 2011, fact by fact (`docs/april-2011.md`): in a small zone with all protections and with none,
-//! and in the scenarios that are about one of them. Each test prints its figure.
+//! What failed in April 2011, fact by fact: in a small zone with all protections and with none, and in the scenarios
+//! that are about one of them. Each test prints its figure.
+//!
+//! | fact | what happened |
+//! |---|---|
+//! | F01, F02 | traffic is shifted onto the small network; nodes are isolated, but have not crashed |
+//! | F03, F04, F05 | all nodes search at once, without backoff, until no space is left; volumes are stuck |
+//! | F06, F07 | nodes crash when they close many requests, which makes others crash |
+//! | F13, F16 | searches have to be stopped, and later allowed for new nodes only |
+//! | F15 | space is short, because failed nodes cannot be reused yet |
+//! | F17 | volumes have their replicas, and wait for an election |
 #![allow(
     clippy::print_stdout,
     clippy::unwrap_used,
