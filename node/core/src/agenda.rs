@@ -1,17 +1,17 @@
-//! Which replicas a tick looks at.
+//! The agenda: which replicas a tick visits.
 //!
-//! Most replicas of a node are idle, and time gives them nothing to do. A tick looks only at those on the agenda:
-//! - a secondary is never there, unless it owes an answer;
-//! - whatever reaches another replica puts it there (`machine.rs`), and it stays until a look finds that it rests
+//! Most replicas of a node are idle and have no timer running. A tick visits only those on the agenda:
+//! - a secondary is on it only while it owes a reply;
+//! - any input for another replica adds it (`machine.rs`), and it stays until a visit finds it idle
 //!   ([`Replica::rests`]);
-//! - if somebody waits for it, each tick looks at it; otherwise it has its turn, as one tick looks at a limited number.
-//!   After the loss of a node all replicas have something to do, and a tick that took longer than the time to the next
-//!   one would leave none for anything else;
-//! - a peer that is connected or falls silent puts the primaries there that its replicas follow (`shared.rs`). They may
-//!   be many, and have their turn. Just after a connection fewer do: one of the two nodes may have started, and has all
-//!   its terms to open first.
+//! - a replica that is being waited for is visited on every tick. The others are queued, and each tick visits a limited
+//!   number. After the loss of a node all replicas have work, and a tick longer than the tick interval would starve
+//!   everything else;
+//! - when a peer connects or falls silent, the primaries that its replicas follow are queued (`shared.rs`). They may be
+//!   many. The limit per tick is lower just after a connect: one of the two nodes may have started, and must open all
+//!   its terms first.
 //!
-//! In debug builds each tick checks that all others do rest.
+//! In debug builds each tick checks that all other replicas are idle.
 
 use crate::replica::{Replica, Replicas};
 use alloc::collections::VecDeque;

@@ -1,10 +1,10 @@
 //! Limits the first writes that this node's primaries have in flight to each store (design.md section 8).
 //!
-//! The first write to a part of a chunk makes a store allocate a slot. A write with a position cannot be taken back,
-//! and everything behind it waits until it has its slot, also the trim that would free one. So a node has at most
-//! [`ALLOCATIONS_MAX`] such parts unacknowledged at a store, and each store keeps as many slots for each node.
+//! The first write to a part of a chunk makes a store allocate a slot. A write that has a position cannot be withdrawn,
+//! and it blocks everything behind it until it has its slot, including a trim that would free one. So a node has at
+//! most [`ALLOCATIONS_MAX`] such parts unacknowledged at a store, and each store reserves that many slots per node.
 //!
-//! Chunks with further first writes wait in one queue, and have their turns when a store has answered.
+//! Chunks with further first writes wait in one queue, which advances when a store acknowledges.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use ashlar_types::limit::{IO_BLOCKS_MAX, ROOM_BLOCKS};

@@ -1,20 +1,20 @@
-//! The beat core: sends heartbeats to peers and grants read leases (design.md sections 4.4 and 5, decisions/0002).
-//! It has a thread of its own, so that a busy data core never makes a node look dead.
+//! The beat core: sends beats to peers and grants read leases (design.md sections 4.4 and 5, decisions/0002). It has
+//! its own thread, so that a busy data core never makes a node look dead.
 //!
 //! ```text
-//!  data core -- BeatOrder: progress, stop granting, what is settled ------------> beats
-//!            <-- BeatNews: who was heard when, answers, which exceptions are in force --
+//!  data core -- BeatOrder: progress, stop granting, settled exceptions ---------> beats
+//!            <-- BeatNews: beats and replies received, exceptions in force ------
 //! ```
 //! Rules:
-//! - beats and their answers have connections of their own, which carry no data;
-//! - a beat says for how long the sender's data core has not moved, and counts as heard that much
-//!   earlier: a thread that beats does not prove that the node serves;
-//! - an order to stop granting is in force once the beat core has handled it. The data core is told then when the
-//!   last grant without the exception expires, and confirms no adoption earlier;
-//! - what an earlier process of this node granted is unknown. So a full grant is assumed to run from the start on;
-//! - beats also show whether a path is slow or lossy (`quality.rs`), which no lease heeds.
+//! - beats and their replies use dedicated connections, which carry no data;
+//! - a beat carries how long the sender's data core has been stalled, and the receiver backdates it by that much: a
+//!   live beat thread does not prove that the node serves;
+//! - an order to stop granting is in force once the beat core has handled it. The beat core then reports when the last
+//!   grant without the exception expires, and the data core confirms no adoption before that;
+//! - the grants of this node's previous process are unknown, so a full grant is assumed to begin at startup;
+//! - beats also show whether a path is slow or lossy (`quality.rs`). Leases ignore that.
 //!
-//! The data core decides who counts as silent, and which reads a lease covers.
+//! The data core decides which peers count as silent, and which reads a lease covers.
 
 use crate::context::NodeIdentity;
 use crate::erased::forget;

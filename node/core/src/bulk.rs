@@ -1,5 +1,5 @@
-//! Notices that a peer sends much content here. It has one connection for that and for its answers, so on a full link
-//! its acknowledgements are late although its disk is not (`primary/slow.rs`).
+//! Detects that a peer is sending bulk data to this node. Its data and its replies share one connection, so on a
+//! saturated link its acknowledgements are late even if its disk is fast (`primary/slow.rs`).
 
 use ashlar_types::Time;
 use core::time::Duration;

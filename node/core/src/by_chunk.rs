@@ -1,6 +1,6 @@
-//! A map by chunk that can be cloned at any moment, however much is in it: a clone shares every volume, and a change
-//! first copies the table of its volume, not the values. So the state of one moment can be written out, and compared
-//! with that of an earlier one, while it goes on changing.
+//! A copy-on-write map keyed by chunk, cheap to clone at any size. A clone shares every volume's table, and a change
+//! first copies that table, but not the values. So a snapshot can be written out, and compared with an earlier one,
+//! while the map keeps changing.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

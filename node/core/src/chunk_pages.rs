@@ -1,7 +1,8 @@
-//! A map and a set of chunks that keep neighbours of a volume together, in pages.
+//! A map and a set of chunks that group adjacent chunks of a volume in pages.
 //!
-//! A tree with an entry for each of a node's hundred thousand chunks does not fit into the processor's caches, and every
-//! request and message searches it. A tree of pages does. A chunk without neighbours here takes a page of its own.
+//! A tree with an entry for each of a node's hundred thousand chunks does not fit into the CPU caches, and every
+//! request and message searches it. A tree of pages does fit. A chunk without neighbours on this node takes a whole
+//! page.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;

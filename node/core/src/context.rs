@@ -1,4 +1,4 @@
-//! What a replica may use while it handles one input: the time, the peers, and ways to act.
+//! The context in which a replica handles one input: the time, the peers, and methods that emit effects.
 
 use crate::agenda::TickSchedule;
 use crate::allocations::Allocations;

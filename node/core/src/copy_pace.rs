@@ -1,16 +1,16 @@
-//! How fast a node sends and takes copies for learners: clients come first (design.md section 7).
+//! Throttles copies for learners at source and target, so that clients come first (design.md section 7).
 //!
-//! - An idle node copies as fast as disks and networks allow. The more requests it has, its own clients' and mirrored
-//!   ones, the less it copies, down to a minimum that it always keeps ([`NodeTiming::copy_bytes_per_second_min`]).
-//! - As a source it sends a copy when that is due. The zone may give it a lower rate.
-//! - As a target it acknowledges a copy when that is due. Sources have few copies in flight, so together they send what it
-//!   takes, however many they are. No acknowledgement is held so long that its copy counts as lost.
-//! - Only the source knows whether a copy can wait, and marks it so ([`CAN_WAIT`]). The others are sent and acknowledged at
-//!   once, and count for the rest: those of chunks that are down to one replica or whose writes wait, and all of earlier
-//!   releases, which have less patience.
-//! - A fill that writes have outrun before might never end if it gave way to them, so it keeps only to the zone's
-//!   rate. It may last as long as they do, so its source counts it against nothing else.
-//! - Short copies come first at their source. Replicas that return get these, and are soon whole.
+//! - An idle node copies as fast as disks and networks allow. The more requests it handles, from its own clients or
+//!   mirrored, the less it copies, down to a guaranteed minimum ([`NodeTiming::copy_bytes_per_second_min`]).
+//! - A source delays each copy until it is due. The zone may set a lower rate.
+//! - A target delays each acknowledgement until it is due. Sources have few copies in flight, so this limits their
+//!   total rate, however many there are. No acknowledgement is delayed so long that its copy times out.
+//! - Only the source knows whether a copy can wait, and flags it ([`CAN_WAIT`]). Unflagged copies are sent and
+//!   acknowledged at once, but count against the rate. They come from chunks that are down to one replica or whose
+//!   writes wait, and from earlier releases, which have shorter timeouts.
+//! - A fill that writes have outrun before might never finish if it yielded to them, so only the zone's rate limits it.
+//!   It may last as long as the writes, so its source charges it to no other limit.
+//! - A source sends short copies first. Returning replicas get these, and are soon complete.
 
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;

@@ -1,12 +1,10 @@
 //! Detects a granter whose clock runs faster than read leases allow for (design.md section 12).
 //!
-//! A lease is used for 400 ms of the holder's clock and binds for 500 ms of the granter's: enough
-//! while the granter's clock runs less than 1.25 times as fast. Answers to beats carry the granter's
-//! clock. Between two of them the holder's clock shows at least the true time from the sending of the
-//! first beat to the arrival of the second answer, however long they were on their way; so a
-//! granter's clock that shows 1.23 times that or more does run ahead: clocks within 10 % of true time
-//! stay below 1.1 / 0.9. Its leases are not used then:
-//! every read is confirmed by the secondaries instead.
+//! A lease is used for 400 ms of the holder's clock and binds for 500 ms of the granter's. That is safe while the
+//! granter's clock runs less than 1.25 times as fast. Beat replies carry the granter's clock. The holder measures from
+//! sending one beat to receiving the reply to a later one, which spans both readings whatever the network delay. If the
+//! granter's clock advanced 1.23 times as much or more, it does run fast: clocks within 10 % of true time stay below
+//! 1.1 / 0.9. Its leases are then ignored, and the secondaries confirm every read instead.
 
 use core::time::Duration;
 

@@ -1,20 +1,20 @@
-//! Notes of erased replicas: up to which epoch no incarnation of a chunk is created here again.
+//! Tombstones ("notes") of erased replicas: the epoch up to which no incarnation of a chunk is created here again.
 //!
 //! A primary that was replaced long ago may still send a configuration that names the erased replica. That must not
-//! create it again, empty and in sync with that primary.
+//! recreate it, empty and in sync with that primary.
 //!
-//! A note is kept as long as its volume exists, in each checkpoint. Volume ids are never used again, so once a volume
-//! has ended one note is enough for all of it. Only the control plane knows that:
+//! A note is kept in every checkpoint for as long as its volume exists. Volume ids are never reused, so once a volume
+//! has ended one note covers all of it. Only the control plane knows when it has:
 //! ```text
 //!  node -- Heartbeat { noted: some volumes, with the highest noted epoch } --> control plane
 //!       <-- Ended: those that are deleted and have no replica left --
 //!  node: Refuse { chunk 0, upto: ENDED } in the journal of each store
 //! ```
-//! - A volume that the control plane does not know has not ended for that reason alone.
-//! - A volume is not told of at once ([`NodeTiming::ended_asked`]). A leader that was replaced before the volume was made
-//!   knows that by then, and cannot take it for one that is gone.
-//! - The volume is refused as a whole from then on. A primary that was away may still name its replicas, and a control
-//!   plane that was rescued may ask for it: it must not come back, empty. Restarts keep that for the newest volumes.
+//! - A volume has not ended merely because the control plane does not know it.
+//! - A volume is reported only after a delay ([`NodeTiming::ended_asked`]). By then a leader that was deposed before
+//!   the volume was created knows that it is deposed, and cannot mistake the volume for a deleted one.
+//! - From then on the whole volume is refused. A primary that was away may still name its replicas, and a rescued
+//!   control plane may ask for it: it must not come back empty. For the newest volumes this survives a restart.
 
 use crate::by_chunk::differences;
 use crate::timing::NodeTiming;

@@ -1,9 +1,9 @@
-//! Merges the replicas found on all stores at a start: a node holds at most one replica of a chunk.
+//! Merges the replicas found on all stores at startup: a node holds at most one replica of a chunk.
 //!
-//! Two stores can both have a replica of one chunk: one was given up while its store was away, or the process died
-//! after it had created the new replica and before it had erased the old one. The later configuration decides. It
-//! names at most one replica per node, so a committed change gave the other one up, and its incarnation is never used
-//! again (docs/decisions/0004).
+//! Two stores can both have a replica of one chunk: one was dropped while its store was offline, or the process died
+//! between creating the new replica and erasing the old one. The later configuration decides. It names at most one
+//! replica per node, so a committed change has dropped the other one, whose incarnation is never reused
+//! (docs/decisions/0004).
 
 use crate::durable::{DurableState, ReplicaDurable};
 use crate::erased::ErasedNotes;

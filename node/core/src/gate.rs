@@ -1,12 +1,12 @@
-//! Persist before send, by construction: a message that rests on a journal record is held here until the record is
+//! Persist before send, by construction: a message that depends on a journal record is held here until the record is
 //! durable.
 //!
 //! The gate numbers the records, and holds each effect until the last record numbered before it is durable. The only
-//! way around it is [`crate::context::Context::mirror_eagerly`].
+//! bypass is [`crate::context::Context::mirror_eagerly`].
 //!
-//! A store that hangs holds everything back, while its peers ask again and again. So what is held is bounded by the
-//! records, not by the questions: an acknowledgement replaces the one before that rests on the same record, and an
-//! answer that is held already is not held twice.
+//! A hung store blocks all effects while its peers keep retrying. So the number of held effects is bounded by the
+//! records, not by the retries: an acknowledgement replaces an earlier one that depends on the same record, and
+//! duplicate replies are dropped.
 
 use crate::outbox::NodeEffect;
 use crate::record::JournalSeq;

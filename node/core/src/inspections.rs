@@ -1,5 +1,5 @@
-//! How much of a store is read for clients that compare replicas: as the scrub, one read at a time and evenly, so that
-//! a comparison of whole volumes delays nobody's reads and writes for long.
+//! Rate limit on store reads for clients that compare replicas. As in the scrub, reads are evenly paced and run one at
+//! a time, so that comparing whole volumes adds little latency to other I/O.
 
 use ashlar_types::pace::Pace;
 use ashlar_types::{BlockData, BlockRange, Time};

@@ -1,8 +1,8 @@
-//! Decides what a storage node does; pure (design.md sections 3 to 6).
+//! The pure logic of a storage node (design.md sections 3 to 6).
 //!
-//! Two values that take inputs and give effects, without clock, sockets, files: the data core
-//! ([`machine::DataCore`]) and the beats ([`beats::BeatCore`]). The shell in `node/src` gives each a
-//! thread; the simulator and the tests drive both as one [`node::NodeCore`].
+//! Two state machines turn inputs into effects, without clock, sockets or files: the data core ([`machine::DataCore`])
+//! and the beat core ([`beats::BeatCore`]). The shell in `node/src` gives each a thread; the simulator and the tests
+//! drive both as one [`node::NodeCore`].
 #![no_std]
 extern crate alloc;
 

@@ -1,8 +1,8 @@
-//! What a node logs as a warning or an error about its store and its core: one table.
+//! The table of all warnings and errors that a node logs about its store and its core.
 //!
-//! The shell logs these lines and no others about what the core and the store tell it; the
-//! simulator judges the same lines, so that a scenario that does not list one fails. Lines about
-//! sockets and files stand where they are logged: there are none in the simulation.
+//! The shell logs only these lines for events from the core and the store. The simulator checks the same lines, and
+//! fails a scenario that logs one without listing it. Lines about sockets and files are defined where they are logged:
+//! the simulation has neither.
 
 use crate::outbox::Alarm;
 

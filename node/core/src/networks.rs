@@ -1,19 +1,19 @@
-//! What this node sends over its two networks, if it knows what they carry (design.md section 2).
+//! Rate-limits what this node sends over its two networks, if their capacities are configured (design.md section 2).
 //!
-//! Data is every message with content: mirrored writes, copies for learners, answers to reads. It takes at most 80 % of
-//! a network, measured over a second (`budget.rs`). The rest is for beats, and for elections, fences, acknowledgements
-//! and questions, which do not wait for data. Rules:
-//! - data beyond the ceiling waits, by receiver and chunk, and each of these has its turn;
-//! - the protocol relies on the order in which a node is told about a chunk. So what is small waits behind data for the
-//!   same node about the same chunk, and behind no other;
-//! - copies for learners get what writes leave, and a share in any case. They ask before they are sent
-//!   (`primary/fill/copies.rs`), so that few of them wait here;
-//! - what waits for a connection that breaks is lost with it, and so is what waits for a network that a pair leaves;
-//! - what waits of a chunk is void when its configuration changes, which so does not wait for it.
+//! Data is every message with content: mirrored writes, copies for learners, read replies. It takes at most 80 % of a
+//! network, measured over a second (`budget.rs`). The rest is for beats, elections, fences, acknowledgements and
+//! queries, which do not wait for data. Rules:
+//! - data above the ceiling is queued per receiver and chunk, and the queues are served round-robin;
+//! - the protocol relies on the order of messages to a node about a chunk. So a small message queues behind data for
+//!   the same node and chunk, and behind no other;
+//! - copies for learners get the bandwidth that writes leave, and a guaranteed share. They reserve it before they are
+//!   sent (`primary/fill/copies.rs`), so few of them queue here;
+//! - a queue is dropped when its connection breaks, or when the pair leaves its network;
+//! - a chunk's queues are dropped when its configuration changes, so they do not delay the change.
 //!
-//! Nothing here is bounded by itself: what waits is in flight at a primary, or was asked for by a client, and both have
-//! bounds. A primary that opens a term or repairs a block may ask for the same content again: that waits once. Without
-//! a capacity nothing waits.
+//! The queues have no bound of their own: each entry is in flight at a primary or was requested by a client, and both
+//! are bounded. A primary that opens a term or repairs a block may request the same content again: the reply is queued
+//! only once. Without a configured capacity nothing is queued.
 
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::primary::ON_A_SHARED_LINK_MAX;

@@ -1,13 +1,13 @@
-//! Limits how many primaries ask the other replicas of their chunks at the same time, which is how they begin to open a
-//! term.
+//! Limits how many primaries collect the histories of their followers concurrently, the first step of opening a term.
 //!
 //! A node that starts opens a term for each chunk that it leads, and so do the nodes that take over from a lost one.
-//! There may be tens of thousands. If all asked at once, each answer would wait behind those of all others: questions
-//! would be repeated for nothing, replicas would count as slow, and clients would wait for chunks that nobody uses. So
-//! few ask at a time, and the others wait for their turn (`primary/turn.rs`):
-//! - a chunk that a client asks for waits for no turn;
-//! - a primary that asks has a place until it serves, or until an answer is overdue and no other chunk has come to
-//!   serve meanwhile. It goes on without a place then, because another node may be away, or its disk may hang.
+//! There may be tens of thousands. If all collected at once, each reply would queue behind all others: requests would
+//! be retried needlessly, replicas would count as slow, and clients would wait for unused chunks. So few collect at a
+//! time, and the others are queued (`primary/turn.rs`):
+//! - a chunk with a client request skips the queue;
+//! - a collecting primary holds a permit (a "place") until it serves, or until a reply is overdue and no other chunk
+//!   has begun to serve meanwhile. It then continues without the permit, because another node may be down, or its disk
+//!   may hang.
 
 use crate::chunk_pages::ChunkSet;
 use ashlar_types::{ChunkId, Time};

@@ -1,4 +1,4 @@
-//! What the core wants done. The shell carries effects out in the order given and decides nothing.
+//! The core's effects. The shell executes them in order and makes no decisions.
 
 use crate::beats::BeatOrder;
 use crate::record::{JournalSeq, Record};

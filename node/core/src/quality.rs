@@ -1,17 +1,17 @@
-//! Whether the path to a peer is slow or lossy, although beats are answered.
+//! Detects a slow or lossy path to a peer whose beats are still answered.
 //!
-//! People are told of it; no lease or verdict looks at it, and routes only where both networks have ceilings
-//! (`peers/overflow.rs`). Beats have connections of their own, so what they show is the network, not a queue of this
-//! node's data:
-//! - how long a beat takes until it is answered. TCP has a round trip of its own, but these connections carry data one
-//!   way only, and acknowledgements without data are sent up to 40 ms late;
-//! - how many packets TCP has sent again.
+//! The result is for operators. Leases and verdicts ignore it, and routing uses it only if both networks have ceilings
+//! (`peers/overflow.rs`). Beats have dedicated connections, so they measure the network, not a queue of this node's
+//! data:
+//! - the round-trip time of a beat. TCP's own estimate is unsuitable: these connections carry data one way only, and
+//!   bare ACKs are delayed by up to 40 ms;
+//! - the number of TCP retransmissions.
 //!
 //! Rules:
-//! - a path is looked at in windows of 5 s and judged by the last six. Three of them must show the same, so that
-//!   neither a moment under load nor a network that is away for a second raises anything;
-//! - a path that was called slow or lossy stays so until it is below half of that limit;
-//! - a path without any answer is neither: its silence is evidence of another kind (`peers.rs`).
+//! - a path is sampled in windows of 5 s and rated on the last six. Three of them must agree, so that neither a load
+//!   spike nor a one-second outage raises an alert;
+//! - a path stays rated slow or lossy until it is below half of that limit;
+//! - a path without any reply is neither: silence is separate evidence (`peers.rs`).
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;

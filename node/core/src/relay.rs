@@ -4,16 +4,17 @@
 //!  this node -- Relay --> a peer with a stream -- Relayed --> control plane
 //!            <-- Relayed --                    <-- Relay --
 //! ```
-//! - Beats say whether the sender has a stream. A peer that has one and answers beats is used as long as both hold.
-//!   Nodes that lose their streams together use different ones.
-//! - Acknowledgements of writes take the same way, which may be the smaller network. So the node does not report all
-//!   replicas at once, but those that change, and those that have adopted a configuration which it is told. The control
-//!   plane tells it those that it has not said to have adopted: to a new leader it has said nothing.
-//! - Messages can be lost on this way without an error. So the node also repeats all reports in turn, some with each
-//!   heartbeat, and the control plane repeats configurations that are not adopted.
-//! - Replicas that are in sync and cannot take part come first. The control plane may wait for that report before it
-//!   removes them, and after a restart of the node it still has what the process before said.
-//! - Relayed orders carry the Raft term of the leader, like those of a stream.
+//! - Beats carry whether the sender has a stream. A peer stays the relay as long as it has one and answers beats. Nodes
+//!   that lose their streams together choose different relays.
+//! - Relayed messages share their path with write acknowledgements, possibly on the smaller network. So the node does
+//!   not report all replicas at once, but only those that change, and those that have already adopted a configuration
+//!   that it receives. The control plane sends every configuration that the node has not reported as adopted; a new
+//!   leader starts with no reports.
+//! - Relayed messages can be lost silently. So the node also repeats all reports round-robin, some with each heartbeat,
+//!   and the control plane resends configurations that are not adopted.
+//! - In-sync replicas that cannot take part are reported first. The control plane may wait for that report before it
+//!   removes them, and after a node restart it still has the previous process's reports.
+//! - Relayed orders carry the leader's Raft term, like those on a stream.
 
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
 use crate::peers::Peers;

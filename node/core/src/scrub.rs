@@ -1,14 +1,14 @@
-//! The background scrub: every block of every replica is read once in a cycle (design.md section 8).
+//! The background scrub: reads every block of every replica once per cycle (design.md section 8).
 //!
-//! Reading verifies the checksums; what cannot be read is repaired (`primary/repair.rs`). A primary
-//! also has its secondaries compare what they hold with what it has read: two replicas that differ
-//! although both have good checksums are made equal by an ordered write of the primary's content.
+//! Reading verifies the checksums; unreadable blocks are repaired (`primary/repair.rs`). A primary also has its
+//! secondaries compare their content with what it has read. If two replicas differ despite valid checksums, an ordered
+//! write of the primary's content makes them equal.
 //!
-//! Pace: an idle node scrubs at its full rate; one with work to do only as fast as the cycle needs. A
-//! cycle that is done early rests until the next is due. One read is under way at a time.
+//! An idle node scrubs at its full rate; a busy one only fast enough to finish the cycle in time. After a cycle that
+//! finishes early, the scrub pauses until the next is due. One read is in flight at a time.
 //!
-//! A replica that is not in use when it has its turn, as many are just after a start, is read in the rest that follows,
-//! once it is.
+//! A replica that is not in use when the scrub reaches it, as is common just after startup, is read during that pause,
+//! once it is in use.
 
 use crate::timing::NodeTiming;
 use alloc::collections::VecDeque;

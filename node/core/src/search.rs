@@ -1,12 +1,12 @@
-//! Rate limit for searches: how often this node may ask for a new place for a replica (design.md section 7).
+//! Rate limit for searches: how often this node may request the placement of a new replica (design.md section 7).
 //!
 //! The control plane sets the limit. In a large interruption only chunks with a single replica left, or whose writes
-//! wait, may search. A node uses the limit that it was told last, and the full rate before that.
+//! wait, may search. A node uses the last limit that it received, and the full rate before the first.
 //!
-//! Chunks that clients wait for may take some later turns at once: at one search a second, the tenth of them would
-//! otherwise wait for ten seconds.
+//! Chunks with waiting clients may borrow from the future budget: at one search per second, the tenth would otherwise
+//! wait ten seconds.
 //!
-//! When the others may search again, by steps, that takes nothing from urgent chunks: they go on as often as before.
+//! While the rate for the other chunks ramps up again, urgent chunks keep their previous rate.
 
 use crate::search_times::SearchTimes;
 use crate::urgency::Urgency;

@@ -1,5 +1,5 @@
-//! How often chunks search for a place for another replica, and how long it takes to find one: from the primary's first
-//! search to the configuration that names the new replica (design.md section 7). For people; no decision looks at it.
+//! Search statistics: how often chunks search, and the time from the primary's first search to the configuration that
+//! names the new replica (design.md section 7). For operators only; no decision depends on them.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;

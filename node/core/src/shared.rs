@@ -1,8 +1,7 @@
-//! Which chunks this node shares with each peer: those of which one of the two nodes has the primary, and the other one
-//! a replica that follows it.
+//! Index of the chunks shared with each peer: one of the two nodes has the primary, and the other a follower.
 //!
-//! When a peer is connected or falls silent, only these are looked at. A node may have a hundred thousand chunks and a
-//! hundred peers, and all of them come back at once after a failure of their network.
+//! When a peer connects or falls silent, only these chunks are visited. A node may have a hundred thousand chunks and a
+//! hundred peers, which all reconnect at once after a network failure.
 
 use crate::chunk_pages::ChunkSet;
 use alloc::collections::BTreeMap;

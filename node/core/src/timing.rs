@@ -1,4 +1,4 @@
-//! Every duration and bound that the core uses, by name. The defaults are design.md's.
+//! All durations and limits that the core uses. The defaults are those of design.md.
 
 use core::time::Duration;
 
@@ -50,8 +50,8 @@ pub struct NodeTiming {
     /// takes some syncs of journals: ten milliseconds or so. More than this many would take the other nodes as long to
     /// read.
     pub openings_max: usize,
-    /// Chunks that this node fills learners of at the same time, as primary. Two keep both a
-    /// read and a send busy; many would take the foreground's disk time.
+    /// Maximum concurrent fills on this node as primary, not counting small ones (`urgency.rs`). A few keep both reads
+    /// and sends busy; many would take disk time from clients.
     pub fills_max: usize,
     /// Copies in flight of one fill, of full length or more of shorter ones.
     pub copies_in_flight_max: u32,

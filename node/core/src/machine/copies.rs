@@ -1,4 +1,4 @@
-//! Fills and copies that go on between ticks.
+//! Advances fills and copies between ticks.
 
 use super::DataCore;
 use crate::outbox::NodeOutbox;

@@ -1,4 +1,4 @@
-//! The turns of chunks whose first writes wait for those of others (`allocations.rs`).
+//! Serves the queue of chunks whose first writes wait for those of other chunks (`allocations.rs`).
 
 use super::DataCore;
 use crate::allocations::{ALLOCATIONS_MAX, AllocationCaller};

@@ -1,9 +1,10 @@
-//! What one replica has, for a client that compares it with the others (design.md, invariant 6).
+//! Returns one replica's content to a client that compares the replicas (design.md, invariant 6).
 //!
-//! Reads of clients show what the primary has, and peers ask for content only to write it somewhere. Here every replica
-//! in sync answers for itself, and nothing follows from it: damage is told to the client and left to the scrub.
+//! Client reads show only the primary's content, and peers fetch content only to write it somewhere. Here each in-sync
+//! replica replies with its own, without side effects: damage is reported to the client and left to the scrub.
 //!
-//! Only committed content is shown, with the position of the last write. Replicas at the same position have the same.
+//! Only committed content is returned, with the position of the last write. Replicas at the same position are
+//! identical.
 
 use super::DataCore;
 use crate::context::ReadFor;

@@ -1,4 +1,4 @@
-//! Reads of the stores for the scrub and for peers, and the answers to all reads.
+//! Store reads for the scrub and for peers, and completion of all store reads.
 
 use super::DataCore;
 use crate::context::ReadFor;

@@ -1,4 +1,4 @@
-//! What time brings about: routes, searches, retries, the scrub, heartbeats.
+//! Timer-driven work: routes, searches, retries, the scrub, heartbeats.
 
 use super::DataCore;
 use crate::beats::BeatOrder;

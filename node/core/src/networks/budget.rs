@@ -1,7 +1,7 @@
-//! How much data may leave over a network: evenly, with some of it at once.
+//! The rate limit for data on one network: a steady rate with a small burst.
 //!
-//! Copies for learners take what writes leave. They leave some room themselves, so that a write finds it, and have a share
-//! however much is written.
+//! Copies for learners take the bandwidth that writes leave. They keep part of the burst free for writes, and have a
+//! guaranteed share under any write load.
 
 use ashlar_types::Time;
 use core::time::Duration;

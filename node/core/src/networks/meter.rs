@@ -1,4 +1,4 @@
-//! Counts data that leaves over a network, by the second, and for whom.
+//! Measures the data sent over a network per second, in total and per node.
 
 use crate::outbox::Endpoint;
 use alloc::collections::BTreeMap;

@@ -1,9 +1,10 @@
-//! When a pair of nodes leaves a primary network that is up: if it has been much too slow or lossy for long, and the
-//! replication network is well (design.md section 5).
+//! Decides when a pair of nodes leaves a primary network that is up: when it has long been much too slow or lossy, and
+//! the replication network is healthy (design.md section 5).
 //!
-//! The caller says whether this node's own data may be the reason, and whether what it sends to the peer fits there
-//! (`networks.rs`). Everything has to hold for a minute without a break, and nothing goes back before the primary network
-//! has been well for a minute. So a network that is bad for moments moves nothing, and neither does a load that ends.
+//! The caller determines whether this node's own traffic may be the cause, and whether its traffic to the peer fits on
+//! the replication network (`networks.rs`). All conditions must hold continuously for a minute, and traffic returns
+//! only after the primary network has been healthy for a minute. So neither a brief fault nor the end of a load moves
+//! any traffic.
 
 use crate::timing::NodeTiming;
 use ashlar_types::Time;

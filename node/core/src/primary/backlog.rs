@@ -1,7 +1,7 @@
-//! Counts unfinished work of a primary, for the status and for the simulator's checks. It is bounded (design.md
-//! section 12, invariant 7), and zero once no client or learner waits.
+//! Counts a primary's pending work, for the status and for the simulator's checks. It is bounded (design.md section 12,
+//! invariant 7), and zero once no client or learner waits.
 //!
-//! It also tells since when clients have waited for another replica in sync.
+//! Also tracks since when clients have been waiting for another in-sync replica.
 
 use super::Primary;
 use super::follower::Follower;

@@ -1,4 +1,4 @@
-//! What must hold for a primary at every moment.
+//! The primary's invariants.
 
 use super::Primary;
 use crate::durable::ReplicaDurable;

@@ -1,16 +1,17 @@
-//! Which replica is filled next, and which learner makes way for another that would be in sync sooner.
+//! Chooses which replica to fill next, and when to replace a learner with one that would be in sync sooner.
 //!
 //! While too few replicas are in sync, writes wait for the learner, so this choice decides for how long:
-//! - the replica that left the in-sync set last lacks least, and comes first;
-//! - while a single replica is left, the control plane lets only one former replica be refilled at a time
-//!   (`refills_another`). So a learner that does not answer, or lacks far more than another replica that is back, is
-//!   given up for that one;
-//! - a replica that was given up comes last the next time, and a new place is preferred to it. After each such change
-//!   the next learner gets twice as much time, so that disks that are merely slow succeed too;
-//! - a learner that stays silent although its node lives is given up even if no other replica is back;
-//! - a learner that is given up loses what it has. So if its node is cut off and the chunk can wait, one that has much
-//!   is waited for as long as it has been filled, and half a minute at least. Not so if its process has ended, now or
-//!   before: the next one gets all copies again, and may end as soon. Nor if a replica is back that the chunk lacks.
+//! - the replica that left the in-sync set last has missed the least, and comes first;
+//! - while a single replica is left, the control plane allows only one former replica to be refilled at a time
+//!   (`refills_another`). So a learner that does not respond, or lacks far more than a replica that has returned, is
+//!   abandoned for that one;
+//! - an abandoned replica ranks last the next time, even behind a new placement. Each such switch doubles the next
+//!   learner's timeout, so that disks that are merely slow succeed too;
+//! - a learner that stays silent although its node is alive is abandoned even if no other replica has returned;
+//! - an abandoned learner loses its progress. So if its node is partitioned and the chunk can wait, a learner with much
+//!   progress is awaited for as long as it has been filling, and at least half a minute. This does not apply if its
+//!   process has exited, now or earlier: the next process gets all copies again, and may exit just as soon. Nor does it
+//!   apply if a replica that the chunk needs has returned.
 
 use super::Primary;
 use super::fill::Fill;

@@ -1,9 +1,8 @@
-//! The ranges that a new term overwrites, as replicas may have different content there (design.md 4.5).
+//! The ranges that a new term overwrites, because replicas may differ there (design.md 4.5).
 //!
-//! A range longer than a frame is that of a trim: nothing else is so long (`ClientRequest::is_too_long`). Nobody
-//! knows it to be committed, so it may be carried out to the end, and needs no content to be read, sent or
-//! compared: one range and one write, whatever its size. Where other writes of the same time overlap it, the
-//! content of the longest history counts.
+//! A range longer than a frame belongs to a trim: no other write is that long (`ClientRequest::is_too_long`). No
+//! replica knows it to be committed, so it may simply be completed, without reading, sending or comparing content: one
+//! range and one write, whatever its size. Where concurrent writes overlap it, the content of the longest history wins.
 
 use crate::ranges::{joined, union, without};
 use alloc::vec::Vec;

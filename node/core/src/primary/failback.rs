@@ -1,7 +1,7 @@
-//! A pair of nodes returns to its primary network while both networks work (design.md section 5).
+//! Failback: a pair of nodes returns to its primary network while both networks work (design.md section 5).
 //!
-//! Nothing is lost then, so nothing is sent again. New writes and copies wait here until the follower has read all that
-//! is still on its way over the network that the pair leaves: there they would have waited behind it as well.
+//! Nothing is lost in this case, so nothing is resent. New writes and copies are held until the follower has received
+//! everything still in flight on the old network, where they would have queued behind it anyway.
 
 use super::Primary;
 use super::fill::Fill;

@@ -1,9 +1,9 @@
-//! The end of an attachment at the primary (design.md 4.8).
+//! Fences a former attachment at the primary (design.md 4.8).
 //!
 //! The attach call returns when one replica of each chunk has adopted the new generation, because no write of the
-//! former client can be acknowledged without that replica. The primary may be the last to hear of it. Writes that have
-//! a position keep it, and are committed under the new epoch like everything in flight. But they are not acknowledged
-//! any more, because the volume belongs to another client by then.
+//! former client can be acknowledged without that replica. The primary may be the last to learn of it. Writes that have
+//! a position keep it, and are committed under the new epoch like everything in flight. But they are no longer
+//! acknowledged, because the volume belongs to another client by then.
 //!
 //! Readers (decisions/0021) have no attachment, and are not affected.
 

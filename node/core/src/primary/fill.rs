@@ -1,26 +1,26 @@
-//! Filling a learner (design.md section 3): what it lacks is copied while live writes go on.
+//! Fills a learner (design.md section 3): the blocks it lacks are copied while live writes continue.
 //!
 //! ```text
-//! [Collect -> what it has] -> OpenLearner(base) -> acknowledged -> copies, a window at a time
+//! [Collect -> its history] -> OpenLearner(base) -> acknowledged -> copies, a window at a time
 //!    -> all acknowledged -> prefix complete -> promotion journalled, then proposed -> a later epoch decides
 //! ```
 //! Rules:
-//! - the learner gets every write after `base`; blocks are read after `base`, so that together
-//!   they are everything that it lacks (`lacks.rs`);
-//! - `base` is committed: so the learner knows of all writes that may not be, and a fill need not wait for a replica in
-//!   sync that does not answer;
-//! - a copy carries the position that it was read at, and shows only what is committed or what the learner has
-//!   journalled itself (`copies.rs`);
-//! - a fill belongs to one process of the learner: another start number voids it;
-//! - only an acknowledgement that names the fill's base counts for it, from under the epoch in which it
-//!   began or a later one, and no copy's number is used twice in a term: answers that were meant for an
-//!   earlier fill are void, also one of a former replica on the same node with the same base;
-//! - from the journalled proposal on, writes wait for the learner (`Primary::is_required`);
-//! - a learner whose store is full is sent nothing before that: a write that finds no room there would hold
-//!   up all records behind it, of other chunks too;
-//! - a fill is cut off if its learner is too far behind the writes or does not answer, and the next one goes on
-//!   with what is left; once all is copied, writes wait for the learner more and more, or the last step would
-//!   never end under load (`tail.rs`).
+//! - the learner gets every write after `base`, and blocks are read after `base`, so together they cover everything
+//!   that it lacks (`lacks.rs`);
+//! - `base` is committed. So the learner knows of every write that may be uncommitted, and a fill need not wait for an
+//!   unresponsive in-sync replica;
+//! - a copy carries the position at which it was read, and contains only writes that are committed or that the learner
+//!   has journalled itself (`copies.rs`);
+//! - a fill belongs to one process of the learner: a different start number invalidates it;
+//! - an acknowledgement counts only if it names the fill's base and the epoch in which the fill began, or a later one.
+//!   Copy numbers are unique within a term. So replies for an earlier fill are ignored, even from a former replica on
+//!   the same node with the same base;
+//! - once the proposal is journalled, writes wait for the learner (`Primary::is_required`);
+//! - until then, a learner whose store is full is sent nothing: a write without free space there would block all
+//!   records behind it, including those of other chunks;
+//! - a fill is aborted if its learner lags too far behind the writes or does not respond, and the next fill resumes
+//!   with the remainder. Once everything is copied, writes are throttled more and more, or the last step would never
+//!   finish under load (`tail.rs`).
 
 mod copies;
 mod lacks;

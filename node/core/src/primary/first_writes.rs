@@ -1,8 +1,8 @@
 //! A primary's share of the first writes that its node has in flight (`allocations.rs`).
 //!
-//! Each required replica's store is booked for the parts that it has not acknowledged. So a store that hangs holds up
-//! no writes to other stores. Other learners are not booked: no write waits for them, and they take nothing while
-//! their store is full (`replica/secondary.rs`).
+//! Each required replica's store is charged for the parts that it has not acknowledged. So a hung store blocks no
+//! writes to other stores. Other learners are not charged: no write waits for them, and they accept nothing while their
+//! store is full (`replica/secondary.rs`).
 
 use super::Primary;
 use crate::context::Context;

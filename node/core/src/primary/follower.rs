@@ -1,4 +1,4 @@
-//! The replicas that a primary sends the chunk's writes: secondaries, and learners that are being filled.
+//! Followers: the replicas to which a primary mirrors writes. They are the secondaries, and learners being filled.
 
 use super::failback::WayBack;
 use super::fill::Fill;

@@ -1,7 +1,7 @@
-//! When ticks have nothing to do for a primary, so that it leaves the agenda (`agenda.rs`).
+//! Decides when a primary is idle, so that it can leave the agenda (`agenda.rs`).
 //!
-//! Each condition stands for what [`Primary::on_tick`] does while it does not hold. A new timer of a primary needs one
-//! here, unless one of these covers it.
+//! Each condition corresponds to work that [`Primary::on_tick`] does while the condition is false. A new timer in the
+//! primary needs a condition here, unless an existing one covers it.
 
 use super::Primary;
 use super::propose::removal_reason;

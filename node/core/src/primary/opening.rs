@@ -1,14 +1,14 @@
 //! Opens a term (design.md 4.5). A new or restarted primary does this before it serves.
 //!
-//! 1. Collect from every secondary, and from a learner whose promotion may have been committed, what it has;
-//!    they refuse lower terms from then on.
+//! 1. Collect the history of every secondary, and of a learner whose promotion may have been committed; they reject
+//!    lower terms from then on.
 //! 2. Take over the longest history: ranges are journalled as uncommitted before their first byte.
-//! 3. Open the term everywhere, naming every range that may differ between replicas.
+//! 3. Open the term on all replicas, listing every range that may differ between them.
 //! 4. Overwrite those ranges with this replica's content, as the first writes of the term.
-//! 5. Serve when they are committed.
+//! 5. Serve once these writes are committed.
 //!
-//! Content that is late may be on its way behind that of other chunks. So it is asked for again only when the follower
-//! has answered a later question (`resend.rs`): then it was lost, or a disk still owes it.
+//! Late content may be queued behind that of other chunks. So a fetch is retried only after the follower has replied to
+//! a later probe (`resend.rs`): then the content was lost, or its disk read is still pending.
 //!
 //! If a follower knows of committed writes that this replica lacks, the opening stops. This replica reports itself as
 //! stale, and the control plane elects another primary.

@@ -1,7 +1,7 @@
-//! What a primary knows about the parts of its chunk: which have content, and so a slot in every in-sync replica.
+//! The primary's cache of which parts of its chunk have content, and hence a slot on every in-sync replica.
 //!
-//! Every change of the chunk passes here, so what is known stays true for the whole term. The rest is learned from
-//! surveys of the store.
+//! Every write to the chunk updates it, so its entries stay valid for the whole term. Unknown parts are looked up by
+//! surveying the store.
 
 use alloc::collections::BTreeMap;
 use ashlar_types::limit::{ROOM_BLOCKS, SURVEY_BLOCKS_MAX};

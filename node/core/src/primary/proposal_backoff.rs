@@ -1,15 +1,15 @@
 //! Backoff between proposals of the same change (design.md section 3).
 //!
-//! The control plane may refuse a change for hours: of a chunk with a single replica left it has one replica refilled
-//! at a time, and keeps the others until then. After the loss of two nodes this concerns all chunks that they shared.
-//! So the same change is proposed ever more rarely. The backoff is reset by everything that may change the answer:
-//! another epoch, another change, another leader of the control plane or another way to it, and any change that this
-//! node sees of a node that holds a replica.
+//! The control plane may reject a change for hours: for a chunk with a single replica left, it allows one refill at a
+//! time and keeps the other replicas until then. After the loss of two nodes this affects all chunks that they shared.
+//! So retries of the same change back off. Anything that may change the outcome resets the backoff: a new epoch, a
+//! different change, a new control-plane leader or route to it, and any change that this node observes in a node that
+//! holds a replica.
 //!
-//! What brings no later epoch counts as refused. Refusals are for people: the control plane leaves them out when it has
-//! much to say.
+//! A proposal that yields no later epoch counts as rejected. Explicit refusals are only informational: the control
+//! plane omits them under load.
 //!
-//! Only changes that nobody waits for have this backoff: `propose.rs` decides which.
+//! The backoff applies only to changes that block no client: `propose.rs` decides which.
 
 use crate::context::Context;
 use alloc::boxed::Box;

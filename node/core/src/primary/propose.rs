@@ -1,18 +1,18 @@
-//! Proposes changes of the chunk's configuration to the control plane, one compare-and-set at a time (design.md
-//! section 3).
+//! Proposes changes of the chunk's configuration to the control plane, one compare-and-set at a time (design.md section
+//! 3).
 //!
-//! In order of urgency: remove a secondary that does not answer or is too slow, as writes wait for it; remove a
-//! learner that does not answer; promote a learner; make missing replicas.
+//! In order of urgency: remove an unresponsive or slow secondary, as writes wait for it; remove an unresponsive
+//! learner; promote a learner; create missing replicas.
 //!
-//! The control plane may refuse to remove a secondary until another replica is in sync. So all other changes have a
-//! pace of their own, and none waits for a removal. Of two proposals for a chunk the control plane keeps the later one:
-//! they leave half of the time of a retry apart, so that each is judged.
+//! The control plane may refuse to remove a secondary until another replica is in sync. So all other changes have their
+//! own schedule, and none waits for a removal. Of two proposals for a chunk the control plane keeps only the later one,
+//! so they are sent half a retry interval apart, and both are evaluated.
 //!
-//! A proposal that brings no later epoch is repeated after a while, since a time-out says nothing about its outcome:
-//! - a promotion, and whatever a client may wait for: as soon as an answer may have come;
-//! - everything else: ever more rarely, until something changes (`proposal_backoff.rs`);
-//! - searches for a new place: ever more rarely, and limited (`search_backoff.rs`). Endless searches for space once brought a
-//!   whole region down.
+//! A proposal that yields no later epoch is retried, since a timeout leaves its outcome unknown:
+//! - a promotion, and anything that may block a client: as soon as a reply could have arrived;
+//! - everything else: with backoff, until something changes (`proposal_backoff.rs`);
+//! - searches: with backoff and a rate limit (`search_backoff.rs`). Endless searches for space once brought a whole
+//!   region down.
 
 use super::Primary;
 use super::choose::GivenUpLearners;

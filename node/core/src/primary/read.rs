@@ -1,17 +1,15 @@
 //! A read at the primary (design.md 4.4): content, proof of primaryship, commitment.
 //!
-//! A read is answered when three things have come together, in any order:
+//! A read completes when three conditions hold, in any order:
 //! 1. the store has returned the content, read after the request arrived;
-//! 2. every write that the content may show is committed (once seen, never unseen);
-//! 3. this node holds a read lease of every other required replica (`lease.rs`), or each of them
-//!    has said, in answer to a question asked after the request arrived, that it knows no later
-//!    epoch or term. One question serves all reads that wait.
+//! 2. every write that the content may include is committed (a write that was read is never undone);
+//! 3. this node holds a read lease from every other required replica (`lease.rs`), or each of them has confirmed that
+//!    it knows no later epoch or term, in a round begun after the request arrived. One round serves all pending reads.
 //!
-//! A question without an answer is followed by another one, but its answers still count: on a slow link all of them
-//! come that late, and no lease is of use there.
+//! A round that times out is followed by another, but its replies still count: on a slow link all replies are that
+//! late, and leases are useless there.
 //!
-//! The lease is looked at when the reply is queued, after the content was read: a pause between
-//! the two shows.
+//! The lease is checked when the reply is queued, after the content was read, so a pause in between is detected.
 
 use super::Primary;
 use crate::context::Context;

@@ -1,21 +1,21 @@
-//! Repairs blocks that this replica or a secondary cannot read, by writing them again (design.md section 8).
+//! Repairs blocks that this replica or a secondary cannot read, by rewriting them (design.md section 8).
 //!
 //! ```text
 //!  unreadable here --> read by halves, down to single blocks --> Recall from a secondary --> write
-//!  a secondary says so --> read here -----------------------------------------------------> write
+//!  unreadable at a secondary --> read here -----------------------------------------------> write
 //! ```
 //! Rules:
-//! - a repair is an ordered write of committed content under a new position, like any other;
-//! - no write over the range gets a position until its repair is over, so that none can be undone by
-//!   it; all others go on;
-//! - a secondary is asked only when every write over the range is committed, for its content at that
-//!   position or later, which is the same. The question is repeated with that position, so that a
-//!   late answer counts, and none to an earlier repair;
-//! - a block that no in-sync replica can read is said to be so, after a few more looks at the own
-//!   store, not all at once: an error of a disk may pass. It is never guessed.
+//! - a repair is an ordinary ordered write of committed content, at a new position;
+//! - writes that overlap the range get no position until the repair ends, so that it cannot undo them; all others
+//!   proceed;
+//! - a secondary is asked only once every write to the range is committed, for its content at that position or later,
+//!   which is identical. Retries carry the same position, so that a late reply counts and a reply to an earlier repair
+//!   does not;
+//! - a block that no in-sync replica can read is reported as lost after a few spaced retries on the local store, as a
+//!   disk error may be transient. Its content is never guessed.
 //!
-//! An opening that meets an unreadable range takes the content of a secondary instead: the
-//! range is not known to be committed, so the content of each of them is as good (design.md 4.5).
+//! An opening that hits an unreadable range uses a secondary's content instead: the range is not known to be committed,
+//! so any replica's content is valid (design.md 4.5).
 
 use super::Primary;
 use super::follower::Follower;

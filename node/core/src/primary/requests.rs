@@ -1,4 +1,4 @@
-//! Requests of clients: refused at once, carried out, or kept until the chunk can carry them out.
+//! Client requests: rejected at once, executed, or queued until the chunk can execute them.
 
 use super::Primary;
 use super::parts::PartAllocation;

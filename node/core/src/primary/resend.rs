@@ -1,14 +1,14 @@
-//! Retransmission: writes that a follower lacks are sent again, once (design.md 4.2).
+//! Retransmission: writes that a follower lacks are resent, once (design.md 4.2).
 //!
-//! An open connection loses nothing, however slow it is. So a late answer is no reason to send anything again. The
-//! primary asks instead, by two small messages that arrive after everything sent before:
-//! - `Confirm`, with a number of its own kind, is answered at once. The answer proves that the follower has read all
-//!   that was sent before;
-//! - `Recall` of no blocks at the newest position. A follower that lacks writes answers with its own position
-//!   (`Gap`); one that has them all does not answer.
+//! An open connection loses nothing, however slow it is. So a late reply is no reason to resend. Instead the primary
+//! sends a probe (a "question"): two small messages that arrive after everything sent before:
+//! - `Confirm`, with a flagged number, is answered at once. The reply proves that the follower has received everything
+//!   sent before;
+//! - `Recall` of zero blocks at the newest position. A follower that lacks writes replies with its own position
+//!   (`Gap`); one that has them all does not reply.
 //!
-//! Writes after a gap are sent again only if the follower has read beyond the gap. Another question follows them.
-//! Until it is answered, further refusals are about the writes that were just sent again, and are ignored.
+//! Writes after a gap are resent only if the follower has received messages beyond the gap. Another probe follows them.
+//! Until it is answered, further refusals concern the writes just resent, and are ignored.
 
 use super::Primary;
 use super::follower::Follower;

@@ -1,4 +1,4 @@
-//! When a chunk may search for a new place again, after searches that found none (design.md section 7).
+//! Backoff between a chunk's unsuccessful searches (design.md section 7).
 
 use alloc::collections::VecDeque;
 use ashlar_types::Time;

@@ -1,9 +1,9 @@
-//! Learners that answer nothing although their node lives: a disk that hangs.
+//! Detects learners that do not respond although their node is alive: a hung disk.
 //!
-//! - A fill that gets no answer gives its place to another one. The learner rests then, and twice as long after
-//!   each further fill that ends so: learners that hang must not pass the places on among themselves.
-//! - A learner that stays silent for longer is given up (`choose.rs`).
-//! - Only an answer ends the silence, or another process of the learner. The end of a fill proves nothing.
+//! - A fill that gets no reply releases its permit to another fill. The learner then backs off, twice as long after
+//!   each further fill that ends this way: hung learners must not pass the permits around among themselves.
+//! - A learner that stays silent for longer is abandoned (`choose.rs`).
+//! - Only a reply or a restart of the learner ends the silence. The end of a fill proves nothing.
 
 use super::Primary;
 use super::follower::Follower;

@@ -1,27 +1,26 @@
-//! Detects a replica that all others wait for (design.md 4.7).
+//! Detects a slow replica that all others wait for (design.md 4.7).
 //!
-//! A secondary that has not acknowledged a write for a second, while this replica and all others have, is proposed
-//! for removal: it turns stale, and is filled again after a rest. If it is this replica's own disk that lags behind
-//! all others, it asks for another primary. Neither is done if fewer than `copies_min` replicas would remain: then
-//! writes have to wait.
+//! If a secondary has not acknowledged a write for a second while all other replicas have, the primary proposes its
+//! removal: it becomes stale, and is refilled after a backoff. If the primary's own disk lags behind all others, it
+//! asks for another primary. Neither happens if fewer than `copies_min` replicas would remain: then writes must wait.
 //!
 //! A busy network must not make a replica count as slow. So a secondary that may not have received the write yet gets
-//! more time: as much as the network needs for everything that this node was sending then, copies for learners
-//! included. It gets more still for the time in which other secondaries had writes outstanding too: connections share a
-//! full link unevenly, and the whole queue ends up behind the one that gets a little less. Removing that one would gain
-//! next to nothing. And one that answers no question while much content of its own arrives here has its answers behind
-//! that content.
+//! extra time: as much as the network needs for everything that this node had in flight then, copies for learners
+//! included. It also gets the time during which other secondaries had writes outstanding: connections share a saturated
+//! link unevenly, and the whole queue ends up behind the one with slightly less bandwidth. Removing that one would gain
+//! almost nothing. And if a secondary answers no probe while it sends bulk data to this node, its replies are queued
+//! behind that data.
 //!
-//! Nor does time count in which data of the chunk for a replica waits here, because the network has a ceiling
-//! (`networks.rs`). Content that a secondary was asked for may wait there in the same way, and its other answers behind
-//! that. How much else it sends is not known here: as long as it answers no questions, it gets the most time.
+//! Time during which the chunk's data for a replica is held by the local rate limit (`networks.rs`) does not count
+//! either. Content requested from a secondary may be held the same way on its node, with its other replies behind it.
+//! Its other traffic is unknown here, so while it answers no probes it gets the maximum time.
 //!
-//! An opening waits for the same disks, since each answer of a follower rests on a record in its journal. The limit is
-//! longer there by one lease, as followers wait for leases to expire. On an idle chunk, a read that the store here has
-//! not answered for long counts as the lag of its disk.
+//! An opening waits for the same disks, since each reply of a follower depends on a record in its journal. Its limit is
+//! one lease longer, as followers wait for leases to expire. On an idle chunk, a long-pending read of the local store
+//! counts as disk lag.
 //!
-//! A chunk whose first writes wait for those of other chunks (`allocations.rs`) follows their verdict about a store.
-//! Otherwise only a few chunks each second would find out that it hangs.
+//! A chunk whose first writes are queued behind those of other chunks (`allocations.rs`) adopts their verdict on a
+//! store. Otherwise only a few chunks per second would detect that it hangs.
 
 use super::opening::OpeningPhase;
 use super::{Follower, InFlight, Primary};

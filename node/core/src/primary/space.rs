@@ -1,17 +1,16 @@
-//! Writes that need space (design.md section 8): trims, deletes, reads, and writes over what has content already always
+//! Writes that need free space (design.md section 8). Trims, deletes, reads and overwrites of existing content always
 //! work.
 //!
-//! A store allocates a slot for each part of a chunk with the first write to it. If the node of any required replica
-//! reports that its file system is full, first writes get no position: they would block the trim behind them that frees
-//! space. They are refused, and the client sends them again. Kept here, they would fill its connection, and nothing
-//! else could pass.
+//! A store allocates a slot for each part of a chunk on the first write to it. If the node of any required replica
+//! reports a full file system, first writes get no position: they would block a later trim that frees space. They are
+//! rejected, and the client retries. Queued here, they would fill its connection and block all other requests.
 //!
-//! Where it is not known whether a part has content (`parts.rs`), the write waits until the store here has told. So a
-//! file system on a full volume can still write its journal and delete files.
+//! If it is unknown whether a part has content (`parts.rs`), the write waits for a survey of the local store. So a file
+//! system on a full volume can still write its journal and delete files.
 //!
-//! Writes never wait for a learner's store: a learner without space is not filled (`fill.rs`). If its store stays
-//! full, the learner is given up, and another place is sought. If there is none, the learner is added again as an
-//! empty replica. Its node has then erased the old one, much of which may have been trimmed since.
+//! Writes never wait for a learner's store: a learner without free space is not filled (`fill.rs`). If its store stays
+//! full, the learner is abandoned and a search begins. If that finds nothing, the learner is added again as an empty
+//! replica. Its node has then erased the old one, much of which may have been trimmed since.
 
 use super::follower::Follower;
 use super::parts::PartAllocation;

@@ -1,4 +1,4 @@
-//! When a primary asks the other replicas what they have: at once, or when it is its turn (`openings.rs`).
+//! Decides when a primary collects its followers' histories: at once, or after queueing (`openings.rs`).
 
 use super::Primary;
 use super::follower::{Follower, Retry};

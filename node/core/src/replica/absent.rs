@@ -1,10 +1,10 @@
-//! A secondary records what replicas lack that leave the in-sync set. If it becomes primary, it can fill them with
-//! only that.
+//! A secondary tracks the writes missed by replicas that leave the in-sync set. If it becomes primary, it can fill them
+//! with only those.
 //!
-//! A replica that leaves has everything that was committed then. Uncommitted writes and all later ones are recorded.
-//! The record is valid only if this replica has seen every configuration since: under one that it missed, others may
-//! have written without it. Nor is it valid while this replica does not know the committed position, which is so
-//! after a fill until the primary reports it.
+//! A replica that leaves has everything committed at that time. Uncommitted writes and all later ones are recorded. The
+//! record is valid only if this replica has seen every configuration since: under one that it missed, others may have
+//! written without it. Nor is it valid while this replica does not know the committed position, as after a fill until
+//! the primary reports it.
 
 use super::Replica;
 use crate::context::Context;

@@ -1,7 +1,7 @@
-//! What a replica had when it was last in sync, as far as this process knows.
+//! A replica's history from when it was last in sync, as far as this process knows it.
 //!
-//! A fill sets a learner's position before the content has arrived. So the position proves nothing to another primary
-//! than the one that began the fill. That primary gets the position before the fill, and the ranges that may differ.
+//! A fill sets a learner's position before the content has arrived. So the position is meaningful only to the primary
+//! that began the fill. Any other primary is sent the position before the fill, and the ranges that may differ.
 
 use super::Replica;
 use crate::durable::ReplicaDurable;

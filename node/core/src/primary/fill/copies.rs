@@ -1,22 +1,22 @@
-//! Copies for a learner: read here, sent once they may be shown to it, done once the learner has them on stable media.
+//! Copies for a learner: read locally, sent once the learner may see them, complete once they are durable there.
 //!
-//! Until a write is committed, another primary may have to overwrite it. So every replica with its content has to know
-//! of it. A learner knows of the writes that it has journalled itself, and its stream has all that were not committed
-//! when the fill began. So a copy is sent once the learner has acknowledged the newest write that it may show, also
-//! while nothing is committed because another replica does not answer.
+//! Until a write is committed, another primary may have to overwrite it. So every replica that has its content must
+//! know of it. A learner knows of the writes that it has journalled itself, and its stream includes all that were
+//! uncommitted when the fill began. So a copy is sent once the learner has acknowledged the newest write that the copy
+//! may contain. This works even while an unresponsive replica blocks all commits.
 //!
-//! A connection loses nothing while it lives, and a disk may take seconds for a sync. So a copy counts as lost
-//! only if the way to the learner is new, or one that was sent later is acknowledged. An answer can also be lost
-//! with a connection of the learner, which nobody tells here: if it takes very long, the copy is made again, and
-//! twice as long is waited if that was wrong.
+//! A live connection loses nothing, and a disk may take seconds to sync. So a copy counts as lost only if the
+//! connection to the learner has changed, or a later copy is acknowledged. An acknowledgement can also be lost with one
+//! of the learner's connections, unnoticed here. So after a long timeout the copy is retried, and the timeout doubles
+//! if the retry was spurious.
 //!
-//! Copies wait until requests leave time for them (`copy_pace.rs`), and room on a network with a ceiling (`networks.rs`),
-//! or their share is due.
+//! Copies wait until the request load allows them (`copy_pace.rs`). On a network with a ceiling they also wait for
+//! spare bandwidth or their guaranteed share (`networks.rs`).
 //!
-//! What may be lost is read again and sent under another number. An acknowledgement of the earlier number counts as
-//! well: the learner has that content, and gets every write since the fill began.
+//! A copy that may be lost is read again and sent under a new number. An acknowledgement of the old number still
+//! counts: the learner has that content, and gets every write since the fill began.
 //!
-//! Long ranges are surveyed first: holes are told in one copy, and no disk is read for them.
+//! Long ranges are surveyed first: a run of holes is sent as one copy, without a disk read.
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};

@@ -1,16 +1,17 @@
-//! Records what replicas lack that have left the in-sync set, so that a replica that returns is filled with only that
-//! (design.md section 7).
+//! Tracks the writes missed by replicas that left the in-sync set, so that a returning replica is filled with only
+//! those (design.md section 7).
 //!
-//! - A replica that left in this term has all writes up to its last acknowledgement. One that left before the term
-//!   was opened has all writes that the term rests on. Later writes are recorded here, piece by piece.
-//! - Before it is filled, such a replica reports its history, which names the writes that it does not know to be
+//! - A replica that left in this term has all writes up to its last acknowledgement. One that left before the term was
+//!   opened has all writes up to the term's base. Later writes are recorded here, by piece.
+//! - Before it is filled, such a replica reports its history, which lists the writes that it does not know to be
 //!   committed.
-//! - The history must reach the position that is recorded here, as the store may have lost the end of its journal. If
-//!   it does not, or if nothing is recorded of the replica, everything is copied.
-//! - A fill that is cut off leaves here what was not copied and acknowledged, and the next one continues with that.
-//!   Copies change no position. So a new process of the learner gets all copies again: its journal may have lost some
-//!   of them, and its position would not show that.
-//! - The record is in memory. It is lost with a restart of the primary, and with another election.
+//! - The history must reach the position recorded here, as the store may have lost the tail of its journal. If it does
+//!   not, or if there is no record of the replica, everything is copied.
+//! - An aborted fill records here what was not copied and acknowledged, and the next fill resumes with that. Copies do
+//!   not advance the position. So a restarted learner gets all copies again: its journal may have lost some, and its
+//!   position would not show that.
+//! - The record is in memory, and is lost when the primary restarts or steps down. A newly elected primary starts from
+//!   the record that it kept as a secondary, if any (`replica/absent.rs`).
 
 use super::{Fill, Pieces, SMALL_COPIES_MAX};
 use crate::context::Context;

@@ -1,8 +1,8 @@
-//! A bitmap of the parts of a chunk that are to be copied. With ranges alone, small writes all over a chunk would lead
-//! to a copy of everything.
+//! A sparse bitmap of the blocks of a chunk that are to be copied. With ranges alone, small writes scattered over a
+//! chunk would lead to a full copy.
 //!
-//! It has a bit for each block, so that a replica that returns gets no more than was written. Only words with a bit set
-//! are kept. Where even these are too many, a bit stands for a piece of several blocks.
+//! It has one bit per block, so that a returning replica gets only what was written. Only non-zero words are stored. If
+//! even these are too many, each bit stands for a piece of several blocks.
 
 use super::copies::SHORT_COPIES_MAX;
 use alloc::collections::BTreeMap;

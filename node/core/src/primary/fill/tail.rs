@@ -1,10 +1,9 @@
-//! The end of a fill: limits how far a learner may be behind the writes.
+//! The end of a fill: limits how far a learner may lag behind the writes.
 //!
-//! While there is something to copy, a learner that falls behind does not delay writes: its fill is cut off, and the
-//! next one copies what is left. To finish, the learner must have every write at one moment, which never happens by
-//! itself under load. So fewer and fewer writes may be ahead of it, down to none. If the learner cannot keep up even
-//! then, it rests. While another learner's promotion is undecided this fill cannot finish, so writes are not delayed
-//! and the time does not count.
+//! While blocks remain to be copied, a lagging learner does not delay writes: its fill is aborted, and the next one
+//! copies the remainder. To finish, the learner must have every write at some instant, which never happens by itself
+//! under load. So the allowed lag shrinks to zero. If the learner cannot keep up even then, it backs off. While another
+//! learner's promotion is pending this fill cannot finish, so writes are not delayed and the timer is paused.
 
 use super::Fill;
 use crate::context::Context;
