@@ -19,18 +19,18 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Time};
 use core::time::Duration;
 
-/// Replicas that have their turn in one tick: some 3 ms of its 50, as none of them is in the processor's caches.
+/// Queued replicas visited per tick: about 3 ms of its 50, as none of them is in the CPU caches.
 const TURNS_MAX: usize = 1_024;
-/// The same for so long after a peer was connected.
+/// The lower limit just after a peer has connected, and how long it applies.
 const TURNS_AFTER_LINK_MAX: usize = 256;
 const AFTER_LINK: Duration = Duration::from_secs(2);
 
-/// Where a replica stands on the agenda.
+/// A replica's state on the agenda.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct AgendaState {
-    /// The next tick looks at it.
+    /// The next tick visits it.
     is_next: bool,
-    /// It has its turn.
+    /// It is queued for a later visit.
     has_turn: bool,
 }
 
@@ -42,21 +42,21 @@ impl AgendaState {
     }
 }
 
-/// See the module. Some of the chunks named may be gone or have another replica.
+/// The agenda. Entries may be outdated: the chunk may be gone or have another replica.
 #[derive(Debug, Default)]
 pub(crate) struct TickSchedule {
     next: Vec<ChunkId>,
-    /// In the order in which they have their turn.
+    /// Queued chunks, in visiting order.
     turns: VecDeque<ChunkId>,
     all: bool,
-    /// Until when fewer have their turn.
+    /// Until when the lower limit per tick applies.
     yields_until: Time,
-    /// Looks at replicas by all ticks, and at primaries for events that concern several.
+    /// Replica visits by all ticks, plus primary visits for events that affect several primaries.
     looks: u64,
 }
 
 impl TickSchedule {
-    /// Something has reached the replica.
+    /// Schedules a replica that has received an input.
     pub(crate) fn wake(&mut self, replica: &mut Replica) {
         if replica.due.is_next || !replica.may_be_due() {
             return;
@@ -69,17 +69,17 @@ impl TickSchedule {
         }
     }
 
-    /// The node has just started: any replica may have something to do.
+    /// Schedules all replicas: after startup any of them may have work.
     pub(crate) const fn wake_all(&mut self) {
         self.all = true;
     }
 
-    /// A peer is connected.
+    /// Lowers the limit per tick after a peer has connected.
     pub(crate) fn on_link_up(&mut self, now: Time) {
         self.yields_until = now + AFTER_LINK;
     }
 
-    /// Something has changed that the replica may have to react to, with many others.
+    /// Queues the replica after an event that may affect it and many others.
     pub(crate) fn give_turn(&mut self, replica: &mut Replica) {
         if !replica.due.has_turn {
             replica.due.has_turn = true;
@@ -87,7 +87,7 @@ impl TickSchedule {
         }
     }
 
-    /// Takes out what this tick looks at, in order of chunk.
+    /// Removes and returns the chunks that this tick visits, in chunk order.
     pub(crate) fn take(&mut self, now: Time, replicas: &mut Replicas) -> Vec<ChunkId> {
         if core::mem::take(&mut self.all) {
             for replica in replicas.values_mut().filter(|replica| replica.may_be_due()) {
@@ -107,7 +107,7 @@ impl TickSchedule {
         due
     }
 
-    /// A tick has looked at a replica that was taken out.
+    /// Updates the agenda after a tick has visited a replica.
     pub(crate) fn looked_at(&mut self, replica: &mut Replica, rests: bool) {
         self.looks += 1;
         replica.due.is_next = false;
@@ -116,12 +116,12 @@ impl TickSchedule {
         }
     }
 
-    /// An event that concerns several primaries has reached one of them.
+    /// Counts one visit for an event that affects several primaries.
     pub(crate) const fn note_look(&mut self) {
         self.looks += 1;
     }
 
-    /// How often replicas were looked at.
+    /// Total number of replica visits.
     pub(crate) const fn looks(&self) -> u64 {
         self.looks
     }

@@ -11,37 +11,37 @@ use ashlar_types::limit::{IO_BLOCKS_MAX, ROOM_BLOCKS};
 use ashlar_types::{ChunkId, StoreId, Time};
 use core::time::Duration;
 
-/// Most parts that one node's writes with a position may still have to allocate in one store.
+/// Maximum pending slot allocations in one store for one node's writes that have a position.
 pub(crate) const ALLOCATIONS_MAX: usize = 16;
 
-/// Most parts that one write touches.
+/// Maximum number of parts that one write touches.
 const PARTS_OF_WRITE_MAX: usize = 2;
 
 const _: () = assert!(IO_BLOCKS_MAX <= ROOM_BLOCKS && 2 * PARTS_OF_WRITE_MAX < ALLOCATIONS_MAX);
 
-/// Who asks whether a first write may get a position.
+/// Queue position of the chunk that wants to start a first write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum AllocationCaller {
-    /// A chunk out of turn. It gets only what the queue has left.
+    /// A chunk served outside the queue. It gets only the capacity that the queue has left over.
     #[default]
     Nobody,
-    /// A chunk of the queue.
+    /// A queued chunk.
     Queued,
-    /// The first of the queue. Room for one write is its alone: otherwise it would wait for ever if others kept each
-    /// of its stores busy.
+    /// The head of the queue. Capacity for one write is reserved for it: otherwise it would starve if other chunks kept
+    /// each of its stores busy.
     First,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Allocations {
-    /// Parts that each store has not acknowledged; never 0.
+    /// Unacknowledged parts per store; never 0.
     pending: BTreeMap<StoreId, usize>,
-    /// Until when a store counts as slow, unless it answers.
+    /// Until when a store counts as slow, unless it acknowledges.
     slow: BTreeMap<StoreId, Time>,
-    /// Some of the chunks may wait no more, or be gone.
+    /// May contain chunks that no longer wait, or are gone.
     pub(crate) queue: VecDeque<ChunkId>,
-    /// Room has come back since the queue had its turns.
+    /// Capacity was released since the queue was last served.
     has_news: bool,
     pub(crate) turn: AllocationCaller,
 }
@@ -59,12 +59,12 @@ impl Allocations {
         pending + writes * PARTS_OF_WRITE_MAX <= ALLOCATIONS_MAX
     }
 
-    /// A store has so many more parts to allocate.
+    /// Adds pending allocations for a store.
     pub(crate) fn enter(&mut self, store: StoreId, parts: usize) {
         *self.pending.entry(store).or_default() += parts;
     }
 
-    /// Nobody waits for a store to allocate so many parts any more.
+    /// Removes pending allocations for a store.
     pub(crate) fn leave(&mut self, store: StoreId, parts: usize) {
         let Some(pending) = self.pending.get_mut(&store) else {
             unreachable!("store {store} has nothing to allocate")
@@ -81,8 +81,8 @@ impl Allocations {
         self.slow.remove(&store);
     }
 
-    /// A primary has waited too long for a store's acknowledgement. That is remembered for `lasts`: chunks of the queue
-    /// have no write there by which they could see it themselves.
+    /// Marks a store as slow for `lasts`, after a primary has waited too long for its acknowledgement. Queued chunks
+    /// have no write in flight there, so they cannot detect this themselves.
     pub(crate) fn note_slow(&mut self, now: Time, store: StoreId, lasts: Duration) {
         self.slow.retain(|_, until| now < *until);
         self.slow.insert(store, now + lasts);
@@ -97,12 +97,12 @@ impl Allocations {
         self.slow.get(&store).is_some_and(|until| now < *until)
     }
 
-    /// Whether the queue is to have its turns now.
+    /// Whether the queue should be served now.
     pub(crate) fn take_news(&mut self) -> bool {
         core::mem::take(&mut self.has_news)
     }
 
-    /// Panics unless the primaries have booked what is counted here.
+    /// Panics unless these counts match the primaries' own.
     pub(crate) fn check(&self, booked: impl Iterator<Item = (StoreId, usize)>) {
         let mut counted = Self::default();
         booked.for_each(|(store, parts)| counted.enter(store, parts));

@@ -28,30 +28,30 @@ use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{ChunkId, Epoch, NodeId, StoreId, Time, VolumeId};
 use core::time::Duration;
 
-/// Sent beats that are remembered. An answer to an older one could not renew a lease any more.
+/// Number of sent beats that are remembered. A reply to an older one is too late to renew a lease.
 const BEATS_KEPT: usize = 8;
 
-/// What the data core tells the beat core.
+/// A command from the data core to the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatOrder {
-    /// The data core is alive. Beats carry this about the node.
+    /// The data core is alive. Beats carry this node state.
     Progress {
-        /// When the data core ran last.
+        /// When the data core last ran.
         at: Time,
-        /// Stores with little room left.
+        /// Stores that are low on free space.
         short_of_space: Vec<StoreId>,
         /// Its stream to the control plane is open.
         has_control: bool,
     },
-    /// Grant no lease over the chunk to the peer any more: under this epoch another node is primary.
+    /// Exclude the chunk from the peer's future leases: under this epoch another node is primary.
     Except {
-        /// Counts up; [`BeatNews::Excepted`] names it.
+        /// Sequence number, echoed by [`BeatNews::Excepted`].
         number: u64,
         /// The former primary.
         peer: NodeId,
         /// The chunk.
         chunk: ChunkId,
-        /// The epoch that takes it from the peer.
+        /// The epoch in which the peer is no longer primary.
         epoch: Epoch,
     },
     /// This node has adopted the epochs of the peer's exceptions: the next beat tells the peer.
@@ -61,12 +61,12 @@ pub enum BeatOrder {
         /// Chunks and adopted epochs.
         adopted: Vec<(ChunkId, Epoch)>,
     },
-    /// No node has a replica of this volume any more, so its exceptions go. Holders would settle only some hundred in a
-    /// second, and get no lease until then.
+    /// No node has a replica of this volume any more, so its exceptions are dropped. Holders would settle only a few
+    /// hundred per second, and get no lease until then.
     Ended(VolumeId),
 }
 
-/// What the beat core tells the data core.
+/// An event from the beat core to the data core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatNews {
     /// The order to stop granting with this number is in force.
@@ -84,9 +84,9 @@ pub enum BeatNews {
         node: NodeId,
         /// Over this network.
         network: Network,
-        /// When the peer's data core ran last, by this node's clock.
+        /// When the peer's data core last ran, by this node's clock.
         at: Time,
-        /// The peer's stores with little room left.
+        /// The peer's stores that are low on free space.
         short_of_space: Vec<StoreId>,
         /// The peer's stream to the control plane is open.
         has_control: bool,
@@ -97,22 +97,22 @@ pub enum BeatNews {
         node: NodeId,
         /// Over this network.
         network: Network,
-        /// When the answer came.
+        /// When the reply arrived.
         at: Time,
-        /// The beat that was answered. None if it was sent so long ago that its answer renews nothing.
+        /// The beat that was answered. None if it is too old to renew a lease.
         answer: Option<BeatAnswer>,
         /// Whether the lease is renewed.
         granted: bool,
-        /// What it does not cover.
+        /// Chunks that the lease does not cover.
         except: Vec<(ChunkId, Epoch)>,
     },
-    /// What the beats of the last half minute show of a path. Repeated every 5 s.
+    /// A path's quality, from the beats of the last half minute. Repeated every 5 s.
     Measured {
         /// The peer.
         node: NodeId,
         /// Over this network.
         network: Network,
-        /// What is wrong with the path, if anything is.
+        /// The path's problem, if any.
         poor: Option<PoorPath>,
     },
 }
@@ -120,7 +120,7 @@ pub enum BeatNews {
 /// Inputs of the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatInput {
-    /// Time passes; every 50 ms or so.
+    /// Timer tick, about every 50 ms.
     Tick,
     /// A frame of a peer.
     Frame(NodeId, Network, DataMessage),
@@ -128,15 +128,15 @@ pub enum BeatInput {
     LinkUp(NodeId, Network),
     /// That connection is lost.
     LinkDown(NodeId, Network),
-    /// What TCP counts for that connection. Once a second or so; without it, no loss is noticed.
+    /// TCP counters of that connection, about once per second. Without them no packet loss is detected.
     Packets {
         /// The peer.
         node: NodeId,
         /// Over this network.
         network: Network,
-        /// Packets that were sent since the connection was made.
+        /// Packets sent since the connection was established.
         sent: u32,
-        /// Of these: sent again, because they were lost.
+        /// How many of these were retransmissions.
         resent: u32,
     },
     /// An order of the data core.
@@ -146,20 +146,20 @@ pub enum BeatInput {
 /// Effects of the beat core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BeatEffect {
-    /// Send a message over the connection for beats; without one, drop it.
+    /// Send a message over the beat connection; drop it if there is none.
     Send(NodeId, Network, DataMessage),
     /// Hand this to the data core.
     Tell(BeatNews),
 }
 
-/// What this node has granted to a peer.
+/// The lease that this node has granted to a peer.
 #[derive(Debug, Default)]
 struct PeerGrant {
     until: Time,
     except: BTreeMap<ChunkId, Epoch>,
 }
 
-/// The stores that a beat has named as full.
+/// The stores that a beat has reported as full.
 #[derive(Debug, Default)]
 struct PeerSpace {
     number: u64,
@@ -176,7 +176,7 @@ pub struct BeatCore {
     started: Time,
     links: BTreeMap<(NodeId, Network), Quality>,
     last_beat: Time,
-    /// When the present window of all paths began.
+    /// Start of the current measurement window of all paths.
     window_began: Time,
     number: u64,
     sent: VecDeque<(u64, Time)>,
@@ -184,7 +184,7 @@ pub struct BeatCore {
     space: BTreeMap<NodeId, PeerSpace>,
     /// Adopted epochs that the next beats report to the granters of exceptions.
     settled: BTreeMap<NodeId, Exceptions>,
-    /// When the data core ran last.
+    /// When the data core last ran.
     progress: Time,
     short_of_space: Vec<StoreId>,
     has_control: bool,
@@ -250,7 +250,7 @@ impl BeatCore {
                 let is_news = self.short_of_space != short_of_space;
                 (self.short_of_space, self.has_control) = (short_of_space, has_control);
                 if is_news {
-                    // Primaries must hear of a full store before it acknowledges what its spare slots take.
+                    // Primaries must learn that a store is full before it acknowledges writes that use its spare slots.
                     self.last_beat = now;
                     self.beat(now, out);
                 }
@@ -271,7 +271,7 @@ impl BeatCore {
         }
     }
 
-    /// A beat to every peer, over each network.
+    /// Sends a beat to every peer, over each network.
     fn beat(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
         self.number += 1;
         self.sent.push_back((self.number, now));
@@ -293,7 +293,7 @@ impl BeatCore {
         }
     }
 
-    /// What the last windows show of each path.
+    /// Reports the quality of each path over the last windows.
     fn tell_quality(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
         for ((node, network), path) in &mut self.links {
             let (node, network, poor) = (*node, *network, path.end_window(now));
@@ -322,7 +322,7 @@ impl BeatCore {
             }
             DataMessage::BeatReply { number, start, clock, granted, except } => {
                 let beat = self.sent.iter().find(|(sent, _)| *sent == number);
-                // A beat that is forgotten took at least as long as the oldest one that is not.
+                // A forgotten beat took at least as long as the oldest remembered one.
                 if let Some((_, sent)) = beat.or(self.sent.front())
                     && let Some(path) = self.links.get_mut(&(node, network))
                 {
@@ -337,9 +337,9 @@ impl BeatCore {
         }
     }
 
-    /// What a peer has said last of its stores: a beat on one network may be overtaken by later ones on the other.
-    /// Numbers begin anew with each process, so a higher one counts for a moment only, and only against the news that a
-    /// store has room.
+    /// A peer's latest report on its stores: later beats on one network may overtake a beat on the other. Beat numbers
+    /// restart with each process, so a higher number takes precedence only briefly, and only over a report that a store
+    /// has free space.
     fn newest_space(
         &mut self,
         now: Time,

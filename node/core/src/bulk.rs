@@ -4,29 +4,29 @@
 use ashlar_types::Time;
 use core::time::Duration;
 
-/// So much within [`WINDOW`] is bulk. A link of 10 Mbit/s never carries it: whoever is behind one is slow.
+/// This much within [`WINDOW`] is bulk data. A 10 Mbit/s link never reaches it: a peer behind one counts as slow.
 const BYTES: usize = 3 << 20;
 const WINDOW: Duration = Duration::from_secs(2);
 
-/// Content that has come from one peer.
+/// Data received from one peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Bulk {
     bytes: usize,
     counted_since: Time,
-    /// It counts as sending until then.
+    /// The peer counts as sending bulk data until then.
     until: Time,
 }
 
 impl Bulk {
     pub(crate) fn note(&mut self, now: Time, bytes: usize) {
         if now.since(self.counted_since) > WINDOW {
-            // This frame was on its way before the window.
+            // This frame was in flight before the window began.
             (self.bytes, self.counted_since) = (0, now);
             return;
         }
         self.bytes += bytes;
         if self.bytes >= BYTES {
-            // Long enough for a window that is missed: a connection's share of a full link varies.
+            // Long enough to bridge one window below the threshold: a connection's share of a saturated link varies.
             *self = Self { bytes: 0, counted_since: now, until: now + 2 * WINDOW };
         }
     }

@@ -31,7 +31,7 @@ impl<V: Clone> ByChunk<V> {
         self.volumes.get(&chunk.volume)?.get(&chunk.index).map(Arc::as_ref)
     }
 
-    /// For a change: what clones share is copied.
+    /// Mutable access; copies whatever is shared with clones.
     pub(crate) fn get_mut(&mut self, chunk: ChunkId) -> Option<&mut V> {
         let table = self.volumes.get_mut(&chunk.volume)?;
         if !table.contains_key(&chunk.index) {
@@ -65,8 +65,8 @@ impl<V: Clone> ByChunk<V> {
         self.volumes.values().flat_map(|table| table.values()).map(Arc::as_ref)
     }
 
-    /// What differs from an earlier clone: the present values, and `None` for chunks that only the clone has. Volumes
-    /// that nobody has changed cost nothing.
+    /// The differences from an earlier clone: the current values, and `None` for chunks that only the clone has.
+    /// Unchanged volumes cost nothing.
     pub(crate) fn changes<'a>(
         &'a self,
         before: &'a Self,

@@ -10,16 +10,16 @@ use alloc::collections::btree_map::Entry;
 use ashlar_types::{ChunkId, ChunkIndex};
 use core::ops::{Bound, RangeBounds};
 
-/// Chunks in a page: as many as a [`ChunkSet`] has bits for it.
+/// Chunks per page: one for each bit of a [`ChunkSet`] word.
 const PAGE: u32 = u32::BITS;
 
-/// The first chunk of a chunk's page, and its place there.
+/// The first chunk of a chunk's page, and its index in the page.
 const fn place(chunk: ChunkId) -> (ChunkId, u32) {
     let at = chunk.index.0 % PAGE;
     (ChunkId { volume: chunk.volume, index: ChunkIndex(chunk.index.0 - at) }, at)
 }
 
-/// The chunk at a place of a page.
+/// The chunk at an index of a page.
 const fn chunk_at(first: ChunkId, at: u32) -> ChunkId {
     ChunkId { volume: first.volume, index: ChunkIndex(first.index.0 + at) }
 }
@@ -33,10 +33,10 @@ fn pages_of(chunks: &impl RangeBounds<ChunkId>) -> (Bound<ChunkId>, Bound<ChunkI
     (page(chunks.start_bound()), page(chunks.end_bound()))
 }
 
-/// Values by chunk, in their order. Each has its own allocation, so that empty places take little.
+/// An ordered map keyed by chunk. Values are boxed, so that empty entries are small.
 #[derive(Debug)]
 pub(crate) struct ChunkMap<V> {
-    /// None of them is empty.
+    /// No page is empty.
     pages: BTreeMap<ChunkId, Box<[Option<Box<V>>; PAGE as usize]>>,
     len: usize,
 }
@@ -120,10 +120,10 @@ impl<V> ChunkMap<V> {
     }
 }
 
-/// Chunks, in their order.
+/// An ordered set of chunks.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkSet {
-    /// None of them is 0.
+    /// No page is 0.
     pages: BTreeMap<ChunkId, u32>,
     len: usize,
 }
@@ -170,7 +170,7 @@ mod tests {
     use alloc::vec::Vec;
     use ashlar_types::VolumeId;
 
-    /// Of three volumes: at the ends of pages, and the last one that a message can name.
+    /// Chunks of three volumes: at page boundaries, and the highest that a message can name.
     fn chunks() -> Vec<ChunkId> {
         let indices = [0, 1, PAGE - 1, PAGE, PAGE + 1, 5 * PAGE + 7, u32::MAX];
         let of = |uuid| {

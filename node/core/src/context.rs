@@ -26,47 +26,47 @@ use ashlar_types::{
 };
 use core::time::Duration;
 
-/// Who this node is.
+/// This node's identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeIdentity {
     /// Its zone.
     pub zone: ZoneId,
     /// The node.
     pub node: NodeId,
-    /// Number of this start of its process, durable in each of its stores before the core exists.
+    /// Start number of this process, durable in each store before the core is created.
     pub start: StartNumber,
 }
 
-/// What a primary wants of its store. Its numbers mean something in its term alone.
+/// The purpose of a primary's store read. Its numbers are valid only within the primary's term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PrimaryRead {
     /// A client's read, by its number.
     Client(u64),
-    /// A client's question which blocks have data, by the same numbers.
+    /// A client's query for which blocks have data; numbered together with its reads.
     Survey(u64),
-    /// Which parts have content, where writes wait that may need space.
+    /// A survey of which parts have content, for waiting writes that may need space.
     Parts,
     /// The next overwrite of an opening.
     Overwrite,
     /// A piece of a fill: learner, its process and number of the copy.
     Fill(ReplicaId, StartNumber, u64),
-    /// Which blocks of a long piece of a fill have data.
+    /// A survey of which blocks in a long piece of a fill have data.
     FillSurvey(ReplicaId, StartNumber, u64),
     /// A range that is being repaired, by the number of the repair.
     Repair(u64),
 }
 
-/// What a read of the store is for.
+/// The purpose of a store read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadFor {
-    /// This replica as the primary of this term. A disk may take longer than the term lasts: the answer is
-    /// what was there when it was asked, and nothing to a later term.
+    /// For this replica as the primary of this term. The read may outlast the term: it returns the content at the time
+    /// of the request, and is useless to a later term.
     Primary(Term, PrimaryRead),
     /// Another primary takes this range over.
     Fetch(NodeId, Term),
-    /// A primary cannot read this block; the content at a position is wanted.
+    /// A primary cannot read this block, and requests its content at a position.
     Recall(NodeId, Lsn),
-    /// The scrub, with the end of the prefix when it asked.
+    /// The scrub, with the end of the prefix when it issued the read.
     Scrub(Lsn),
     /// A primary wants to know whether the content has this digest.
     Compare(NodeId, u64),
@@ -74,30 +74,30 @@ pub(crate) enum ReadFor {
     Inspect(Inspection),
 }
 
-/// A read as it was asked: of which store, what, and what for.
+/// A pending read: store, chunk, range and purpose.
 type PendingRead = (StoreId, ChunkId, BlockRange, ReadFor);
 
-/// Reads asked of the stores and not answered yet.
+/// Pending store reads.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     last: ReadTicket,
     open: BTreeMap<ReadTicket, PendingRead>,
-    /// Of all reads, those of the scrub.
+    /// How many of all reads were issued by the scrub.
     scrubbed: u64,
 }
 
 impl Tickets {
-    /// Reads that were not the scrub's.
+    /// Number of reads not issued by the scrub.
     pub(crate) const fn foreground(&self) -> u64 {
         self.last.0 - self.scrubbed
     }
 
-    /// Takes the ticket of an answer back.
+    /// Removes and returns the pending read for a ticket.
     pub(crate) fn redeem(&mut self, ticket: ReadTicket) -> Option<PendingRead> {
         self.open.remove(&ticket)
     }
 
-    /// A store has failed: what it was asked is not answered. Returns the inspection among that, if any.
+    /// Drops the pending reads of a failed store. Returns the inspection among them, if any.
     pub(crate) fn forget(&mut self, store: StoreId) -> Option<Inspection> {
         let inspection = self.open.values().find_map(|(of, .., purpose)| match purpose {
             ReadFor::Inspect(inspection) if *of == store => Some(*inspection),
@@ -108,7 +108,7 @@ impl Tickets {
     }
 }
 
-/// What the replicas of this node have in common, for the time of one input.
+/// State shared by all replicas of this node, borrowed for one input.
 #[derive(Debug)]
 pub(crate) struct NodeContext<'a> {
     pub(crate) now: Time,
@@ -129,17 +129,17 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) searches: &'a mut Searches,
     pub(crate) quiet_changes: &'a mut Pace,
     pub(crate) agenda: &'a mut TickSchedule,
-    /// Changes with the leader of the control plane, and with the way to it.
+    /// Changes whenever the control-plane leader or the route to it changes.
     pub(crate) control_changes: u64,
     pub(crate) out: &'a mut NodeOutbox,
 }
 
 impl NodeContext<'_> {
-    /// What a replica on that store may use: the store's journal and no other, so that nothing it says
-    /// can rest on another one.
+    /// The context for a replica on that store. It exposes only that store's journal, so that none of the replica's
+    /// messages can depend on another journal.
     ///
     /// # Panics
-    /// If the store has failed: its replicas went with it.
+    /// If the store has failed: its replicas were dropped with it.
     pub(crate) fn at(&mut self, store: StoreId) -> Context<'_> {
         let Some(part) = self.stores.get_mut(store) else {
             unreachable!("a replica lives on store {store}, which this node does not have")
@@ -170,7 +170,7 @@ impl NodeContext<'_> {
     }
 }
 
-/// Handed to a replica for the time of one input.
+/// A replica's context for one input.
 #[derive(Debug)]
 pub(crate) struct Context<'a> {
     pub(crate) now: Time,
@@ -189,29 +189,29 @@ pub(crate) struct Context<'a> {
     pub(crate) dirty: &'a mut BTreeSet<ChunkId>,
     /// Fills in progress on this node, as primary.
     pub(crate) fills: &'a mut Fills,
-    /// How fast copies are sent and acknowledged.
+    /// Throttle for copies and their acknowledgements.
     pub(crate) copy_pace: &'a mut CopyPace,
-    /// Which primaries open their terms first.
+    /// Concurrency limit and queue for opening terms.
     pub(crate) openings: &'a mut Openings,
     /// First writes that this node, as primary, has in flight to each store.
     pub(crate) allocations: &'a mut Allocations,
     /// Bytes of content that this node, as primary, has in flight or keeps for learners.
     pub(crate) in_flight_bytes: &'a mut usize,
-    /// What waits for them, if their capacity is known.
+    /// Rate limits and queues of the networks, if their capacity is known.
     pub(crate) networks: &'a mut NetworkLimiter,
-    /// That store has little room left.
+    /// This store is low on free space.
     pub(crate) short_of_space: bool,
-    /// How many more new homes may be searched for.
+    /// Rate limit for searches.
     pub(crate) searches: &'a mut Searches,
-    /// How many changes may be proposed of chunks that nobody waits for.
+    /// Rate limit for proposals that block no client.
     pub(crate) quiet_changes: &'a mut Pace,
-    /// Changes with the leader of the control plane, and with the way to it.
+    /// Changes whenever the control-plane leader or the route to it changes.
     pub(crate) control_changes: u64,
     pub(crate) out: &'a mut NodeOutbox,
 }
 
 impl Context<'_> {
-    /// Journals a fact: in effect at once in memory, durable before anything sent behind it.
+    /// Journals a record. It takes effect in memory at once, and is durable before any later message is sent.
     pub(crate) fn persist(&mut self, durable: &mut ReplicaDurable, record: Record) -> JournalSeq {
         durable.apply(&record);
         assert!(durable.replica.store == self.store, "a record for the journal of another store");
@@ -230,24 +230,24 @@ impl Context<'_> {
         self.gate.note_adopted(chunk, epoch, generation);
     }
 
-    /// How long ago something was, as far as this node has been listening since: while it stood still, answers
-    /// may have waited to be read.
+    /// Time elapsed since `since`, or since this node last resumed if that is later: during a pause, replies may have
+    /// been waiting unread.
     pub(crate) fn waited_since(&self, since: Time) -> Duration {
         self.now.since(since.max(self.peers.listening_since()))
     }
 
-    /// Bytes that this node has on their way to others as a primary: writes, and copies for learners.
+    /// Bytes that this node has in flight to others as a primary: writes, and copies for learners.
     pub(crate) fn bytes_on_their_way(&self) -> usize {
         *self.in_flight_bytes + self.fills.bytes_max(self.timing)
     }
 
-    /// Whether the store of another node's replica has little room left.
+    /// Whether the store of another node's replica is low on free space.
     pub(crate) fn is_short_of_space(&self, replica: ReplicaId) -> bool {
         self.peers.is_short_of_space(replica)
     }
 
-    /// Changes whenever this node learns anything that may change the control plane's answers about a chunk: a sum of
-    /// counts that never go back.
+    /// A sum of monotonic counters. It changes whenever this node learns anything that may change the control plane's
+    /// decisions about a chunk.
     pub(crate) fn changes_about(&self, config: &ChunkConfig) -> u64 {
         let nodes = config.replicas().map(|replica| self.peers.changes(replica.node));
         self.control_changes + nodes.sum::<u64>()
@@ -258,8 +258,7 @@ impl Context<'_> {
         self.effect(NodeEffect::Send { to: self.peer(to), message });
     }
 
-    /// Answers a question that the peer repeats until the answer arrives, once everything journalled so far is
-    /// durable.
+    /// Replies to a request that the peer retries until answered, once everything journalled so far is durable.
     pub(crate) fn answer(&mut self, to: NodeId, chunk: ChunkId, message: DataMessage) {
         let answer = NodeEffect::Send { to: self.peer(to), message };
         let asks = ReplicaId { node: to, ..ReplicaId::default() };
@@ -268,19 +267,19 @@ impl Context<'_> {
         }
     }
 
-    /// A peer, over the network that the pair uses.
+    /// A peer's endpoint on the network that the pair uses.
     fn peer(&self, node: NodeId) -> Endpoint {
         Endpoint::Peer(node, self.peers.via(node))
     }
 
-    /// Any effect, once everything journalled so far is durable.
+    /// Emits an effect once everything journalled so far is durable.
     pub(crate) fn effect(&mut self, effect: NodeEffect) {
         if let Some(effect) = self.gate.hold(effect) {
             self.out.push(effect);
         }
     }
 
-    /// Whether a copy with so many bytes may be sent to a learner's node now. If so, it has to be.
+    /// Whether a copy of this size may be sent to a learner's node now. If so, the caller must send it.
     pub(crate) fn lets_copy(
         &mut self,
         to: NodeId,
@@ -297,13 +296,13 @@ impl Context<'_> {
         is_let
     }
 
-    /// Sends without waiting for the journal. Allowed only for what promises nothing about this
-    /// node's disk: mirrors (the primary waits for its own journal separately), questions, refusals.
+    /// Sends without waiting for the journal. Allowed only for messages that promise nothing about this node's disk:
+    /// mirrors (the primary waits for its own journal separately), queries, refusals.
     pub(crate) fn mirror_eagerly(&mut self, to: NodeId, message: DataMessage) {
         self.mirror_eagerly_over(None, to, message);
     }
 
-    /// The same over a certain network, if one is named.
+    /// Sends without waiting for the journal, over the given network if there is one.
     pub(crate) fn mirror_eagerly_over(
         &mut self,
         network: Option<Network>,

@@ -19,25 +19,25 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
-/// In the number of a copy that can wait. Learners of earlier releases repeat it with the number.
+/// Flag in the number of a copy that can wait. Learners of earlier releases echo it as part of the number.
 pub(crate) const CAN_WAIT: u64 = 1 << 63;
-/// Copies of up to so many bytes are short.
+/// Maximum size of a short copy.
 const SHORT_BYTES: usize = 32 << 10;
-/// What a request counts for: with 4,000 small ones in a second a node is fully loaded.
+/// Cost of one request: 4,000 small requests per second are full load.
 const REQUEST_NANOS: u64 = 250_000;
-/// Below so many thousandths of that, copies do not wait.
+/// Below this load, in thousandths, copies are not throttled.
 const LOAD_MIN: u64 = 50;
-/// Most time that is made up for: nothing may have woken the node since its last tick.
+/// Maximum time to catch up on: the node may have had no input since its last tick.
 const LATE_MAX: Duration = Duration::from_millis(60);
-/// Longest time that an acknowledgement is held: half of what its source waits (`primary/fill/copies.rs`).
+/// Maximum delay of an acknowledgement: half of its source's timeout (`primary/fill/copies.rs`).
 const HELD_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the next copy: 256 nodes share the lowest rate of a zone with a copy a minute each.
+/// Maximum wait for the next copy: at a zone's lowest rate, each of 256 nodes sends one copy per minute.
 const WAIT_MAX: Duration = Duration::from_secs(64);
 
-/// What a copy waits for at its source.
+/// Which limits apply to a copy at its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CopyPriority {
-    /// Requests, and the zone's rate.
+    /// The request load, and the zone's rate.
     CanWait,
     /// The zone's rate.
     Outrun,
@@ -58,25 +58,25 @@ pub(crate) struct HeldAck {
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPace {
-    /// Requests since the last tick, in nanoseconds that they count for.
+    /// Cost of the requests since the last tick, in nanoseconds.
     work: u64,
     last_tick: Time,
-    /// In thousandths. It rises at once, and falls within a second.
+    /// In thousandths. It rises at once, and decays within a second.
     load: u64,
-    /// What the zone allows this source in a second; 0: any amount.
+    /// The zone's rate limit for this source; 0: unlimited.
     zone_bytes_per_second: u64,
     /// When the next copy may be sent, and acknowledged.
     send_at: Time,
     take_at: Time,
-    /// When copies could have been sent last.
+    /// When there was last an opportunity to send copies.
     woken: Time,
-    /// Chunks with a copy that is not due yet, in the order in which they have their turn.
+    /// Queue of chunks with a copy that is not due yet.
     waiting: VecDeque<ChunkId>,
     held: VecDeque<(Time, HeldAck)>,
 }
 
 impl CopyPace {
-    /// A client's request has come, or a mirrored write, with so many bytes.
+    /// Counts a client request or a mirrored write of this size.
     pub(crate) const fn note_request(&mut self, bytes: usize) {
         self.work = self.work.saturating_add(REQUEST_NANOS + bytes as u64);
     }
@@ -88,11 +88,11 @@ impl CopyPace {
         (self.work, self.last_tick) = (0, now);
     }
 
-    /// The zone allows another rate from now on.
+    /// Applies a new rate limit from the zone.
     pub(crate) fn set_zone_rate(&mut self, now: Time, bytes_per_second: u64) {
         let before = core::mem::replace(&mut self.zone_bytes_per_second, bytes_per_second);
         if before > 0 && before != bytes_per_second {
-            // What is left of the wait stands for bytes.
+            // The remaining wait stands for bytes: convert it to the new rate.
             let left = self.send_at.since(now).as_nanos() * u128::from(before);
             let nanos = left.checked_div(bytes_per_second.into()).unwrap_or(0);
             self.send_at =
@@ -100,7 +100,8 @@ impl CopyPace {
         }
     }
 
-    /// Bytes in a second that requests leave to copies; `None`: any amount. Half the load leaves four times the minimum.
+    /// Bytes per second that the request load leaves for copies; `None`: unlimited. Half load leaves four times the
+    /// minimum.
     fn left_by_requests(&self, timing: &NodeTiming) -> Option<u64> {
         let least = timing.copy_bytes_per_second_min;
         (least > 0 && self.load >= LOAD_MIN)
@@ -113,7 +114,7 @@ impl CopyPace {
         left.into_iter().chain(of_zone).min()
     }
 
-    /// Whether a copy may be sent now. If not, the chunk has its turn later ([`Self::next_waiting`]).
+    /// Whether a copy may be sent now. If not, the chunk is queued ([`Self::next_waiting`]).
     pub(crate) fn may_send(
         &mut self,
         now: Time,
@@ -130,7 +131,7 @@ impl CopyPace {
         may
     }
 
-    /// A copy is sent.
+    /// Accounts for a sent copy.
     pub(crate) fn note_sent(
         &mut self,
         now: Time,
@@ -143,11 +144,11 @@ impl CopyPace {
             }
             return;
         };
-        // An idle node is woken by ticks alone, and no request waits behind what it makes up for.
+        // Only ticks wake an idle node, and its catch-up burst delays no request.
         let woken = if self.load < LOAD_MIN { Time::ZERO } else { self.woken };
         let mut since = self.send_at.max(woken).max(now - LATE_MAX);
         if priority == CopyPriority::Urgent {
-            // They leave when they are read: the others do not make up for all of them.
+            // These are sent as soon as they are read: limit how long they delay the other copies.
             since = since.min(now + HELD_MAX);
         }
         self.send_at = since + time_for(bytes, rate).min(WAIT_MAX);
@@ -158,7 +159,7 @@ impl CopyPace {
         self.waiting.len()
     }
 
-    /// The chunk whose turn it is, if a copy is due.
+    /// The next queued chunk, if a copy is due.
     pub(crate) fn next_waiting(&mut self, now: Time, timing: &NodeTiming) -> Option<ChunkId> {
         let is_due = self.send_at <= now || self.send_rate(CopyPriority::CanWait, timing).is_none();
         self.waiting.pop_front_if(|_| is_due)
@@ -169,8 +170,8 @@ impl CopyPace {
         self.woken = now;
     }
 
-    /// A copy with so many bytes has come. Gives the acknowledgements that are due for it, in their order: one that
-    /// overtook others of its chunk would show these to be lost.
+    /// Accounts for a received copy of this size. Returns the acknowledgements that are now due, in order: one that
+    /// overtook others of its chunk would make those look lost.
     pub(crate) fn hold(
         &mut self,
         now: Time,
@@ -225,7 +226,7 @@ mod tests {
         NodeTiming { copy_bytes_per_second_min: 10 * COPY as u64, ..NodeTiming::default() }
     }
 
-    /// Has so many requests in each of ten seconds, and calls `act` each millisecond.
+    /// Simulates ten seconds at `requests` per second, and calls `act` each millisecond.
     fn run(pace: &mut CopyPace, requests: u64, mut act: impl FnMut(&mut CopyPace, Time)) {
         for millis in 0..10_050 {
             let now = Time::from_millis(millis);
@@ -241,7 +242,7 @@ mod tests {
         }
     }
 
-    /// Copies in a second of a source that could send a thousand.
+    /// Copies per second from a source that could send a thousand.
     fn sent(requests: u64, zone_copies: u64) -> u64 {
         let (mut pace, mut sent) = (CopyPace::default(), 0);
         pace.set_zone_rate(Time::ZERO, zone_copies * COPY as u64);
@@ -272,7 +273,7 @@ mod tests {
         HeldAck { chunk: chunk(index), replica: ReplicaId::default(), to: NodeId(2), message }
     }
 
-    /// Copies in a second that a target takes of sources with so many in flight.
+    /// Copies per second that a target accepts from sources with `in_flight` copies in flight.
     fn taken(requests: u64, in_flight: u32) -> u64 {
         let (mut pace, mut free, mut taken) = (CopyPace::default(), in_flight, 0);
         run(&mut pace, requests, |pace, now| {

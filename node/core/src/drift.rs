@@ -10,22 +10,22 @@ use core::time::Duration;
 
 use ashlar_types::{StartNumber, Time};
 
-/// Time between two comparisons. It is long compared with the travel time of a beat, which would hide the drift.
+/// Interval between comparisons. It is long compared with a beat's network delay, which would hide the drift.
 const WINDOW: Duration = Duration::from_secs(5);
-/// How long leases of a granter are not used after its clock was found to run ahead.
+/// How long a granter's leases are ignored after its clock was found to run fast.
 const DISTRUST: Duration = Duration::from_secs(60);
 
-/// The clock of one granter, as seen in its answers.
+/// One granter's clock, as seen in its beat replies.
 #[derive(Debug, Default)]
 pub(crate) struct Drift {
-    /// Process of the granter, when the first beat was sent here, what its clock showed then.
+    /// The first sample: the granter's process, the beat's local send time, and the granter's clock.
     first: Option<(StartNumber, Time, Time)>,
     distrusted_until: Time,
 }
 
 impl Drift {
-    /// A beat sent at `sent` was answered, and the granter's clock showed `theirs`. Returns true if this shows that its
-    /// clock runs ahead, and that was not known before.
+    /// Handles the reply to a beat sent at `sent`; `theirs` is the granter's clock. Returns true if this newly shows
+    /// that its clock runs fast.
     pub(crate) fn on_answer(
         &mut self,
         now: Time,

@@ -25,7 +25,7 @@ use ashlar_types::{ChunkConfig, ChunkId, Epoch, Lsn, NodeId, ReplicaId, Term};
 pub struct ReplicaDurable {
     /// This node's replica.
     pub replica: ReplicaId,
-    /// The configuration adopted last: epoch and generation floor are in it.
+    /// The last adopted configuration, including epoch and generation floor.
     pub config: ChunkConfig,
     /// The highest term followed; lower ones are refused.
     pub term: Term,
@@ -37,15 +37,15 @@ pub struct ReplicaDurable {
     pub uncommitted: Vec<Uncommitted>,
     /// A promotion proposed in this epoch whose outcome is unknown.
     pub proposal: Option<PendingPromotion>,
-    /// The store has lost part of this replica, so neither its state nor its blocks can be relied on. It takes no
-    /// part until another incarnation replaces it.
+    /// The store has lost part of this replica, so neither its state nor its blocks can be trusted. It is inactive
+    /// until another incarnation replaces it.
     pub suspect: bool,
 }
 
 /// A promotion proposed and not resolved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PendingPromotion {
-    /// Epoch that the proposal compares with.
+    /// The expected epoch of the compare-and-set.
     pub epoch: Epoch,
     /// The learner.
     pub learner: ReplicaId,
@@ -75,7 +75,7 @@ impl Wire for ReplicaDurable {
             committed: Wire::get(from)?,
             uncommitted: Wire::get(from)?,
             proposal: Wire::get(from)?,
-            // Stores of format version 1 end here: they refused to open when they were damaged.
+            // Format version 1 ends here: damaged stores of that version refused to open.
             suspect: if from.left() == 0 { false } else { Wire::get(from)? },
         })
     }
@@ -96,7 +96,7 @@ impl ReplicaDurable {
         }
     }
 
-    /// What the replica tells a primary that opens a term.
+    /// The history that the replica reports to a primary that opens a term.
     #[must_use]
     pub fn history(&self) -> History {
         History {
@@ -118,8 +118,8 @@ impl ReplicaDurable {
         }
     }
 
-    /// Whether `uncommitted` has every write that is not known to be committed. That is not so after a fill, until the
-    /// primary has reported the committed position.
+    /// Whether `uncommitted` lists every write that is not known to be committed. False after a fill, until the primary
+    /// has reported the committed position.
     pub(crate) fn names_all_uncommitted(&self) -> bool {
         let named = u64::try_from(self.uncommitted.len()).unwrap_or(u64::MAX);
         self.committed.term == self.last.term
@@ -167,7 +167,7 @@ impl ReplicaDurable {
             Record::FollowTerm { term, .. } => self.term = self.term.max(*term),
             Record::TakeOver { ranges, .. } => {
                 for entry in ranges.iter().filter(|entry| entry.lsn > self.committed) {
-                    // Taken over again, as an opening that was cut off begins anew.
+                    // An interrupted opening restarts, and takes the same range over again.
                     if !self.uncommitted.contains(entry) {
                         self.uncommitted.push(*entry);
                     }
@@ -195,7 +195,7 @@ impl ReplicaDurable {
                 assert!(*lsn == self.last.next(), "{}: a write out of order", self.config.chunk);
                 self.last = *lsn;
                 self.commit(*committed);
-                // A learner is not waited for: a write sent to it again may be committed already.
+                // Commits do not wait for a learner, so a write resent to it may already be committed.
                 if *lsn > self.committed {
                     self.note_write(Uncommitted { lsn: *lsn, range: data.range });
                 }
@@ -209,7 +209,7 @@ impl ReplicaDurable {
         }
     }
 
-    /// An entry for a write; an opening has already made the ones of its first writes.
+    /// Adds the entry for a write. The entries for a term's first writes were already added by its opening.
     fn note_write(&mut self, entry: Uncommitted) {
         let at = self.uncommitted.partition_point(|known| known.lsn < entry.lsn);
         match self.uncommitted.get_mut(at) {
@@ -219,9 +219,8 @@ impl ReplicaDurable {
     }
 }
 
-/// What a node knows of all its replicas through every restart. A clone costs little (`by_chunk.rs`), so the state of one
-/// moment can be written out while records go on changing this one. Notes of erased replicas change rarely: a change
-/// copies those that a clone shares.
+/// The state of all replicas that survives a restart. Clones are cheap (`by_chunk.rs`), so a snapshot can be written
+/// out while records keep changing the original. Notes of erased replicas change rarely, and are copied on write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DurableState {
     replicas: ByChunk<ReplicaDurable>,
@@ -229,11 +228,12 @@ pub struct DurableState {
     has_gaps: bool,
 }
 
-/// Stands in a checkpoint where a replica's node stands: no node has this number.
+/// Marks a tombstone in a checkpoint, in the field for the replica's node: no node has this number.
 const ERASED: NodeId = NodeId(u32::MAX);
-/// In place of the epoch, among changes: the chunk has no replica here any more. Every other number may be a node's.
+/// Marks, in the epoch field of a change, that the chunk has no replica here any more. Every other number may be a
+/// node's.
 const NO_REPLICA: Epoch = Epoch(u64::MAX - 1);
-/// The same: nothing is known any more of an erased replica of the chunk.
+/// Likewise marks that the note of the chunk's erased replica was removed.
 const NOT_ERASED: Epoch = Epoch(u64::MAX - 2);
 
 /// Usual size of a replica, and size of the note of an erased one, in a checkpoint.
@@ -255,7 +255,7 @@ fn encode_mark(chunk: ChunkId, epoch: Epoch) -> Vec<u8> {
     encode(&Tombstone { mark: ERASED, chunk, epoch })
 }
 
-/// There may be a million of them, so none makes its buffer longer again and again.
+/// Preallocates the buffer: there may be a million replicas.
 fn encode_replica(replica: &ReplicaDurable) -> Vec<u8> {
     let mut out = Vec::with_capacity(REPLICA_BYTES);
     replica.put(&mut out);
@@ -263,11 +263,11 @@ fn encode_replica(replica: &ReplicaDurable) -> Vec<u8> {
 }
 
 impl DurableState {
-    /// Takes a record in. Records come in journal order.
+    /// Applies a record. Records come in journal order.
     ///
     /// # Panics
-    /// If a record contradicts what was recorded before (a number going back, a write out of
-    /// order): only a defect can cause it, and going on would lose data.
+    /// If a record contradicts earlier ones (a counter that decreases, a write out of order): only a bug can cause
+    /// that, and continuing would lose data.
     pub fn apply(&mut self, record: &Record) {
         match record {
             Record::Adopt { replica, config } => {
@@ -310,8 +310,7 @@ impl DurableState {
         Arc::make_mut(&mut self.erased)
     }
 
-    /// The store has lost records of which nothing is known: of a chunk that it does not know it
-    /// cannot say that it never held it.
+    /// Records that the store has lost unknown records, so it may have held chunks that it does not know.
     pub fn note_gaps(&mut self) {
         self.has_gaps = true;
     }
@@ -333,8 +332,8 @@ impl DurableState {
         self.replicas.values().map(|replica| (&replica.config.chunk, replica))
     }
 
-    /// Chunks of which a replica was erased, with the epoch up to which incarnations are refused. A volume that has
-    /// ended has the highest epoch, for chunk 0.
+    /// Chunks with an erased replica, each with the epoch up to which incarnations are refused. An ended volume appears
+    /// as chunk 0 with the highest epoch.
     pub fn erased(&self) -> impl Iterator<Item = (ChunkId, Epoch)> + '_ {
         self.erased.iter()
     }
@@ -345,7 +344,7 @@ impl DurableState {
         self.replicas.len()
     }
 
-    /// Whether there is none.
+    /// Whether there are no replicas.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.replicas.len() == 0
@@ -357,13 +356,13 @@ impl DurableState {
         self.replicas.values().map(encode_replica).chain(erased)
     }
 
-    /// About how many bytes [`Self::encode`] gives, without looking at each replica.
+    /// Estimated size of [`Self::encode`], without visiting each replica.
     #[must_use]
     pub fn about_bytes(&self) -> usize {
         self.replicas.len() * REPLICA_BYTES + self.erased.len() * ERASED_BYTES
     }
 
-    /// What makes this state out of `before`, a clone from an earlier moment, as byte strings for [`Self::load`].
+    /// The delta from `before`, an earlier clone, as byte strings for [`Self::load`].
     pub fn encode_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = Vec<u8>> + 'a {
         let replicas =
             self.replicas.changes(&before.replicas).map(|(chunk, replica)| match replica {
@@ -375,10 +374,10 @@ impl DurableState {
         replicas.chain(erased.map(|(chunk, epoch)| encode_mark(chunk, epoch.unwrap_or(NOT_ERASED))))
     }
 
-    /// Takes in one byte string of [`Self::encode`] or [`Self::encode_since`], as found in a checkpoint.
+    /// Loads one byte string of [`Self::encode`] or [`Self::encode_since`] from a checkpoint.
     ///
     /// # Errors
-    /// If the bytes are no replica.
+    /// If the bytes do not encode a replica.
     pub fn load(&mut self, bytes: &[u8]) -> Result<(), CodecError> {
         if NodeId::get(&mut Reader::new(bytes))? != ERASED {
             let replica: ReplicaDurable = decode(bytes)?;

@@ -24,32 +24,32 @@ use ashlar_types::message::cluster::NotedVolume;
 use ashlar_types::{ChunkId, ChunkIndex, Epoch, ReplicaId, Time, VolumeId};
 use core::ops::RangeInclusive;
 
-/// The control plane is told again after so many times the first wait: the volume may end meanwhile, or an answer was
-/// lost.
+/// A volume is reported again after this multiple of the first delay: it may have ended meanwhile, or a reply was lost.
 const TOLD_AGAIN: u32 = 6;
-/// Volumes in one heartbeat: more than a zone can delete meanwhile.
+/// Maximum volumes per heartbeat: more than a zone can delete in one interval.
 const TOLD_MAX: usize = 256;
-/// Ended volumes that are still refused as a whole.
+/// Number of ended volumes that remain refused as a whole.
 const ENDED_KEPT: usize = 1 << 16;
-/// The same after a restart.
+/// How many of these survive a restart.
 const ENDED_STORED: usize = 1 << 12;
 
-/// In place of an epoch, for chunk 0: the whole volume has ended. Releases that do not know that refuse this chunk.
+/// Epoch value for chunk 0 that marks the whole volume as ended. Releases that do not know the marker refuse just this
+/// chunk.
 pub(crate) const ENDED: Epoch = Epoch(u64::MAX);
 
-/// Up to which epoch incarnations of a chunk are refused.
+/// Per chunk, the epoch up to which incarnations are refused.
 type RefusedEpochs = BTreeMap<ChunkId, Epoch>;
 
 /// The notes of one store, or of all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ErasedNotes {
     refused: RefusedEpochs,
-    /// The newest volumes that have ended: ids begin with the time of their creation.
+    /// The newest ended volumes: ids begin with their creation time.
     ended: BTreeSet<VolumeId>,
 }
 
 impl ErasedNotes {
-    /// A replica is erased, or its volume has ended.
+    /// Records an erased replica, or an ended volume.
     pub(crate) fn note(&mut self, chunk: ChunkId, upto: Epoch) {
         if upto == ENDED {
             forget(&mut self.refused, chunk.volume);
@@ -59,7 +59,7 @@ impl ErasedNotes {
         }
     }
 
-    /// Takes in a note as it was kept.
+    /// Loads a stored note unchanged.
     pub(crate) fn set(&mut self, chunk: ChunkId, upto: Epoch) {
         if upto != ENDED {
             self.refused.insert(chunk, upto);
@@ -71,7 +71,7 @@ impl ErasedNotes {
         }
     }
 
-    /// Takes in a note of another store.
+    /// Merges a note from another store.
     pub(crate) fn merge(&mut self, chunk: ChunkId, upto: Epoch) {
         let known = self.refused.get(&chunk).copied().unwrap_or_default();
         self.set(chunk, upto.max(known));
@@ -81,7 +81,7 @@ impl ErasedNotes {
         self.refused.contains_key(&chunk)
     }
 
-    /// Another replica is here.
+    /// Removes the note of a chunk that has a new replica here.
     pub(crate) fn remove(&mut self, chunk: ChunkId) {
         self.refused.remove(&chunk);
     }
@@ -94,7 +94,7 @@ impl ErasedNotes {
         self.refused.iter().map(|(chunk, upto)| (*chunk, *upto)).chain(all_ended(&self.ended))
     }
 
-    /// What differs from earlier notes; `None`: nothing is noted of the chunk any more.
+    /// The differences from earlier notes; `None`: the chunk's note was removed.
     pub(crate) fn changes<'a>(
         &'a self,
         before: &'a Self,
@@ -133,22 +133,22 @@ pub(crate) fn chunks_of(volume: VolumeId) -> RangeInclusive<ChunkId> {
     at(0)..=at(u32::MAX)
 }
 
-/// What a node refuses to create.
+/// The replicas that a node refuses to create.
 #[derive(Debug, Default)]
 pub(crate) struct ErasedReplicas {
     notes: RefusedEpochs,
-    /// When the control plane is told next of each volume with notes.
+    /// When each volume with notes is next reported to the control plane.
     told_at: BTreeMap<VolumeId, Time>,
-    /// The same in order of time.
+    /// The same, ordered by time.
     turns: BTreeSet<(Time, VolumeId)>,
-    /// The last volumes that have ended, in that order.
+    /// The most recently ended volumes, in the order in which they ended.
     ended: VecDeque<VolumeId>,
-    /// The same in order of id.
+    /// The same, ordered by id.
     refused: BTreeSet<VolumeId>,
 }
 
 impl ErasedReplicas {
-    /// What all stores had at the start.
+    /// Starts from the notes found on all stores at startup.
     pub(crate) fn found(now: Time, notes: ErasedNotes, timing: &NodeTiming) -> Self {
         let mut erased = Self::default();
         notes.ended.iter().for_each(|volume| erased.refuse(*volume));
@@ -158,7 +158,7 @@ impl ErasedReplicas {
         erased
     }
 
-    /// A replica is erased, or was to be.
+    /// Records a replica that was erased, or was ordered to be.
     pub(crate) fn note(&mut self, now: Time, chunk: ChunkId, upto: Epoch, timing: &NodeTiming) {
         note_erased(&mut self.notes, chunk, upto);
         if !self.told_at.contains_key(&chunk.volume) {
@@ -173,9 +173,9 @@ impl ErasedReplicas {
         self.turns.insert((at, volume));
     }
 
-    /// Whether this incarnation, or a later one, was erased here. The epoch of the sender does not matter: a primary
-    /// that was paused may have a configuration with this replica that the replica itself never adopted. It would
-    /// find an empty secondary that accepts writes.
+    /// Whether this incarnation, or a later one, was erased here. The sender's epoch is irrelevant: a paused primary
+    /// may have a configuration with this replica that the replica itself never adopted. It would find an empty
+    /// secondary that accepts writes.
     pub(crate) fn refuses(&self, chunk: ChunkId, named: ReplicaId) -> bool {
         self.notes.get(&chunk).is_some_and(|upto| named.incarnation.0 <= upto.0)
             || self.refused.contains(&chunk.volume)
@@ -196,7 +196,7 @@ impl ErasedReplicas {
         self.told_at.keys().copied()
     }
 
-    /// Volumes that the control plane is to be told of now.
+    /// The volumes to report to the control plane now.
     pub(crate) fn tell(&mut self, now: Time, timing: &NodeTiming) -> Vec<NotedVolume> {
         let mut told = Vec::new();
         while told.len() < TOLD_MAX
@@ -209,7 +209,7 @@ impl ErasedReplicas {
         told
     }
 
-    /// The control plane says that a volume has ended. Returns false if nothing was noted of it.
+    /// Handles the control plane's notice that a volume has ended. Returns false if the volume had no notes.
     pub(crate) fn end(&mut self, volume: VolumeId) -> bool {
         let Some(at) = self.told_at.remove(&volume) else { return false };
         self.turns.remove(&(at, volume));

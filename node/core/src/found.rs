@@ -28,7 +28,7 @@ impl<'a> FoundReplicas<'a> {
             self.erased.merge(chunk, epoch);
         }
         for (chunk, found) in state.iter() {
-            // Only a defect can put another store's replica there. It is ignored, and kept for whoever looks into it.
+            // Only a bug can put another store's replica here. Ignore it, and keep it for diagnosis.
             if found.replica.store != store {
                 continue;
             }

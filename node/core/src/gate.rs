@@ -18,20 +18,20 @@ use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId};
 #[derive(Debug, Default)]
 pub struct DurabilityGate {
     numbered: JournalSeq,
-    /// The last record that effects may rest on. Later ones may be lost in a crash at no cost.
+    /// The last record that effects may depend on. Later ones can safely be lost in a crash.
     needed: JournalSeq,
     durable: JournalSeq,
     held: VecDeque<(JournalSeq, HeldEffects)>,
-    /// How many have left `held`.
+    /// Number of effects released from `held`.
     left: usize,
-    /// The newest answer of each kind that is held, by its place since the start.
+    /// Absolute queue index of the newest held reply for each key.
     answers: BTreeMap<AnswerKey, usize>,
-    /// The same of the newest acknowledgement of each chunk.
+    /// Absolute queue index of each chunk's newest held acknowledgement.
     acks: BTreeMap<ChunkId, usize>,
 }
 
-/// What an answer is about: the chunk, and the replica that is asked or asks. Thousands may wait for one record, so
-/// none is searched for.
+/// The subject of a reply: the chunk, and the requesting or addressed replica. Thousands of replies may wait for one
+/// record, so they are indexed.
 pub type AnswerKey = (ChunkId, ReplicaId);
 
 #[derive(Debug)]
@@ -63,14 +63,14 @@ pub struct ReleasedEffects {
     pub effects: Vec<NodeEffect>,
     /// The newest acknowledgement of each chunk.
     pub acks: BTreeMap<ChunkId, Acknowledge>,
-    /// Chunks of which this node's own writes have become durable.
+    /// Chunks whose local writes have become durable.
     pub own: BTreeSet<ChunkId>,
     /// Epochs, with their generations, that have become durable.
     pub adopted: BTreeMap<ChunkId, (Epoch, Generation)>,
 }
 
 impl DurabilityGate {
-    /// The next record's number. Nothing is held behind a record that may wait for the next group
+    /// Numbers the next record. No effect is held for a record that may wait for the next group
     /// ([`crate::record::Record::may_wait`]).
     pub fn number(&mut self, may_wait: bool) -> JournalSeq {
         self.numbered.0 += 1;
@@ -92,18 +92,18 @@ impl DurabilityGate {
         self.durable
     }
 
-    /// The last record that what is sent now waits for.
+    /// The last record that a message sent now must wait for.
     #[must_use]
     pub const fn needed(&self) -> JournalSeq {
         self.needed
     }
 
-    /// Whether all records that effects may rest on are durable.
+    /// Whether all records that effects may depend on are durable.
     fn open(&self) -> bool {
         self.durable >= self.needed
     }
 
-    /// Holds `effect` until all records that it may rest on are durable. Returns it if they already are.
+    /// Holds `effect` until all records that it may depend on are durable. Returns it if they already are.
     #[must_use]
     pub fn hold(&mut self, effect: NodeEffect) -> Option<NodeEffect> {
         if self.open() {
@@ -113,8 +113,8 @@ impl DurabilityGate {
         None
     }
 
-    /// Like [`Self::hold`], for an answer to a question that is repeated until the answer arrives. An equal
-    /// answer that is held already makes the same promise, and leaves no later than this one would.
+    /// Like [`Self::hold`], for the reply to a request that is retried until answered. A duplicate is dropped: the
+    /// equal reply already held makes the same promise, and is released no later.
     #[must_use]
     pub fn hold_answer(&mut self, key: AnswerKey, answer: NodeEffect) -> Option<NodeEffect> {
         if self.open() {
@@ -133,8 +133,8 @@ impl DurabilityGate {
         None
     }
 
-    /// Holds an acknowledgement; it replaces an earlier one of the chunk that rests on the same record. One that
-    /// rests on an earlier record stays: under load, waiting for the newest would never end.
+    /// Holds an acknowledgement, replacing an earlier one for the chunk that depends on the same record. One that
+    /// depends on an earlier record stays: under load, always waiting for the newest would starve the primary.
     #[must_use]
     pub fn hold_ack(&mut self, chunk: ChunkId, ack: Acknowledge) -> Option<Acknowledge> {
         if self.open() {
@@ -165,7 +165,7 @@ impl DurabilityGate {
     /// Panics if the gate's order is broken.
     ///
     /// # Panics
-    /// On a broken invariant: something could leave before its record is durable.
+    /// On a broken invariant: an effect could be released before its record is durable.
     pub fn check(&self) {
         assert!(self.durable <= self.numbered, "durable beyond what was numbered");
         assert!(self.needed <= self.numbered, "needed beyond what was numbered");
@@ -233,7 +233,7 @@ mod tests {
         NodeEffect::Send { to: Endpoint::Peer(NodeId(2), Network::Primary), message }
     }
 
-    /// With a search among all that is held, this takes minutes.
+    /// With a linear search of the held effects, this takes minutes.
     #[test]
     fn a_hundred_thousand_answers_and_acknowledgements_wait_for_one_record_and_none_twice() {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };

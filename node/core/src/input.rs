@@ -11,16 +11,16 @@ use ashlar_types::{BlockData, NodeId, StoreId, VolumeId};
 /// Everything that the data core reacts to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeInput {
-    /// Time passes; every 50 ms or so. More often is harmless.
+    /// Timer tick, about every 50 ms. More frequent ticks are harmless.
     Tick,
-    /// A frame arrived. A peer's network is the one that it came over.
+    /// A frame arrived. For a peer, the endpoint names the network on which it arrived.
     Frame {
         /// The sender.
         from: Endpoint,
         /// The message.
         message: DataMessage,
     },
-    /// All frames that had arrived are handled: questions that serve several of them are sent now.
+    /// All received frames are handled: queries that serve several of them are sent now.
     BatchEnd,
     /// A connection that this node dialled is established, and hellos are exchanged.
     LinkUp {
@@ -44,7 +44,7 @@ pub enum NodeInput {
     ClientGone {
         /// Which.
         connection: ConnectionId,
-        /// The only volume that was asked for over it.
+        /// The only volume that the connection accessed.
         volume: VolumeId,
     },
     /// All records of a store up to this one are on stable media.
@@ -59,7 +59,7 @@ pub enum NodeInput {
         /// The store.
         store: StoreId,
     },
-    /// The store has answered a read. The content is `None` if the range cannot be read.
+    /// A store read has completed. The content is `None` if the range cannot be read.
     BlocksRead {
         /// The read.
         ticket: ReadTicket,
@@ -74,13 +74,13 @@ pub enum NodeInput {
     ControlLost,
     /// A message of the control plane.
     Control(Order),
-    /// Room in a store.
+    /// Space usage of a store.
     Space {
         /// The store.
         store: StoreId,
-        /// What it can hold, in bytes.
+        /// Capacity, in bytes.
         capacity_bytes: u64,
-        /// What is taken, in bytes.
+        /// Used space, in bytes.
         used_bytes: u64,
     },
 }

@@ -4,9 +4,9 @@
 use ashlar_types::pace::Pace;
 use ashlar_types::{BlockData, BlockRange, Time};
 
-/// Blocks in a second: 16 MiB, the rate at which an idle node scrubs unless it is told otherwise.
+/// Blocks per second: 16 MiB, the default scrub rate of an idle node.
 const BLOCKS_PER_SECOND: u32 = 4_096;
-/// Blocks that may be read at once after a pause.
+/// Burst size in blocks.
 const BLOCKS_AT_ONCE: u32 = 1_024;
 
 /// See the module.
@@ -21,7 +21,7 @@ impl Inspections {
         Self { pace: Pace::new(BLOCKS_PER_SECOND, BLOCKS_AT_ONCE), is_reading: false }
     }
 
-    /// Begins a read, if there may be one now. It costs as much as one block, so that holes are paced too.
+    /// Begins a read if the limit allows. It is charged one block, so that reads of holes are paced too.
     pub(crate) fn begin(&mut self, now: Time) -> bool {
         let may_begin = !self.is_reading && self.pace.left(now) > 0;
         if may_begin {
@@ -31,10 +31,10 @@ impl Inspections {
         may_begin
     }
 
-    /// The read of a range has been answered. What it took beyond the limit delays the next ones.
+    /// Completes a read. Any cost above the limit delays the next reads.
     pub(crate) fn end(&mut self, now: Time, range: BlockRange, content: Option<&BlockData>) {
         self.is_reading = false;
-        // What is damaged was read as well, and may be asked for again and again.
+        // A damaged range costs a read too, and may be requested repeatedly.
         self.pace.take(now, content.map_or(range.count as usize, BlockData::data_blocks));
     }
 }

@@ -1,5 +1,5 @@
 //! Read leases between pairs of nodes (design.md 4.4). While a lease is valid, its granter confirms no other primary
-//! for the chunks that it covers, so the holder serves reads of them without asking.
+//! for the chunks that it covers, so the holder serves their reads without a round trip.
 //!
 //! ```text
 //!  holder (a primary)                              granter (a secondary)
@@ -8,19 +8,20 @@
 //!  held until sending of n + 400 ms
 //! ```
 //! Rules:
-//! - only the reply to a numbered beat renews a lease. The holder counts from the sending of the beat, the granter
-//!   from its receipt, and longer: the difference covers clocks that drift by 10 % each way;
-//! - a lease covers a chunk only if the same process of the granter has acknowledged the holder's term of that chunk,
-//!   so that no process answers for what an earlier one knew;
+//! - only the reply to a numbered beat renews a lease. The holder counts from sending the beat, the granter from
+//!   receiving it, and for longer: the margin covers clocks that drift by 10 % each way;
+//! - a lease covers a chunk only if the same granter process has acknowledged the holder's term of that chunk, so that
+//!   no process vouches for the state of an earlier one;
 //! - a granter that adopts an epoch in which the holder is no longer primary of a chunk excludes the chunk from its
-//!   leases, until the holder reports that it has adopted that epoch or a later one. The granter confirms the
-//!   adoption only when every lease without this exception has expired. Leases of an earlier process of the granter
-//!   are unknown: a full lease is assumed to run from the start on;
-//! - a holder that says it has adopted that epoch serves no more reads of the chunk, so its lease is not waited for;
-//! - leases of a granter whose clock runs faster than the difference allows for are not used (`drift.rs`).
+//!   leases, until the holder reports that it has adopted that epoch or a later one. The granter confirms the adoption
+//!   only when every lease without this exception has expired. The leases of the granter's previous process are
+//!   unknown: a full lease is assumed to begin at startup;
+//! - a holder that reports having adopted that epoch serves no more reads of the chunk, so its lease need not expire
+//!   first;
+//! - leases of a granter whose clock runs faster than the margin allows are not used (`drift.rs`).
 //!
-//! This file has the holder's side, and the granter's orders to except a chunk. `beats.rs` grants. Which nodes must
-//! have granted a lease for a read is decided in `primary/read.rs`.
+//! This file has the holder's side, and the granter's orders to exclude a chunk. `beats.rs` grants the leases.
+//! `primary/read.rs` decides which leases a read needs.
 
 use crate::beats::BeatOrder;
 use crate::drift::Drift;
@@ -30,14 +31,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Epoch, NodeId, StartNumber, Time};
 
-/// Most exceptions in one message. While there are more, no lease is granted. The holder settles those listed, which
+/// Maximum exceptions per message. While there are more, no lease is granted. The holder settles those listed, which
 /// makes room for the others.
 pub(crate) const EXCEPTIONS_MAX: usize = 64;
 
-/// Chunks and the epochs under which another is primary.
+/// Chunks, each with the epoch in which another node became its primary.
 pub(crate) type Exceptions = Vec<(ChunkId, Epoch)>;
 
-/// What a peer has granted to this node.
+/// The lease that a peer has granted to this node.
 #[derive(Debug, Default)]
 struct GrantedLease {
     /// Process of the granter.
@@ -53,19 +54,18 @@ pub struct BeatAnswer {
     pub sent: Time,
     /// Process of the granter.
     pub start: StartNumber,
-    /// What its clock showed.
+    /// The granter's clock.
     pub clock: Time,
 }
 
-/// What a replica waits for before it confirms an epoch with another primary: the former primary's leases must have
-/// expired.
+/// Delays a replica's confirmation of an epoch with another primary until the former primary's leases have expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LeaseWait {
     /// The last order to stop granting that is not in force yet.
     order: Option<u64>,
     /// Until then an earlier lease may be valid.
     until: Time,
-    /// The former primary and the epoch that replaced it, if the lease of no other one is waited for.
+    /// The former primary and the epoch that replaced it, if only its lease is awaited.
     only_for: Option<(NodeId, Epoch)>,
 }
 
@@ -74,7 +74,7 @@ impl LeaseWait {
         Self { order: None, until, only_for: None }
     }
 
-    /// An order was given to stop granting to `holder`, which is not the primary of `epoch`.
+    /// Records an order to stop granting to `holder`, which is not the primary of `epoch`.
     pub(crate) fn ordered(&mut self, now: Time, number: u64, holder: NodeId, epoch: Epoch) {
         self.only_for = self.is_over(now).then_some((holder, epoch));
         self.order = Some(number);
@@ -103,7 +103,7 @@ impl LeaseWait {
     }
 }
 
-/// The leases that this node holds, and its orders to the beat core to except chunks.
+/// The leases that this node holds, and its orders to the beat core to exclude chunks.
 #[derive(Debug)]
 pub(crate) struct Leases {
     /// When this process began to grant.
@@ -140,8 +140,8 @@ impl Leases {
         settled.take(EXCEPTIONS_MAX).collect()
     }
 
-    /// A beat was answered: renews the lease, counted from the sending of the beat. Returns true if the answer shows
-    /// for the first time that the granter's clock runs too fast.
+    /// Handles a beat reply: renews the lease, counted from when the beat was sent. Returns true if the reply newly
+    /// shows that the granter's clock runs too fast.
     pub(crate) fn on_reply(
         &mut self,
         now: Time,
@@ -159,8 +159,8 @@ impl Leases {
         if start > held.start {
             *held = GrantedLease { start, ..GrantedLease::default() };
         }
-        // Answers can overtake each other, as there are two networks. So an exception stays until this node has
-        // adopted its epoch.
+        // Replies can be reordered across the two networks. So an exception stays until this node has adopted its
+        // epoch.
         for (chunk, epoch) in except {
             let known = held.except.entry(*chunk).or_default();
             *known = (*known).max(*epoch);
@@ -171,7 +171,8 @@ impl Leases {
         self.drifts.entry(from).or_default().on_answer(now, sent, start, clock)
     }
 
-    /// A peer has none of its former stores. Its start numbers begin anew, from a wall clock that may be behind.
+    /// Forgets a peer that has none of its former stores. Its start numbers restart, from a wall clock that may be
+    /// behind.
     pub(crate) fn forget_peer(&mut self, peer: NodeId) {
         self.held.remove(&peer);
     }
@@ -186,7 +187,7 @@ impl Leases {
         }
     }
 
-    /// Whether a lease covers the chunk under `epoch`. It must be of the peer's process that acknowledged the term.
+    /// Whether a lease covers the chunk under `epoch`. It must come from the peer process that acknowledged the term.
     pub(crate) fn covers(
         &self,
         now: Time,

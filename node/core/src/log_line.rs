@@ -6,17 +6,17 @@
 
 use crate::outbox::Alarm;
 
-/// How loud a line is.
+/// Severity of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// Something was damaged or late, and Ashlar deals with it.
+    /// Something was damaged or late, and Ashlar handles it.
     Warn,
-    /// An operator should look: something is lost, refused or ends.
+    /// Needs an operator's attention: something was lost, refused or stopped.
     Error,
 }
 
 impl Level {
-    /// As it stands in a log.
+    /// The level as printed in a log.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -26,7 +26,7 @@ impl Level {
     }
 }
 
-/// A line of the table. What it is about (chunk, range, cause) goes with it as fields.
+/// One line of the table. Details (chunk, range, cause) are logged as fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLine {
     /// [`Alarm::LacksCommitted`].
@@ -43,17 +43,17 @@ pub enum LogLine {
     StoreLost,
     /// [`Alarm::ClockRunsAhead`].
     ClockRunsAhead,
-    /// The store answers a read with an error.
+    /// A store read returned an error.
     ReadFailed,
-    /// What the disk gave does not fit its checksum.
+    /// Data read from disk does not match its checksum.
     Damaged,
-    /// The store has no room for a record: it and everything behind it waits.
+    /// The store has no free space for a record, which blocks it and all later ones.
     Full,
-    /// A store cannot go on (a sync or a write failed): if it is the only one, the process ends.
+    /// A store cannot continue (a sync or a write failed). If it is the only one, the process exits.
     StoreEnds,
-    /// At its start the store found that it has lost records of a replica, or may have.
+    /// At startup the store found that it has, or may have, lost records of a replica.
     LostPart,
-    /// The control plane refuses this node, and asking again will not help.
+    /// The control plane rejects this node, and retrying will not help.
     Refused,
 }
 
@@ -123,7 +123,7 @@ impl LogLine {
 }
 
 impl Alarm {
-    /// What the shell logs of it.
+    /// The line that the shell logs for it.
     #[must_use]
     pub const fn line(&self) -> LogLine {
         match self {

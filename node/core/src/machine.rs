@@ -37,11 +37,11 @@ use ashlar_types::{
     ChunkConfig, ChunkId, ControlTerm, Generation, NodeId, SessionId, StoreId, Time, VolumeId,
 };
 
-/// How fast a node that is away leaves the in-sync sets of chunks that nobody uses and that have two other replicas,
-/// and returns to them. Each change costs all members and the chunk's nodes some 100 µs.
+/// Rate at which an absent node leaves, and later rejoins, the in-sync sets of idle chunks that have two other
+/// replicas. Each change costs all members and the chunk's nodes about 100 µs.
 const QUIET_CHANGES_PER_SECOND: u32 = 500;
 pub(crate) const QUIET_CHANGES_AT_ONCE: u32 = 256;
-/// A debug build checks a node with so few replicas after each input, and others after each tick.
+/// Up to this many replicas, a debug build checks the node after each input; above, after each tick.
 const ALWAYS_CHECKED_MAX: usize = 32;
 
 mod clients;
@@ -54,14 +54,14 @@ mod ticks;
 
 pub(crate) use inspect::Inspection;
 
-/// See the module. Heartbeats and leases are granted by the beat core (`beats.rs`).
+/// The data core. Beats and lease grants are handled by the beat core (`beats.rs`).
 #[derive(Debug)]
 pub struct DataCore {
     me: NodeIdentity,
     timing: NodeTiming,
     replicas: Replicas,
     peers: Peers,
-    /// Networks that pairs have left while they worked. A new connection over any other unused one concerns no chunk.
+    /// Networks that a pair left while they still worked. A reconnect on any other unused network affects no chunk.
     left_ways: BTreeSet<(NodeId, Network)>,
     leases: Leases,
     shared: SharedChunks,
@@ -70,18 +70,18 @@ pub struct DataCore {
     dirty: BTreeSet<ChunkId>,
     fills: Fills,
     copy_pace: CopyPace,
-    /// Chunks with a learner that waits for a place, as the last tick found them: the most urgent first.
+    /// Chunks with a learner that waits for a fill permit, as of the last tick, most urgent first.
     next_fills: VecDeque<ChunkId>,
-    /// Which primaries open their terms first.
+    /// Concurrency limit and queue for opening terms.
     openings: Openings,
     allocations: Allocations,
     /// Bytes of content in flight, or kept for learners, of all chunks that this node is primary of.
     in_flight_bytes: usize,
     networks: NetworkLimiter,
     searches: Searches,
-    /// Bytes that replicas here have received to be filled since the start.
+    /// Bytes of copies that local replicas have received since startup.
     copied_bytes: u64,
-    /// Changes proposed of chunks that nobody waits for.
+    /// Rate limit for proposals that block no client.
     quiet_changes: Pace,
     /// Newest session of each volume's attachment.
     sessions: BTreeMap<VolumeId, (Generation, SessionId)>,
@@ -89,12 +89,12 @@ pub struct DataCore {
     touched: BTreeSet<ChunkId>,
     last_tick: Time,
     last_heartbeat: Time,
-    /// Replicas that were erased here or went with their store: they are not created again.
+    /// Replicas that were erased here or lost with their store: they are never recreated.
     erased: ErasedReplicas,
-    /// Replicas that time may give something to do.
+    /// Replicas that may have timer-driven work.
     agenda: TickSchedule,
-    /// The highest Raft term of the control plane that was seen. It need not survive a restart: configurations and
-    /// orders to erase are committed, and hold however late they arrive. Everything else a new process hears for the
+    /// The highest Raft term seen from the control plane. It need not survive a restart: configurations and orders to
+    /// erase are committed, and stay valid however late they arrive. A new process receives everything else for the
     /// first time.
     control_term: ControlTerm,
     uplink: Uplink,
@@ -163,7 +163,7 @@ impl DataCore {
         core
     }
 
-    /// Borrows the replicas apart from everything that a replica may use.
+    /// Splits the borrow into the replicas and their shared context.
     fn split<'a>(
         &'a mut self,
         now: Time,
@@ -209,7 +209,7 @@ impl DataCore {
         true
     }
 
-    /// Hands the primaries of a volume to `act`.
+    /// Calls `act` on the primaries of a volume.
     fn with_primaries_of(
         &mut self,
         now: Time,
@@ -227,8 +227,8 @@ impl DataCore {
         }
     }
 
-    /// Hands the primaries that replicas of a peer follow to `act`. They have their turn as well: the peer may be away,
-    /// or have other stores than before.
+    /// Calls `act` on the primaries that have a follower on a peer. Also queues them on the agenda: the peer may be
+    /// down, or have different stores than before.
     fn with_followed_by(
         &mut self,
         now: Time,
@@ -358,7 +358,7 @@ impl DataCore {
         self.replicas.values().map(Replica::report)
     }
 
-    /// The same of one replica.
+    /// The report of one replica.
     #[must_use]
     pub fn report(&self, chunk: ChunkId) -> Option<ReplicaReport> {
         self.replicas.get(&chunk).map(Replica::report)
@@ -454,7 +454,7 @@ impl DataCore {
         match message {
             // Without a stream the message is dropped: the peer chooses another relay.
             DataMessage::Relay { store, message } if self.uplink.is_open() => {
-                // Without a connection to it, the process that was known last may be an earlier one.
+                // Without a connection to the peer, its last known process may be outdated.
                 let process = self.peers.process(from).filter(|_| self.peers.reachable(from));
                 let start = process.map(|process| process.start);
                 let relayed = Relayed { node: from, store, start, message };
@@ -465,7 +465,7 @@ impl DataCore {
                     order.message,
                     ControlDown::Peers(_) | ControlDown::Members(_) | ControlDown::ZoneKey(_)
                 );
-                // With a stream of its own the node hears it there, and may have heard something newer.
+                // A node with its own stream receives this there, and may already have something newer.
                 if is_for_shell && order.term >= self.control_term && !self.uplink.is_open() {
                     out.push(NodeEffect::Told(order.message.clone()));
                 }
@@ -475,11 +475,11 @@ impl DataCore {
         }
     }
 
-    /// The connection to a peer is new. What was sent over the former one may be lost, unless that works still.
+    /// Handles a new connection to a peer. Messages sent over the former one may be lost, unless it still works.
     fn on_route(&mut self, now: Time, change: RouteChange, out: &mut NodeOutbox) {
         let RouteChange { node, left } = change;
         self.left_ways.extend(left.map(|network| (node, network)));
-        // What still waits for the other network would take longer there. Followers say what they lack.
+        // Drop the other network's queue, which would be slower. Followers report what they lack.
         self.networks.forget(Endpoint::Peer(node, self.peers.via(node).other()));
         self.with_followed_by(now, node, out, |primary, durable, context| match left {
             Some(left) => primary.on_way_back((node, left), durable, context),
@@ -510,7 +510,8 @@ impl DataCore {
                     self.create_if_named(now, &config, out);
                     self.with_replica(now, config.chunk, out, |replica, context| {
                         if is_relayed && replica.adopted_durably.0 >= config.epoch {
-                            // The control plane has not heard that, or has lost it (`relay.rs`).
+                            // The control plane has not received the report of this adoption, or has lost it
+                            // (`relay.rs`).
                             context.dirty.insert(config.chunk);
                         }
                         replica.adopt(&config, context);
@@ -573,7 +574,7 @@ impl DataCore {
         for chunk in released.own {
             // If the chunk has moved to another store of this node meanwhile, that is another replica.
             let here = replicas.get_mut(&chunk).filter(|replica| replica.store() == store);
-            // It stays on the agenda for as long as it has something in flight.
+            // The primary stays on the agenda while it has anything in flight.
             if let Some(Replica { role: ReplicaRole::Primary(primary), durable, .. }) = here {
                 primary.on_durable(durable, &mut context);
             }
@@ -606,7 +607,7 @@ impl DataCore {
         self.report_changes(out);
     }
 
-    /// Primaries whose turn it is ask the other replicas what they have.
+    /// Lets the next queued primaries collect their followers' histories.
     fn begin_next_openings(&mut self, now: Time, out: &mut NodeOutbox) {
         let (replicas, mut common) = self.split(now, out);
         while let Some(chunk) = common.openings.next(common.timing.openings_max) {
@@ -624,7 +625,7 @@ impl DataCore {
         }
     }
 
-    /// The connection to a primary is new: answers may have been lost, and are sent again.
+    /// Resends replies after a reconnect to a primary, as they may have been lost.
     fn answer_again(&mut self, now: Time, node: NodeId, out: &mut NodeOutbox) {
         let shared: Vec<ChunkId> = self.shared.led_by(node).collect();
         let (replicas, mut common) = self.split(now, out);

@@ -31,17 +31,17 @@ mod meter;
 use budget::Budget;
 use meter::Meter;
 
-/// A network of which data takes no more than one part in so many of the ceiling is not slow for that.
+/// If data uses at most the ceiling divided by this, it is not the cause of a slow network.
 const QUIET_ONE_IN: u64 = 2;
 
-/// For how long it is remembered that data waited: longer than any replica may be slow (`primary/slow.rs`).
+/// How long to remember that data was queued: longer than any slow-replica timeout (`primary/slow.rs`).
 const WAITED_KNOWN_FOR: Duration = Duration::from_secs(26);
 const _: () = assert!(WAITED_KNOWN_FOR.as_secs() > ON_A_SHARED_LINK_MAX.as_secs() + 1);
 
-/// A receiver, and the chunk that it is told about. Clients are told about none.
+/// A receiver, and the chunk that its messages concern (`None` for clients).
 type Flow = (Endpoint, Option<ChunkId>);
 
-/// Both networks; `None`: its capacity is not configured.
+/// The rate limits of both networks; `None` where the capacity is not configured.
 #[derive(Debug)]
 pub(crate) struct NetworkLimiter {
     primary: Option<PacedNetwork>,
@@ -76,7 +76,7 @@ impl NetworkLimiter {
         }
     }
 
-    /// What leaves over the primary and the replication network, for people.
+    /// Usage of the primary and the replication network, for operators.
     pub(crate) fn told(&self) -> (Option<NetworkUse>, Option<NetworkUse>) {
         let told = |network: &PacedNetwork| NetworkUse {
             bytes_per_second: network.meter.per_second(),
@@ -85,10 +85,10 @@ impl NetworkLimiter {
         (self.primary.as_ref().map(told), self.replication.as_ref().map(told))
     }
 
-    /// Whether the pair with a node may use the replication network although the primary one is up. The ceilings of both
-    /// have to be known, this node must not send so much over the primary one that this may be why it is poor, and what the
-    /// node is sent there has to fit on the other one: also if all `peers` of that node, which are about as many as this
-    /// one's, send it as much.
+    /// Whether traffic to a node may move to the replication network although the primary one is up. Both ceilings must
+    /// be known, and this node's own traffic must be too low to explain a poor primary network. The traffic must also
+    /// fit on the replication network, even if all `peers` of that node (about as many as this node has) send it as
+    /// much.
     pub(crate) fn may_overflow(&self, node: NodeId, peers: usize) -> bool {
         let (Some(primary), Some(replication)) = (&self.primary, &self.replication) else {
             return false;
@@ -99,8 +99,7 @@ impl NetworkLimiter {
         is_quiet && primary.waiting.is_empty() && sent.saturating_mul(peers as u64) <= free
     }
 
-    /// Keeps data back that exceeds a ceiling, of the effects that were added since there were so many, and adds what
-    /// has waited long enough.
+    /// Queues data above a ceiling from the effects at index `from` onward, and appends queued data that is now due.
     pub(crate) fn pace(&mut self, now: Time, from: usize, out: &mut NodeOutbox) {
         if self.primary.is_none() && self.replication.is_none() {
             return;
@@ -120,7 +119,7 @@ impl NetworkLimiter {
         self.all().for_each(|network| network.release(now, out));
     }
 
-    /// Whether a copy with so many bytes may be sent to a learner's node. If so, it has to be.
+    /// Whether a copy of this size may be sent to a learner's node. If so, the caller must send it.
     pub(crate) fn lets_copy(
         &mut self,
         now: Time,
@@ -142,7 +141,7 @@ impl NetworkLimiter {
         self.towards(*to).is_none_or(|network| network.lets(now, *to, message))
     }
 
-    /// What a node is told about a chunk, over each network with a ceiling.
+    /// The flows to a node for a chunk, one for each network with a ceiling.
     fn flows(&self, node: NodeId, chunk: ChunkId) -> impl Iterator<Item = (&PacedNetwork, Flow)> {
         let flow = move |network| (Endpoint::Peer(node, network), Some(chunk));
         let primary = self.primary.iter().map(move |paced| (paced, flow(Network::Primary)));
@@ -150,14 +149,13 @@ impl NetworkLimiter {
         primary.chain(replication.map(move |paced| (paced, flow(Network::Replication))))
     }
 
-    /// Whether data of a chunk for a node waits here.
+    /// Whether a chunk's data for a node is queued here.
     pub(crate) fn keep_from(&self, node: NodeId, chunk: ChunkId) -> bool {
         self.flows(node, chunk).any(|(network, flow)| network.waiting.contains_key(&flow))
     }
 
-    /// When data of a chunk for a node waited here last: neither the node nor its network is to blame for that time.
-    /// Data of other chunks excuses nothing. On a busy network some always waits, and nobody would notice a disk that
-    /// hangs.
+    /// When a chunk's data for a node was last queued here. That time does not count against the node or its network.
+    /// Data of other chunks is ignored: on a busy network some is always queued, which would mask a hung disk.
     pub(crate) fn waited(&self, now: Time, node: NodeId, chunk: ChunkId) -> Time {
         if self.keep_from(node, chunk) {
             return now;
@@ -167,19 +165,19 @@ impl NetworkLimiter {
         waited.max().copied().unwrap_or_default()
     }
 
-    /// The connection to a receiver is gone, or another one, or not used any more.
+    /// Drops a receiver's queues: its connection was closed or replaced, or is no longer used.
     pub(crate) fn forget(&mut self, receiver: Endpoint) {
         if let Some(network) = self.towards(receiver) {
             network.waiting.retain(|(to, _), _| *to != receiver);
         }
     }
 
-    /// The chunk has another configuration: whoever knows of it refuses what waits.
+    /// Drops a chunk's queues after a configuration change: receivers that know of it would reject the messages.
     pub(crate) fn forget_chunk(&mut self, chunk: ChunkId) {
         self.all().for_each(|network| network.waiting.retain(|(_, of), _| *of != Some(chunk)));
     }
 
-    /// Panics if something is kept for nobody.
+    /// Panics if a flow has an empty queue.
     ///
     /// # Panics
     /// On a broken invariant.
@@ -196,20 +194,20 @@ impl NetworkLimiter {
 struct PacedNetwork {
     budget: Budget,
     meter: Meter,
-    /// What waits, in order.
+    /// The queue of each flow.
     waiting: BTreeMap<Flow, VecDeque<DataMessage>>,
-    /// The flow that had its turn last.
+    /// The flow that was served last.
     last: Option<Flow>,
-    /// When something of a flow to a node was kept here or let go last.
+    /// When a message of a flow to a node was last queued or released.
     waited: BTreeMap<Flow, Time>,
 }
 
-/// What a message takes of the budget when it leaves. Copies have taken it when they were let.
+/// The budget that a message uses when it is sent. Copies were already charged on admission.
 fn bytes_of(message: &DataMessage) -> usize {
     if matches!(message, DataMessage::Copy { .. }) { 0 } else { message.content_bytes() }
 }
 
-/// Whether both answer the same question of a primary for content.
+/// Whether both are replies to the same content request of a primary.
 fn is_same_answer(one: &DataMessage, other: &DataMessage) -> bool {
     match (one, other) {
         (
@@ -239,13 +237,13 @@ impl PacedNetwork {
         fits
     }
 
-    /// Whether a message leaves at once.
+    /// Whether a message may be sent at once.
     fn lets(&mut self, now: Time, to: Endpoint, message: &DataMessage) -> bool {
         let (bytes, chunk) = (bytes_of(message), message.peer_chunk());
         if self.waiting.is_empty() {
             return self.takes(now, to, bytes);
         }
-        // Otherwise small writes would leave one after another, and a large one never.
+        // Otherwise a stream of small writes would starve a large one.
         bytes == 0 && (chunk.is_none() || !self.waiting.contains_key(&(to, chunk)))
     }
 
@@ -266,14 +264,14 @@ impl PacedNetwork {
         }
     }
 
-    /// The flow whose turn it is.
+    /// The next flow in round-robin order.
     fn next(&self) -> Option<Flow> {
         let after = self.last.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.waiting.range((after, Bound::Unbounded)).next();
         next.or_else(|| self.waiting.first_key_value()).map(|(flow, _)| *flow)
     }
 
-    /// Adds what may leave now, a message of each flow in turn.
+    /// Emits the messages that may be sent now, round-robin across flows.
     fn release(&mut self, now: Time, out: &mut NodeOutbox) {
         while let Some((to, message)) = self.take_next(now) {
             out.push(NodeEffect::Send { to, message });

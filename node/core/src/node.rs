@@ -18,7 +18,7 @@ use core::ops::Deref;
 pub struct NodeCore {
     data: DataCore,
     beats: BeatCore,
-    /// Input of the data core from the time that it was stalled.
+    /// Input for the data core, buffered while it was stalled.
     news: Vec<BeatNews>,
     /// The data core is stalled.
     stalled: bool,
@@ -41,11 +41,11 @@ impl NodeCore {
         node
     }
 
-    /// Hands an input to the core that it is for. While the data core is stalled, only input of the beat core is
-    /// allowed ([`Self::is_for_beats`]), and ticks reach the beat core alone.
+    /// Dispatches an input to its core. While the data core is stalled, only input for the beat core is allowed
+    /// ([`Self::is_for_beats`]), and ticks reach only the beat core.
     ///
     /// # Panics
-    /// On any other input while the data core is stalled: the caller has to keep it.
+    /// On any other input while the data core is stalled: the caller must buffer it.
     pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         assert!(
             !self.stalled || Self::is_for_beats(&input),
@@ -77,8 +77,7 @@ impl NodeCore {
         self.exchange(now, out);
     }
 
-    /// What TCP counts for the connection that carries beats to a peer: packets that were sent, and those of them that
-    /// were sent again.
+    /// Passes on the TCP counters of the beat connection to a peer: packets sent, and how many were retransmissions.
     pub fn count_packets(
         &mut self,
         now: Time,
@@ -86,7 +85,7 @@ impl NodeCore {
         (sent, resent): (u32, u32),
     ) {
         let input = BeatInput::Packets { node, network, sent, resent };
-        // It is told with the next tick.
+        // The result is reported on the next tick.
         self.beats.handle(now, input, &mut Vec::new());
     }
 

@@ -13,9 +13,9 @@ use crate::chunk_pages::ChunkSet;
 use ashlar_types::{ChunkId, Time};
 use core::time::Duration;
 
-/// While more primaries than this do not serve, answers wait behind those of others.
+/// With more primaries than this not yet serving, replies queue behind each other.
 const CROWD: usize = 256;
-/// So many times as long as usual they may take then. On a busy host each repeated question would delay them more.
+/// The timeout multiplier in that case. On a busy host each retry would delay the replies further.
 const CROWD_PATIENCE: u32 = 8;
 
 /// See the module.
@@ -24,9 +24,10 @@ pub(crate) struct Openings {
     /// Primaries that do not serve yet.
     unserved: usize,
     taken: usize,
-    /// When one of them began to serve last. While some do, nodes are only busy, and more questions would not help.
+    /// When a primary last began to serve. While that keeps happening, nodes are merely busy, and more requests would
+    /// not help.
     pub(crate) served: Time,
-    /// Some of the chunks may have been asked for since, or be gone.
+    /// May contain chunks that have since skipped the queue, or are gone.
     waiting: ChunkSet,
 }
 
@@ -36,47 +37,47 @@ impl Openings {
         self.unserved += 1;
     }
 
-    /// It serves, or is primary no more.
+    /// A primary has begun to serve, or has stepped down before that.
     pub(crate) const fn end(&mut self) {
         self.unserved -= 1;
     }
 
-    /// How many have begun and not ended.
+    /// Number of primaries that do not serve yet.
     pub(crate) const fn unserved(&self) -> usize {
         self.unserved
     }
 
-    /// When a question about a chunk that nobody uses is repeated, instead of the usual time.
+    /// The retry interval for an unused chunk, given the usual one.
     pub(crate) const fn patience(&self, usual: Duration) -> Duration {
         if self.unserved > CROWD { usual.saturating_mul(CROWD_PATIENCE) } else { usual }
     }
 
-    /// Whether another primary may ask, if so many may at the same time.
+    /// Whether a permit is free, out of `max`.
     pub(crate) const fn has_place(&self, max: usize) -> bool {
         self.taken < max
     }
 
-    /// A primary asks, whatever the limit says.
+    /// Takes a permit, regardless of the limit.
     pub(crate) const fn enter(&mut self) {
         self.taken += 1;
     }
 
-    /// It serves, or goes on without a place.
+    /// Releases a permit: the primary serves, or continues without one.
     pub(crate) const fn leave(&mut self) {
         self.taken -= 1;
     }
 
-    /// Places that are taken.
+    /// Number of permits in use.
     pub(crate) const fn taken(&self) -> usize {
         self.taken
     }
 
-    /// A primary waits for its turn.
+    /// Queues a primary for a permit.
     pub(crate) fn wait(&mut self, chunk: ChunkId) {
         self.waiting.insert(chunk);
     }
 
-    /// The chunk whose turn it is, if there is a place.
+    /// The next queued chunk, if a permit is free.
     pub(crate) fn next(&mut self, max: usize) -> Option<ChunkId> {
         if self.has_place(max) { self.waiting.pop_first() } else { None }
     }

@@ -24,18 +24,18 @@ pub enum Endpoint {
     Peer(NodeId, Network),
 }
 
-/// One thing to do.
+/// An action for the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeEffect {
-    /// Send a message; if the connection is gone, drop it (the core learns of that by itself).
+    /// Send a message; drop it if the connection is gone (the core learns of that separately).
     Send {
         /// The receiver.
         to: Endpoint,
         /// What.
         message: DataMessage,
     },
-    /// Append a record to the journal of a store; report [`crate::input::NodeInput::Durable`] when it
-    /// and all before it there are on stable media.
+    /// Append a record to a store's journal; report [`crate::input::NodeInput::Durable`] when it and all earlier
+    /// records of that journal are on stable media.
     Persist {
         /// The store of the record's replica.
         store: StoreId,
@@ -44,20 +44,20 @@ pub enum NodeEffect {
         /// The record.
         record: Record,
     },
-    /// Read blocks from a store; all records persisted there before this effect must be seen.
+    /// Read blocks from a store. The read must reflect all records persisted there before this effect.
     Read {
         /// The store.
         store: StoreId,
-        /// Number for the answer.
+        /// Identifies the completion.
         ticket: ReadTicket,
         /// The chunk.
         chunk: ChunkId,
         /// The blocks.
         range: BlockRange,
-        /// Only which of them have data is wanted, not the data.
+        /// Report only which blocks have data, without the data.
         survey: bool,
     },
-    /// Tell the control plane; if it cannot be reached, drop it.
+    /// Send a message to the control plane; drop it if that is unreachable.
     Control(ControlUp),
     /// Addresses or keys from the control plane that a peer has relayed. The shell uses them; otherwise it gets them
     /// from the node's own stream.
@@ -78,7 +78,7 @@ pub enum Alarm {
         chunk: ChunkId,
         /// End of this replica's prefix.
         last: Lsn,
-        /// What a secondary knows to be committed.
+        /// The committed position known to a secondary.
         committed: Lsn,
     },
     /// A configuration names this node with another incarnation or contradicts itself.
@@ -93,7 +93,7 @@ pub enum Alarm {
         /// The range.
         range: BlockRange,
     },
-    /// As primary: a range that was damaged somewhere is written anew everywhere.
+    /// As primary: a range that was damaged on some replica is rewritten on all.
     Repaired {
         /// The chunk.
         chunk: ChunkId,
@@ -107,7 +107,7 @@ pub enum Alarm {
         /// The range.
         range: BlockRange,
     },
-    /// A store has failed: its replicas are gone from this node, which goes on with its others.
+    /// A store has failed. Its replicas are gone, and the node continues with its other stores.
     StoreLost {
         /// The store.
         store: StoreId,
@@ -122,22 +122,22 @@ pub enum Alarm {
     },
 }
 
-/// Proposals in one message: well below the largest frame, in which a peer may relay them.
+/// Maximum proposals per message: well below the frame size limit, as a peer may relay them.
 const PROPOSALS_MAX: usize = 1_024;
 
 /// Effects in order.
 #[derive(Debug, Default)]
 pub struct NodeOutbox {
     effects: Vec<NodeEffect>,
-    /// Where the last proposals are.
+    /// Index of the last effect with proposals.
     proposals: Option<usize>,
     orders: Vec<BeatOrder>,
 }
 
 impl NodeOutbox {
-    /// Adds an effect. Proposals are merged into the message with the proposals before them: when a node is lost,
-    /// thousands of chunks make one, and the stream's queue is short. Moving them forward is safe, as the record that
-    /// a proposal rests on is durable when the proposal is added.
+    /// Adds an effect. Proposals are merged into the previous proposal message: when a node is lost, thousands of
+    /// chunks each make one, and the stream's queue is short. Moving them forward is safe, as the record that a
+    /// proposal depends on is already durable when it is added.
     pub fn push(&mut self, mut effect: NodeEffect) {
         if let NodeEffect::Control(ControlUp::Propose(more)) = &mut effect {
             let last = self.proposals.and_then(|at| self.effects.get_mut(at));
@@ -151,34 +151,34 @@ impl NodeOutbox {
         self.effects.push(effect);
     }
 
-    /// Adds an order to the beat core. Effects do not wait for it. What has to wait does so until the beat core
-    /// reports that the order is in force.
+    /// Adds an order to the beat core. Effects do not wait for it. Anything that depends on it waits until the beat
+    /// core reports that it is in force.
     pub(crate) fn order(&mut self, order: BeatOrder) {
         self.orders.push(order);
     }
 
-    /// Takes all orders to the beats out, in order.
+    /// Drains all orders to the beat core, in order.
     pub fn drain_orders(&mut self) -> alloc::vec::Drain<'_, BeatOrder> {
         self.orders.drain(..)
     }
 
-    /// Takes all effects out, in order.
+    /// Drains all effects, in order.
     pub fn drain(&mut self) -> alloc::vec::Drain<'_, NodeEffect> {
         self.proposals = None;
         self.effects.drain(..)
     }
 
-    /// How many there are.
+    /// The number of effects.
     pub(crate) const fn len(&self) -> usize {
         self.effects.len()
     }
 
-    /// Those that were added since there were so many.
+    /// The effects from index `len` onward.
     pub(crate) fn since(&mut self, len: usize) -> impl Iterator<Item = &mut NodeEffect> {
         self.effects.iter_mut().skip(len)
     }
 
-    /// Takes out those that were added since there were so many.
+    /// Removes and returns the effects from index `len` onward.
     pub(crate) fn take_since(&mut self, len: usize) -> Vec<NodeEffect> {
         self.proposals = self.proposals.filter(|at| *at < len);
         self.effects.split_off(len)

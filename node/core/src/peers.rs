@@ -20,11 +20,11 @@ use overflow::Overflow;
 /// Unanswered beats in a row after which a network counts as down.
 const BEATS_UNANSWERED_MAX: u32 = 3;
 
-/// A path over which no beat was answered for so long counts as silent, whatever arrives over it: nothing large may get
-/// to the peer. Answers need both directions, so lost packets delay them more than beats.
+/// A path with no beat reply for this long counts as silent, whatever else arrives over it: large packets may not be
+/// reaching the peer. Replies need both directions, so packet loss delays them more than beats.
 const UNANSWERED_SILENT: Duration = Duration::from_secs(3);
 
-/// One network towards one peer.
+/// The path to one peer over one network.
 #[derive(Clone, Copy, Debug, Default)]
 struct Path {
     /// The connection that this node dialled is up.
@@ -33,10 +33,9 @@ struct Path {
     refused: bool,
     /// Last frame from the peer over this network, or when watching began.
     heard: Time,
-    /// Last answer to a beat over this network, or when the connection was made: both directions
-    /// worked then.
+    /// Time of the last beat reply over this network, or of the connect: both directions worked then.
     answered: Time,
-    /// What beats show to be wrong with it, if anything is.
+    /// The problem that beats have measured on it, if any.
     poor: Option<PoorPath>,
 }
 
@@ -47,7 +46,7 @@ impl Path {
         self.linked && now.since(self.answered.max(since)) <= patience
     }
 
-    /// Whether the first connection over it may still come about.
+    /// Whether its first connection may still be established.
     fn is_beginning(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
         let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         let was_linked = self.answered > Time::ZERO;
@@ -60,23 +59,23 @@ impl Path {
 enum PeerRoute {
     Primary,
     Replication {
-        /// The primary network has been good again since then.
+        /// Since when the primary network has been healthy again.
         good_since: Option<Time>,
-        /// It was up when the pair left it, and too poor.
+        /// The primary network was up, but too poor, when the pair left it.
         overflows: bool,
     },
 }
 
-/// Messages to a peer take another network from now on.
+/// Messages to a peer switch to another network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteChange {
     /// The peer.
     pub node: NodeId,
-    /// The network used before, if what was sent there still arrives.
+    /// The previous network, if messages sent there still arrive.
     pub left: Option<Network>,
 }
 
-/// A process of another node, as its hello says.
+/// A process of another node, as described by its hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerProcess {
     /// Its stores.
@@ -86,12 +85,12 @@ pub struct PeerProcess {
 }
 
 impl PeerProcess {
-    /// Whether it has no store of a former one: the node was emptied, or is another machine.
+    /// Whether it shares no store with a former process: the node was wiped, or is another machine.
     pub(crate) fn replaces(&self, former: &Self) -> bool {
         !self.stores.iter().any(|store| former.stores.contains(store))
     }
 
-    /// Whether it can hold a replica: the replica's store is one of its.
+    /// Whether it has the replica's store.
     #[must_use]
     pub fn has_store_of(&self, replica: ReplicaId) -> bool {
         self.stores.contains(&replica.store)
@@ -107,13 +106,13 @@ struct Peer {
     route: PeerRoute,
     overflow: Overflow,
     bulk: Bulk,
-    /// Stores of which its last beat said that they have little room left.
+    /// Stores that its last beat reported as low on free space.
     short_of_space: Vec<StoreId>,
-    /// Its last beat said that its stream to the control plane is open.
+    /// Its last beat reported an open stream to the control plane.
     has_control: bool,
-    /// It did not respond when all peers were looked at last.
+    /// It was unresponsive at the last check of all peers.
     is_unresponsive: bool,
-    /// How often anything has changed that the control plane may judge it by.
+    /// Counts changes that may affect the control plane's view of the peer.
     changes: u64,
 }
 
@@ -166,9 +165,9 @@ pub struct Peers {
     listening_since: Time,
     /// Some peer is short of space.
     any_short: bool,
-    /// How often messages to any peer took a new way: another connection, or the other network as this one had failed.
+    /// Counts route changes to any peer: a new connection, or a failover to the other network.
     new_ways: u64,
-    /// When a pair left a primary network last that was up.
+    /// When a pair last left a primary network that was up.
     overflowed: Time,
 }
 
@@ -221,7 +220,7 @@ impl Peers {
         }
     }
 
-    /// A frame came from the peer.
+    /// Records a frame from the peer.
     pub fn heard(&mut self, now: Time, node: NodeId, network: Network) {
         if let Some(peer) = self.peers.get_mut(&node) {
             let path = peer.path(network);
@@ -232,7 +231,7 @@ impl Peers {
         }
     }
 
-    /// A frame with so many bytes of content came from the peer.
+    /// Counts bytes of content received from the peer.
     pub(crate) fn received(&mut self, now: Time, node: NodeId, bytes: usize) {
         if bytes > 0
             && let Some(peer) = self.peers.get_mut(&node)
@@ -241,7 +240,7 @@ impl Peers {
         }
     }
 
-    /// Whether much content has come from the peer of late.
+    /// Whether the peer has recently sent bulk data.
     pub(crate) fn sends_bulk(&self, now: Time, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.bulk.is_sent(now))
     }
@@ -254,14 +253,14 @@ impl Peers {
         }
     }
 
-    /// Beats show what is wrong with a path to the peer, or that nothing is.
+    /// Records the measured problem of a path to the peer, or its absence.
     pub fn measured(&mut self, node: NodeId, network: Network, poor: Option<PoorPath>) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.path(network).poor = poor;
         }
     }
 
-    /// The peer says which of its stores have little room left.
+    /// Records which of the peer's stores are low on free space.
     pub fn says_space(&mut self, node: NodeId, short: &[StoreId]) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.short_of_space != short
@@ -272,7 +271,7 @@ impl Peers {
         }
     }
 
-    /// The peer says whether its stream to the control plane is open.
+    /// Records whether the peer's stream to the control plane is open.
     pub fn says_control(&mut self, node: NodeId, open: bool) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.changes += u64::from(peer.has_control != open);
@@ -293,7 +292,7 @@ impl Peers {
         self.peers.keys().copied().filter(move |node| self.can_relay(now, *node, timing))
     }
 
-    /// Whether the store of a peer's replica had little room left when the peer said so last.
+    /// Whether the peer last reported this replica's store as low on free space.
     #[must_use]
     pub fn is_short_of_space(&self, replica: ReplicaId) -> bool {
         // Every write checks this, and nearly always no peer is short of space.
@@ -337,8 +336,8 @@ impl Peers {
         })
     }
 
-    /// Chooses the network for each peer. `may_overflow`: whether a primary network that is poor is so for another reason
-    /// than this node's data, and what a peer is sent fits on the replication network.
+    /// Chooses the network for each peer. `may_overflow`: whether this node's own traffic is ruled out as the cause of
+    /// a poor primary network, and the traffic to a peer fits on the replication network.
     pub fn choose_routes(
         &mut self,
         now: Time,
@@ -352,7 +351,7 @@ impl Peers {
             let (primary, replication) = (works(&peer.primary), works(&peer.replication));
             let before = peer.via();
             let has_left = matches!(peer.route, PeerRoute::Replication { overflows: true, .. });
-            // A lossy network seems to be down at times, and counts as poor then as well.
+            // A lossy network appears down at times, and still counts as poor then.
             let is_better = !has_left
                 && replication
                 && overflow::is_much(peer.primary.poor)
@@ -360,7 +359,7 @@ impl Peers {
                 && may_overflow(*node);
             let leaves = peer.overflow.is_due(now, is_better, self.overflowed, timing);
             peer.route = match peer.route {
-                // Two nodes that meet use the primary network, also if the other one is connected a moment earlier.
+                // On first contact use the primary network, even if the other one connects slightly earlier.
                 PeerRoute::Primary if peer.primary.is_beginning(now, since, timing) => {
                     PeerRoute::Primary
                 }
@@ -416,7 +415,7 @@ impl Peers {
         (quiet >= silence).then(|| RemovalReason::Silent { millis: millis(quiet) })
     }
 
-    /// Notes which peers count as unresponsive. Returns those that did not when this was called last, in order.
+    /// Updates which peers count as unresponsive. Returns those that have become so since the last call, in order.
     pub fn note_unresponsive(&mut self, now: Time, silence: Duration) -> Vec<NodeId> {
         let is_lost = |node: &NodeId| self.unresponsive(now, *node, silence).is_some();
         let lost: Vec<NodeId> = self.peers.keys().copied().filter(is_lost).collect();
@@ -434,20 +433,20 @@ impl Peers {
         newly_lost
     }
 
-    /// For how long nothing has come from a peer, whether or not this node has listened.
+    /// Time since anything was received from a peer, including pauses of this node.
     pub(crate) fn unheard_for(&self, now: Time, node: NodeId) -> Duration {
         let heard = |peer: &Peer| peer.primary.heard.max(peer.replication.heard);
         now.since(self.peers.get(&node).map_or(Time::ZERO, heard))
     }
 
-    /// How often anything has changed about a peer that the control plane may judge it by: its connections, its stores,
-    /// its stream to the control plane, its silence. It never goes back.
+    /// A monotonic count of changes that may affect the control plane's view of a peer: its connections, its stores,
+    /// its stream to the control plane, its silence.
     #[must_use]
     pub fn changes(&self, node: NodeId) -> u64 {
         self.peers.get(&node).map_or(0, |peer| peer.changes)
     }
 
-    /// How often any peer could be reached again, over either network. It never goes back.
+    /// A monotonic count of how often any peer became reachable again, over either network.
     #[must_use]
     pub const fn new_ways(&self) -> u64 {
         self.new_ways
@@ -533,7 +532,7 @@ mod tests {
         assert_eq!(told(&peers, at(10)), [(None, None)], "another connection is judged anew");
     }
 
-    /// Every started process would load the smaller network for seconds otherwise.
+    /// Otherwise every new process would load the smaller network for seconds.
     #[test]
     fn nodes_that_meet_use_the_primary_network_whichever_is_connected_first() {
         let (timing, node) = (NodeTiming::default(), NodeId(2));

@@ -43,7 +43,7 @@ impl DataCore {
             return;
         }
         let refusal = if stamp.generation.is_readers() {
-            // A reader has no session, and ends nobody else's.
+            // A reader has no session, and does not end another client's.
             matches!(message, DataMessage::Write { .. }).then_some(Refusal::BadRequest)
         } else {
             self.admit_session(now, stamp, out)
@@ -57,7 +57,7 @@ impl DataCore {
             ReplicaRole::Primary(primary) => {
                 primary.on_client(connection, message, &mut replica.durable, context);
             }
-            // If this replica was the primary, nobody serves the chunk until another one is elected.
+            // If this replica was the primary, the chunk is unavailable until another one is elected.
             ReplicaRole::Suspect if replica.durable.config.primary == replica.durable.replica => {
                 let refusal = Refusal::NotReady(NotReady::OpeningTerm);
                 context.reply(connection, DataMessage::Refused { id, refusal });

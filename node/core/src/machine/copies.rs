@@ -6,11 +6,11 @@ use crate::replica::ReplicaRole;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Time};
 
-/// Learners that may begin to be filled when a fill has ended. Not all of them can.
+/// Waiting learners to try for each fill that has ended. Not all of them can begin.
 const TRIES_PER_PLACE: usize = 4;
 
 impl DataCore {
-    /// Most fills after a short absence are over within a moment: the next ones do not wait for a tick.
+    /// Starts waiting fills without waiting for a tick: most fills after a short absence finish almost at once.
     pub(super) fn begin_next_fills(&mut self, now: Time, out: &mut NodeOutbox) {
         let tries = self.fills.take_ended().saturating_mul(TRIES_PER_PLACE);
         let next = self.next_fills.len().min(tries);
@@ -24,12 +24,12 @@ impl DataCore {
         }
     }
 
-    /// Sends the copies and the acknowledgements that are due (`copy_pace.rs`). With ticks alone they would leave in
-    /// bursts, behind which requests wait.
+    /// Sends the copies and acknowledgements that are due (`copy_pace.rs`). On ticks alone they would be sent in bursts
+    /// that delay requests.
     pub(super) fn continue_copies(&mut self, now: Time, out: &mut NodeOutbox) {
         while let Some(ack) = self.copy_pace.next_held(now) {
             self.with_replica(now, ack.chunk, out, |replica, context| {
-                // Behind the records of this replica's store, as it would have been at first.
+                // Gate it on this replica's journal, like an undelayed acknowledgement.
                 if replica.durable.replica == ack.replica
                     && matches!(replica.role, ReplicaRole::Secondary(_))
                 {

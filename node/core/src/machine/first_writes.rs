@@ -7,17 +7,17 @@ use crate::replica::{Replica, ReplicaRole};
 use alloc::vec::Vec;
 use ashlar_types::Time;
 
-/// Most chunks whose stores are found busy in one round of turns. Those behind them try with each tick.
+/// Maximum chunks with busy stores to skip in one pass over the queue. Chunks behind them retry on each tick.
 const BUSY_MAX: usize = 64;
 
 impl DataCore {
-    /// Slots that each store here has to keep for writes with a position: those of this node, and of its peers.
+    /// Slots that each local store must reserve for writes that have a position, from this node and its peers.
     #[must_use]
     pub fn slots_to_keep(&self) -> usize {
         (self.shared.peers() + 1) * ALLOCATIONS_MAX
     }
 
-    /// Gives the room that has come back to the chunks that have waited longest.
+    /// Gives released capacity to the chunks that have waited longest.
     pub(super) fn begin_next_first_writes(&mut self, now: Time, out: &mut NodeOutbox) {
         if !self.allocations.take_news() {
             return;

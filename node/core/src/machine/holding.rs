@@ -48,7 +48,7 @@ impl DataCore {
         let Some(named) = self.named_here(config) else { return };
         let chunk = config.chunk;
         if self.erased.refuses(chunk, named) {
-            // A control plane that was rescued may count on it.
+            // A rescued control plane may rely on this replica.
             if config.is_in_sync(named) && !self.replicas.contains(&chunk) {
                 self.report_gone(chunk, named, out);
             }
@@ -81,8 +81,8 @@ impl DataCore {
         self.dirty.insert(chunk);
     }
 
-    /// The newest configuration of a chunk that this node knows, for a control plane that was rescued. `None` if a
-    /// store has lost records: a newer configuration may have been among them.
+    /// The newest configuration of a chunk that this node knows, for a rescued control plane. `None` if a store has
+    /// lost records, which may have included a newer one.
     pub(super) fn held_config(&self, chunk: ChunkId) -> Option<HeldConfig> {
         match self.replicas.get(&chunk) {
             Some(replica) if replica.durable.suspect => None,
@@ -126,8 +126,8 @@ impl DataCore {
             return;
         }
         let named = |held: &Replica| held.durable.replica == replica;
-        // Another incarnation stays. The one that is meant is gone, or does not exist yet: a configuration that names
-        // it may still arrive, and must not create it.
+        // Keep a different incarnation. The requested one is gone or does not exist yet: a configuration that names it
+        // may still arrive, and must not create it.
         if self.replicas.get(&chunk).is_some_and(named) {
             self.end_replica(now, chunk, out, Replica::leave);
             if let Some(part) = self.stores.get_mut(replica.store) {
@@ -160,8 +160,8 @@ impl DataCore {
         }
     }
 
-    /// The control plane says that volumes have ended: what is noted of their erased replicas goes. A replica that is
-    /// still here contradicts that, and stays with all notes of its volume.
+    /// Drops the notes of volumes that the control plane reports as ended. A replica that is still here contradicts the
+    /// report: it is kept, with all notes of its volume.
     pub(super) fn forget_ended(&mut self, volumes: &[VolumeId], out: &mut NodeOutbox) {
         for volume in volumes {
             if !self.holds_any_of(*volume) && self.erased.end(*volume) {
@@ -176,19 +176,19 @@ impl DataCore {
         self.replicas.range(first..).next().is_some_and(|(next, _)| next.volume == volume)
     }
 
-    /// Of how many chunks this node refuses former replicas.
+    /// Number of chunks whose former replicas this node refuses.
     #[must_use]
     pub fn erased_notes(&self) -> usize {
         self.erased.len()
     }
 
-    /// The volumes of these chunks.
+    /// The volumes that have notes of erased replicas.
     pub fn noted_volumes(&self) -> impl Iterator<Item = VolumeId> {
         self.erased.volumes()
     }
 
-    /// A store has failed. Its replicas are dropped at once, and nothing that rests on its journal is sent any more.
-    /// Clients that wait are refused, and primaries are told. The shell registers the node without the store, and the
+    /// Handles a store failure. Its replicas are dropped at once, with all messages that depend on its journal. Waiting
+    /// clients are rejected, and primaries are notified. The shell registers the node without the store, and the
     /// control plane then removes the replicas from all configurations.
     pub(super) fn on_store_failed(&mut self, now: Time, store: StoreId, out: &mut NodeOutbox) {
         if !self.stores.has(store) {
@@ -201,7 +201,7 @@ impl DataCore {
             self.end_replica(now, *chunk, out, Replica::lost);
         }
         self.stores.remove(store);
-        // The replicas have refused all other clients that wait.
+        // The replicas have already rejected all other waiting clients.
         if let Some(inspection) = self.tickets.forget(store) {
             inspection.refuse(Refusal::UnknownChunk, out);
         }

@@ -15,7 +15,7 @@ use ashlar_types::limit::INSPECT_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
 use ashlar_types::{BlockData, BlockRange, ChunkId, Lsn, RequestId, StoreId, Time};
 
-/// A request to inspect a replica, and where its last write was then.
+/// A request to inspect a replica, with the position of its last write at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Inspection {
     connection: ConnectionId,
@@ -24,7 +24,7 @@ pub(crate) struct Inspection {
 }
 
 impl Inspection {
-    /// The client is shown nothing.
+    /// Rejects the request.
     pub(super) fn refuse(self, refusal: Refusal, out: &mut NodeOutbox) {
         let to = Endpoint::Client(self.connection);
         out.push(NodeEffect::Send { to, message: DataMessage::Refused { id: self.id, refusal } });
@@ -32,7 +32,7 @@ impl Inspection {
 }
 
 impl DataCore {
-    /// Begins to read what the replica here has of a range, or refuses.
+    /// Starts reading a range of the local replica, or rejects the request.
     pub(super) fn on_inspect(
         &mut self,
         now: Time,
@@ -59,12 +59,12 @@ impl DataCore {
         out.push(NodeEffect::Send { to, message });
     }
 
-    /// Store and position of the replica that is asked, if it may be shown now.
+    /// Store and position of the requested replica, if it may be inspected now.
     fn may_show(&self, stamp: Stamp, range: BlockRange) -> Result<(StoreId, Lsn), Refusal> {
         let replica = self.replicas.get(&stamp.chunk).ok_or(Refusal::UnknownChunk)?;
         let durable = &replica.durable;
         let config = &durable.config;
-        // A client with an attachment has a session too, which this must neither end nor begin.
+        // An attached client also has a session, which an inspection must neither end nor begin.
         let is_reader = stamp.generation.is_readers();
         let fits = (1..=INSPECT_BLOCKS_MAX).contains(&range.count) && range.end() <= config.blocks;
         if !is_reader || !fits {
@@ -84,7 +84,7 @@ impl DataCore {
         Ok((replica.store(), at))
     }
 
-    /// The store has answered such a read; the content is `None` if it is damaged.
+    /// Completes an inspection's store read; the content is `None` if it is damaged.
     pub(super) fn on_inspected(
         &mut self,
         now: Time,
@@ -97,7 +97,7 @@ impl DataCore {
             part.inspections.end(now, range, content.as_ref());
         }
         let message = match content {
-            // The content may have part of a write that came since.
+            // The content may include part of a later write.
             _ if self.durable(chunk).and_then(position) != Some(at) => {
                 let refusal = Refusal::NotReady(NotReady::Uncommitted);
                 DataMessage::Refused { id, refusal }
@@ -109,9 +109,9 @@ impl DataCore {
     }
 }
 
-/// The last write of a replica, if all that it has is known to be committed.
+/// The position of a replica's last write, if all its content is known to be committed.
 fn position(durable: &ReplicaDurable) -> Option<Lsn> {
-    // A primary that takes over writes them before it has their positions.
+    // During a takeover a primary writes ranges before it has their positions.
     let is_committed = durable.committed >= durable.last && durable.uncommitted.is_empty();
     is_committed.then_some(durable.last)
 }

@@ -32,7 +32,7 @@ impl DataCore {
         });
     }
 
-    /// How often the scrub has read all replicas of a store since the process started.
+    /// Completed scrub cycles of a store since the process started.
     #[must_use]
     pub fn scrub_cycles(&self, store: StoreId) -> u64 {
         self.stores.get(store).map_or(0, |part| part.scrub.cycles())
@@ -80,7 +80,7 @@ impl DataCore {
     }
 }
 
-/// The answer to a peer that asked for content, or whether the content here equals its own.
+/// The reply to a peer's request for content, or for a comparison with its own.
 fn answer(
     chunk: ChunkId,
     range: BlockRange,

@@ -26,7 +26,7 @@ impl DataCore {
         }
         self.order_beats(now, out);
         if self.uplink.choose(now, self.me.node, &self.peers, &self.timing) {
-            // The control plane hears at once that this node lives.
+            // Send a heartbeat at once, so that the control plane knows that this node is alive.
             self.last_heartbeat = Time::ZERO;
         }
         self.begin_next_first_writes(now, out);
@@ -47,7 +47,7 @@ impl DataCore {
     }
 
     fn send_heartbeat(&mut self, now: Time, out: &mut NodeOutbox) {
-        // A relay may lose the answer, and has enough to carry.
+        // A relay may lose the reply, and is loaded enough already.
         let is_open = self.uplink.is_open();
         let noted = if is_open { self.erased.tell(now, &self.timing) } else { Vec::new() };
         let peers = self.peers.evidence(now, self.timing.beat);
@@ -70,11 +70,11 @@ impl DataCore {
         }
     }
 
-    /// Looks at the replicas on the agenda. Chunks that lack replicas come first: the most urgent ones, and among these
-    /// the one that has waited longest. They compete for a limited number of searches and fills.
+    /// Visits the replicas on the agenda. Degraded chunks come first, by urgency and then by longest wait, as they
+    /// compete for a limited number of searches and fills.
     fn tick_replicas(&mut self, now: Time, out: &mut NodeOutbox) {
         for peer in self.peers.note_unresponsive(now, self.timing.silence) {
-            // Their primaries propose to remove its replicas.
+            // The affected primaries propose to remove the peer's replicas.
             self.with_followed_by(now, peer, out, |_, _, _| {});
         }
         let due = self.agenda.take(now, &mut self.replicas);
@@ -109,13 +109,13 @@ impl DataCore {
         self.next_fills = next_fills;
     }
 
-    /// How often ticks have looked at a replica since the start, and clients or peers that came or went at a primary.
+    /// Replica visits since startup: by ticks, and to primaries when clients or peers connected or disconnected.
     #[must_use]
     pub const fn looks(&self) -> u64 {
         self.agenda.looks()
     }
 
-    /// Tells the beat core that the data core is alive, and what beats are to report.
+    /// Sends the beat core a liveness signal, and the state that beats report.
     pub(super) fn order_beats(&mut self, now: Time, out: &mut NodeOutbox) {
         let (short_of_space, has_control) = (self.stores.short_of_space(), self.uplink.is_open());
         out.order(BeatOrder::Progress { at: now, short_of_space, has_control });

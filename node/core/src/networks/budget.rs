@@ -6,50 +6,50 @@
 use ashlar_types::Time;
 use core::time::Duration;
 
-/// Of a hundred bytes that a network carries, how many may be data.
+/// Percentage of a network's capacity that data may use.
 const DATA_PERCENT: u64 = 80;
-/// Time in which no more leaves than that, whenever it begins.
+/// The sliding window over which that limit holds.
 const MEASURED_MILLIS: u64 = 1_000;
-/// As much may leave at once as evenly leaves in this time. What waits leaves with a tick at the latest, and these are
-/// 50 ms apart.
+/// Burst size, as time at the steady rate. Queued data is sent on the next tick at the latest, and ticks are 50 ms
+/// apart.
 const AT_ONCE_MILLIS: u64 = 70;
 const AT_ONCE: Duration = Duration::from_millis(AT_ONCE_MILLIS);
 
-/// The same for copies that take what writes leave.
+/// Burst size for copies that use the bandwidth left by writes.
 const COPIES_AT_ONCE: Duration = Duration::from_millis(50);
-/// Of a hundred bytes that a network carries, how many copies get in any case.
+/// Percentage of a network's capacity that is guaranteed to copies.
 const COPIES_PERCENT: u64 = 10;
-/// The same of copies that clients wait for.
+/// The guaranteed percentage for copies that clients wait for.
 const AWAITED_COPIES_PERCENT: u64 = 40;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// Bytes that the network carries in a second.
+    /// The network's capacity in bytes per second.
     capacity: u64,
-    /// Bytes that leave in a second, if something always waits.
+    /// The steady rate in bytes per second.
     per_second: u64,
-    /// When the last byte would have left, if all had left evenly.
+    /// When the last byte would have been sent at the steady rate.
     busy_until: Time,
-    /// When the next copy has its share, although writes wait.
+    /// When the guaranteed share admits the next copy, even if writes are queued.
     copies_due: Time,
 }
 
 impl Budget {
-    /// Of a network that carries so many bytes in a second.
+    /// The budget of a network with this capacity in bytes per second.
     pub(super) const fn new(capacity: u64) -> Self {
-        // A second may begin with what leaves at once, and that comes on top.
+        // A window may begin with a full burst, on top of the steady rate.
         let per_second = ceiling(capacity) / (MEASURED_MILLIS + AT_ONCE_MILLIS) * MEASURED_MILLIS;
         Self { capacity, per_second, busy_until: Time::ZERO, copies_due: Time::ZERO }
     }
 
-    /// Most bytes that leave in any second.
+    /// Maximum bytes sent in any second.
     pub(super) const fn ceiling(&self) -> u64 {
         ceiling(self.capacity)
     }
 
-    /// Whether so many bytes may leave now. If so, they do. A message that is longer than what may leave at once waits
-    /// until all before it would have left evenly.
+    /// Whether this many bytes may be sent now; if so, they are charged. A message larger than the burst waits until
+    /// all earlier ones would have been sent at the steady rate.
     pub(super) fn takes(&mut self, now: Time, bytes: usize) -> bool {
         let until = self.busy_until.max(now) + time_for(bytes, self.per_second);
         let fits = bytes == 0 || self.busy_until <= now || until <= now + AT_ONCE;
@@ -59,7 +59,7 @@ impl Budget {
         fits
     }
 
-    /// The same for a copy. `is_free`: no other data waits.
+    /// Admits and charges a copy. `is_free`: no other data is queued.
     pub(super) fn takes_copy(
         &mut self,
         now: Time,
@@ -75,7 +75,7 @@ impl Budget {
             return false;
         }
         let percent = if is_awaited { AWAITED_COPIES_PERCENT } else { COPIES_PERCENT };
-        // Whoever has a share may come late for it, as between ticks nobody asks.
+        // A copy may claim its share late, as nothing polls between ticks.
         let since = if is_left { now } else { self.copies_due.max(now - AT_ONCE) };
         self.copies_due = since + time_for(bytes, self.capacity / 100 * percent);
         self.busy_until = until;
@@ -87,7 +87,7 @@ const fn ceiling(capacity: u64) -> u64 {
     capacity / 100 * DATA_PERCENT
 }
 
-/// How long so many bytes take at a rate.
+/// The time needed to send `bytes` at a rate.
 fn time_for(bytes: usize, per_second: u64) -> Duration {
     let nanos = (bytes as u64).saturating_mul(1_000_000_000) / per_second.max(1);
     Duration::from_nanos(nanos)
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn copies_leave_room_for_writes_and_have_a_share_if_there_is_none() {
         const COPY: usize = 1 << 18;
-        // A second on a network of 1 Gbit/s, in which writes take whatever they can, or there are none.
+        // One second on a 1 Gbit/s network, with either saturating writes or none.
         let copies = |has_writes: bool, is_awaited| {
             let (mut budget, mut copies) = (Budget::new(125_000_000), 0);
             for tick in 0..20 {

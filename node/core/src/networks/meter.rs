@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use ashlar_types::{NodeId, Time};
 use core::time::Duration;
 
-/// Bytes are counted for so long before they are a rate.
+/// The window over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
 
 /// See the module.
@@ -54,12 +54,12 @@ impl Meter {
         }
     }
 
-    /// Bytes a second, in the last window.
+    /// Bytes per second in the last window.
     pub(super) const fn per_second(&self) -> u64 {
         self.all.per_second
     }
 
-    /// The same of those for a node.
+    /// Bytes per second to one node in the last window.
     pub(super) fn per_second_to(&self, node: NodeId) -> u64 {
         self.by_node.get(&node).map_or(0, |count| count.per_second)
     }

@@ -12,13 +12,13 @@ use ashlar_types::limit::SLOW_ROUND_TRIP_MILLIS;
 use ashlar_types::message::cluster::PoorPath;
 use core::time::Duration;
 
-/// Usual time from a beat to its answer that is much too long: a write over the other network is faster, even if that has
-/// a tenth of the capacity.
+/// Median beat round trip that counts as much too slow: a write over the other network is faster, even at a tenth of
+/// the capacity.
 const ROUND_TRIP_MILLIS: u32 = 4 * SLOW_ROUND_TRIP_MILLIS;
-/// Between two pairs that leave. By then what the first one sends is counted on its new network.
+/// Minimum interval between two pairs switching. By then the first one's traffic is measured on its new network.
 const BETWEEN: Duration = Duration::from_secs(3);
 
-/// Whether a path is so poor that the pair is to leave it. Any path that is called lossy is.
+/// Whether a path is poor enough to leave. Any path rated lossy is.
 pub(super) fn is_much(poor: Option<PoorPath>) -> bool {
     poor.is_some_and(|poor| poor.round_trip_millis >= ROUND_TRIP_MILLIS || poor.lost_permille > 0)
 }
@@ -28,7 +28,7 @@ pub(super) fn is_much(poor: Option<PoorPath>) -> bool {
 pub(super) struct Overflow(Option<Time>);
 
 impl Overflow {
-    /// Whether the pair leaves now. `last`: when another one did.
+    /// Whether the pair switches now. `last`: when another pair last did.
     pub(super) fn is_due(
         &mut self,
         now: Time,
