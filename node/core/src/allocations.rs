@@ -32,7 +32,7 @@ pub(crate) enum AllocationCaller {
     First,
 }
 
-/// See the module.
+/// Pending slot allocations per store, and the queue of waiting chunks.
 #[derive(Debug, Default)]
 pub(crate) struct Allocations {
     /// Unacknowledged parts per store; never 0.

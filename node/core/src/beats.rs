@@ -167,7 +167,7 @@ struct PeerSpace {
     short_of_space: Vec<StoreId>,
 }
 
-/// See the module.
+/// Sends beats to peers and grants read leases.
 #[derive(Debug)]
 pub struct BeatCore {
     me: NodeIdentity,

@@ -8,7 +8,7 @@ use ashlar_types::{ChunkId, ChunkIndex, VolumeId};
 
 type Table<V> = BTreeMap<ChunkIndex, Arc<V>>;
 
-/// See the module.
+/// A copy-on-write map keyed by chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ByChunk<V> {
     /// None of the tables is empty.

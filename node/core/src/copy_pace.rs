@@ -55,7 +55,7 @@ pub(crate) struct HeldAck {
     pub(crate) message: DataMessage,
 }
 
-/// See the module.
+/// A node's throttle for copies and their acknowledgements.
 #[derive(Debug, Default)]
 pub(crate) struct CopyPace {
     /// Cost of the requests since the last tick, in nanoseconds.

@@ -11,7 +11,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, StoreId};
 
-/// See the module.
+/// The merged replicas of all stores.
 #[derive(Debug, Default)]
 pub(crate) struct FoundReplicas<'a> {
     pub(crate) replicas: BTreeMap<ChunkId, &'a ReplicaDurable>,

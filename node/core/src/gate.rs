@@ -14,7 +14,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, Epoch, Generation, Lsn, NodeId, ReplicaId};
 
-/// See the module.
+/// Holds effects until the records that they depend on are durable.
 #[derive(Debug, Default)]
 pub struct DurabilityGate {
     numbered: JournalSeq,
@@ -171,7 +171,7 @@ impl DurabilityGate {
         assert!(self.needed <= self.numbered, "needed beyond what was numbered");
         assert!(
             self.held.iter().zip(self.held.iter().skip(1)).all(|((a, _), (b, _))| a <= b),
-            "what is held is out of order"
+            "held effects out of order"
         );
         assert!(
             self.held.front().is_none_or(|(at, _)| *at > self.durable),

@@ -9,7 +9,7 @@ const BLOCKS_PER_SECOND: u32 = 4_096;
 /// Burst size in blocks.
 const BLOCKS_AT_ONCE: u32 = 1_024;
 
-/// See the module.
+/// The rate limiter for inspection reads.
 #[derive(Debug)]
 pub(crate) struct Inspections {
     pace: Pace,

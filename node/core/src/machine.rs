@@ -338,7 +338,7 @@ impl DataCore {
         assert!(fills == self.fills, "fills are miscounted");
         self.allocations.check(self.replicas.values().flat_map(Replica::booked));
         let places = self.replicas.values().filter(|replica| replica.has_place()).count();
-        assert!(places == self.openings.taken(), "places of openings are miscounted");
+        assert!(places == self.openings.taken(), "opening permits are miscounted");
         let unserved = self.replicas.values().filter(|replica| replica.is_unserved()).count();
         assert!(unserved == self.openings.unserved(), "chunks that are not served are miscounted");
     }

@@ -49,7 +49,7 @@ impl NodeCore {
     pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
         assert!(
             !self.stalled || Self::is_for_beats(&input),
-            "an input for a core that stands still"
+            "an input for a stalled core"
         );
         match input {
             NodeInput::Frame {

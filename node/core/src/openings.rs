@@ -18,7 +18,7 @@ const CROWD: usize = 256;
 /// The timeout multiplier in that case. On a busy host each retry would delay the replies further.
 const CROWD_PATIENCE: u32 = 8;
 
-/// See the module.
+/// The permits and the queue for opening terms.
 #[derive(Debug, Default)]
 pub(crate) struct Openings {
     /// Primaries that do not serve yet.

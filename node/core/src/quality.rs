@@ -22,29 +22,29 @@ use core::cmp::Reverse;
 use core::time::Duration;
 
 const WINDOW_SECONDS: u64 = 5;
-/// Time that is looked at as one.
+/// Length of a sampling window.
 pub(crate) const WINDOW: Duration = Duration::from_secs(WINDOW_SECONDS);
-/// Windows by which a path is judged: half a minute.
+/// Number of windows on which a path is rated: half a minute.
 const WINDOWS: usize = 6;
-/// So many of them must show the same.
+/// Number of these that must agree.
 const AGREEING: usize = 3;
-/// For how long a path has been poor at least when that is noticed.
+/// Minimum time that a path has been poor when that is detected.
 const NOTICED_AFTER: Duration = Duration::from_secs(WINDOW_SECONDS * AGREEING as u64);
-/// Answers of one window that count. With a beat every 150 ms there are 34.
+/// Maximum replies sampled per window. With a beat every 150 ms there are 34.
 const ANSWERS_MAX: usize = 64;
 
-/// What one window has shown.
+/// The measurements of one window.
 #[derive(Clone, Copy, Debug)]
 struct Window {
-    /// Half of the answers took no longer.
+    /// Median round-trip time.
     usual_millis: u32,
     /// Packets that were sent.
     sent: u32,
-    /// Of these: sent again.
+    /// How many of these were retransmissions.
     resent: u32,
 }
 
-/// A path that is called slow, lossy or both.
+/// A path rated slow, lossy or both.
 #[derive(Clone, Copy, Debug)]
 struct PathProblem {
     since: Time,
@@ -54,33 +54,33 @@ struct PathProblem {
     lost_permille: u32,
 }
 
-/// What beats show of one path. It begins anew with each connection.
+/// The quality of one path, as measured by beats. It is reset with each connection.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Quality {
-    /// How long the answers of the present window took, in milliseconds.
+    /// Round-trip times in the current window, in milliseconds.
     answers: Vec<u32>,
-    /// Packets that were sent since the connection was made, and those of them that were sent again.
+    /// Packets sent since the connection was established, and how many were retransmissions.
     packets: (u32, u32),
-    /// The same when the present window began.
+    /// The same counters at the start of the current window.
     packets_before: (u32, u32),
     windows: VecDeque<Window>,
     poor: Option<PathProblem>,
 }
 
 impl Quality {
-    /// A beat was answered after this time.
+    /// Records a beat's round-trip time.
     pub(crate) fn on_answer(&mut self, after: Duration) {
         if self.answers.len() < ANSWERS_MAX {
             self.answers.push(u32::try_from(after.as_millis()).unwrap_or(u32::MAX));
         }
     }
 
-    /// So many packets were sent since the connection was made, and so many of them again.
+    /// Records the connection's totals of sent and retransmitted packets.
     pub(crate) const fn on_packets(&mut self, sent: u32, resent: u32) {
         self.packets = (sent, resent);
     }
 
-    /// A window has ended. Returns what is wrong with the path.
+    /// Ends a window. Returns the path's problem, if any.
     pub(crate) fn end_window(&mut self, now: Time) -> Option<PoorPath> {
         let (sent, resent) = self.packets;
         let before = core::mem::replace(&mut self.packets_before, self.packets);
@@ -113,7 +113,7 @@ impl Quality {
         let round_trip_millis = self.agreed(|window| window.usual_millis);
         let is_slow = round_trip_millis >= from(SLOW_ROUND_TRIP_MILLIS, was_slow);
         let lost_permille = self.lost_permille();
-        // One burst of losses can be as many as a lossy path has in half a minute.
+        // A single burst can lose as many packets as a lossy path does in half a minute.
         let is_lasting = was_lossy || self.agreed(|window| window.resent) > 0;
         let is_lossy = is_lasting && lost_permille >= from(LOSSY_PERMILLE, was_lossy);
         (is_slow || is_lossy).then_some(PathProblem {
@@ -123,14 +123,14 @@ impl Quality {
         })
     }
 
-    /// The highest value that as many windows reach as must agree.
+    /// The highest value that the required number of windows reach.
     fn agreed(&self, of: fn(&Window) -> u32) -> u32 {
         let mut values: Vec<u32> = self.windows.iter().map(of).collect();
         values.sort_unstable_by_key(|value| Reverse(*value));
         values.get(AGREEING - 1).copied().unwrap_or(0)
     }
 
-    /// Lost packets of all windows together: one alone has too few to tell.
+    /// Packet loss over all windows: a single one has too few packets.
     fn lost_permille(&self) -> u32 {
         let sum = |of: fn(&Window) -> u32| self.windows.iter().map(of).fold(0, u32::saturating_add);
         let (sent, resent) = (sum(|window| window.sent), sum(|window| window.resent));
@@ -157,7 +157,7 @@ mod tests {
             Self { quality: Quality::default(), now, packets: (0, 0) }
         }
 
-        /// Windows in which answers take this long and so many packets are lost each time; what is said after the last.
+        /// Runs `count` windows with this round-trip time and packet loss each; returns the rating after the last.
         fn windows(&mut self, count: usize, millis: u64, resent: u32) -> Option<PoorPath> {
             let mut said = None;
             for _ in 0..count {
@@ -184,7 +184,7 @@ mod tests {
     fn a_moment_under_load_raises_nothing() {
         let mut path = Path::new();
         assert_eq!(path.windows(6, 1, 0), None);
-        // Ten seconds, and a network that was away for a moment, after which much is sent again.
+        // A ten-second spike, and a brief outage followed by many retransmissions.
         assert_eq!(path.windows(2, 800, 0), None);
         assert_eq!(path.windows(6, 1, 0), None);
         assert_eq!(path.windows(2, 1, 30), None);

@@ -9,7 +9,7 @@ pub(crate) fn joined(first: BlockRange, second: BlockRange) -> BlockRange {
     BlockRange::new(first.first, first.end().max(second.end()) - first.first)
 }
 
-/// The ranges in order, those that overlap or meet as one.
+/// Sorts the ranges, and merges those that overlap or are adjacent.
 pub(crate) fn union(mut ranges: Vec<BlockRange>) -> Vec<BlockRange> {
     ranges.sort_unstable();
     let mut whole: Vec<BlockRange> = Vec::with_capacity(ranges.len());
@@ -22,7 +22,7 @@ pub(crate) fn union(mut ranges: Vec<BlockRange>) -> Vec<BlockRange> {
     whole
 }
 
-/// The run of a union that holds the first block of a range, or the next one behind it.
+/// The run of a union that contains the first block of a range, or else the next run.
 fn from(union: &[BlockRange], block: u32) -> &[BlockRange] {
     union.split_at(union.partition_point(|run| run.end() <= block)).1
 }
@@ -49,15 +49,15 @@ pub(crate) fn without(range: BlockRange, union: &[BlockRange]) -> Vec<BlockRange
     left
 }
 
-/// Of each block, the newest write over it.
+/// The newest write to each block.
 #[derive(Debug, Default)]
 pub(crate) struct NewestWrites {
-    /// First block of a run, the one behind its last, and the write over all of it.
+    /// Maps a run's first block to its exclusive end and the write that covers it.
     runs: BTreeMap<u32, (u32, Lsn)>,
 }
 
 impl NewestWrites {
-    /// Takes in a write that is newer than all before.
+    /// Records a write that is newer than all earlier ones.
     pub(crate) fn note(&mut self, range: BlockRange, lsn: Lsn) {
         self.cut(range.first);
         self.cut(range.end());
@@ -68,7 +68,7 @@ impl NewestWrites {
         self.runs.insert(range.first, (range.end(), lsn));
     }
 
-    /// Makes two runs of one that goes over a border.
+    /// Splits the run that crosses `at`.
     fn cut(&mut self, at: u32) {
         let Some((first, (end, lsn))) = self.runs.range_mut(..at).next_back() else { return };
         if *end > at {
@@ -78,7 +78,7 @@ impl NewestWrites {
         }
     }
 
-    /// The parts of a range that no write behind `at` has touched.
+    /// The parts of a range that no write after `at` has touched.
     pub(crate) fn untouched(&self, range: BlockRange, at: Lsn) -> Vec<BlockRange> {
         let before = self.runs.range(..range.first).next_back();
         let inside = self.runs.range(range.first..range.end());
@@ -100,7 +100,7 @@ mod tests {
         Lsn { term: Term { elected: Epoch(1), start: StartNumber(1) }, counter }
     }
 
-    /// Numbers without an end, the same each time.
+    /// An endless, deterministic sequence of numbers.
     fn rng() -> impl FnMut(u32) -> u32 {
         let mut state = 0x9e37_79b9_u32;
         move |below| {

@@ -1,8 +1,8 @@
 //! The records of the journal: everything that must survive a restart of the node.
 //!
-//! A record is durable before anything that rests on it leaves the node (`gate.rs`). Replaying the
-//! records in order gives the [`crate::durable::DurableState`] and the blocks (design.md 4.6).
-//! The journal stores the fields (`put_fields`) and the blocks apart, so that blocks stay aligned.
+//! A record is durable before any message that depends on it leaves the node (`gate.rs`). Replaying the records in
+//! order gives the [`crate::durable::DurableState`] and the blocks (design.md 4.6). The journal stores the fields
+//! (`put_fields`) separately from the blocks, so that blocks stay aligned.
 
 use alloc::vec::Vec;
 use ashlar_types::codec::{BufMut, CodecError, Reader, Wire};
@@ -45,12 +45,12 @@ pub enum Record {
         chunk: ChunkId,
         /// The term.
         term: Term,
-        /// Committed position that it rests on.
+        /// The committed position on which the term is based.
         base: Lsn,
         /// What its first writes overwrite.
         overwrite: Vec<BlockRange>,
     },
-    /// A fill begins: the learner gets every write after `base`. Its earlier position means nothing any more.
+    /// A fill begins: the learner gets every write after `base`. Its earlier position no longer applies.
     OpenFill {
         /// The chunk.
         chunk: ChunkId,
@@ -87,7 +87,7 @@ pub enum Record {
     ProposePromotion {
         /// The chunk.
         chunk: ChunkId,
-        /// Epoch that the proposal compares with.
+        /// The expected epoch of the compare-and-set.
         epoch: Epoch,
         /// The learner.
         learner: ReplicaId,
@@ -97,17 +97,17 @@ pub enum Record {
         /// The chunk.
         chunk: ChunkId,
     },
-    /// A replica was to be erased that does not exist here. No incarnation of the chunk up to this epoch is created any
-    /// more. The highest epoch says that the whole volume has ended: that is noted in place of its erased replicas.
-    /// (The release before takes that for a note like others, and keeps them.)
+    /// Records an order to erase a replica that does not exist here. No incarnation of the chunk up to this epoch is
+    /// created any more. The highest epoch means that the whole volume has ended, and replaces the notes of its erased
+    /// replicas. (The previous release treats it as an ordinary note, and keeps the others.)
     Refuse {
         /// The chunk.
         chunk: ChunkId,
         /// The epoch.
         upto: Epoch,
     },
-    /// The store has lost part of the replica, so its state and its blocks prove nothing any more. Only another
-    /// incarnation that is filled completely can take its place (design.md 4.6).
+    /// The store has lost part of the replica, so its state and blocks can no longer be trusted. Only a new, completely
+    /// filled incarnation can replace it (design.md 4.6).
     Suspect {
         /// The chunk.
         chunk: ChunkId,
@@ -229,10 +229,10 @@ impl Record {
         }
     }
 
-    /// Reads what [`Self::put_fields`] wrote; `data` are the bytes of the blocks, not summed here.
+    /// Reads what [`Self::put_fields`] wrote; `data` holds the blocks, which are not checksummed here.
     ///
     /// # Errors
-    /// If the bytes are no record, or blocks and fields do not fit each other.
+    /// If the bytes do not encode a record, or blocks and fields do not match.
     pub fn get(fields: &mut Reader<'_>, data: Bytes) -> Result<Self, CodecError> {
         let record = Self::get_apart(fields, data)?;
         match record.content() {
@@ -241,10 +241,10 @@ impl Record {
         }
     }
 
-    /// The same for a record whose blocks are kept elsewhere: `data` is taken as it is.
+    /// Reads a record whose blocks are stored elsewhere: `data` is taken as it is.
     ///
     /// # Errors
-    /// If the bytes are no record.
+    /// If the bytes do not encode a record.
     pub fn get_apart(fields: &mut Reader<'_>, data: Bytes) -> Result<Self, CodecError> {
         let kind = u8::get(fields)?;
         let chunk_first = kind != 1;

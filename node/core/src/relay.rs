@@ -28,23 +28,23 @@ use ashlar_types::{ChunkId, NodeId, StoreId, Time};
 use core::ops::Bound;
 use core::time::Duration;
 
-/// Reports that are repeated with a heartbeat: some 13 KB. Where the network has 10 Mbit/s, they delay what follows by
-/// 10 ms, and take 3 % of it.
+/// Reports repeated per heartbeat: about 13 KB. On a 10 Mbit/s network they delay later messages by 10 ms, and use 3 %
+/// of it.
 const REPEATED_AT_ONCE: usize = 128;
-/// No report is repeated sooner than after so many heartbeats: 3 s by default.
+/// Minimum heartbeats between repeats of a report: 3 s by default.
 const ROUND_HEARTBEATS: u32 = 10;
-/// Reports in one message: well below the largest frame.
+/// Maximum reports per message: well below the frame size limit.
 const REPORTS_MAX: usize = 1_024;
 
-/// This node's way to the control plane.
+/// This node's route to the control plane.
 #[derive(Debug, Default)]
 pub(crate) struct Uplink {
     is_open: bool,
     relay: Option<NodeId>,
-    /// Reports of unfit replicas ([`Replica::is_unfit`]), and of all.
+    /// The report rounds for unfit replicas ([`Replica::is_unfit`]) and for all replicas.
     unfit: ReportRound,
     all: ReportRound,
-    /// How often there was another way: what was said over the one before may be lost.
+    /// Counts route changes: messages sent over the previous route may be lost.
     changes: u64,
 }
 
@@ -65,12 +65,12 @@ impl Uplink {
         self.is_open
     }
 
-    /// How often it was opened, or went through another peer. It never goes back.
+    /// A monotonic count of opened streams and relay changes.
     pub(crate) const fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Chooses the peer that relays. Returns true if it is another one.
+    /// Chooses the relay. Returns true if it has changed.
     pub(crate) fn choose(
         &mut self,
         now: Time,
@@ -96,7 +96,7 @@ impl Uplink {
         self.relay.is_some()
     }
 
-    /// The reports that go with a heartbeat, if a peer relays it: all replicas have their turn, unfit ones first.
+    /// The reports to send with a relayed heartbeat: all replicas round-robin, unfit ones first.
     pub(crate) fn repeat(
         &mut self,
         now: Time,
@@ -129,17 +129,17 @@ impl Uplink {
     }
 }
 
-/// Reports that are repeated in turn.
+/// One round of repeated reports.
 #[derive(Debug, Default)]
 struct ReportRound {
-    /// Where it goes on; `None`: it is over.
+    /// The cursor; `None`: the round is finished.
     next: Option<Bound<ChunkId>>,
-    /// When another one may begin.
+    /// When the next round may begin.
     begins: Time,
 }
 
 impl ReportRound {
-    /// The next reports of the replicas that are wanted. No round begins sooner than `every` so often.
+    /// The next reports of the selected replicas. Rounds begin at least `every` apart.
     fn next_reports(
         &mut self,
         (now, every): (Time, Duration),

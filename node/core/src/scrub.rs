@@ -15,54 +15,54 @@ use alloc::collections::VecDeque;
 use ashlar_types::message::cluster::ScrubState;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, Time};
 
-/// Blocks of one read: one frame's worth would delay a client's read behind it by as much.
+/// Blocks per read. A full frame would delay a client read queued behind it correspondingly.
 pub(crate) const SCRUB_BLOCKS: u32 = 64;
-/// What a read costs besides its bytes, so that the scrub of a thin chunk is paced too.
+/// Fixed cost per read on top of its bytes, so that the scrub of a sparse chunk is paced too.
 const READ_COST: u64 = BLOCK_SIZE as u64;
 
-/// Most replicas that are found to be not in use at a time.
+/// Maximum replicas skipped as not in use in one step.
 const LOOKS_MAX: usize = 256;
 
-/// What the scrub finds of a chunk in its store.
+/// The result of looking up a chunk for the scrub.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum ScrubResult {
-    /// A replica of so many blocks.
+    /// A replica with this many blocks.
     Now(u32),
-    /// One that is not in use.
+    /// A replica that is not in use.
     Later,
     /// No replica.
     Never,
 }
 
-/// Which replica is the next of a cycle.
+/// The position within a cycle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ScrubCursor {
-    /// The one behind this chunk, or the first.
+    /// Continue after this chunk, or with the first.
     After(Option<ChunkId>),
-    /// All have had their turn.
+    /// All replicas were visited.
     Over,
 }
 
-/// Where the scrub is, and how much it may read.
+/// The scrub's position and read budget.
 #[derive(Debug)]
 pub(crate) struct Scrub {
     at: ScrubCursor,
     /// The next blocks to be read.
     next: Option<(ChunkId, u32)>,
-    /// The same of replicas that were not in use.
+    /// The next blocks of replicas that were skipped as not in use.
     postponed: VecDeque<(ChunkId, u32)>,
     reading: bool,
     began: Time,
     last_tick: Time,
-    /// Bytes that may be read; a read is begun with any, so what it takes beyond is owed.
+    /// Bytes that may be read. Any positive budget admits a read; the excess becomes debt.
     budget: u64,
     owed: u64,
-    /// Records and reads of the node as of the last tick: work that is not the scrub's own.
+    /// The node's count of records and reads as of the last tick, excluding the scrub's own.
     seen_work: u64,
     cycles: u64,
-    /// Bytes in a second that were earned last.
+    /// The most recent refill rate, in bytes per second.
     rate: u64,
-    /// Bytes of content that this cycle has read, and the store's as of the last tick.
+    /// Bytes of content read in this cycle, and the store's used bytes as of the last tick.
     done: u64,
     used: u64,
 }
@@ -91,8 +91,8 @@ impl Scrub {
         self.cycles
     }
 
-    /// For status. What is read is held against what the store has in use, so that the share is close
-    /// and not exact: between two cycles it is the whole.
+    /// Progress for the status. It is approximate: bytes read relative to the store's used bytes. Between two cycles it
+    /// is 100 %.
     pub(crate) fn state(&self) -> ScrubState {
         let share = self.done.saturating_mul(1_000) / self.used.max(1);
         let share = u32::try_from(share).unwrap_or(u32::MAX).min(999);
@@ -100,14 +100,14 @@ impl Scrub {
         ScrubState { cycles: self.cycles, done_permille, bytes_per_second: self.rate }
     }
 
-    /// Time passes: `work` counts what the node has done for others, `used` are the store's bytes.
+    /// Refills the budget. `work` counts the node's foreground operations, and `used` is the store's used bytes.
     pub(crate) fn on_tick(&mut self, now: Time, work: u64, used: u64, timing: &NodeTiming) {
         let passed = now.since(self.last_tick);
         self.last_tick = now;
         let idle = work == self.seen_work;
         self.seen_work = work;
         let cycle = timing.scrub_cycle.as_secs().max(1);
-        // As much again for what is read twice, and for cycles that began late.
+        // Doubled, to allow for blocks read twice and for cycles that began late.
         let needed = (used / cycle).saturating_mul(2).max(READ_COST);
         let full = timing.scrub_bytes_per_second;
         let rate = if idle { full } else { needed.min(full) };
@@ -115,7 +115,7 @@ impl Scrub {
         self.used = used;
         let millis = u64::try_from(passed.as_millis()).unwrap_or(u64::MAX);
         let earned = rate.saturating_mul(millis) / 1_000;
-        // No more than a second's worth: a node that was away does not make up for it at once.
+        // At most one second's worth, so that a paused node does not catch up in a burst.
         let paid = earned.min(self.owed);
         self.owed -= paid;
         self.budget = self.budget.saturating_add(earned - paid).min(full);
@@ -127,7 +127,7 @@ impl Scrub {
         }
     }
 
-    /// What to read now, if anything: `after` gives the store's first chunk behind the given one, or the first of all.
+    /// The next read, if any. `after` returns the store's first chunk after the given one, or its first chunk overall.
     pub(crate) fn take(
         &mut self,
         after: impl Fn(Option<ChunkId>) -> Option<ChunkId>,
@@ -165,7 +165,7 @@ impl Scrub {
         chunk.map(|chunk| (chunk, 0))
     }
 
-    /// The read has been answered.
+    /// Accounts for a completed read.
     pub(crate) fn on_read(&mut self, content: Option<&BlockData>) {
         self.reading = false;
         let bytes = content.map_or(0, |data| u64::try_from(data.data.len()).unwrap_or(u64::MAX));
@@ -176,8 +176,7 @@ impl Scrub {
     }
 }
 
-/// A number that two contents of a range share only if they are equal: made of the checksums, holes
-/// told from zeros (FNV-1a).
+/// A digest for comparing two contents of a range: FNV-1a over the checksums, with holes distinct from zeros.
 pub(crate) fn digest(data: &BlockData) -> u64 {
     const PRIME: u64 = 0x0100_0000_01b3;
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(PRIME);

@@ -14,24 +14,24 @@ use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::pace::Pace;
 use ashlar_types::{ChunkId, Time};
 
-/// Turns that chunks may take early while clients wait for them.
+/// Searches that chunks with waiting clients may borrow.
 const BORROWED_MAX: u32 = 10;
 
-/// See the module.
+/// A node's rate limiter for searches.
 #[derive(Clone, Debug)]
 pub(crate) struct Searches {
     only_urgent: bool,
-    /// Of all searches.
+    /// The limit on all searches.
     pace: Pace,
-    /// Of those of chunks that are not urgent, which are among them.
+    /// The additional limit on searches of chunks that are not urgent.
     usual: Pace,
-    /// Searches that urgent chunks may begin in a second, however few the others may; 0: no more than all.
+    /// Searches per second for urgent chunks, however low the rate of the others; 0: no higher rate.
     urgent_per_second: u32,
-    /// None may begin.
+    /// No search may begin.
     is_stopped: bool,
-    /// How often chunks were let search again that were not.
+    /// How often searches were allowed again after a restriction.
     openings: u64,
-    /// How many there were, and how long they took.
+    /// Count and duration of searches.
     pub(crate) times: SearchTimes,
 }
 
@@ -59,7 +59,7 @@ impl Default for Searches {
 }
 
 impl Searches {
-    /// The control plane has said what is allowed from now on.
+    /// Applies a new limit from the control plane.
     pub(crate) fn set(&mut self, now: Time, budget: SearchBudget) {
         if budget.only_urgent {
             self.urgent_per_second = budget.per_second;
@@ -90,12 +90,12 @@ impl Searches {
         }
     }
 
-    /// Changes when there may be room that searches did not find before. It never goes back.
+    /// A monotonic count that changes when a search may succeed where earlier ones failed.
     pub(crate) const fn openings(&self) -> u64 {
         self.openings
     }
 
-    /// A chunk searches, for the first time or again.
+    /// Charges a search or its retry.
     pub(crate) fn take(&mut self, now: Time, chunk: ChunkId, urgent: bool) {
         self.pace.take(now, 1);
         if !urgent {
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
     use ashlar_types::{ChunkIndex, VolumeId};
 
-    /// Searches within ten seconds of ticks, with more than enough to search for.
+    /// Counts the searches in ten seconds of ticks, under unlimited demand.
     fn in_ten_seconds(searches: &mut Searches, from: u64, urgent: bool) -> usize {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let chunk = ChunkId { volume, index: ChunkIndex(0) };
@@ -176,7 +176,7 @@ mod tests {
         searches.set(Time::from_millis(2_000), first_step);
         assert!((990..=1_011).contains(&in_ten_seconds(&mut searches, 2_000, true)));
         assert!((9..=11).contains(&in_ten_seconds(&mut searches, 20_000, false)));
-        // A node that was cut off meanwhile is told of the steps alone.
+        // A node that was partitioned meanwhile sees only the ramp-up.
         searches.set(Time::from_millis(40_000), SearchBudget::FULL);
         searches.set(Time::from_millis(41_000), first_step);
         assert!((9..=11).contains(&in_ten_seconds(&mut searches, 41_000, true)));

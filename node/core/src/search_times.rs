@@ -7,24 +7,24 @@ use ashlar_types::message::cluster::SearchTime;
 use ashlar_types::{ChunkConfig, ChunkId, ReplicaId, Time};
 use core::time::Duration;
 
-/// Up to how many milliseconds searches are counted together. In a healthy zone one takes less than 10; if there is no
-/// room, it goes on until there is.
+/// Histogram bucket bounds in milliseconds. In a healthy zone a search takes less than 10; without free space it lasts
+/// until there is some.
 const WITHIN_MILLIS: [u32; 16] =
     [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 2_000, 5_000, 10_000, 60_000, 600_000, 3_600_000];
 
-/// See the module.
+/// A node's search statistics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SearchTimes {
-    /// Chunks that search, since when.
+    /// Start time of each pending search.
     since: BTreeMap<ChunkId, Time>,
-    /// How often chunks have searched, also in vain.
+    /// Total searches, including unsuccessful ones.
     begun: u64,
-    /// Those that found a place, by the time that this took.
+    /// Histogram of the durations of successful searches.
     counts: [u32; WITHIN_MILLIS.len()],
 }
 
 impl SearchTimes {
-    /// A chunk searches, for the first time or again.
+    /// Records a search or its retry.
     pub(crate) fn begin(&mut self, now: Time, chunk: ChunkId) {
         self.begun += 1;
         self.since.entry(chunk).or_insert(now);
@@ -35,7 +35,7 @@ impl SearchTimes {
         self.begun
     }
 
-    /// The control plane has sent a configuration of a chunk of which this node has adopted another one.
+    /// Handles a configuration from the control plane that differs from the adopted one.
     pub(crate) fn on_config(&mut self, now: Time, adopted: &ChunkConfig, next: &ChunkConfig) {
         if self.since.is_empty() || next.epoch <= adopted.epoch {
             return;
@@ -62,12 +62,12 @@ impl SearchTimes {
         }
     }
 
-    /// The replica here is gone.
+    /// Forgets the search of a replica that is gone.
     pub(crate) fn forget(&mut self, chunk: ChunkId) {
         self.since.remove(&chunk);
     }
 
-    /// How many took how long.
+    /// The histogram of search durations.
     pub(crate) fn told(&self) -> Vec<SearchTime> {
         let all = WITHIN_MILLIS.iter().zip(&self.counts);
         let some = all.filter(|(_, searches)| **searches > 0);

@@ -7,15 +7,15 @@ use crate::chunk_pages::ChunkSet;
 use alloc::collections::BTreeMap;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId};
 
-/// See the module.
+/// The chunks shared with each peer.
 #[derive(Debug, Default)]
 pub(crate) struct SharedChunks(BTreeMap<NodeId, WithPeer>);
 
 #[derive(Debug, Default)]
 struct WithPeer {
-    /// The primary is here.
+    /// Chunks whose primary is on this node.
     led: ChunkSet,
-    /// The primary is there.
+    /// Chunks whose primary is on the peer.
     followed: ChunkSet,
 }
 
@@ -30,14 +30,14 @@ impl WithPeer {
 }
 
 impl SharedChunks {
-    /// A replica of the node `me` has this configuration from now on.
+    /// Indexes the new configuration of a replica on node `me`.
     pub(crate) fn enter(&mut self, me: NodeId, config: &ChunkConfig) {
         for peer in peers_of(me, config) {
             self.0.entry(peer).or_default().set_of(me, config).insert(config.chunk);
         }
     }
 
-    /// It has another one, or is gone.
+    /// Removes a configuration that was replaced, or whose replica is gone.
     pub(crate) fn leave(&mut self, me: NodeId, config: &ChunkConfig) {
         for peer in peers_of(me, config) {
             if let Some(shared) = self.0.get_mut(&peer) {
@@ -46,7 +46,7 @@ impl SharedChunks {
         }
     }
 
-    /// The chunks whose primary is here, and followed by a peer.
+    /// The chunks with their primary here and a follower on the peer.
     pub(crate) fn followed_by(&self, peer: NodeId) -> impl Iterator<Item = ChunkId> {
         self.0.get(&peer).into_iter().flat_map(|shared| shared.led.iter())
     }
@@ -56,12 +56,12 @@ impl SharedChunks {
         self.0.get(&peer).into_iter().flat_map(|shared| shared.followed.iter())
     }
 
-    /// How many both are.
+    /// Number of chunks shared with the peer, in either role.
     pub(crate) fn count_with(&self, peer: NodeId) -> usize {
         self.0.get(&peer).map_or(0, WithPeer::len)
     }
 
-    /// With how many peers chunks are shared.
+    /// Number of peers that share chunks with this node.
     pub(crate) fn peers(&self) -> usize {
         self.0.values().filter(|shared| shared.len() > 0).count()
     }
@@ -72,7 +72,7 @@ impl SharedChunks {
     }
 }
 
-/// The nodes that follow the primary on the node `me`, or the one whose primary is followed there.
+/// The followers' nodes if `me` has the primary; the primary's node if `me` has a follower.
 pub(crate) fn peers_of(me: NodeId, config: &ChunkConfig) -> impl Iterator<Item = NodeId> {
     let primary = config.primary.node;
     let nodes = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);

@@ -21,7 +21,7 @@ pub(crate) struct StorePart {
     pub(crate) gate: DurabilityGate,
     pub(crate) scrub: Scrub,
     pub(crate) inspections: Inspections,
-    /// What it can hold and what is taken, in bytes.
+    /// Capacity and used space, in bytes.
     pub(crate) space: (u64, u64),
     /// The store has lost records. It may have had chunks that it does not know any more.
     pub(crate) has_gaps: bool,
@@ -63,7 +63,7 @@ impl Stores {
         self.parts.push(StorePart { id, gate, scrub, inspections, space: (0, 0), has_gaps });
     }
 
-    /// Takes a store out: it has failed.
+    /// Removes a failed store.
     pub(crate) fn remove(&mut self, id: StoreId) {
         self.parts.retain(|part| part.id != id);
     }
@@ -97,13 +97,13 @@ impl Stores {
         self.parts.iter().map(|part| part.id).collect()
     }
 
-    /// Those that have little room left.
+    /// The stores that are low on free space.
     pub(crate) fn short_of_space(&self) -> Vec<StoreId> {
         let short = self.parts.iter().filter(|part| part.is_short_of_space());
         short.map(|part| part.id).collect()
     }
 
-    /// All of them as a heartbeat tells.
+    /// The state of all stores, as reported in a heartbeat.
     pub(crate) fn states(&self) -> Vec<StoreState> {
         let state = |part: &StorePart| StoreState {
             store: part.id,

@@ -5,18 +5,18 @@ use core::time::Duration;
 /// Durations and bounds of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTiming {
-    /// Between two beats to a peer on each network (section 4.4).
+    /// Interval between beats to a peer on each network (section 4.4).
     pub beat: Duration,
     /// How long a lease given to a peer binds this node, from the receipt of the beat (section 4.4).
     pub lease_granted: Duration,
     /// How much of a lease its holder uses, from the sending of the beat: less, since clocks drift.
     pub lease_used: Duration,
-    /// Between two heartbeats to the control plane (section 5).
+    /// Interval between heartbeats to the control plane (section 5).
     pub heartbeat: Duration,
     /// Silence on both networks after which a secondary is proposed for removal (section 6).
     pub silence: Duration,
-    /// A gap between two ticks of this node above which it does not trust the silences that it has
-    /// counted: it was not listening (section 6).
+    /// A longer gap between two ticks counts as a pause of this node, which invalidates the silences that it has
+    /// measured (section 6).
     pub tick_gap: Duration,
     /// How long the primary network of a pair must be good again before its traffic returns from the
     /// replication network (section 5).
@@ -24,58 +24,59 @@ pub struct NodeTiming {
     /// How long the primary network of a pair must have been much too slow or lossy before its traffic leaves it although it
     /// is up, if the capacities of both networks are known.
     pub overflow_after: Duration,
-    /// How long it must be well then before the traffic returns.
+    /// How long it must then be healthy before the traffic returns.
     pub overflow_return: Duration,
-    /// How long all may wait for one replica's disk before it is replaced (section 4.7).
+    /// How long all replicas may wait for one replica's disk before it is replaced (section 4.7).
     pub slow: Duration,
-    /// How long the store may owe a read while nobody writes: disks under load take long, too.
+    /// Timeout for a store read while there are no writes. Loaded disks are slow too.
     pub slow_read: Duration,
-    /// How long a replica that was too slow rests before it is filled again.
+    /// Backoff before a replica that was too slow is filled again.
     pub slow_rest: Duration,
-    /// For how long a replica that was lost to slowness alone starts no search for a new home (4.7).
+    /// How long a replica removed only for slowness triggers no search (4.7).
     pub slow_search: Duration,
-    /// Before the same proposal, collect or question is sent again.
+    /// Retry interval for proposals, collects and queries.
     pub retry: Duration,
-    /// Before unacknowledged mirrors are sent again to a follower that is reachable.
+    /// How long a mirror or copy to a reachable follower may be unacknowledged before the follower is probed for lost
+    /// messages (`primary/resend.rs`). Several other timeouts derive from it.
     pub stall: Duration,
-    /// How long a stale replica is preferred to a new home (section 7).
+    /// How long a stale replica is preferred to a new placement (section 7).
     pub readopt_window: Duration,
-    /// Former replicas are preferred to new homes, and searches for those back off (section 7). Off in
-    /// the simulator alone, to show what that is worth: a primary searches at once and without end then.
+    /// Prefer former replicas to new placements, and back off searches (section 7). Only the simulator turns this off,
+    /// to show its value: a primary then searches at once and endlessly.
     pub prefers_former: bool,
-    /// How long a volume has had erased replicas here before the control plane is asked whether it has ended. A leader
-    /// that was replaced before the volume was made has to know that by then.
+    /// Delay from erasing a volume's replicas here to asking the control plane whether the volume has ended. A leader
+    /// deposed before the volume was created must know by then that it is deposed.
     pub ended_asked: Duration,
-    /// Primaries of this node that ask other replicas what they have at the same time, to open their terms. An opening
-    /// takes some syncs of journals: ten milliseconds or so. More than this many would take the other nodes as long to
-    /// read.
+    /// Maximum primaries on this node that collect histories concurrently to open their terms. An opening takes a few
+    /// journal syncs, about ten milliseconds. The other nodes would need that long just to read more requests than
+    /// this.
     pub openings_max: usize,
     /// Maximum concurrent fills on this node as primary, not counting small ones (`urgency.rs`). A few keep both reads
     /// and sends busy; many would take disk time from clients.
     pub fills_max: usize,
-    /// Copies in flight of one fill, of full length or more of shorter ones.
+    /// Full-length copies in flight per fill; more if they are shorter.
     pub copies_in_flight_max: u32,
     /// Blocks of one copy.
     pub copy_blocks: u32,
-    /// Bytes of copies that a node sends in a second, and takes, however many requests it has (`copy_pace.rs`). 0: copies
-    /// never wait for requests.
+    /// Guaranteed rate at which a node sends and accepts copies, under any request load (`copy_pace.rs`). 0: requests
+    /// never throttle copies.
     pub copy_bytes_per_second_min: u64,
     /// Requests that may wait for one chunk (opening a term, too few replicas).
     pub waiting_max: usize,
-    /// Bytes of content that may wait for one chunk, that may be in flight, and that may be kept
-    /// for its learners: three bounds of this size each.
+    /// Per-chunk limit in bytes, applied separately to waiting content, content in flight, and content retained for
+    /// learners.
     pub chunk_bytes_max: usize,
-    /// Bytes that the primary network carries in a second, each way: data takes a part of that (`networks.rs`). 0: not
-    /// known, and data takes whatever there is.
+    /// Capacity of the primary network in each direction; data uses a share of it (`networks.rs`). 0: unknown, and data
+    /// is not limited.
     pub primary_bytes_per_second: u64,
-    /// The same of the replication network.
+    /// Capacity of the replication network, likewise.
     pub replication_bytes_per_second: u64,
-    /// Bytes that the scrub reads in a second while the node has nothing else to do; 0: no scrub.
+    /// Scrub rate of an idle node; 0: no scrub.
     pub scrub_bytes_per_second: u64,
     /// Time in which the scrub reads every block once (section 8).
     pub scrub_cycle: Duration,
-    /// Writes that may be in flight or kept for a learner; above, its fill starts over, and at twice as
-    /// many no further write begins.
+    /// Maximum writes in flight or retained for a learner. Above this its fill restarts, and at twice as many no
+    /// further write begins.
     pub learner_lag_max: usize,
 }
 

@@ -5,7 +5,7 @@ use crate::primary::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX};
 use crate::timing::NodeTiming;
 use ashlar_types::{BLOCK_SIZE, ChunkConfig};
 
-/// How much a chunk needs another replica.
+/// How urgently a chunk needs another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Urgency {
     /// It can lose a replica and still accept writes.
@@ -14,7 +14,7 @@ pub(crate) enum Urgency {
     SingleReplica,
     /// Writes cannot be acknowledged without another replica.
     Stuck,
-    /// The same, and a client waits.
+    /// Stuck, and a client is waiting.
     WritesWait,
 }
 
@@ -34,45 +34,45 @@ impl Urgency {
     }
 }
 
-/// Most blocks that small fills copy at the same time, for chunks that are as urgent or more: 8 MiB. After a short
-/// absence of a node all its chunks are filled at once, over the links that live writes take.
+/// Maximum blocks that small fills of equal or higher urgency copy concurrently: 8 MiB. After a node's short absence
+/// all its chunks are filled at once, over the links that live writes use.
 const SMALL_BLOCKS_MAX: u32 = 2_048;
-/// What the smallest fill counts for: so there are 128 at most.
+/// Minimum weight of a small fill, which limits them to 128.
 const SMALL_BLOCKS_MIN: u32 = 16;
 /// Kinds of [`Urgency`].
 const URGENCIES: usize = 4;
 
-/// Writes wait behind these copies for half as long as a slow replica may take for the network's sake.
+/// These copies delay writes by at most half of the extra time that a slow replica is allowed for the network.
 const _: () = assert!(
     URGENCIES as u64 * SMALL_BLOCKS_MAX as u64 * BLOCK_SIZE as u64
         <= NETWORK_BYTES_PER_SECOND as u64 * ON_THE_WAY_MAX.as_secs() / 2
 );
 
-/// What a fill takes of the node, among those of chunks that are as urgent or less.
+/// A fill's permit: its share of the node's fill capacity. It counts against fills of equal or lower urgency.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FillPlace {
     urgency: Urgency,
-    /// A small fill takes none of the places, but so many blocks of what all small ones copy.
+    /// A small fill takes no regular permit, but this many blocks of the budget for small fills.
     small: Option<u32>,
 }
 
 impl FillPlace {
-    /// The same for a chunk that has become more urgent, or less.
+    /// The same permit at another urgency.
     pub(crate) const fn with_urgency(self, urgency: Urgency) -> Self {
         Self { urgency, ..self }
     }
 
-    /// Whether its chunk is down to one replica, or cannot take writes.
+    /// Whether its chunk is down to one replica, or cannot accept writes.
     pub(crate) const fn is_urgent(self) -> bool {
         self.urgency.is_urgent()
     }
 
-    /// Whether clients wait until it is over.
+    /// Whether clients are blocked until the fill ends.
     pub(crate) const fn is_awaited(self) -> bool {
         matches!(self.urgency, Urgency::WritesWait)
     }
 
-    /// Nothing is left to copy: it takes nothing.
+    /// The empty permit of a fill with nothing left to copy.
     pub(crate) const fn of_copied(self) -> Self {
         Self { small: Some(0), ..self }
     }
@@ -84,7 +84,7 @@ pub(crate) struct Fills {
     /// Blocks that small fills copy.
     small: [u32; URGENCIES],
     running: [usize; URGENCIES],
-    /// How many have ended since somebody asked.
+    /// Fills ended since the count was last taken.
     ended: usize,
 }
 
@@ -100,7 +100,7 @@ impl Fills {
         }
     }
 
-    /// Bytes that all of them can have on their way at the same time.
+    /// Maximum bytes that all fills together can have in flight.
     pub(crate) fn bytes_max(&self, timing: &NodeTiming) -> usize {
         let window = timing.copies_in_flight_max.saturating_mul(timing.copy_blocks) as usize;
         let small: u32 = self.small.iter().sum();
@@ -112,8 +112,8 @@ impl Fills {
         self.running.iter().skip(urgency as usize).sum()
     }
 
-    /// A place for one more fill, if there is any; `small` is what it copies, if that is little. Less urgent
-    /// ones take no place from it: they make way.
+    /// Takes a permit for one more fill, if available; `small` is a small fill's size in blocks. Less urgent fills do
+    /// not count against the limit: they yield.
     pub(crate) fn take(
         &mut self,
         urgency: Urgency,
@@ -125,7 +125,7 @@ impl Fills {
         self.has_place(urgency, small, max).then(|| self.enter(place))
     }
 
-    /// Whether one more fill would get one.
+    /// Whether one more fill would get a permit.
     pub(crate) fn has_place(&self, urgency: Urgency, small: Option<u32>, max: usize) -> bool {
         let Some(blocks) = small else { return self.as_urgent(urgency) < max };
         let copied: u32 = self.small.iter().skip(urgency as usize).sum();
@@ -137,12 +137,12 @@ impl Fills {
         core::mem::replace(&mut self.ended, 0)
     }
 
-    /// To be compared: as many have ended as of the others.
+    /// Takes over the count of ended fills from `others`, so that the two can be compared.
     pub(crate) const fn that_ended(self, others: &Self) -> Self {
         Self { ended: others.ended, ..self }
     }
 
-    /// Counts a fill, whatever the bounds say.
+    /// Counts a fill, regardless of the limits.
     pub(crate) const fn enter(&mut self, place: FillPlace) -> FillPlace {
         let (small, running) = self.count(place.urgency);
         match place.small {
@@ -165,7 +165,7 @@ impl Fills {
         self.ended += 1;
     }
 
-    /// A fill takes another place than before.
+    /// Replaces a fill's permit.
     pub(crate) fn change(&mut self, from: &mut FillPlace, to: FillPlace) {
         if *from != to {
             self.leave(*from);
@@ -173,7 +173,7 @@ impl Fills {
         }
     }
 
-    /// Whether a fill is to go on slowly, because more urgent ones are under way.
+    /// Whether a fill must slow down because more urgent ones are running.
     pub(crate) fn makes_way(&self, place: FillPlace) -> bool {
         let more_urgent = match place.urgency {
             Urgency::WritesWait => return false,

@@ -218,7 +218,7 @@ impl DataCore {
     ) {
         self.with_replica(now, chunk, out, last_words);
         let Some(ended) = self.replicas.remove(&chunk) else {
-            unreachable!("{chunk}: ends, and is not held")
+            unreachable!("{chunk}: no replica to drop")
         };
         self.shared.leave(self.me.node, &ended.durable.config);
         let upto = ended.durable.refused_once_erased();

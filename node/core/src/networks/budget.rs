@@ -22,7 +22,7 @@ const COPIES_PERCENT: u64 = 10;
 /// The guaranteed percentage for copies that clients wait for.
 const AWAITED_COPIES_PERCENT: u64 = 40;
 
-/// See the module.
+/// The rate limiter of one network.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
     /// The network's capacity in bytes per second.

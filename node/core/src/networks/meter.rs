@@ -8,7 +8,7 @@ use core::time::Duration;
 /// The window over which a rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Throughput counters of one network.
 #[derive(Debug)]
 pub(super) struct Meter {
     began: Time,

@@ -10,12 +10,12 @@ use crate::durable::ReplicaDurable;
 use crate::urgency::Urgency;
 use ashlar_types::{ChunkConfig, Time};
 
-/// Unfinished requests of clients, and writes that are kept for learners.
+/// Pending client requests, and writes retained for learners.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     /// Requests that wait for the chunk.
     pub waiting: usize,
-    /// Writes that are committed, and not acknowledged before enough replicas are in sync.
+    /// Committed writes whose acknowledgement is withheld until enough replicas are in sync.
     pub withheld: usize,
     /// Reads under way.
     pub reads: usize,
@@ -46,8 +46,8 @@ impl Primary {
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(context.now));
     }
 
-    /// Whether fewer of the replicas in sync answer than a write needs. The control plane removes none of them whose
-    /// node lives. It has had the time to find out whether that is so.
+    /// Whether fewer in-sync replicas respond than a write needs. The control plane removes none of them whose node is
+    /// alive, and has had time to find out whether it is.
     pub(super) fn too_few_answer(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let (config, patience) = (&durable.config, context.timing.silence * 2);
         let is_lost = |follower: &&Follower| {
@@ -58,7 +58,7 @@ impl Primary {
         config.in_sync.len() < usize::from(config.copies_min) + lost
     }
 
-    /// How much the chunk needs another replica in sync.
+    /// How urgently the chunk needs another in-sync replica.
     pub(crate) fn urgency(&self, config: &ChunkConfig) -> Urgency {
         if self.is_cut_off {
             return Urgency::WritesWait;

@@ -4,10 +4,10 @@ use super::Primary;
 use crate::durable::ReplicaDurable;
 
 impl Primary {
-    /// Panics if what this primary believes contradicts itself. Cheap enough for every event.
+    /// Panics if this primary's state is inconsistent. Cheap enough for every event.
     ///
     /// # Panics
-    /// On a broken invariant: going on could acknowledge what is not safe.
+    /// On a broken invariant: continuing could acknowledge unsafe writes.
     pub(crate) fn check(&self, durable: &ReplicaDurable) {
         let config = &durable.config;
         let chunk = config.chunk;

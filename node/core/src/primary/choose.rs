@@ -25,22 +25,22 @@ use ashlar_types::{ChunkConfig, ReplicaId};
 use core::cmp::Reverse;
 use core::time::Duration;
 
-/// How long a learner may be silent before another replica is preferred. A disk that takes longer hangs.
+/// How long a learner may be silent before another replica is preferred. A disk that takes longer counts as hung.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// After so many changes the patience does not grow any more: to five minutes.
+/// The timeout stops doubling after this many switches, at five minutes.
 const GIVEN_UP_MAX: usize = 6;
-/// So many times as long a learner may be silent that is the only hope of a chunk in need: a minute at first.
+/// Timeout multiplier for a learner that is the only candidate of a chunk in need: a minute at first.
 const ALONE: u32 = 12;
-/// A learner that has so many times as much to get as another makes way for it.
+/// A learner that lacks this many times as much as another replica is replaced by it.
 const FAR_MORE: u32 = 16;
-/// Copies that are made about as fast as a learner is exchanged: 64 MiB.
+/// Number of copies that take about as long as replacing a learner: 64 MiB.
 const SOON_COPIED: u32 = 256;
-/// A learner that has what so many copies hold has much: 4 MiB.
+/// A learner that has received this many full copies has much progress: 4 MiB.
 const MUCH: u32 = 16;
-/// How long such a one is waited for at least.
+/// Minimum wait for a learner with much progress.
 const AWAITED_MIN: Duration = Duration::from_secs(30);
 
-/// Learners that made way for others, in order.
+/// Learners that were abandoned for others, in order.
 #[derive(Debug, Default)]
 pub(super) struct GivenUpLearners(Vec<ReplicaId>);
 
@@ -59,12 +59,13 @@ impl GivenUpLearners {
         self.0.clear();
     }
 
-    /// Later ones have a higher rank, others none. It may have come back under another name.
+    /// A replica abandoned later has a higher rank; one never abandoned has none. It may have returned under another
+    /// id.
     fn rank(&self, replica: ReplicaId) -> Option<usize> {
         self.0.iter().rposition(|r| (r.node, r.store) == (replica.node, replica.store))
     }
 
-    /// Whether the replica, maybe under another name, was given up.
+    /// Whether the replica was abandoned, possibly under another id.
     pub(super) fn has(&self, replica: ReplicaId) -> bool {
         self.rank(replica).is_some()
     }
@@ -75,7 +76,7 @@ impl GivenUpLearners {
 }
 
 impl Primary {
-    /// The stale replica that is back and best to fill.
+    /// The returned stale replica that is the best to fill.
     pub(super) fn best_of_returned(
         &self,
         config: &ChunkConfig,
@@ -99,12 +100,12 @@ impl Primary {
         best.map(|(replica, _)| *replica)
     }
 
-    /// Whether a replica that is back has room, and was not given up.
+    /// Whether a returned replica has free space and was not abandoned.
     pub(super) fn is_worth_filling(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
         !context.is_short_of_space(replica) && !self.proposals.given_up.has(replica)
     }
 
-    /// While writes wait: a learner that delays them longer than another replica would that is back.
+    /// While writes wait: a learner that delays them longer than a returned replica would.
     pub(super) fn learner_in_the_way(
         &self,
         config: &ChunkConfig,
@@ -123,7 +124,7 @@ impl Primary {
         let is_far_more = |left: u32| {
             lacks.is_some_and(|lacks| left > soon_copied.max(lacks.saturating_mul(FAR_MORE)))
         };
-        // Its fill may have begun anew, or rest, and it is a learner all the same.
+        // It is still a learner even if its fill has restarted or is backing off.
         let has_far_more = |follower: &Follower| {
             let left = follower.fill.as_deref().map(Fill::left);
             context.now.since(follower.since) >= patience
@@ -137,7 +138,7 @@ impl Primary {
         self.followers.iter().find(in_the_way).map(|follower| follower.replica)
     }
 
-    /// Whether the node of a learner is cut off, and its fill is to go on when it is back.
+    /// Whether a learner's node is partitioned, and its fill should resume when it returns.
     pub(super) fn awaits_learner(
         &self,
         follower: &Follower,
@@ -147,7 +148,7 @@ impl Primary {
         let (config, replica) = (&durable.config, follower.replica);
         let is_away = !follower.lost_copies
             && matches!(removal_reason(follower, context), Some(RemovalReason::Silent { .. }));
-        // Writes wait for one whose promotion is proposed.
+        // Writes wait for a learner whose promotion is proposed.
         if !is_away || durable.proposal.is_some() || self.urgency(config).is_urgent() {
             return false;
         }
@@ -165,8 +166,8 @@ impl Primary {
             && away < filled.max(AWAITED_MIN).min(context.timing.readopt_window)
     }
 
-    /// A learner that has been silent for so long that another home is better. Until it is given up it counts as
-    /// one of the replicas that are wanted, and no other one is made.
+    /// A learner that has been silent so long that a new placement is better. Until it is abandoned it counts towards
+    /// the wanted replicas, and no other is created.
     pub(super) fn silent_learner(
         &self,
         config: &ChunkConfig,

@@ -10,20 +10,20 @@ use ashlar_types::limit::{IO_BLOCKS_MAX, UNCOMMITTED_RANGES_MAX};
 use ashlar_types::message::data::Uncommitted;
 use ashlar_types::{BlockRange, Lsn};
 
-/// Longest trim that is known to be committed and yet written over, with what is there now: replicas of the
-/// release before refuse an opening that does not name all that they do not know to be committed. 256 MiB.
+/// Longest trim that is overwritten with the current content although it is known to be committed: 256 MiB. Replicas of
+/// the previous release reject an opening that omits anything they do not know to be committed.
 const KNOWN_TRIM_MAX: u32 = 256 * IO_BLOCKS_MAX;
 
-/// Most ranges that are named with those of such trims: every follower answers the next opening with all of them,
-/// in one frame (`UNCOMMITTED_RANGES_MAX` fit), and a trim may be written around each.
+/// Maximum ranges in an opening that includes such trims. Every follower returns all of them at the next opening, in
+/// one frame (`UNCOMMITTED_RANGES_MAX` fit), and a trim may be split around each.
 const WITH_KNOWN_MAX: usize = UNCOMMITTED_RANGES_MAX / 2;
 
-/// Whether a range that differs is to be holes.
+/// Whether a differing range is to be overwritten with holes.
 pub(super) const fn is_trim(range: BlockRange) -> bool {
     range.count > IO_BLOCKS_MAX
 }
 
-/// The ranges that writes behind `committed` may have left different, none overlapping another.
+/// The disjoint ranges that writes after `committed` may have left different.
 pub(super) fn differing(
     entries: impl IntoIterator<Item = Uncommitted>,
     committed: Lsn,
@@ -33,7 +33,7 @@ pub(super) fn differing(
         match is_trim(range) {
             false => short.push(range),
             true if lsn > committed => trims.push(range),
-            // The same everywhere, and so are later writes over it, which must stay.
+            // Identical on all replicas, as are later writes over it, which must be preserved.
             true if range.count <= KNOWN_TRIM_MAX => known.push(range),
             true => {}
         }
@@ -53,10 +53,10 @@ pub(super) fn differing(
     all
 }
 
-/// The ranges merged where they overlap, in order, and where they meet as long as one frame, and one
-/// record of the journal, holds both. No range is cut: a primary that dies between two pieces leaves each
-/// write as a whole or not at all (design.md section 8). Only ranges that overlap each other over more
-/// than a frame are cut; a client has no two such writes in flight.
+/// Sorts the ranges and merges those that overlap. Adjacent ranges are merged as long as they fit in one frame and one
+/// journal record. No range is split, so each write stays atomic if the primary dies between two pieces (design.md
+/// section 8). The exception is overlapping ranges that together exceed a frame; a client never has two such writes in
+/// flight.
 fn pieces(mut ranges: Vec<BlockRange>) -> Vec<BlockRange> {
     ranges.sort_unstable();
     let mut whole: Vec<BlockRange> = Vec::with_capacity(ranges.len());
@@ -107,7 +107,7 @@ mod tests {
         ];
         let expected = [BlockRange::new(0, 200), BlockRange::new(200, 108)];
         assert_eq!(pieces(ranges), expected);
-        // Only what overlaps over more than a frame is.
+        // Only overlapping ranges that together exceed a frame are split.
         let ranges = alloc::vec![BlockRange::new(0, 200), BlockRange::new(100, 200)];
         let expected = [BlockRange::new(0, 256), BlockRange::new(256, 44)];
         assert_eq!(pieces(ranges), expected);

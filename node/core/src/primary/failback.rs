@@ -10,20 +10,20 @@ use crate::durable::ReplicaDurable;
 use ashlar_types::message::data::Network;
 use ashlar_types::{Lsn, NodeId, Time};
 
-/// What a follower still has to read before it is sent more.
+/// What a follower must still receive before it is sent more.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WayBack {
     /// The network that the pair leaves.
     left: Network,
-    /// The question that was sent behind everything there.
+    /// The probe sent after all other messages on that network.
     question: u64,
-    /// The newest write that was sent there.
+    /// The newest write sent on that network.
     pub(super) upto: Lsn,
     pub(super) asked: Time,
 }
 
 impl Primary {
-    /// A node is reached over its primary network again, and the network used so far works too.
+    /// Begins a failback: traffic to a node returns to the primary network while the other one still works.
     pub(crate) fn on_way_back(
         &mut self,
         (node, left): (NodeId, Network),
@@ -40,13 +40,13 @@ impl Primary {
             let (upto, asked) = (durable.last, context.now);
             let question = self.ask_how_far_over(Some(left), at, durable, context);
             let follower = &mut self.followers[at];
-            // Until it is answered, what the follower lacks is on its way.
+            // Until the probe is answered, whatever the follower lacks is in flight.
             follower.trail.resent = question;
             follower.failback = Some(WayBack { left, question, upto, asked });
         }
     }
 
-    /// The connection over which the follower was to read the rest is gone, or another one.
+    /// The connection that the follower was draining was closed or replaced.
     pub(crate) fn on_left_way_lost(
         &mut self,
         (node, network): (NodeId, Network),
@@ -61,7 +61,7 @@ impl Primary {
         }
     }
 
-    /// The follower has answered a question: it may have read everything.
+    /// Resumes sending if the follower's reply to a probe shows that it has received everything.
     pub(super) fn resume_after_way_back(
         &mut self,
         at: usize,
@@ -75,11 +75,12 @@ impl Primary {
         };
         self.send_writes(at, failback.upto, durable, context);
         self.send_ready_copies(durable, context);
-        // What was asked meanwhile was put off.
+        // Probes were deferred during the failback.
         self.ask(at, durable, context);
     }
 
-    /// Whether more has to wait for the rest. Asks again after a while: the answer takes its own way.
+    /// Whether sending is still held for the failback. Retries the probe after a while: its reply travels on another
+    /// connection.
     pub(super) fn tick_way_back(
         &mut self,
         at: usize,

@@ -14,8 +14,7 @@ use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{ChunkConfig, Generation, SessionId};
 
 impl Primary {
-    /// A configuration is adopted: a request that waits under an earlier generation is told that this has
-    /// ended.
+    /// On adopting a configuration, rejects waiting requests of an earlier generation as fenced.
     pub(super) fn end_former_attachment(
         &mut self,
         config: &ChunkConfig,
@@ -32,7 +31,7 @@ impl Primary {
         }
     }
 
-    /// A newer session speaks: what waits for an older one is refused. What has a position keeps it.
+    /// Rejects waiting requests of older sessions when a newer one appears. Writes that have a position keep it.
     pub(crate) fn end_older_sessions(
         &mut self,
         newest: (Generation, SessionId),

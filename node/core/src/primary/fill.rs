@@ -49,33 +49,33 @@ use copies::PendingCopies;
 use lacks::{CopiedRanges, FillPlan};
 use pieces::Pieces;
 
-/// Copies up to which a fill takes no place from others.
+/// A fill of up to this many copies is small, and needs no fill permit.
 const SMALL_COPIES_MAX: u32 = 4;
 
 /// One fill of one learner's process.
 #[derive(Debug)]
 pub(super) struct Fill {
     pub(super) learner_start: StartNumber,
-    /// Epoch of the opening: a learner that has heard of it has adopted that.
+    /// Epoch of the opening: a learner that has received the opening has adopted it.
     pub(super) epoch: Epoch,
-    /// Committed when it began: the learner's stream has every write after it.
+    /// The committed position when the fill began: the learner's stream has every write after it.
     pub(super) base: Lsn,
-    /// The last write when it began. A late acknowledgement of before says no more than that.
+    /// The last write when the fill began. A late acknowledgement from before cannot exceed it.
     upto: Lsn,
-    /// What it takes of the node.
+    /// Its share of the node's fill capacity.
     place: FillPlace,
     /// See [`MissedWrites`]: how far the learner was complete before.
     complete_to: Option<Lsn>,
     began: Time,
-    /// The learner is told of it.
+    /// Retry timer for the opening sent to the learner.
     opening: Retry,
-    /// Since when nothing is left to copy, and nobody else's promotion is waited for.
+    /// Since when nothing is left to copy and no other learner's promotion is pending.
     tail_since: Option<Time>,
-    /// Not looked at yet.
+    /// Not yet read or surveyed.
     missing: Pieces,
-    /// What the learner has acknowledged, in this fill and in those that it goes on with.
+    /// What the learner has acknowledged, in this fill and in the aborted ones that it resumes.
     copied: CopiedRanges,
-    /// Blocks of the next survey: the more, the longer nothing but holes was found.
+    /// Size of the next survey in blocks. It grows while only holes are found.
     survey_blocks: u32,
     /// Surveyed, and not read yet.
     known_data: VecDeque<BlockRange>,
@@ -87,7 +87,7 @@ impl Fill {
         self.place
     }
 
-    /// Blocks that are still to be read, or to be looked at.
+    /// Blocks still to be read or surveyed.
     pub(super) fn left(&self) -> u32 {
         let known = self.known_data.iter().map(|range| range.count).sum();
         self.missing.blocks().saturating_add(known)
@@ -103,24 +103,24 @@ impl Fill {
         self.known_data.is_empty() && self.missing.is_empty()
     }
 
-    /// Nothing is on its way, and there is more to copy: it waits for room, or made way.
+    /// Whether nothing is in flight although more is to be copied: the fill waits for room, or has yielded.
     pub(super) fn waits(&self) -> bool {
         self.copies.is_empty() && !self.is_read()
     }
 
-    /// Whether it gets no further before the learner answers, which has acknowledged so much.
+    /// Whether the fill is blocked until the learner replies, given its acknowledged position.
     pub(super) fn waits_for_answer(&self, acked: Lsn, committed: Lsn) -> bool {
         self.copies.is_sent()
             || self.copies.show_more_than(acked.max(committed))
             || (self.is_copied() && acked < committed.max(self.upto))
     }
 
-    /// Since when a copy is on its way that nobody knows to have arrived.
+    /// Send time of the oldest copy not known to have arrived.
     pub(super) fn oldest_sent(&self) -> Option<Time> {
         self.copies.oldest_sent()
     }
 
-    /// The learner has read everything that was sent to it before then.
+    /// Records that the learner has received everything sent before `before`.
     pub(super) fn note_read(&mut self, before: Time, now: Time) {
         self.copies.note_read(before, now);
     }
@@ -168,7 +168,7 @@ impl Primary {
         let urgency = self.urgency(&durable.config);
         let (copy_blocks, fills_max) = (context.timing.copy_blocks, context.timing.fills_max);
         let is_small = self.lacks_little(replica, durable.config.blocks, copy_blocks);
-        // Before the pieces are copied, for a fill that waits long for a place.
+        // Check before cloning the pieces, as a fill may wait long for a permit.
         if !context.fills.has_place(urgency, is_small.then_some(0), fills_max) {
             return;
         }
@@ -201,7 +201,7 @@ impl Primary {
         }));
     }
 
-    /// Asks a learner what it has, again and again until it answers.
+    /// Requests a learner's history, and retries until it replies.
     fn ask_what_it_has(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let follower = &mut self.followers[at];
         if follower.collect.is_due(context.now, context.timing.retry) {
@@ -212,13 +212,13 @@ impl Primary {
         }
     }
 
-    /// Tells the learner of its fill until it answers, has lost copies made anew, and cuts the fill off if the
-    /// learner is too far behind, has no room, or does not answer.
+    /// Retries the fill's opening and lost copies. Aborts the fill if the learner lags too far, has no free space, or
+    /// does not respond.
     fn tick_fill(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.followers[at].fill.is_some()
             && self.awaits_learner(&self.followers[at], durable, context)
         {
-            // Meanwhile it takes no place, and no write waits or is kept for it.
+            // Until it resumes it holds no permit, and no write waits or is retained for it.
             return self.cut_off_fill(at, context);
         }
         let is_behind = self.is_too_far_behind(at, context);
@@ -249,8 +249,8 @@ impl Primary {
         self.copy_late_ones_again(at, durable, context);
     }
 
-    /// The way to the learner is new. If its process is too, the fill begins again; otherwise what was sent
-    /// before may be lost.
+    /// Handles a new connection to the learner. If its process is new too, the fill restarts; otherwise messages in
+    /// flight may be lost.
     pub(super) fn restart_lost_fill(
         &mut self,
         at: usize,
@@ -263,7 +263,7 @@ impl Primary {
         let proposed = durable.proposal.is_some_and(|p| p.learner == follower.replica);
         let lost = follower.fill.as_deref().is_some_and(|fill| Some(fill.learner_start) != start);
         if follower.fill.is_none() && !follower.in_sync && !proposed {
-            // It may be another process that has lost the end of its journal.
+            // It may be a new process that has lost the tail of its journal.
             follower.history = None;
             follower.collect = Retry::default();
         }
@@ -286,17 +286,17 @@ impl Primary {
         if follower.fill.is_none() || acked.term != self.term {
             return;
         }
-        // The fill of a learner without room is cut off with the next tick.
+        // The fill of a learner without free space is aborted on the next tick.
         if !context.is_short_of_space(replica) {
             self.read_next_copies(at, durable, context);
         }
         let Some(fill) = &mut self.followers[at].fill else { return };
         if fill.is_copied() {
-            // The control plane may take long to decide, or be away.
+            // Release the permit: the control plane may be slow to decide, or unreachable.
             let place = fill.place.of_copied();
             context.fills.change(&mut fill.place, place);
         }
-        // One promotion is proposed at a time: meanwhile writes need not slow down for the next one.
+        // Only one promotion is proposed at a time: meanwhile writes need not be throttled for the next one.
         let may_end = fill.is_copied() && durable.proposal.is_none();
         fill.tail_since = fill.tail_since.or(may_end.then_some(context.now)).filter(|_| may_end);
         let has_all = acked >= self.committed.max(fill.upto);
@@ -307,7 +307,7 @@ impl Primary {
         }
     }
 
-    /// The promotion that was proposed, as long as its outcome is not known.
+    /// The proposed promotion, while its outcome is unknown.
     pub(super) fn undecided_promotion(&self, durable: &ReplicaDurable) -> Option<Change> {
         let replica = durable.proposal?.learner;
         let learner = self.followers.iter().find(|follower| follower.replica == replica)?;
@@ -315,7 +315,7 @@ impl Primary {
         (acked.term == self.term).then_some(Change::PromoteLearner { replica, durable: acked })
     }
 
-    /// Sends the journalled proposal, behind its record.
+    /// Sends the journalled proposal once its record is durable.
     pub(super) fn propose_promotion(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let Some(change) = self.undecided_promotion(durable) else { return };
         let config = &durable.config;

@@ -11,15 +11,15 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use ashlar_types::{Lsn, ReplicaId, StoreId, Time};
 
-/// See the module.
+/// A primary's first writes in flight.
 #[derive(Debug, Default)]
 pub(super) struct FirstWrites {
-    /// Those that are not committed, each with its number of new parts.
+    /// Uncommitted first writes, each with its number of new parts.
     writes: VecDeque<(Lsn, usize)>,
     booked: Vec<(StoreId, usize)>,
     /// The chunk is in the node's queue.
     is_queued: bool,
-    /// Since when further ones have waited.
+    /// Since when further first writes have waited.
     waits_since: Option<Time>,
 }
 
@@ -49,7 +49,7 @@ impl Primary {
         context.allocations.lets(self.required(durable).map(|(replica, _)| replica.store))
     }
 
-    /// The newest write goes to so many parts that may have no slot.
+    /// Records how many parts of the newest write may have no slot.
     pub(super) fn note_first_write(
         &mut self,
         parts: usize,
@@ -60,7 +60,7 @@ impl Primary {
         self.book_first_writes(durable, context);
     }
 
-    /// Brings the node's count up to date with the acknowledgements and the replicas that are required.
+    /// Updates the node's count from the acknowledgements and the current required replicas.
     pub(super) fn book_first_writes(
         &mut self,
         durable: &ReplicaDurable,
@@ -88,14 +88,14 @@ impl Primary {
         self.first_writes.booked = booked;
     }
 
-    /// This replica is primary no more.
+    /// Releases all charges when this replica stops being primary.
     pub(super) fn end_first_writes(&mut self, context: &mut Context<'_>) {
         for (store, parts) in core::mem::take(&mut self.first_writes).booked {
             context.allocations.leave(store, parts);
         }
     }
 
-    /// What it has booked at each store.
+    /// The parts that this primary has charged to each store.
     pub(crate) fn booked(&self) -> impl Iterator<Item = (StoreId, usize)> {
         self.first_writes.booked.iter().copied()
     }
@@ -105,8 +105,8 @@ impl Primary {
         stores.any(|store| context.allocations.waits_for_slow(context.now, store))
     }
 
-    /// Notes whether first writes wait for others; if so, the chunk is in the node's queue. Behind a slow store it
-    /// tries with each tick instead, so that it takes no turns from chunks on other stores.
+    /// Records whether first writes wait for others, and if so queues the chunk. Behind a slow store it retries on each
+    /// tick instead, so that it does not delay queued chunks on other stores.
     pub(super) fn note_first_writes_wait(
         &mut self,
         wait: bool,
@@ -126,7 +126,7 @@ impl Primary {
         self.first_writes.waits_since
     }
 
-    /// It is this chunk's turn in the node's queue. False if it has to keep its place there.
+    /// Called when the node's queue reaches this chunk. Returns false if the chunk must keep its position there.
     pub(crate) fn on_first_writes_turn(
         &mut self,
         durable: &mut ReplicaDurable,

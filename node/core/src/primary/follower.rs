@@ -13,50 +13,50 @@ use core::ops::{Index, IndexMut};
 use core::slice;
 use core::time::Duration;
 
-/// One replica that is sent the chunk's writes.
+/// A replica to which the chunk's writes are mirrored.
 #[derive(Debug)]
 pub(super) struct Follower {
     pub(super) replica: ReplicaId,
-    /// Under the configuration adopted last.
+    /// Under the last adopted configuration.
     pub(super) in_sync: bool,
     /// The newest epoch that it is known to have adopted durably.
     pub(super) adopted: Epoch,
     /// Its contiguous durable prefix in this term.
     pub(super) acked: Lsn,
-    /// Process that acknowledged it last: only its leases count.
+    /// The process that last acknowledged: only its leases count.
     pub(super) acked_by: StartNumber,
-    /// Its answer to the collect of this term; of a learner, what it has before it is filled.
+    /// Its reply to this term's collect; for a learner, its history before the fill.
     pub(super) history: Option<History>,
-    /// A learner is asked for that.
+    /// Retry timer for collecting a learner's history.
     pub(super) collect: Retry,
-    /// The last record here that had to be durable before a learner was asked for something.
+    /// The last local record that had to be durable before a request was sent to the learner.
     pub(super) asked_behind: JournalSeq,
-    /// No fill begins before: the last one held the writes up for nothing.
+    /// No fill begins before this time: the last one throttled the writes in vain.
     pub(super) rests_until: Time,
     /// Since when it has been a learner, or in sync.
     pub(super) since: Time,
-    /// A learner's fill. Apart, because it is as large as the rest, and few followers have one.
+    /// A learner's fill. Boxed, because it is as large as all other fields, and few followers have one.
     pub(super) fill: Option<Box<Fill>>,
-    /// A fill of it has begun anew because writes ran ahead. A slow one might never end.
+    /// Its fill was restarted because writes outran it. A throttled fill might never finish.
     pub(super) was_outrun: bool,
-    /// A learner's process has ended, and the next one gets its copies again.
+    /// A learner's process has exited, and the next one gets its copies again.
     pub(super) lost_copies: bool,
     /// Since when a learner's store has been full.
     pub(super) full_since: Option<Time>,
-    /// For how long a learner has owed an answer.
+    /// How long a learner's reply has been outstanding.
     pub(super) silence: Silence,
-    /// It says itself that it does not hold the replica.
+    /// It reports that it does not hold the replica.
     pub(super) says_gone: bool,
-    /// A learner's node has said so since then. That may have been about a replica that it held before.
+    /// Since when a learner's node has reported that. The report may concern an earlier replica.
     pub(super) gone_since: Option<Time>,
-    /// In sync, it has said since then that it lacks what it had on stable media.
+    /// Since when this in-sync replica has reported lacking writes that it had on stable media.
     pub(super) lacks_since: Option<Time>,
     pub(super) resynced_at: Option<Time>,
     pub(super) wants_resync: bool,
     pub(super) trail: ReceiveProgress,
-    /// When it was asked last what it lacks.
+    /// When it was last probed for missing writes.
     pub(super) asked_at: Option<Time>,
-    /// It is sent no more for the moment.
+    /// A failback in progress: sending to this follower is paused.
     pub(super) failback: Option<WayBack>,
 }
 
@@ -90,8 +90,8 @@ impl Follower {
     }
 }
 
-/// A question that is asked again until it is answered. The answer may be lost with a connection of the other side;
-/// or a disk hangs there. So each wait is twice as long as the one before, up to eight times the first.
+/// Retry timer with exponential backoff, up to eight times the first interval. The reply may be lost with one of the
+/// peer's connections, or its disk may hang.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Retry {
     asked_at: Option<Time>,
@@ -99,17 +99,17 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    /// Asked for the first time.
+    /// The timer of a request that was just sent for the first time.
     pub(super) const fn begun(now: Time) -> Self {
         Self { asked_at: Some(now), asked: 1 }
     }
 
-    /// Whether it was asked.
+    /// Whether the request was sent.
     pub(super) const fn is_open(&self) -> bool {
         self.asked_at.is_some()
     }
 
-    /// Whether to ask now; if so, that counts as done.
+    /// Whether to send the request now; if so, it counts as sent.
     pub(super) fn is_due(&mut self, now: Time, first: Duration) -> bool {
         let wait = first * 2_u32.pow(self.asked.saturating_sub(1).min(3));
         let is_due = self.asked_at.is_none_or(|then| now.since(then) >= wait);
@@ -120,8 +120,8 @@ impl Retry {
     }
 }
 
-/// One follower for each other in-sync replica and learner of the adopted configuration. Only the adoption of the
-/// next one changes which these are, so a follower keeps its place for the time of an input.
+/// One follower for each other in-sync replica and learner of the adopted configuration. The set changes only when the
+/// next configuration is adopted, so a follower's index is stable during an input.
 #[derive(Debug, Default)]
 pub(super) struct Followers(Vec<Follower>);
 
@@ -143,7 +143,7 @@ impl Followers {
     }
 
     pub(super) fn push(&mut self, follower: Follower) {
-        // A vector would begin with room for four, and most chunks have two.
+        // A vector's initial capacity would be four, and most chunks have two followers.
         self.0.reserve_exact(1);
         self.0.push(follower);
     }

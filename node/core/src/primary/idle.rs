@@ -9,8 +9,8 @@ use crate::context::Context;
 use crate::durable::ReplicaDurable;
 
 impl Primary {
-    /// Whether it serves a whole chunk that nobody uses at present. A peer that falls silent ends that, and whatever
-    /// is said to this replica.
+    /// Whether this primary serves a fully replicated chunk that is currently unused. A peer falling silent, or any
+    /// message to this replica, ends that state.
     pub(crate) fn rests(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let config = &durable.config;
         let is_settled = self.is_serving()

@@ -81,9 +81,9 @@ struct InFlight {
     /// Its record in the journal here.
     seq: JournalSeq,
     since: Time,
-    /// Bytes that this node had on their way then, its own among them.
+    /// Bytes that this node had in flight at that time, including this write.
     ahead: usize,
-    /// What the [`SharedClock`] showed then.
+    /// The reading of the [`SharedClock`] at that time.
     shared_at: Time,
 }
 
@@ -94,29 +94,29 @@ pub(crate) struct Primary {
     /// The attachment whose writes may be acknowledged.
     generation: Generation,
     phase: OpeningPhase,
-    /// Since when it has a place among the primaries that ask others what they have (`turn.rs`).
+    /// Since when it has held a permit to collect histories (`turn.rs`).
     place_since: Option<Time>,
-    /// Until then a former primary may hold a lease that this replica's node gave.
+    /// Until then a former primary may hold a lease granted by this node.
     lease_wait: LeaseWait,
     followers: Followers,
     in_flight: VecDeque<InFlight>,
     shared_clock: SharedClock,
     /// This replica's own contiguous durable prefix in this term.
     own_durable: Lsn,
-    /// The last record of the opening in the journal here: first that the term is followed, then that it is open.
+    /// The opening's last record in the local journal: first the one that follows the term, then the one that opens it.
     opening_seq: JournalSeq,
-    /// Since when the opening has been in its present step.
+    /// When the opening entered its current phase.
     opening_since: Time,
     committed: Lsn,
     waiting: VecDeque<WaitingRequest>,
     waiting_bytes: usize,
-    /// Bytes of content of all that is in flight or kept for learners.
+    /// Bytes of content in flight or retained for learners.
     in_flight_bytes: usize,
     /// Committed while fewer than `copies_min` were in sync: acknowledged when enough are again.
     withheld: Vec<(ConnectionId, RequestId)>,
-    /// Clients wait, and too few of the replicas in sync answer.
+    /// Clients are waiting, and too few in-sync replicas respond.
     is_cut_off: bool,
-    /// Since when clients have waited for that, or because too few replicas are in sync.
+    /// Since when clients have waited because too few replicas respond or are in sync.
     stuck_since: Option<Time>,
     reads: Reads,
     parts: Parts,
@@ -125,11 +125,11 @@ pub(crate) struct Primary {
     proposals: ProposalTimers,
     /// Number of the last copy read for a learner.
     copies: u64,
-    /// Number of the last question to a follower.
+    /// Number of the last probe sent to a follower.
     questions: u64,
-    /// Position that the term rests on.
+    /// The position on which the term is based.
     base: Lsn,
-    /// What replicas lack that have left the in-sync set.
+    /// Writes missed by replicas that left the in-sync set.
     lacks: Vec<MissedWrites>,
     committed_told: Lsn,
 }
@@ -196,7 +196,7 @@ impl Primary {
 
     /// The configuration has changed and this replica is still its primary.
     pub(crate) fn reconfigured(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        // Under the former epoch it would be refused. Followers say what they lack when they are asked.
+        // Messages of the former epoch would be rejected. Followers report what they lack when probed.
         context.networks.forget_chunk(durable.config.chunk);
         self.end_former_attachment(&durable.config, context);
         self.match_followers(&durable.config, context);
@@ -211,7 +211,7 @@ impl Primary {
         self.ask_after_change(durable, context);
         for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
         {
-            // The question may have been refused: it is asked again with the next tick.
+            // The probe may have been rejected: retry it on the next tick.
             failback.asked = Time::ZERO;
         }
         self.reads.ask_again();
@@ -254,7 +254,7 @@ impl Primary {
         }
     }
 
-    /// This replica is no longer primary: all clients that wait are sent the new configuration.
+    /// Steps down: all waiting clients are sent the new configuration.
     pub(crate) fn dismiss(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
         self.leave_place(context);
         if !self.is_serving() {
@@ -285,7 +285,7 @@ impl Primary {
             || durable.proposal.is_some_and(|proposed| proposed.learner == replica)
     }
 
-    /// An answer of a follower.
+    /// Handles a follower's reply.
     pub(crate) fn on_answer(
         &mut self,
         from: NodeId,
@@ -349,20 +349,21 @@ impl Primary {
             PeerRefusal::NotHeld if follower.in_sync => {
                 follower.says_gone = true;
                 if follower.adopted > Epoch(0) {
-                    // Its store has lost that. Told again, it reports itself, which its removal may wait for.
+                    // Its store has lost the adoption. Resending it makes the replica report itself, which its removal
+                    // may wait for.
                     follower.adopted = Epoch(0);
                     self.resync(at, durable, context);
                 }
             }
             PeerRefusal::NotHeld => {
-                // The node may have said so of a replica that it held before this one.
+                // The refusal may concern an earlier replica on that node.
                 let since = *follower.gone_since.get_or_insert(context.now);
                 follower.says_gone = context.now.since(since) >= context.timing.stall;
             }
             PeerRefusal::Damaged(_) => {}
             PeerRefusal::Gap(last) => {
-                // A replica in sync has acknowledged all of this, so its store has lost writes. Or an acknowledgement
-                // has overtaken this refusal on the other network.
+                // An in-sync replica has acknowledged all of this, so either its store has lost writes, or an
+                // acknowledgement overtook this refusal on the other network.
                 let had = follower.acked.max(committed);
                 if durable.config.is_in_sync(follower.replica) && *last < had {
                     let since = *follower.lacks_since.get_or_insert(context.now);
@@ -377,7 +378,7 @@ impl Primary {
                 }
             }
             PeerRefusal::LowerEpoch(_) | PeerRefusal::LowerTerm(_) | PeerRefusal::NotAdopted(_) => {
-                // This may have been the question that more waits for.
+                // This may be the refusal of the probe that a failback waits for.
                 follower.failback = None;
                 follower.adopted = Epoch(0);
                 self.resync(at, durable, context)
@@ -396,7 +397,8 @@ impl Primary {
         let rests = self.rests(durable, context);
         self.restart_lost_fill(at, durable, context);
         if rests {
-            // Nobody waits, and this concerns all chunks that the two nodes share: they have their turn (`agenda.rs`).
+            // No client waits, and this affects all chunks that the two nodes share: defer it to the agenda
+            // (`agenda.rs`).
             self.followers[at].begin_new_way();
             self.followers[at].wants_resync = true;
         } else {
@@ -404,7 +406,7 @@ impl Primary {
         }
     }
 
-    /// Sends again what was lost, begins fills, and proposes changes that are due.
+    /// Resends lost messages, begins fills, and proposes changes that are due.
     pub(crate) fn on_tick(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.note_stuck(durable, context);
         self.tick_shared_clock(durable, context);
@@ -417,19 +419,19 @@ impl Primary {
         if self.is_serving() {
             self.continue_repairs(durable, context);
             self.begin_fills(durable, context);
-            // What a way back has held up, if that ended otherwise than by its answer.
+            // Send copies held by a failback that ended without a reply to its probe.
             self.send_ready_copies(durable, context);
             self.resume_after_shortage(durable, context);
         }
         self.propose(durable, context);
     }
 
-    /// All records of this chunk's own writes up to some number are durable.
+    /// This chunk's local writes are durable up to some record.
     pub(crate) fn on_durable(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.advance_commit(durable, context);
     }
 
-    /// The store has answered a read that was asked in a term.
+    /// Completes a store read that was issued in a term.
     pub(crate) fn on_blocks(
         &mut self,
         (term, wanted): (Term, PrimaryRead),
@@ -465,8 +467,8 @@ impl Primary {
         }
     }
 
-    /// Position of the newest uncommitted write over the range. Content that is read now may include it, and must not
-    /// be shown before that write is committed.
+    /// Position of the newest uncommitted write to the range. Content read now may include it, and must not be returned
+    /// before that write is committed.
     fn newest_write_over(&self, range: BlockRange) -> Lsn {
         self.after(self.committed)
             .rev()
@@ -479,13 +481,13 @@ impl Primary {
         self.in_flight_bytes
     }
 
-    /// What its fills take of the node.
+    /// Its fills' shares of the node's fill capacity.
     pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
         self.followers.iter().filter_map(|follower| follower.fill.as_deref().map(Fill::place))
     }
 
-    /// End of a batch of inputs: one question serves all reads that came with it. If a client came, the chunk waits for
-    /// no turn.
+    /// Ends a batch of inputs: one confirmation round serves all its reads. A chunk with a client request skips the
+    /// queue of openings.
     pub(crate) fn end_of_batch(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         self.tick_turn(durable, context);
         self.settle_reads(durable, context);

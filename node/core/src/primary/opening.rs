@@ -26,48 +26,48 @@ use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, History};
 use ashlar_types::{BlockData, BlockRange, Lsn, NodeId, Time};
 
-/// Ranges that are fetched at the same time. One by one, each would wait for a sync of the journal.
+/// Maximum concurrent fetches. One at a time, each would wait for a journal sync.
 const FETCHES_MAX: usize = 16;
 
 /// The steps of an opening.
 #[derive(Debug)]
 pub(super) enum OpeningPhase {
-    /// Followers are asked what they have, when it is the chunk's turn (`turn.rs`).
+    /// The followers' histories are collected, once the chunk is admitted (`turn.rs`).
     Collecting {
-        /// They are asked again until all have answered.
+        /// The collect is retried until all have replied.
         asked: Retry,
     },
     /// Ranges are read from the follower with the longest history, some at a time.
     Fetching {
         source: NodeId,
         left: Vec<BlockRange>,
-        /// How many of them, the last ones, are asked for.
+        /// How many of them, from the end, are requested.
         asked: usize,
-        /// When the source was asked for anything, or content came, last.
+        /// Time of the last request to the source, or of the last content from it.
         asked_at: Time,
-        /// Number of the first question how far it has read, since content was asked for or came last.
+        /// Number of the first probe since content was last requested or received.
         question: Option<u64>,
-        /// All that is missing is asked for again.
+        /// Retry timer for all missing ranges.
         again: Retry,
     },
     /// The term is open; ranges are overwritten, one at a time.
     Overwriting {
         base: Lsn,
         ranges: Vec<BlockRange>,
-        /// Ranges that have their position; the read of the next one is under way.
+        /// Ranges that have a position; the read of the next one is in flight.
         begun: usize,
-        /// When a range that cannot be read here was last looked after.
+        /// When a locally unreadable range was last retried.
         asked_at: Time,
     },
-    /// Requests of clients are carried out.
+    /// Client requests are executed.
     Serving,
-    /// This replica lacks writes that a follower knows to be committed: it says that it is stale and
-    /// waits for another to be elected.
+    /// This replica lacks writes that a follower knows to be committed. It reports itself as stale and waits for
+    /// another to be elected.
     MissingCommitted,
 }
 
 impl Primary {
-    /// Asks all followers; goes on at once if there is none.
+    /// Collects from all followers; continues at once if there are none.
     pub(super) fn begin_collecting(
         &mut self,
         durable: &mut ReplicaDurable,
@@ -109,7 +109,7 @@ impl Primary {
             follower.history = Some(history);
             self.try_take_over(durable, context);
         } else if is_serving && follower.fill.is_none() {
-            // A learner says what it has before it is filled.
+            // A learner reports its history before it is filled.
             follower.history = Some(history);
             follower.collect = Retry::default();
             follower.note_answer(context.now);
@@ -117,7 +117,7 @@ impl Primary {
         }
     }
 
-    /// What this replica waits for before it opens its term has changed.
+    /// Handles a change of the lease wait that delays opening the term.
     pub(crate) fn on_lease_wait(
         &mut self,
         wait: LeaseWait,
@@ -177,7 +177,7 @@ impl Primary {
         self.fetch_next(durable, context);
     }
 
-    /// Asks for what may be asked for; opens the term once all is there.
+    /// Requests as many ranges as allowed; opens the term once all have arrived.
     pub(super) fn fetch_next(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         let OpeningPhase::Fetching { source, left, asked, asked_at, question, .. } =
             &mut self.phase
@@ -198,7 +198,7 @@ impl Primary {
         *asked += more;
     }
 
-    /// A range that was asked for needs no answer any more; false if it was not.
+    /// Marks a requested range as done. Returns false if it was not requested.
     pub(super) fn take_fetched(&mut self, range: BlockRange) -> bool {
         let OpeningPhase::Fetching { left, asked, .. } = &mut self.phase else { return false };
         let first = left.len() - *asked;
@@ -210,7 +210,7 @@ impl Primary {
         at.is_some()
     }
 
-    /// Asks again for content that is late and cannot be on its way, or finds out whether it can.
+    /// Retries late fetches that can no longer be in flight, or probes whether they can.
     fn tick_fetching(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         let OpeningPhase::Fetching { source, asked, asked_at, question, again, .. } =
             &mut self.phase
@@ -268,7 +268,7 @@ impl Primary {
             )
         };
         let base = histories.iter().map(|(_, h)| h.committed).fold(durable.committed, Lsn::max);
-        // What a learner names at position zero has been copied to it before its promotion was proposed.
+        // A learner's entries at position zero were copied to it before its promotion was proposed.
         let theirs = histories.iter().flat_map(|(_, history)| &history.uncommitted);
         let theirs = theirs.filter(|entry| entry.lsn > Lsn::ZERO);
         let ranges = differing(durable.uncommitted.iter().chain(theirs).copied(), base);
@@ -292,7 +292,7 @@ impl Primary {
         self.advance_commit(durable, context);
     }
 
-    /// Sends again what a follower needs to take part in the present phase.
+    /// Resends what a follower needs for the current phase.
     pub(super) fn resend_opening(
         &mut self,
         at: usize,
@@ -304,7 +304,7 @@ impl Primary {
         if let OpeningPhase::Fetching { source, asked, .. } = &mut self.phase
             && *source == to
         {
-            // Asked for again with the next tick.
+            // Retried on the next tick.
             *asked = 0;
         }
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
@@ -340,7 +340,7 @@ impl Primary {
         }
     }
 
-    /// The next range to overwrite stays as it is.
+    /// Skips the next range to overwrite, leaving it unchanged.
     pub(super) fn leave_next_overwrite(
         &mut self,
         durable: &mut ReplicaDurable,
@@ -388,7 +388,7 @@ impl Primary {
         self.begin_fills(durable, context);
     }
 
-    /// Asks again for what was not answered in time.
+    /// Retries requests that have timed out.
     pub(super) fn tick_opening(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         self.tick_turn(durable, context);
         let retry = context.timing.retry;

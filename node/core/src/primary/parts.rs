@@ -16,7 +16,7 @@ const GROUP_PARTS: u32 = PartMask::BITS;
 
 const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == SURVEY_BLOCKS_MAX);
 
-/// In the order of what a write to such a part has to fear.
+/// A part's allocation state, by increasing risk that a write to it needs a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum PartAllocation {
     Allocated,
@@ -28,7 +28,7 @@ pub(super) enum PartAllocation {
 struct Group {
     allocated: PartMask,
     empty: PartMask,
-    /// While a survey is under way: the parts that have not changed since it was asked for.
+    /// While a survey is in flight: the parts that have not changed since it was issued.
     surveyed: Option<PartMask>,
 }
 
@@ -65,7 +65,7 @@ fn parts_in(group: u32) -> Range<u32> {
     group * GROUP_PARTS..(group + 1) * GROUP_PARTS
 }
 
-/// See the module. Only groups that were written to or surveyed take memory.
+/// The allocation state of a chunk's parts. Only groups that were written to or surveyed use memory.
 #[derive(Debug, Default)]
 pub(super) struct Parts(BTreeMap<u32, Group>);
 
@@ -80,7 +80,7 @@ impl Parts {
         parts.map(|part| self.get(part))
     }
 
-    /// A write has got a position.
+    /// Updates the state for a write that got a position.
     pub(super) fn note(&mut self, data: &BlockData) {
         let parts = parts_of(data.range);
         if matches!(data.sums, Sums::Full(_)) {
@@ -105,7 +105,7 @@ impl Parts {
         }
     }
 
-    /// The blocks to survey next for a write that waits, if any; they count as asked for.
+    /// The next blocks to survey for a waiting write, if any; they are marked as requested.
     pub(super) fn next_survey(&mut self, data: &BlockData) -> Option<BlockRange> {
         parts_of(data.range).filter(|_| data.data_blocks() > 0).find_map(|part| {
             let number = part / GROUP_PARTS;
@@ -118,7 +118,7 @@ impl Parts {
         })
     }
 
-    /// The store has answered a survey, or has failed to.
+    /// Handles a completed or failed survey.
     pub(super) fn on_survey(&mut self, range: BlockRange, content: Option<&BlockData>) {
         let Some(group) = self.0.get_mut(&(range.first / SURVEY_BLOCKS_MAX)) else { return };
         let Some((unchanged, content)) = group.surveyed.take().zip(content) else { return };

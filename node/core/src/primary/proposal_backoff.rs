@@ -19,31 +19,31 @@ use ashlar_types::{ChunkConfig, Time};
 use core::mem::discriminant;
 use core::time::Duration;
 
-/// Longest wait. Nobody here may notice that a node is declared dead, or may have its replica back.
+/// Maximum backoff. This node may not notice that another is declared dead, or may get its replica back.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// What was proposed last of one kind under the present epoch. Most primaries never propose anything.
+/// The last proposal of one kind in the current epoch. Most primaries never propose anything.
 #[derive(Debug, Default)]
 pub(super) struct ProposalBackoff(Option<Box<LastProposal>>);
 
 #[derive(Debug)]
 struct LastProposal {
     change: Change,
-    /// [`Context::changes_about`] the chunk then.
+    /// The chunk's [`Context::changes_about`] at that time.
     known: u64,
     backoff: Backoff,
-    /// It is not proposed again before.
+    /// It is not proposed again before this time.
     until: Time,
 }
 
 impl LastProposal {
-    /// Whether it is this change, and nothing has happened since that may change the answer.
+    /// Whether this is the same change, and nothing has happened since that may alter the outcome.
     fn is_still(&self, change: &Change, known: u64) -> bool {
         self.known == known && is_same(&self.change, change)
     }
 }
 
-/// Whether two changes are the same for the same kind of reason. Only how long something has lasted may differ.
+/// Whether two changes are equal and have the same kind of reason. Only durations may differ.
 fn is_same(one: &Change, other: &Change) -> bool {
     match (one, other) {
         (
@@ -67,7 +67,7 @@ impl ProposalBackoff {
         last.is_still(change, context.changes_about(config)).then_some(last.until)
     }
 
-    /// A change is proposed, for the first time or again.
+    /// Records a proposal or its retry.
     pub(super) fn note(&mut self, change: &Change, config: &ChunkConfig, context: &Context<'_>) {
         let (known, first) = (context.changes_about(config), context.timing.retry);
         let before = self.0.take().filter(|last| last.is_still(change, known));
@@ -78,8 +78,8 @@ impl ProposalBackoff {
     }
 }
 
-/// Many chunks may have lost a replica together, and a core has no random numbers: so the time, the chunk and its primary
-/// spread what they do.
+/// Jitter, as many chunks may have lost a replica together. A core has no RNG, so it is derived from the time, the
+/// chunk and its primary.
 pub(super) fn rng(config: &ChunkConfig, context: &Context<'_>) -> u64 {
     // Many volumes have a single chunk, with the same number.
     let volume = u64::try_from(config.chunk.volume.uuid & u128::from(u64::MAX)).unwrap_or_default();

@@ -30,7 +30,7 @@ use ashlar_types::pace::RESTART_AWAITED;
 use ashlar_types::{ChunkConfig, Epoch, ReplicaId, Time};
 use core::time::Duration;
 
-/// Of the changes that nobody waits for, what others leave for chunks of which a single replica answers.
+/// Part of the budget for non-blocking changes that is reserved for chunks with a single responding replica.
 const KEPT_FOR_LAST_REPLICAS: usize = 128;
 
 /// When changes of one kind are proposed.
@@ -52,11 +52,11 @@ pub(super) struct ProposalTimers {
     search: SearchBackoff,
     /// Secondaries that were too slow.
     slow: Vec<SlowSecondary>,
-    /// Learners that were given up since as many as are wanted were in sync.
+    /// Learners abandoned since the chunk last had all wanted replicas in sync.
     pub(super) given_up: GivenUpLearners,
-    /// Under this epoch it was asked to follow another, and could not for a secondary that does not answer.
+    /// The epoch in which this primary was asked to hand over, but could not because of an unresponsive secondary.
     hurried: Option<Epoch>,
-    /// How often there had been new hope for a place at the last look.
+    /// The count of events that reset the search backoff, as of the last check.
     hopes: u64,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct ProposalTimers {
 #[derive(Debug)]
 struct SlowSecondary {
     replica: ReplicaId,
-    /// When that was said last.
+    /// When it was last found slow.
     since: Time,
     /// How often it came back and was too slow again.
     relapses: u32,
@@ -84,7 +84,7 @@ impl ProposalTimers {
         if is_removal(change) { &mut self.removals } else { &mut self.others }
     }
 
-    /// A change leaves now. One of the other kind follows in the middle of the time until this one is repeated.
+    /// Records that a change is sent now. One of the other kind follows halfway to this one's retry.
     fn leaves(&mut self, change: &Change, now: Time, retry: Duration) {
         let apart = now + retry / 2;
         self.removals.next_at = self.removals.next_at.max(apart);
@@ -92,9 +92,9 @@ impl ProposalTimers {
         self.schedule_mut(change).next_at = now + retry;
     }
 
-    /// A node can be reached again and may have room, or the zone lets chunks search again: the backoff starts over. A
-    /// later epoch does not reset it. Otherwise a learner that is added and cannot be reached would restart the search
-    /// each time.
+    /// Resets the search backoff when a node is reachable again and may have free space, or the zone allows searches
+    /// again. A later epoch does not reset it: otherwise adding an unreachable learner would restart the search each
+    /// time.
     fn note_returned(&mut self, context: &Context<'_>) {
         let hopes = context.peers.new_ways() + context.searches.openings();
         if core::mem::replace(&mut self.hopes, hopes) != hopes {
@@ -102,7 +102,7 @@ impl ProposalTimers {
         }
     }
 
-    /// Notes that a secondary was too slow. A repeated proposal is no relapse; one after a rest is.
+    /// Records that a secondary was too slow. A retried proposal is not a relapse; one after a backoff is.
     fn note_slow(&mut self, replica: ReplicaId, context: &Context<'_>) {
         let (now, rest) = (context.now, context.timing.slow_rest);
         match self.slow.iter_mut().find(|slow| slow.replica == replica) {
@@ -114,7 +114,7 @@ impl ProposalTimers {
         }
     }
 
-    /// Each relapse doubles the rest, up to the time after which another home is sought.
+    /// Each relapse doubles the backoff, up to the time after which a search begins.
     pub(super) fn rests(&self, replica: ReplicaId, context: &Context<'_>) -> bool {
         self.slow.iter().filter(|slow| slow.replica == replica).any(|slow| {
             let rest = context.timing.slow_rest * 2_u32.saturating_pow(slow.relapses.min(8));
@@ -122,8 +122,8 @@ impl ProposalTimers {
         })
     }
 
-    /// Whether all missing replicas were removed for slowness. These are filled again after a rest, unless their node
-    /// has come back without them.
+    /// Whether all missing replicas were removed for slowness. These are refilled after a backoff, unless their node
+    /// has returned without them.
     fn only_slow(&self, config: &ChunkConfig, context: &Context<'_>) -> bool {
         let resting = |replica: ReplicaId| {
             may_return(replica, context)
@@ -148,7 +148,7 @@ impl Primary {
         if self.is_serving() && durable.proposal.is_none() {
             self.retry_promotions(durable, context);
         }
-        // A busy node may look at the chunk so rarely that both are due each time. So they take turns.
+        // A busy node may visit the chunk so rarely that both kinds are always due. So they alternate.
         let other_first = self.proposals.others.next_at < self.proposals.removals.next_at;
         if other_first {
             self.propose_other(durable, context);
@@ -163,7 +163,7 @@ impl Primary {
         }
     }
 
-    /// Proposes what is no removal, if something is wanted and its time has come.
+    /// Proposes a change other than a removal, if one is needed and due.
     fn propose_other(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if context.now >= self.proposals.others.next_at
             && let Some(change) = self.wanted_otherwise(durable, context)
@@ -181,7 +181,7 @@ impl Primary {
     ) {
         let (now, retry) = (context.now, context.timing.retry);
         if let Some(until) = self.waits_until(&change, durable, context) {
-            // Something may change before.
+            // The backoff may be reset before it ends.
             self.proposals.schedule_mut(&change).next_at = until.min(now + retry);
             return;
         }
@@ -190,10 +190,10 @@ impl Primary {
                 durable.config.is_in_sync(follower.replica)
                     && removal_reason(follower, context).is_none()
             };
-            // A last replica gets another one only once the others are removed.
+            // A last replica gets a new partner only once the others are removed.
             let can_wait = self.followers.iter().any(answers);
             let kept = if can_wait { KEPT_FOR_LAST_REPLICAS } else { 0 };
-            // Until it serves, somebody may wait for a new volume.
+            // Until the primary serves, the creation of a volume may be waiting for it.
             let is_early = can_wait && self.is_serving() && awaits_restart(&change, context);
             if is_early || context.quiet_changes.left(now) <= kept {
                 return;
@@ -222,10 +222,10 @@ impl Primary {
         context.out.push(NodeEffect::Control(ControlUp::Propose(vec![proposal])));
     }
 
-    /// The control plane wants another primary, and asks this one to stay as a secondary. Agreeing binds this replica
-    /// to nothing: it goes on as primary until a later epoch is adopted, and every replica in sync has what it
-    /// acknowledges meanwhile (docs/decisions/0003). It agrees only if it reaches all secondaries over either
-    /// network. Otherwise writes would wait for it afterwards.
+    /// Handles the control plane's request to hand over to another primary and stay as a secondary. Agreeing commits
+    /// this replica to nothing: it remains primary until a later epoch is adopted, and every in-sync replica has the
+    /// writes that it acknowledges meanwhile (docs/decisions/0003). It agrees only if it reaches all secondaries over
+    /// either network. Otherwise writes would wait for it afterwards.
     pub(crate) fn asked_to_follow(
         &mut self,
         epoch: Epoch,
@@ -250,8 +250,8 @@ impl Primary {
         context.out.push(NodeEffect::Control(ControlUp::Propose(vec![proposal])));
     }
 
-    /// Whether nobody waits for a change that a node's absence brings about for all its chunks: a replica leaves, or
-    /// returns to three others.
+    /// Whether a change blocks no client, and is one that a node's absence causes for all its chunks: a replica leaves,
+    /// or returns to three others.
     fn is_quiet(&self, change: &Change, durable: &ReplicaDurable) -> bool {
         let is_about_absence = match change {
             Change::RemoveSecondary { reason, .. } => {
@@ -263,12 +263,12 @@ impl Primary {
         is_about_absence && !self.may_have_clients(durable)
     }
 
-    /// Whether a client waits here, or may wait for another primary, as it does not reach this one.
+    /// Whether a client waits here, or may be waiting for another primary because it cannot reach this one.
     fn may_have_clients(&self, durable: &ReplicaDurable) -> bool {
         self.is_in_use() || self.proposals.hurried == Some(durable.config.epoch)
     }
 
-    /// Until when a change is not proposed again, if that was in vain before and nobody waits for it.
+    /// The end of the backoff, for a change that was proposed in vain and blocks no client.
     fn waits_until(
         &self,
         change: &Change,
@@ -280,7 +280,7 @@ impl Primary {
         (!self.may_be_waited_for(change, durable, context)).then_some(until)
     }
 
-    /// Whether a client may wait until a change is made.
+    /// Whether a client may be blocked until a change is made.
     fn may_be_waited_for(
         &self,
         change: &Change,
@@ -289,8 +289,8 @@ impl Primary {
     ) -> bool {
         let config = &durable.config;
         match change {
-            // Writes wait for the first replicas that are enough. With those under way, one more helps nobody; but a
-            // learner without room may never be in sync.
+            // Writes wait only until enough replicas are in sync. If that many are being filled, one more does not
+            // help; but a learner without free space may never get in sync.
             Change::ReadoptStale { .. } => {
                 let has_room = |learner: &&ReplicaId| !context.is_short_of_space(**learner);
                 let coming = config.learners.iter().filter(has_room).count();
@@ -298,7 +298,7 @@ impl Primary {
                 let enough = config.in_sync.len() + coming >= needed;
                 !enough && (self.is_cut_off || self.is_waited_for())
             }
-            // Before it serves, clients may wait that have not come here yet, and volumes that are being created.
+            // Before the primary serves, it may block clients that have not connected yet, and volumes being created.
             Change::RemoveSecondary { .. }
             | Change::RemoveLearner { .. }
             | Change::StepDown { .. } => !self.is_serving() || self.may_have_clients(durable),
@@ -319,7 +319,7 @@ impl Primary {
         }
     }
 
-    /// What writes may wait for: that a secondary leaves, or that this replica is primary no more.
+    /// The change that writes may be waiting for: removing a secondary, or replacing this primary.
     fn wanted_removal(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Change> {
         let in_sync = |follower: &&Follower| durable.config.is_in_sync(follower.replica);
         let removal = |follower: &Follower| {
@@ -359,7 +359,7 @@ impl Primary {
         if enough { None } else { self.search_for_replica(durable, context) }
     }
 
-    /// A stale replica that is back and has room, or, after the re-adoption window, a new place.
+    /// Chooses a returned stale replica with free space or, after the re-adoption window, a search.
     fn search_for_replica(
         &self,
         durable: &ReplicaDurable,
@@ -384,13 +384,13 @@ impl Primary {
         let wanted = urgency.is_urgent()
             || (!self.proposals.only_slow(config, context) && (waited || none_returns));
         let may = || self.proposals.search.may(now) && context.searches.may(now, urgency);
-        // One whose store is full cannot be filled now, and one that was given up was silent or slow: they are taken
-        // back if no other home is to be had.
+        // A replica with a full store cannot be filled now, and an abandoned one was silent or slow: they are
+        // re-adopted if no other placement is available.
         if wanted && may() { Some(Change::SeekLearner) } else { readopt }
     }
 }
 
-/// Whether a change would remove a replica of a node that has many, and that may only be restarting.
+/// Whether a change would remove a replica from a node that has many, and that may merely be restarting.
 fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
     let Change::RemoveSecondary { replica: ReplicaId { node, .. }, .. } = *change else {
         return false;
@@ -399,12 +399,12 @@ fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
         && context.peers.unheard_for(context.now, node) < RESTART_AWAITED
 }
 
-/// Whether a replica's node is away, or has its store.
+/// Whether a replica's node is absent, or still has the replica's store.
 fn may_return(replica: ReplicaId, context: &Context<'_>) -> bool {
     context.peers.process(replica.node).is_none_or(|process| process.has_store_of(replica))
 }
 
-/// Whether a replica in sync is to leave, or to be primary no more, because the others wait for it.
+/// Whether a change removes or demotes an in-sync replica because the others wait for it.
 const fn is_removal(change: &Change) -> bool {
     matches!(change, Change::RemoveSecondary { .. } | Change::StepDown { .. })
 }

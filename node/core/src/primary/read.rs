@@ -27,14 +27,14 @@ struct ReadOp {
     range: BlockRange,
     /// The client wants to know which blocks have data, not the data.
     survey: bool,
-    /// The store could not give the content; it is read again after a repair, once.
+    /// The store read failed; it is retried once, after a repair.
     failed: ReadRepair,
-    /// The first round of questions that was asked after this read arrived.
+    /// The first confirmation round begun after this read arrived.
     round: u64,
     content: Option<BlockData>,
-    /// Newest write that the content may show.
+    /// The newest write that the content may include.
     seen: Lsn,
-    /// When the store was asked last.
+    /// When the store read was last issued.
     since: Time,
 }
 
@@ -43,7 +43,7 @@ enum ReadRepair {
     Never,
     /// It waits for the repair.
     Now,
-    /// It was read again.
+    /// It was retried.
     Once,
 }
 
@@ -54,22 +54,22 @@ struct ConfirmRound {
     asked_at: Time,
 }
 
-/// Reads that are under way at a primary.
+/// Pending reads at a primary.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     last_number: u64,
     ops: BTreeMap<u64, ReadOp>,
-    /// Number of the last round that was asked.
+    /// Number of the last round that was begun.
     asked: u64,
-    /// Number of the last round that all have answered.
+    /// Number of the last round that all replicas have answered.
     confirmed: u64,
     open: Option<ConfirmRound>,
-    /// The oldest round that was followed by another one before all had answered.
+    /// The oldest round that was superseded before all replicas had answered.
     overdue: Option<ConfirmRound>,
 }
 
 impl Reads {
-    /// Takes a read in; gives its number for the store's answer.
+    /// Adds a read; returns the number that identifies its store read.
     pub(super) fn add(
         &mut self,
         now: Time,
@@ -86,8 +86,7 @@ impl Reads {
         self.last_number
     }
 
-    /// Since when the store owes the content of a read, of all the longest. What waits for a repair is
-    /// not its to give.
+    /// Issue time of the oldest pending store read. Reads that wait for a repair do not count.
     pub(super) fn oldest_owed(&self) -> Option<Time> {
         let owed = |op: &&ReadOp| op.content.is_none() && op.failed != ReadRepair::Now;
         self.ops.values().filter(owed).map(|op| op.since).min()
@@ -98,7 +97,7 @@ impl Reads {
         self.ops.len()
     }
 
-    /// Whether nobody waits for one, and no question is open.
+    /// Whether no read is pending and no round is open.
     pub(super) fn rest(&self) -> bool {
         self.ops.is_empty() && self.open.is_none()
     }
@@ -110,8 +109,8 @@ impl Reads {
         }
     }
 
-    /// The store cannot give the content. The first time the read waits for a repair of the range;
-    /// the second time it ends.
+    /// Handles a failed store read. The first time, the read waits for a repair of the range; the second time, it
+    /// fails.
     #[expect(clippy::type_complexity, reason = "whom to tell, of what")]
     pub(super) fn note_failed(
         &mut self,
@@ -132,7 +131,7 @@ impl Reads {
         self.ops.extract_if(.., hit).map(|(_, op)| op.to).collect()
     }
 
-    /// The reads that waited for repairs which are over: they are to be read again.
+    /// Takes the reads whose repairs have ended, to be retried.
     pub(super) fn take_failed(
         &mut self,
         now: Time,
@@ -156,13 +155,13 @@ impl Reads {
         self.ops.retain(|_, op| op.to.0 != connection);
     }
 
-    /// The replicas that must answer have changed: all questions are void.
+    /// Invalidates all rounds, because the required replicas have changed.
     pub(super) fn ask_again(&mut self) {
         (self.open, self.overdue) = (None, None);
     }
 
-    /// Takes an answer in; true if it was the last one of a round. It stands for earlier questions too, which may be
-    /// lost.
+    /// Records a confirmation; returns true if it completes a round. It also counts for earlier rounds, whose requests
+    /// may be lost.
     pub(super) fn on_confirmed(&mut self, from: NodeId, number: u64) -> bool {
         let before = self.confirmed;
         for known in [&mut self.overdue, &mut self.open] {
@@ -176,14 +175,14 @@ impl Reads {
         self.confirmed > before
     }
 
-    /// After a while without an answer the next question is asked. Only the oldest of such rounds is remembered, so a
-    /// read may take two round trips.
+    /// Begins a new round after a timeout. Only the oldest superseded round is remembered, so a read may take two round
+    /// trips.
     pub(super) fn tick(&mut self, now: Time, retry: Duration) {
         let late = self.open.take_if(|round| now.since(round.asked_at) >= retry);
         self.overdue = self.overdue.take().or(late);
     }
 
-    /// Panics if the bookkeeping of questions contradicts itself.
+    /// Panics if the state of the rounds is inconsistent.
     ///
     /// # Panics
     /// On a broken invariant: a read could be answered without its proof.
@@ -193,32 +192,32 @@ impl Reads {
             self.open
                 .as_ref()
                 .is_none_or(|round| { round.number == self.asked && !round.unanswered.is_empty() }),
-            "the open question is not the newest, or nobody is left to answer it"
+            "the open round is not the newest, or awaits no replica"
         );
         assert!(
             self.ops.values().all(|op| op.round <= self.asked + 1),
-            "a read waits for a question beyond the next"
+            "a read waits for a round beyond the next"
         );
     }
 
-    /// Whether a question should be asked now.
+    /// Whether a round should begin now.
     fn wants_round(&self) -> bool {
         self.open.is_none() && self.ops.values().any(|op| op.round > self.confirmed)
     }
 }
 
 impl Primary {
-    /// Answers what can be answered; asks, if reads wait for a proof and no lease gives it.
+    /// Completes the reads that are ready. Begins a round if reads need a proof and no lease provides it.
     pub(super) fn settle_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        // Also without a lease: the answers to a question may have come before the content.
+        // Needed even without a lease: a round may have completed before the content arrived.
         self.finish_reads(durable, context);
         if !self.is_leased(durable, context) {
             self.ask_confirmation(durable, context);
         }
     }
 
-    /// Whether every other required replica promises, now, that no other one is primary. With none
-    /// there is no other that could be.
+    /// Whether every other required replica currently promises that there is no other primary. True if there is none,
+    /// as no other could be elected.
     fn is_leased(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let (chunk, epoch) = (durable.config.chunk, durable.config.epoch);
         self.followers.iter().filter(|follower| self.is_required(follower.replica, durable)).all(
@@ -230,7 +229,7 @@ impl Primary {
         )
     }
 
-    /// Asks all other required replicas, if reads wait for it and no question is open.
+    /// Requests confirmation from all other required replicas, if reads need it and no round is open.
     pub(super) fn ask_confirmation(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if !self.reads.wants_round() {
             return;
@@ -256,8 +255,8 @@ impl Primary {
         self.reads.open = Some(ConfirmRound { number: round, unanswered, asked_at: context.now });
     }
 
-    /// Answers every read for which all three conditions hold. The role is checked by being here:
-    /// a replica that is primary no more has dropped its reads.
+    /// Completes every read for which all three conditions hold. The role needs no check: a replica that has stepped
+    /// down has dropped its reads.
     pub(super) fn finish_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.reads.ops.is_empty() {
             return;

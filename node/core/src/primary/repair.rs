@@ -29,18 +29,17 @@ use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{BlockData, BlockRange, Lsn, NodeId, Time};
 use core::time::Duration;
 
-/// Ranges that wait for repair. What is beyond is found again by the next read or scrub.
+/// Maximum ranges queued for repair. Any excess is found again by the next read or scrub.
 const WAITING_MAX: usize = 64;
 
-/// Times that the own store is asked again for a block that no secondary has, each after the time of a
-/// retry: 1 s altogether by default.
+/// Local retries for a block that no secondary has, one retry interval apart: 1 s in total by default.
 const LAST_LOOKS: u32 = 5;
 
-/// How long fills rest after a block was found lost, in stalls: 5 s by default.
+/// How long fills pause after a block was found lost, in multiples of `stall`: 5 s by default.
 const REST_STALLS: u32 = 10;
 
-/// For so long a block that was found lost is looked at once only, in stalls: 60 s by default. Who
-/// asks for it again and again would hold all writes up otherwise.
+/// How long a block that was found lost gets only one attempt, in multiples of `stall`: 60 s by default. Otherwise a
+/// client that keeps reading it would block all writes.
 const LOST_STALLS: u32 = 120;
 
 /// Why a range is repaired.
@@ -60,16 +59,16 @@ pub(super) struct Repairs {
     last_number: u64,
     /// The range that an opening is to overwrite next could not be read here.
     unread: bool,
-    /// How often in a row that was so with no other replica to ask.
+    /// Consecutive such failures with no other replica to ask.
     unread_looks: u32,
     /// Secondaries that were asked for it since it was last read here.
     opening: Vec<NodeId>,
-    /// All that were ever asked, each with the first block of the range: their answers may take longer than the next
-    /// read here.
+    /// All secondaries ever asked, each with the first block of the range: their replies may arrive after the next
+    /// local read.
     recalled: BTreeSet<(NodeId, u32)>,
     /// Ranges that were found lost, and when.
     lost: VecDeque<(BlockRange, Time)>,
-    /// Until then no fill begins: it would meet the same block again at once.
+    /// No fill begins until then: it would hit the same block again at once.
     rest_until: Time,
 }
 
@@ -83,12 +82,12 @@ struct Repair {
 
 #[derive(Debug)]
 enum RepairStep {
-    /// The store here is reading it.
+    /// The local store is reading it.
     Reading,
-    /// Unreadable here: a secondary is to be asked, or was.
+    /// Locally unreadable: a recall from a secondary is due or in flight.
     Recalling { asked: Option<AskedReplica>, failed: Vec<NodeId> },
-    /// No other replica has it: the store here reads it a few times more, with a wait before each, since
-    /// an error of a disk may pass.
+    /// No other replica has it: the local read is retried a few times, each after a delay, as a disk error may be
+    /// transient.
     LastLooks { left: u32, next: Option<Time> },
 }
 
@@ -112,7 +111,7 @@ impl Repairs {
         self.present.is_none() && self.waiting.is_empty()
     }
 
-    /// Whether a secondary was asked for content, and has not sent it.
+    /// Whether a recall from this node is pending.
     pub(super) fn waits_for(&self, node: NodeId) -> bool {
         let is_asked = |repair: &Repair| match &repair.step {
             RepairStep::Recalling { asked, .. } => asked.is_some_and(|asked| asked.source == node),
@@ -128,7 +127,7 @@ impl Repairs {
 }
 
 impl Primary {
-    /// Takes in that a range has to be repaired.
+    /// Queues a range for repair.
     pub(super) fn want_repair(
         &mut self,
         range: BlockRange,
@@ -146,7 +145,7 @@ impl Primary {
         self.continue_repairs(durable, context);
     }
 
-    /// Begins the next repair, or goes on with the present one; lets the writes go after the last.
+    /// Begins the next repair or continues the current one; releases the held writes after the last.
     pub(super) fn continue_repairs(
         &mut self,
         durable: &mut ReplicaDurable,
@@ -165,7 +164,7 @@ impl Primary {
         context.read_as_primary(self.term, chunk, range, PrimaryRead::Repair(number));
     }
 
-    /// The store here has read the range of the present repair.
+    /// Handles the local read of the current repair.
     pub(super) fn on_repair_blocks(
         &mut self,
         number: u64,
@@ -181,7 +180,7 @@ impl Primary {
             Some(data) if whose == RepairCause::Secondary => {
                 self.write_repair(data, durable, context)
             }
-            // This part of the range is whole.
+            // This part of the range is intact.
             Some(_) => self.end_repair(durable, context),
             None if range.count > 1 => {
                 let half = range.count / 2;
@@ -203,7 +202,7 @@ impl Primary {
         }
     }
 
-    /// Has the own store read the block once more, when it is time to.
+    /// Retries the local read of the block when it is due.
     fn look_again(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let Some(repair) = &mut self.repairs.present else { return };
         let RepairStep::LastLooks { left, next } = &mut repair.step else { return };
@@ -234,7 +233,8 @@ impl Primary {
         self.end_repair(durable, context);
     }
 
-    /// Asks a secondary for the block, once no write over it is in flight; here again when all have failed.
+    /// Asks a secondary for the block once no write to it is in flight. Retries locally when all secondaries have
+    /// failed.
     fn recall(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         let at = self.committed;
         let wanted = self.repairs.present.as_ref().map(|repair| repair.range);
@@ -286,7 +286,7 @@ impl Primary {
         else {
             return;
         };
-        // An answer to an earlier repair may be older than a write since.
+        // A reply to an earlier repair may predate a later write.
         if asked.source == from && asked.at == at && data.range == *range {
             assert!(self.newest_write_over(data.range) <= at, "a repair would undo a write");
             self.write_repair(data, durable, context);
@@ -355,7 +355,7 @@ impl Primary {
         self.begin_waiting(durable, context);
     }
 
-    /// The store cannot read what a client wants: it is repaired, and read again once.
+    /// Handles an unreadable range in a client read: it is repaired, and the read is retried once.
     pub(super) fn on_unreadable(
         &mut self,
         number: u64,
@@ -373,8 +373,8 @@ impl Primary {
         }
     }
 
-    /// The range to overwrite next cannot be read here: asks the next secondary for it. Once all have
-    /// failed, the whole question begins again after a while.
+    /// Asks the next secondary for a range to overwrite that is locally unreadable. Once all have failed, starts over
+    /// after a delay.
     pub(super) fn recall_overwrite(
         &mut self,
         range: BlockRange,
@@ -404,8 +404,9 @@ impl Primary {
         context.mirror_eagerly(source, DataMessage::Fetch { chunk, epoch, term, range });
     }
 
-    /// The only replica in sync cannot read what it would write again. It writes it for the others alone: those that
-    /// come back get what there is by their fills. So the chunk is served, and these blocks are lost until then.
+    /// Skips a range that the only in-sync replica cannot read. The overwrite is needed only for the other replicas,
+    /// and those that return get the content through their fills. So the chunk is served, and these blocks are lost
+    /// until then.
     fn leave_overwrite(
         &mut self,
         range: BlockRange,
@@ -418,7 +419,7 @@ impl Primary {
         self.advance_commit(durable, context);
     }
 
-    /// Whether a secondary's content stands in for what this replica cannot read while it opens.
+    /// Whether a secondary's content replaces a range that this replica cannot read during the opening.
     pub(super) fn recalled_overwrite(&mut self, from: NodeId, range: BlockRange) -> bool {
         let asked = self.repairs.recalled.contains(&(from, range.first));
         if asked {
@@ -446,8 +447,8 @@ impl Primary {
         last == at || (all_known && !later().any(|write| write.data.range.overlaps(range)))
     }
 
-    /// Whether an unreadable range of an opening is to be read here again: the error may have passed,
-    /// and where no other replica is in sync, none can be asked.
+    /// Whether to retry the local read of an opening's unreadable range: the error may have been transient, and there
+    /// may be no other in-sync replica to ask.
     pub(super) fn retry_overwrite(&mut self) -> bool {
         self.repairs.opening.clear();
         core::mem::take(&mut self.repairs.unread)

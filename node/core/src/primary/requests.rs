@@ -21,7 +21,7 @@ pub(super) struct WaitingRequest {
 }
 
 impl WaitingRequest {
-    /// Why it cannot be carried out under a configuration.
+    /// Why it cannot be executed under a configuration, if so.
     fn objection(&self, config: &ChunkConfig) -> Option<Refusal> {
         let range = match &self.what {
             ClientRequest::Read(range) | ClientRequest::Survey(range) => *range,
@@ -48,7 +48,8 @@ impl WaitingRequest {
         }
     }
 
-    /// It finds no room. A client that is fenced, or has an old configuration, must learn that instead.
+    /// Rejects the request for lack of room. A client that is fenced, or has an old configuration, must get that error
+    /// instead.
     fn turn_away(&self, config: &ChunkConfig, context: &mut Context<'_>) {
         let refusal = self.objection(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
         context.reply(self.connection, DataMessage::Refused { id: self.id, refusal });
@@ -71,15 +72,14 @@ impl ClientRequest {
         }
     }
 
-    /// Only holes may be as long as a chunk: an opening knows by the length what it has to write over
-    /// (`differing.rs`).
+    /// Only holes may be as long as a chunk: an opening recognises a trim by its length (`differing.rs`).
     fn is_too_long(&self) -> bool {
         matches!(self, Self::Write(data) if data.range.count > IO_BLOCKS_MAX && data.data_blocks() > 0)
     }
 }
 
 impl Primary {
-    /// A client's read or write. Refused at once if it can never be carried out as it is.
+    /// Handles a client's read or write. Rejects it at once if it can never be executed unchanged.
     pub(crate) fn on_client(
         &mut self,
         connection: ConnectionId,
@@ -93,14 +93,14 @@ impl Primary {
             DataMessage::Write { id, stamp, data } => (id, stamp, ClientRequest::Write(data)),
             _other => return,
         };
-        // Readers are refused once half of the queue is in use, so that the attachment always finds a place.
+        // Readers are rejected once the queue is half full, so that there is always room for the attachment.
         let taken = self.waiting.len() + self.reads.len();
         if stamp.generation.is_readers() && taken >= context.timing.waiting_max / 2 {
             let refusal = Refusal::NotReady(NotReady::QueueFull);
             return context.reply(connection, DataMessage::Refused { id, refusal });
         }
         let request = WaitingRequest { connection, id, stamp, what };
-        // Most reads meet no write that waits, and need not ask all stores.
+        // Fast path: most reads find no waiting write, and need not check all stores.
         let is_lone_read =
             self.waiting.is_empty() && !matches!(request.what, ClientRequest::Write(_));
         let room = if is_lone_read { SpaceCheck::Free } else { self.room(durable, context) };
@@ -138,7 +138,7 @@ impl Primary {
             }
     }
 
-    /// Carries out a request now; epoch, generation and range are checked at this moment.
+    /// Executes a request now; epoch, generation and range are checked at this point.
     fn begin(
         &mut self,
         request: WaitingRequest,
@@ -173,7 +173,7 @@ impl Primary {
         }
     }
 
-    /// Whether a request waits for something that others do not wait for.
+    /// Whether a request is blocked by something that does not block other requests.
     fn is_held(&self, what: &ClientRequest, room: SpaceCheck) -> bool {
         let repaired = matches!(what, ClientRequest::Write(data) if self.repairs.hold(data.range));
         repaired || self.lacks_room(what, room)
@@ -213,8 +213,7 @@ impl Primary {
         self.note_first_writes_wait(first_writes_wait, durable, context);
     }
 
-    /// A client's connection is gone: nobody waits for its answers. Writes that have a position
-    /// keep it.
+    /// Drops the pending replies of a disconnected client. Writes that have a position keep it.
     pub(crate) fn forget_client(&mut self, connection: ConnectionId) {
         self.waiting.retain(|request| request.connection != connection);
         self.waiting_bytes = self.waiting.iter().map(|request| request.what.bytes()).sum();

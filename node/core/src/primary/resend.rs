@@ -20,17 +20,17 @@ use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{BlockRange, Lsn, Time};
 use core::time::Duration;
 
-/// Marks the numbers of these questions, as reads use `Confirm` too.
+/// Flags the numbers of probes, as reads use `Confirm` too.
 const QUESTION: u64 = 1 << 63;
-/// Whether the number of a `Confirm` is one of these questions.
+/// Whether the number of a `Confirm` belongs to a probe.
 pub(crate) const fn is_question(round: u64) -> bool {
     round & QUESTION != 0
 }
 
-/// Questions to one follower of which the answer is awaited: half a minute of them.
+/// Maximum outstanding probes per follower: half a minute's worth.
 const OPEN_MAX: usize = 64;
-/// Shortest time between two openings sent to one follower again: a burst of refusals for one cause must not
-/// multiply them.
+/// Minimum interval between resends of an opening to one follower: a burst of refusals with one cause must not multiply
+/// them.
 const RESYNC_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
@@ -41,20 +41,20 @@ struct ResendKey {
     asked: Time,
 }
 
-/// How far a follower is known to have read what it was sent.
+/// How much of what was sent a follower is known to have received.
 #[derive(Debug, Default)]
 pub(super) struct ReceiveProgress {
     open: VecDeque<ResendKey>,
     pub(super) answered: u64,
-    /// When the newest question was asked that has its answer.
+    /// Send time of the newest answered probe.
     answered_asked: Time,
-    /// The question behind what was sent again last.
+    /// The probe that followed the last retransmission.
     pub(super) resent: u64,
-    /// It has read all up to this write, which is known since then.
+    /// It has received everything up to this write, known since this time.
     read: Option<(Lsn, Time)>,
-    /// How long the answer took that showed it.
+    /// Round-trip time of the probe that showed this.
     pub(super) read_round_trip: Duration,
-    /// The newest write that it has read, or that was lost on the way.
+    /// The newest write that it has received, or that was lost in transit.
     upto: Lsn,
 }
 
@@ -64,25 +64,25 @@ impl ReceiveProgress {
         self.read.is_some_and(|(upto, since)| upto >= write && since <= before)
     }
 
-    /// The same if answers take long: it has answered a question that was asked so long after it was known to have the
-    /// write. An acknowledgement would have come before that answer.
+    /// The variant for long round trips: whether it has answered a probe sent at least `long` after it was known to
+    /// have the write. An acknowledgement would have arrived before that reply.
     pub(super) fn had_when_asked(&self, write: Lsn, long: Duration) -> bool {
         self.had(write, self.answered_asked - long)
     }
 
-    /// Whether a question that was asked then, or earlier, has no answer yet.
+    /// Whether a probe sent at or before `before` is still unanswered.
     pub(super) fn owes_answer_since(&self, before: Time) -> bool {
         self.open.front().is_some_and(|question| question.asked <= before)
     }
 
-    /// Whether a prefix that ends there proves that something was lost behind it.
+    /// Whether a prefix that ends at `last` proves that later writes were lost.
     fn proves_loss(&self, last: Lsn) -> bool {
         self.answered >= self.resent && last < self.upto
     }
 }
 
 impl Follower {
-    /// Nothing that was sent before tells anything about what is sent from now on.
+    /// Resets the receive state: earlier messages imply nothing about those sent from now on.
     pub(super) fn begin_new_way(&mut self) {
         self.resynced_at = None;
         self.trail.resent = 0;
@@ -91,7 +91,7 @@ impl Follower {
 }
 
 impl Primary {
-    /// Asks a follower how far it has read, and whether it lacks writes.
+    /// Probes how much a follower has received, and whether it lacks writes.
     pub(super) fn ask(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.followers[at].failback.is_some() {
             return;
@@ -116,7 +116,7 @@ impl Primary {
         self.ask_how_far_over(None, at, durable, context)
     }
 
-    /// Over a certain network, or the one that the pair uses.
+    /// Probes over the given network, or else the one that the pair uses.
     pub(super) fn ask_how_far_over(
         &mut self,
         network: Option<Network>,
@@ -140,7 +140,7 @@ impl Primary {
         number
     }
 
-    /// Takes the answer to a question of this kind in; false if it is one of the reads'.
+    /// Handles the reply to a probe. Returns false if the number belongs to a read's round.
     pub(super) fn on_read_so_far(&mut self, at: usize, round: u64, now: Time) -> bool {
         if !is_question(round) {
             return false;
@@ -154,7 +154,7 @@ impl Primary {
         }
         let Some(ResendKey { upto, asked, .. }) = newest else { return true };
         (trail.upto, trail.answered_asked) = (upto, asked);
-        // The first write that was read and is not acknowledged tells how long its disk has taken.
+        // The first write that was received but not acknowledged measures the follower's disk latency.
         if trail.read.is_none_or(|(known, _)| follower.acked >= known) {
             (trail.read, trail.read_round_trip) = (Some((upto, now)), now.since(asked));
         }
@@ -164,7 +164,7 @@ impl Primary {
         true
     }
 
-    /// A follower says that its prefix ends before what it was sent.
+    /// Handles a follower's report that its prefix ends before what it was sent.
     pub(super) fn on_gap(
         &mut self,
         at: usize,
@@ -177,7 +177,7 @@ impl Primary {
             self.resync(at, durable, context);
         } else if follower.in_sync && follower.trail.open.is_empty() && last >= follower.trail.upto
         {
-            // Nobody knows yet how far it has read.
+            // It is not yet known how much the follower has received.
             self.ask(at, durable, context);
         } else if follower.trail.proves_loss(last) {
             let from = follower.acked.max(last);
@@ -185,13 +185,13 @@ impl Primary {
                 self.send_writes(at, from, durable, context);
                 let number = self.ask_how_far(at, durable, context);
                 let trail = &mut self.followers[at].trail;
-                // What was lost has not waited for its disk.
+                // Lost writes were not waiting for its disk.
                 (trail.resent, trail.read) = (number, None);
             }
         }
     }
 
-    /// Sends a follower that has opened the term the writes behind a position.
+    /// Sends the writes after a position to a follower that has opened the term.
     pub(super) fn send_writes(
         &self,
         at: usize,
@@ -212,8 +212,8 @@ impl Primary {
         }
     }
 
-    /// Sends a follower what it needs to take part, configuration and opening, and asks what it lacks. Most have the
-    /// configuration: the node of all of them may just have been restarted.
+    /// Sends a follower the configuration and opening that it needs, and probes what it lacks. Most already have the
+    /// configuration: their common node may just have restarted.
     pub(super) fn resync(
         &mut self,
         at: usize,
@@ -221,7 +221,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         if self.waits_for_turn() {
-            // It is sent everything when it is asked.
+            // The collect will carry everything that it needs.
             self.followers[at].wants_resync = false;
             return self.line_up(durable, context);
         }
@@ -239,7 +239,8 @@ impl Primary {
             context.mirror_eagerly(to, DataMessage::Adopt { config });
         }
         self.resend_opening(at, durable, context);
-        // What is committed is told once. That may be lost with a connection, and only another write would repeat it.
+        // The committed position is announced only once. That may be lost with a connection, and only another write
+        // would repeat it.
         let lsn = self.committed_told;
         if self.followers[at].in_sync && lsn.term == self.term {
             let (chunk, epoch) = (durable.config.chunk, durable.config.epoch);
@@ -248,7 +249,7 @@ impl Primary {
         self.ask(at, durable, context);
     }
 
-    /// The configuration has changed: what is on its way under the former one may be refused.
+    /// Probes after a configuration change: messages in flight under the former one may be rejected.
     pub(super) fn ask_after_change(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         for at in 0..self.followers.len() {
             let owes = |f: &Follower| f.acked.term == self.term && f.acked < durable.last;
@@ -258,7 +259,7 @@ impl Primary {
         }
     }
 
-    /// What was sent on an earlier connection may be lost.
+    /// Handles a new connection: messages sent on an earlier one may be lost.
     pub(super) fn on_new_way(
         &mut self,
         at: usize,
@@ -269,7 +270,7 @@ impl Primary {
         self.resync(at, durable, context);
     }
 
-    /// Asks followers that have owed an answer for long.
+    /// Probes followers whose acknowledgements are overdue.
     pub(super) fn tick_followers(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let (now, stall) = (context.now, context.timing.stall);
         for at in 0..self.followers.len() {

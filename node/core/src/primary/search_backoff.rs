@@ -7,12 +7,12 @@ use core::time::Duration;
 
 const BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(60) };
-/// Most searches of a chunk within [`SEARCHES_WITHIN`], whatever the rng say. They may follow each other quickly: if
-/// they were spread evenly, writes would wait for many seconds after a few that came too early.
+/// Maximum searches of a chunk within [`SEARCHES_WITHIN`], regardless of jitter. Bursts are allowed: with even spacing,
+/// writes would wait many seconds after a few premature searches.
 const SEARCHES_MAX: usize = 12;
 const SEARCHES_WITHIN: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// A chunk's search backoff.
 #[derive(Debug)]
 pub(super) struct SearchBackoff {
     backoff: Backoff,
@@ -29,12 +29,12 @@ impl Default for SearchBackoff {
 }
 
 impl SearchBackoff {
-    /// The next wait is the shortest again.
+    /// Resets the next wait to the minimum.
     pub(super) fn reset(&mut self) {
         self.backoff.reset();
     }
 
-    /// A node has come back, which may have room: the present wait is over, too.
+    /// Also ends the current wait: a node has returned, and may have free space.
     pub(super) fn end(&mut self, now: Time) {
         self.reset();
         self.until = now;
@@ -47,7 +47,7 @@ impl SearchBackoff {
         now >= self.until && !used_up
     }
 
-    /// It searches. No answer is expected before `retry`.
+    /// Records a search. No reply is expected before `retry`.
     pub(super) fn take(&mut self, now: Time, rng: u64, retry: Duration) {
         self.searches.push_back(now);
         if self.searches.len() > SEARCHES_MAX {

@@ -11,22 +11,22 @@ use crate::context::Context;
 use ashlar_types::{ChunkId, Lsn, StartNumber, Term, Time};
 use core::time::Duration;
 
-/// How long a learner may keep a place among the fills without an answer. As long is its first rest.
+/// How long a learner may hold a fill permit without replying. Also its first backoff.
 pub(super) const HANGS_AFTER: Duration = Duration::from_secs(10);
-/// After so many doublings the rest does not grow any more: to ten minutes.
+/// The backoff stops growing after this many doublings, at ten minutes.
 const DOUBLINGS_MAX: u32 = 6;
 
-/// For how long a learner has owed an answer without which it gets no further.
+/// How long a learner has owed a reply that its fill needs.
 #[derive(Debug)]
 pub(super) struct Silence {
-    /// The process that owes it.
+    /// The process that owes the reply.
     of: StartNumber,
     lasts: Duration,
-    /// How much of it has passed in the present fill.
+    /// The part of that time within the current fill.
     in_fill: Duration,
-    /// When it was looked at last.
+    /// Time of the last update.
     seen: Time,
-    /// Fills that were ended for it since the last answer.
+    /// Fills aborted for silence since the last reply.
     hangs: u32,
     rests_until: Time,
 }
@@ -37,8 +37,8 @@ impl Silence {
         Self { of: StartNumber(0), lasts, in_fill, seen: now, hangs: 0, rests_until: Time::ZERO }
     }
 
-    /// Time has passed in which the learner owed something, or did not. If this node stood still, answers may
-    /// wait to be read: that time does not count.
+    /// Advances the timer; `owes`: a reply is outstanding. A pause of this node does not count, as replies may be
+    /// waiting unread.
     fn tick(&mut self, of: StartNumber, owes: bool, context: &Context<'_>) {
         let now = context.now;
         if self.of != of {
@@ -58,23 +58,23 @@ impl Silence {
         self.lasts >= patience
     }
 
-    /// A fill begins: its place is free for the usual time.
+    /// Gives a new fill the full timeout.
     pub(super) const fn begin_fill(&mut self) {
         self.in_fill = Duration::ZERO;
     }
 
-    /// Whether the present fill keeps its place for nothing.
+    /// Whether the current fill holds its permit without progress.
     pub(super) fn hangs(&self) -> bool {
         self.in_fill > HANGS_AFTER
     }
 
-    /// The fill was ended for that.
+    /// Begins the backoff after the fill was aborted for silence.
     pub(super) fn rest(&mut self, now: Time) {
         self.rests_until = now + HANGS_AFTER * 2_u32.pow(self.hangs.min(DOUBLINGS_MAX));
         self.hangs += 1;
     }
 
-    /// The connection to the learner is new: its fill may begin at once.
+    /// Ends the backoff after a reconnect to the learner: its fill may begin at once.
     pub(super) const fn end_rest(&mut self) {
         self.rests_until = Time::ZERO;
     }
@@ -85,16 +85,16 @@ impl Silence {
 }
 
 impl Follower {
-    /// The learner has answered: it holds the replica, and its disk takes something.
+    /// Records a reply from the learner: it holds the replica, and its disk accepts writes.
     pub(super) fn note_answer(&mut self, now: Time) {
         self.silence = Silence { of: self.silence.of, ..Silence::new(now) };
         self.gone_since = None;
-        // Of a replica in sync this may mean that its store has lost writes, which no answer disproves.
+        // For an in-sync replica this flag may mean that its store has lost writes, which no reply disproves.
         self.says_gone &= self.in_sync;
     }
 
-    /// Whether the learner owes an answer without which it gets no further. Copies that are not read yet wait
-    /// for the disk here, and so does a question behind a record of this node; data may wait for its turn.
+    /// Whether the fill is blocked on a reply from the learner. Local delays do not count: copies not yet read from
+    /// disk, a request waiting for a local record, or queued data.
     fn owes_answer(
         &self,
         chunk: ChunkId,

@@ -31,18 +31,18 @@ use ashlar_types::message::cluster::{Change, RemovalReason};
 use ashlar_types::{Lsn, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
-/// What a slow network carries in a second: a share of 200 Mbit/s.
+/// Assumed throughput of a slow network: a share of 200 Mbit/s.
 pub(crate) const NETWORK_BYTES_PER_SECOND: usize = 8 << 20;
-/// Most time that is added for what this node has on its way, however much that is.
+/// Maximum extra time for this node's data in flight.
 pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(8);
-/// While other secondaries are busy too, the network may take so many times as long: the primaries of three nodes may
-/// share it, and their clients.
+/// Multiplier on the network time while other secondaries are busy too: the primaries of three nodes, and their
+/// clients, may share the link.
 const SHARED_TIMES_MAX: u32 = 4;
-/// Most time that is added in all. After 30 s a client takes its requests for lost, and would send them again.
+/// Maximum extra time in total. After 30 s a client times out its requests and would resend them.
 pub(crate) const ON_A_SHARED_LINK_MAX: Duration = Duration::from_secs(24);
 
-/// A clock that runs only while several followers have writes outstanding. It is read and set by ticks, so that it costs
-/// a write nothing.
+/// A clock that runs only while several followers have writes outstanding. Ticks read and advance it, so it adds no
+/// cost to a write.
 #[derive(Debug, Default)]
 pub(super) struct SharedClock {
     pub(super) shows: Time,
@@ -52,16 +52,16 @@ pub(super) struct SharedClock {
 /// The replicas that all others wait for.
 struct Lag {
     since: Time,
-    /// From when on it is too long.
+    /// The timeout.
     bound: Duration,
     behind: Vec<ReplicaId>,
     /// The write that is waited for.
     write: Option<Lsn>,
-    /// Bytes that were on their way when it was sent.
+    /// Bytes in flight when it was sent.
     ahead: usize,
-    /// For how long other followers have had writes outstanding since.
+    /// How long other followers have had writes outstanding since then.
     shared: Duration,
-    /// The disk here has not done its part.
+    /// The local disk is behind.
     own: bool,
 }
 
@@ -69,15 +69,16 @@ fn owes_answer(follower: &Follower, context: &Context<'_>) -> bool {
     follower.trail.owes_answer_since(context.now - context.timing.retry)
 }
 
-/// Whether a follower's answers wait behind much content of its own.
+/// Whether a follower's replies are queued behind its own bulk data.
 fn is_backed_up(follower: &Follower, context: &Context<'_>) -> bool {
     owes_answer(follower, context) && context.peers.sends_bulk(context.now, follower.replica.node)
 }
 
-/// Whether a follower has had the write for long: then it is not the network.
+/// Whether a follower received the write long ago, which rules out the network.
 ///
-/// Where answers take long, the write may have arrived only just before it was known to, and one lost packet delays the
-/// acknowledgement by much. There the disk gets all its time from then on, and a later answer must have overtaken it.
+/// With long round trips, the write may have arrived only just before that became known, and one lost packet delays the
+/// acknowledgement considerably. In that case the disk gets its full timeout from then on, and a later reply must have
+/// overtaken the acknowledgement.
 fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
     let (slow, trail) = (context.timing.slow, &follower.trail);
     lag.write.is_some_and(|write| {
@@ -91,7 +92,7 @@ fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
 
 impl Primary {
     pub(super) fn tick_shared_clock(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
-        // A chunk that rested has had no ticks.
+        // An idle chunk has had no ticks.
         let passed = context.now.since(self.shared_clock.ticked).min(context.timing.tick_gap);
         let required = self.followers.iter().filter(|f| self.is_required(f.replica, durable));
         if required.filter(|follower| follower.acked < durable.last).count() > 1 {
@@ -120,9 +121,9 @@ impl Primary {
         Some(Change::RemoveSecondary { replica, reason: RemovalReason::Slow { millis } })
     }
 
-    /// Tells other chunks of the stores for which first writes of this one have waited too long. If several are behind,
-    /// that may be this node's network: then only those count whose disk is known to be the cause. The disk here counts
-    /// later then: all disks may stall for a moment.
+    /// Marks stores as slow for other chunks when this chunk's first writes have waited too long for them. If several
+    /// are behind, this node's network may be the cause: then only those count whose disk is known to be slow. The
+    /// local disk then gets more time, as all disks may stall briefly.
     pub(super) fn note_slow_stores(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if !self.first_writes.any_in_flight() {
             return;
@@ -139,7 +140,8 @@ impl Primary {
         }
     }
 
-    /// The one replica whose store other chunks have found slow, and since when writes here have waited for them.
+    /// The one replica whose store other chunks have found slow, and since when this chunk's writes have been queued
+    /// behind theirs.
     fn slow_for_others(
         &self,
         durable: &ReplicaDurable,
@@ -164,12 +166,12 @@ impl Primary {
             [replica] if !lag.own && durable.config.is_in_sync(*replica) => {
                 Some((*replica, lag.since))
             }
-            // Several are behind, or a promotion is not decided: nobody is slower than the others.
+            // Several are behind, or a promotion is pending: no single replica is the slowest.
             _ => None,
         }
     }
 
-    /// The lag if it is too long, from the time on that counts.
+    /// The lag, if it exceeds the timeout when measured from the time that counts.
     fn overdue(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Lag> {
         let config = &durable.config;
         let mut lag = self.lag(durable, context)?;
@@ -177,7 +179,7 @@ impl Primary {
         let kept = lag.behind.iter().map(kept_until).max();
         let since = lag.since.max(context.peers.listening_since()).max(kept.unwrap_or_default());
         let waited = context.now.since(since);
-        // Time that is not held against anybody excuses nobody a second time.
+        // Time that is already excluded must not be credited twice.
         lag.shared = lag.shared.saturating_sub(since.since(lag.since));
         if waited < lag.bound + self.time_on_the_way(&lag, context) {
             return None;
@@ -185,7 +187,7 @@ impl Primary {
         Some(Lag { since, ..lag })
     }
 
-    /// How long messages to and from followers that are behind may have been under way.
+    /// How long messages to and from the lagging followers may have been in transit.
     fn time_on_the_way(&self, lag: &Lag, context: &Context<'_>) -> Duration {
         let behind = self.followers.iter().filter(|f| !lag.own && lag.behind.contains(&f.replica));
         behind.map(|follower| self.time_of(follower, lag, context)).max().unwrap_or_default()
@@ -203,7 +205,7 @@ impl Primary {
             Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX);
         let for_writes =
             (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(ON_A_SHARED_LINK_MAX);
-        // A disk that owes the content delays no question.
+        // A pending disk read does not delay probes.
         let is_sending =
             owes_answer(follower, context) && self.waits_for_content(follower.replica.node);
         if is_sending { for_writes.max(ON_THE_WAY_MAX) } else { for_writes }
@@ -226,7 +228,7 @@ impl Primary {
             OpeningPhase::MissingCommitted => None,
             OpeningPhase::Collecting { .. } if self.waits_for_turn() => None,
             OpeningPhase::Collecting { .. } => {
-                // Nobody is asked before the record here is durable.
+                // No request is sent before the local record is durable.
                 lag(self.opening_since, slow + grant, unwritten, &|f| {
                     !unwritten && f.history.is_none()
                 })

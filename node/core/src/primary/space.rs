@@ -19,17 +19,17 @@ use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
 
-/// Most surveys that one tick asks for.
+/// Maximum surveys issued per tick.
 const SURVEYS_MAX: usize = 16;
 
-/// Whether the stores of the required replicas take a first write.
+/// Whether the stores of the required replicas accept a first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SpaceCheck {
     Free,
-    /// Once others are acknowledged (`first_writes.rs`).
+    /// Only once other first writes are acknowledged (`first_writes.rs`).
     Busy,
     Full,
-    /// A store is full, and too few replicas answer. Writes are kept, so that the chunk counts as waited for.
+    /// A store is full, and too few replicas respond. Writes stay queued, so that the chunk counts as blocking clients.
     FullAndStuck,
 }
 
@@ -61,7 +61,7 @@ impl Primary {
         room == SpaceCheck::Full && self.part_state(what) == PartAllocation::Empty
     }
 
-    /// Time has passed: what waited for space goes on, if there is some.
+    /// Resumes requests that waited for free space, if there is some now.
     pub(super) fn resume_after_shortage(
         &mut self,
         durable: &mut ReplicaDurable,
@@ -76,7 +76,7 @@ impl Primary {
         }
     }
 
-    /// Notes which learners have no room, and since when.
+    /// Records which learners have no free space, and since when.
     pub(super) fn note_full_learners(&mut self, context: &Context<'_>) {
         for follower in self.followers.iter_mut() {
             let is_full = !follower.in_sync && context.is_short_of_space(follower.replica);
@@ -84,8 +84,8 @@ impl Primary {
         }
     }
 
-    /// A learner whose store has been full for so long that another home is better. Somebody may make room
-    /// meanwhile, and it may lack little.
+    /// A learner whose store has been full so long that a new placement is better. Until then space may be freed, and
+    /// it may lack little.
     pub(super) fn learner_without_room(&self, context: &Context<'_>) -> Option<ReplicaId> {
         let patience = context.timing.readopt_window;
         let is_over = |since: Time| context.now.since(since) >= patience;
@@ -93,7 +93,7 @@ impl Primary {
         self.followers.iter().find(stays_full).map(|follower| follower.replica)
     }
 
-    /// Asks the store which of the writes that wait go to where content is.
+    /// Surveys the store to find which waiting writes overwrite existing content.
     fn survey_parts(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.waiting.is_empty() || self.room(durable, context) == SpaceCheck::Free {
             return;
@@ -108,7 +108,7 @@ impl Primary {
         }
     }
 
-    /// The store has said which blocks of some parts have content.
+    /// Handles a survey of which blocks of some parts have content.
     pub(super) fn on_parts_surveyed(
         &mut self,
         range: BlockRange,

@@ -7,22 +7,22 @@ use crate::context::Context;
 use crate::durable::ReplicaDurable;
 
 impl Primary {
-    /// Whether it has asked nobody yet.
+    /// Whether it has not begun to collect yet.
     pub(super) fn waits_for_turn(&self) -> bool {
         matches!(&self.phase, OpeningPhase::Collecting { asked } if !asked.is_open())
     }
 
-    /// Whether it has one of the places for primaries that ask.
+    /// Whether it holds a permit to collect.
     pub(crate) const fn has_place(&self) -> bool {
         self.place_since.is_some()
     }
 
-    /// Whether the opening waits for what this replica has.
+    /// Whether the opening waits for this follower's history.
     pub(super) fn owes_history(&self, follower: &Follower, durable: &ReplicaDurable) -> bool {
         self.is_required(follower.replica, durable) && follower.history.is_none()
     }
 
-    /// Asks now if there is a place, a client waits, or there is nobody to ask.
+    /// Collects now if a permit is free, a client waits, or there is no follower to ask.
     pub(super) fn ask_or_wait(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let must_ask = self.followers.iter().any(|follower| self.owes_history(follower, durable));
         let has_place = self.has_place() || context.openings.has_place(context.timing.openings_max);
@@ -34,8 +34,8 @@ impl Primary {
         }
     }
 
-    /// It is this chunk's turn. Returns whether it asks now: one that cannot reach everybody waits for that
-    /// ([`Self::line_up`]).
+    /// Called when the queue reaches this chunk. Returns whether it collects now: if a follower is unreachable, it
+    /// waits for that ([`Self::line_up`]).
     pub(crate) fn on_turn(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) -> bool {
         let asks = self.waits_for_turn() && self.reaches_members(durable, context);
         if asks {
@@ -44,7 +44,7 @@ impl Primary {
         asks
     }
 
-    /// Waits for its turn, as soon as everybody can be asked.
+    /// Joins the queue once all followers are reachable.
     pub(super) fn line_up(&self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.reaches_members(durable, context) {
             context.openings.wait(durable.config.chunk);
@@ -71,14 +71,14 @@ impl Primary {
         }
     }
 
-    /// It serves or ends, or an answer is overdue.
+    /// Releases the permit: the primary serves or steps down, or a reply is overdue.
     pub(super) fn leave_place(&mut self, context: &mut Context<'_>) {
         if self.place_since.take().is_some() {
             context.openings.leave();
         }
     }
 
-    /// Time has passed, or a client may have come.
+    /// Checks the permit and the queue after a tick or a possible client request.
     pub(super) fn tick_turn(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let retry = context.timing.retry;
         let served = context.openings.served;

@@ -61,7 +61,7 @@ impl Primary {
         self.in_flight.push_back(InFlight { lsn, data, reply, seq, since, ahead, shared_at });
     }
 
-    /// A follower has a prefix on stable media.
+    /// Handles a follower's acknowledgement of a durable prefix.
     pub(super) fn on_mirror_ack(
         &mut self,
         at: usize,
@@ -78,7 +78,7 @@ impl Primary {
         if !required {
             let Some(fill) = follower.fill.as_deref() else {
                 if context.peers.process(follower.replica.node).is_some_and(is_present) {
-                    // Late, but its disk lives: it need not rest any longer.
+                    // Late, but it proves that the disk works: end the backoff.
                     follower.note_answer(context.now);
                 }
                 return;
@@ -87,8 +87,8 @@ impl Primary {
                 self.cut_off_fill(at, context);
                 return;
             }
-            // A learner that has not heard of the fill may say what it has, or take a write that
-            // overtook the opening: the opening will take it back to the base.
+            // A learner that has not received the fill's opening may report its old position, or accept a write that
+            // overtook the opening. The opening will reset it to the base.
             if base != Some(fill.base) || epoch < fill.epoch {
                 return;
             }
@@ -120,7 +120,7 @@ impl Primary {
         self.in_flight.range(first..)
     }
 
-    /// Commits and acknowledges what every required replica has; then whatever waited for that.
+    /// Commits and acknowledges what every required replica has, then resumes the work that waited for it.
     pub(super) fn advance_commit(
         &mut self,
         durable: &mut ReplicaDurable,
@@ -172,7 +172,7 @@ impl Primary {
         }
     }
 
-    /// Forgets writes that nobody needs any more: committed, and received by every learner.
+    /// Drops writes that are no longer needed: committed, and received by every learner.
     pub(super) fn drop_finished(&mut self, context: &mut Context<'_>) {
         let needed_from = self
             .followers

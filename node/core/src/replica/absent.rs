@@ -12,7 +12,7 @@ use crate::primary::MissedWrites;
 use ashlar_types::{BlockRange, ChunkConfig};
 
 impl Replica {
-    /// Before a configuration is adopted.
+    /// Updates the records before a configuration is adopted.
     pub(super) fn note_absent(&mut self, next: &ChunkConfig, context: &Context<'_>) {
         let (config, me) = (&self.durable.config, self.durable.replica);
         let seen =
@@ -30,7 +30,7 @@ impl Replica {
         }
     }
 
-    /// A write has come from the primary.
+    /// Records a write from the primary as missed by the absent replicas.
     pub(super) fn note_for_absent(&mut self, range: BlockRange) {
         self.absent.iter_mut().for_each(|lacks| lacks.note(range));
     }

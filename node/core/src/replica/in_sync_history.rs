@@ -11,23 +11,23 @@ use ashlar_types::message::data::{History, Uncommitted};
 use ashlar_types::{BlockRange, Lsn, Term};
 use core::iter;
 
-/// Most ranges that are told with those that are not known to be committed.
+/// Maximum differing ranges reported along with the uncommitted ones.
 const RANGES_MAX: usize = 1_024;
 
-/// See the module.
+/// What a replica had when it was last in sync.
 #[derive(Debug)]
 pub(super) enum InSyncHistory {
     /// Nothing is known: a fill may have begun in an earlier process.
     Unknown,
     /// Everything up to its last position.
     AllToLast,
-    /// Everything up to there, but for these ranges: a fill has begun since.
+    /// Everything up to `last`, except these ranges: a fill has begun since.
     AllTo { last: Lsn, differ: Vec<BlockRange> },
 }
 
 impl InSyncHistory {
-    /// Of a replica that is new or was found in a store. If its configuration names it as in sync, or as stale and not
-    /// suspect, no fill has begun since it was in sync: a replica whose fill is given up becomes suspect.
+    /// The history of a new or recovered replica. If its configuration names it as in sync, or as stale and not
+    /// suspect, no fill has begun since it was in sync: a replica whose fill is abandoned becomes suspect.
     pub(super) fn of(durable: &ReplicaDurable) -> Self {
         let (config, me) = (&durable.config, durable.replica);
         let unfilled = config.is_in_sync(me) || config.is_sound_stale(me);
@@ -59,7 +59,7 @@ impl InSyncHistory {
         }
     }
 
-    /// What a learner tells the primary of a term.
+    /// The history that a learner reports to the primary of a term.
     fn history(&self, durable: &ReplicaDurable, term: Term) -> History {
         let mut history = durable.history();
         let (last, differ) = match self {
@@ -78,7 +78,7 @@ impl InSyncHistory {
 }
 
 impl Replica {
-    /// What it tells the primary of a term that it has.
+    /// The history that this replica reports to the primary of a term.
     pub(super) fn history_for(&self, term: Term) -> History {
         if self.durable.config.is_learner(self.durable.replica) {
             self.in_sync_history.history(&self.durable, term)

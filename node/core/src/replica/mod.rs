@@ -33,12 +33,12 @@ use ashlar_types::{ChunkConfig, Epoch, Generation, NodeId, StoreId, Term, Time};
 use in_sync_history::InSyncHistory;
 pub(crate) use secondary::Secondary;
 
-/// What the replica is at present.
+/// The replica's current role.
 #[derive(Debug)]
 pub(crate) enum ReplicaRole {
-    /// Stale: keeps its data, takes no part.
+    /// Stale: keeps its data, but is inactive.
     Stale,
-    /// The store has lost part of it: takes no part, whatever the configuration says.
+    /// The store has lost part of it: inactive, regardless of the configuration.
     Suspect,
     /// In-sync secondary or learner.
     Secondary(Secondary),
@@ -54,17 +54,17 @@ pub(crate) type Replicas = ChunkMap<Replica>;
 pub(crate) struct Replica {
     pub(crate) durable: ReplicaDurable,
     pub(crate) role: ReplicaRole,
-    /// The newest adopted epoch that is on stable media, and its generation: only these may be
-    /// reported, since an attach returns on the strength of a report.
+    /// The newest durably adopted epoch, and its generation. Only these may be reported, since an attach returns based
+    /// on a report.
     pub(crate) adopted_durably: (Epoch, Generation),
-    /// Until then a former primary may hold a lease over the chunk: the adoption is not confirmed
-    /// and no term is opened before.
+    /// Until then a former primary may hold a lease on the chunk, so the adoption is not confirmed and no term is
+    /// opened.
     lease_wait: LeaseWait,
-    /// A collect that waits for it.
+    /// A collect that waits for the lease to expire.
     asked: Option<(NodeId, Term)>,
-    /// What it had when it was in sync last.
+    /// Its history from when it was last in sync.
     in_sync_history: InSyncHistory,
-    /// What others lack, as long as it is a secondary in sync.
+    /// Writes missed by other replicas, tracked while this one is an in-sync secondary.
     absent: Vec<MissedWrites>,
     pub(crate) due: AgendaState,
 }
@@ -73,8 +73,8 @@ impl Replica {
     /// A replica as found in the store at start; takes up its role.
     pub(crate) fn recovered(durable: ReplicaDurable, context: &mut Context<'_>) -> Self {
         let adopted_durably = (durable.config.epoch, durable.config.generation);
-        // Under an election whose term was opened here, the wait is over; under another one the
-        // process before this may have ended in the middle of it.
+        // If a term of this election was opened here, the lease wait is over. Otherwise the previous process may have
+        // exited during the wait.
         let opened = durable.last.term.elected >= durable.config.elected;
         let ends =
             if opened { Time::ZERO } else { context.leases.earlier_grants_end(context.timing) };
@@ -94,7 +94,7 @@ impl Replica {
         replica
     }
 
-    /// A replica that this node holds from now on.
+    /// A replica newly created on this node.
     pub(crate) fn created(durable: ReplicaDurable, context: &mut Context<'_>) -> Self {
         let (config, in_sync_history) = (durable.config.clone(), InSyncHistory::of(&durable));
         let mut replica = Self {
@@ -117,7 +117,7 @@ impl Replica {
         self.durable.replica.store
     }
 
-    /// Before the replica is erased: clients that wait are refused, and leases do not cover the chunk any more.
+    /// Prepares for erasure: rejects waiting clients, and excludes the chunk from leases.
     pub(crate) fn leave(&mut self, context: &mut Context<'_>) {
         self.step_down(context);
         let config = &self.durable.config;
@@ -127,7 +127,7 @@ impl Replica {
         }
     }
 
-    /// The store has failed. The primary is told at once, as this message rests on no record.
+    /// Handles a store failure. The primary is notified at once, as this message depends on no record.
     pub(crate) fn lost(&mut self, context: &mut Context<'_>) {
         self.leave(context);
         let (chunk, primary) = (self.durable.config.chunk, self.durable.config.primary);
@@ -186,7 +186,7 @@ impl Replica {
         } else if config.primary == me {
             match &mut self.role {
                 ReplicaRole::Primary(primary) if primary.term().elected == config.elected => {
-                    // It notes that itself.
+                    // The primary tracks missed writes itself.
                     self.absent.clear();
                     primary.reconfigured(&mut self.durable, context);
                 }
@@ -202,7 +202,7 @@ impl Replica {
                 }
             }
         } else if config.is_in_sync(me) || config.is_learner(me) {
-            // In sync a fill is over, with what it kept of the writes meanwhile.
+            // Once the replica is in sync its fill is over, and the fill's record of writes is dropped.
             let is_filled = config.is_in_sync(me);
             self.step_down(context);
             if !matches!(self.role, ReplicaRole::Secondary(_)) || is_filled {
@@ -222,13 +222,12 @@ impl Replica {
         self.answer_collect(context);
     }
 
-    /// Whether ticks may have something to do for it. For most replicas of a node they never have: for secondaries that
-    /// owe no answer.
+    /// Whether ticks may have work for it. False for most replicas of a node: secondaries that owe no reply.
     pub(crate) fn may_be_due(&self) -> bool {
         matches!(self.role, ReplicaRole::Primary(_)) || self.asked.is_some()
     }
 
-    /// Whether ticks do nothing until something else reaches it.
+    /// Whether it is idle: ticks do nothing until it gets another input.
     pub(crate) fn rests(&self, context: &Context<'_>) -> bool {
         let rests = match &self.role {
             ReplicaRole::Primary(primary) => primary.rests(&self.durable, context),
@@ -250,7 +249,7 @@ impl Replica {
         self.answer_collect(context);
     }
 
-    /// Stops being primary: clients that wait are sent the new configuration.
+    /// Steps down as primary: waiting clients are sent the new configuration.
     fn step_down(&mut self, context: &mut Context<'_>) {
         if let ReplicaRole::Primary(primary) = &mut self.role {
             primary.dismiss(&self.durable.config, context);
@@ -310,7 +309,8 @@ impl Replica {
         }
     }
 
-    /// Whether it is in sync and cannot take part. Writes and elections may wait until the control plane hears of that.
+    /// Whether it is in sync but cannot take part. Writes and elections may wait until the control plane learns of
+    /// that.
     pub(crate) fn is_unfit(&self) -> bool {
         self.durable.config.is_in_sync(self.durable.replica) && self.report().state.is_unfit()
     }
@@ -320,7 +320,7 @@ impl Replica {
         matches!(self.role, ReplicaRole::Primary(_)) && !self.durable.config.is_whole()
     }
 
-    /// Whether a client waits for it, or another replica, or primaries of other chunks that want its place.
+    /// Whether it blocks a client, another replica, or primaries of other chunks that need its permit.
     pub(crate) fn is_waited_for(&self) -> bool {
         self.asked.is_some()
             || self.has_place()
@@ -332,7 +332,7 @@ impl Replica {
         matches!(&self.role, ReplicaRole::Primary(primary) if !primary.is_serving())
     }
 
-    /// Whether it has one of the places for primaries that open their terms.
+    /// Whether it holds a permit to open its term.
     pub(crate) fn has_place(&self) -> bool {
         matches!(&self.role, ReplicaRole::Primary(primary) if primary.has_place())
     }
@@ -344,7 +344,7 @@ impl Replica {
             && self.fills().next().is_none()
     }
 
-    /// How urgently the chunk needs another replica, and since when somebody has waited for that.
+    /// How urgently the chunk needs another replica, and since when clients have waited for one.
     pub(crate) fn urgency(&self) -> (Urgency, Option<Time>) {
         let config = &self.durable.config;
         match &self.role {
@@ -363,7 +363,7 @@ impl Replica {
         }
     }
 
-    /// What its fills take of the node.
+    /// Its fills' shares of the node's fill capacity.
     pub(crate) fn fills(&self) -> impl Iterator<Item = FillPlace> + '_ {
         self.as_primary().into_iter().flat_map(Primary::fills)
     }
@@ -380,7 +380,7 @@ impl Replica {
         }
     }
 
-    /// What it holds as a primary.
+    /// Its pending work as a primary.
     pub(crate) fn backlog(&self) -> Backlog {
         match &self.role {
             ReplicaRole::Primary(primary) => primary.backlog(),
@@ -419,7 +419,7 @@ impl Replica {
             }
             ReplicaRole::Stale => assert!(
                 !config.is_in_sync(me) && !config.is_learner(me),
-                "{}: stands aside although it is named",
+                "{}: inactive although configured",
                 config.chunk
             ),
         }

@@ -7,7 +7,7 @@ use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, Epoch, Lsn, NodeId};
 
 impl Replica {
-    /// Whether the scrub reads this replica now. Nobody reads learners and stale replicas, nor repairs them.
+    /// Whether the scrub reads this replica now. Learners and stale replicas are neither read nor repaired.
     pub(crate) fn is_scrubbed(&self) -> bool {
         match &self.role {
             ReplicaRole::Primary(primary) => primary.is_serving(),
@@ -16,7 +16,7 @@ impl Replica {
         }
     }
 
-    /// The scrub has read a range, asked for when `at` was the end of the prefix here.
+    /// Handles a scrub read that was issued when the local prefix ended at `at`.
     pub(crate) fn on_scrubbed(
         &mut self,
         at: Lsn,

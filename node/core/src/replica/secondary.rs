@@ -23,13 +23,13 @@ use alloc::vec::Vec;
 use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, Epoch, Lsn, NodeId, StartNumber, Term};
 
-/// How often the control plane is told of the progress while a whole chunk is copied.
+/// Number of progress reports to the control plane during a full copy of a chunk.
 const REPORTS_PER_FILL: u64 = 32;
 
 /// Volatile state of a secondary or learner.
 #[derive(Debug, Default)]
 pub(crate) struct Secondary {
-    /// A learner's view of its fill; none after a restart, so copies of before are void.
+    /// A learner's view of its fill. `None` after a restart, which invalidates earlier copies.
     receiving: Option<IncomingFill>,
 }
 
@@ -45,8 +45,8 @@ struct IncomingFill {
 }
 
 impl IncomingFill {
-    /// Notes a write that would be declined. True once one has come again uncommitted: the primary has proposed the
-    /// promotion, waits for this replica, and sends it only what it would send a secondary.
+    /// Records a write that would be declined. True once such a write is resent while still uncommitted: the primary
+    /// has then proposed the promotion, waits for this replica, and sends it only what it would send a secondary.
     fn is_waited_for(&mut self, lsn: Lsn, committed: Lsn) -> bool {
         self.is_required |= self.declined.replace(lsn) == Some(lsn) && committed < lsn;
         self.is_required
@@ -60,7 +60,7 @@ impl Secondary {
 }
 
 impl Replica {
-    /// A request of a primary.
+    /// Handles a request from a primary.
     pub(super) fn on_request(
         &mut self,
         from: NodeId,
@@ -112,7 +112,7 @@ impl Replica {
         }
     }
 
-    /// The fence: refuses messages of another epoch than the adopted one, or of another node than its primary.
+    /// The fence: rejects messages that are not from the adopted epoch, or not from its primary.
     pub(super) fn fence_epoch(&self, from: NodeId, epoch: Epoch) -> Result<(), PeerRefusal> {
         let config = &self.durable.config;
         if epoch > config.epoch {
@@ -184,9 +184,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends a block to a primary that cannot read its own. The content is that of the position or later; the primary
-    /// holds writes over the block back meanwhile. Every replica in sync has reached the position, as it is
-    /// committed.
+    /// Sends a block to a primary that cannot read its own. The content is from the requested position or later; the
+    /// primary holds writes to the block meanwhile. Every in-sync replica has reached the position, as it is committed.
     fn on_recall(
         &self,
         from: NodeId,
@@ -262,7 +261,7 @@ impl Replica {
         };
         let known = secondary.receiving.as_ref().map(|receiving| receiving.base);
         if known.is_some_and(|known| base < known) {
-            // A later opening has overtaken this one. Going back to it would lose the writes since.
+            // A later opening has overtaken this one. Applying it would lose the writes since then.
             return Ok(());
         }
         if known != Some(base) {
@@ -316,14 +315,14 @@ impl Replica {
     }
 
     /// Whether content is dropped as if the network had lost it. Nothing limits what a learner is sent until its
-    /// primary hears that the store is full, and the store's spare slots are for writes to in-sync replicas.
+    /// primary learns that the store is full, and the store's spare slots are reserved for writes to in-sync replicas.
     fn declines(&self, data: &BlockData, context: &Context<'_>) -> bool {
         context.short_of_space
             && data.data_blocks() > 0
             && self.durable.config.is_learner(self.durable.replica)
     }
 
-    /// What this replica has on stable media once its journal is synced, for its primary.
+    /// The acknowledgement of the prefix that is durable here once the journal is synced.
     fn prefix(&self, to: NodeId) -> Acknowledge {
         let fill = match &self.role {
             ReplicaRole::Secondary(secondary) => {
@@ -334,8 +333,8 @@ impl Replica {
         Acknowledge { to, epoch: self.durable.config.epoch, lsn: self.durable.last, fill }
     }
 
-    /// The connection to its primary is new. A process that has just started asks before it can be reached: that answer
-    /// would be missed until the question is repeated.
+    /// Resends the reply after a reconnect to the primary. A newly started primary sends requests before it is
+    /// reachable, and would otherwise miss the reply until it retries.
     pub(crate) fn answer_again(&mut self, context: &mut Context<'_>) {
         if !matches!(self.role, ReplicaRole::Secondary(_)) {
             return;
@@ -351,7 +350,8 @@ impl Replica {
         }
     }
 
-    /// Whether its primary may not have heard all that it acknowledged: it does not know yet that this is committed.
+    /// Whether the primary may have missed an acknowledgement: this replica does not know yet that all it acknowledged
+    /// is committed.
     fn may_owe_acknowledgement(&self) -> bool {
         let is_filled = matches!(&self.role, ReplicaRole::Secondary(secondary) if secondary.receiving.is_some());
         is_filled || self.durable.last > self.durable.committed
@@ -375,7 +375,8 @@ impl Replica {
         let chunk = self.durable.config.chunk;
         context.mirror_eagerly(from, DataMessage::Confirmed { chunk, term, round });
         if !is_question(round) {
-            // A read asks only without a lease, and a lease covers only what this process has acknowledged.
+            // A read needs confirmation only without a lease, and a lease covers only what this process has
+            // acknowledged.
             self.acknowledge_prefix(from, context);
         }
         Ok(())
@@ -395,7 +396,7 @@ impl Replica {
         }
         let config = &self.durable.config;
         if config.is_in_sync(self.durable.replica) {
-            // Sent twice, and late: the fill is over.
+            // A late duplicate: the fill is over.
             return Ok(());
         }
         if self.declines(&copy.data, context) {
@@ -406,7 +407,7 @@ impl Replica {
         else {
             return Err(PeerRefusal::Gap(self.durable.last));
         };
-        // Read before this fill began: a write in between may not have come here.
+        // Read before this fill began: a write in between may not have reached this replica.
         let former = copy.read_at < receiving.base;
         if copy.data.range.end() > blocks || receiving.base.term != copy.read_at.term || former {
             return Err(PeerRefusal::Gap(self.durable.last));

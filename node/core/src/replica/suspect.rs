@@ -14,7 +14,7 @@ use ashlar_types::message::data::{DataMessage, PeerRefusal};
 use ashlar_types::{ChunkConfig, NodeId, ReplicaId};
 
 impl Replica {
-    /// A replica that this store may have held and lost: from the start it takes no part.
+    /// Creates a replica that this store may have held and lost. It is suspect from the start.
     pub(crate) fn created_suspect(mut durable: ReplicaDurable, context: &mut Context<'_>) -> Self {
         let chunk = durable.config.chunk;
         durable.suspect = true;
@@ -24,11 +24,11 @@ impl Replica {
         replica
     }
 
-    /// Whether `named` takes this replica's place under `config`: a later incarnation that is to be
-    /// filled. Any other name for a replica held here contradicts what this store knows.
+    /// Whether `named` replaces this replica under `config`: a later incarnation that is to be filled. Any other id for
+    /// a replica held here contradicts this store's state.
     ///
-    /// A crash may have kept the adoption of that configuration and not the replica that it made:
-    /// then the former one is still held, under a configuration that does not name it.
+    /// A crash may have preserved the adoption of that configuration but not the replica that it created. Then the
+    /// former replica is still held, under a configuration that does not name it.
     pub(crate) fn gives_way_to(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
         let held = &self.durable;
         let left_behind = *config == held.config && config.replicas().all(|r| r != held.replica);
@@ -37,15 +37,15 @@ impl Replica {
             && config.is_learner(named)
     }
 
-    /// Whether `config` is one of before, come late, that tells nothing about what is held now: it
-    /// names an incarnation of before, or one that came and went while this node did not listen.
+    /// Whether `config` is an old, delayed configuration that is irrelevant to the current replica: it names an earlier
+    /// incarnation, or one that was added and removed without this node noticing.
     pub(crate) fn outlives(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
         let held = &self.durable;
         let is_out = held.config.replicas().all(|replica| replica != held.replica);
         config.epoch < held.config.epoch && (named.incarnation < held.replica.incarnation || is_out)
     }
 
-    /// Answers a request without having looked at anything but its configuration.
+    /// Rejects a request, using only the configuration that it carries.
     pub(super) fn refuse_as_suspect(
         &mut self,
         from: NodeId,
@@ -56,7 +56,7 @@ impl Replica {
             DataMessage::Collect { config, .. } | DataMessage::OpenLearner { config, .. } => {
                 self.adopt(config, context);
             }
-            // Nothing is asked by it.
+            // These need no reply.
             DataMessage::Committed { .. } | DataMessage::Compare { .. } => return,
             _other => {}
         }

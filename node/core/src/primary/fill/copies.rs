@@ -33,26 +33,26 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockData, BlockRange, Lsn, ReplicaId, StartNumber, Time};
 use core::time::Duration;
 
-/// Most blocks of a survey behind others that found holes alone (4 GiB).
+/// Maximum survey size in blocks, after surveys that found only holes (4 GiB).
 const SPARSE_SURVEY_BLOCKS_MAX: u32 = 1 << 20;
-/// How much longer each of them is than the one before.
+/// Growth factor from one such survey to the next.
 const SPARSE_SURVEY_GROWTH: u32 = 8;
-/// Most short copies that are under way in the place of one of full length.
+/// Maximum short copies in flight in place of one full-length copy.
 pub(super) const SHORT_COPIES_MAX: u32 = 8;
-/// How long an answer may take at first, in stalls: 2 s by default. Disks under load take a second for a sync.
+/// Initial acknowledgement timeout, in multiples of `stall`: 2 s by default. A loaded disk can take a second to sync.
 const ANSWER_STALLS: u32 = 4;
 
 /// All copies of a fill that the learner has not acknowledged.
 #[derive(Debug)]
 pub(super) struct PendingCopies {
     under_way: BTreeMap<u64, PendingCopy>,
-    /// Numbers that copies were sent under before, with their present ones.
+    /// Maps the former numbers of retried copies to their current ones.
     replaced: BTreeMap<u64, u64>,
-    /// How many were sent: this tells which one was sent first.
+    /// Count of sent copies, which gives their send order.
     sent: u64,
-    /// The last one sent that is acknowledged.
+    /// The latest acknowledged copy, in send order.
     acknowledged: u64,
-    /// How long an answer may take.
+    /// The acknowledgement timeout.
     patience: Duration,
 }
 
@@ -66,11 +66,11 @@ struct PendingCopy {
 
 #[derive(Debug)]
 enum CopyState {
-    /// The store is reading it, or says which of it are holes.
+    /// The store is reading or surveying it.
     Reading,
-    /// Read; waits until the newest write that it may show is committed, or acknowledged by the learner.
+    /// Read; held until the newest write that it may contain is committed, or acknowledged by the learner.
     Read { data: BlockData, seen: Lsn },
-    /// On its way to the learner, which is known to have read it since then.
+    /// Sent to the learner. `read`: since when it is known to have arrived.
     Sent { nth: u64, at: Time, read: Option<Time> },
 }
 
@@ -94,7 +94,7 @@ impl PendingCopies {
         self.under_way.values().map(|copy| copy.range)
     }
 
-    /// What is on its way, in blocks.
+    /// The weight of the pending copies, in blocks.
     fn weight(&self, copy_blocks: u32) -> u32 {
         self.ranges().map(|range| weight(range, copy_blocks)).sum()
     }
@@ -103,13 +103,13 @@ impl PendingCopies {
         self.under_way.values().any(|copy| matches!(copy.state, CopyState::Sent { .. }))
     }
 
-    /// Whether one was read that may show later writes than these, so that it is not sent.
+    /// Whether a copy is held because it may contain writes later than `known`.
     pub(super) fn show_more_than(&self, known: Lsn) -> bool {
         let shows_more = |copy: &PendingCopy| matches!(&copy.state, CopyState::Read { seen, .. } if *seen > known);
         self.under_way.values().any(shows_more)
     }
 
-    /// Since when one is on its way that nobody knows to have arrived.
+    /// Send time of the oldest copy not known to have arrived.
     pub(super) fn oldest_sent(&self) -> Option<Time> {
         let sent = |copy: &PendingCopy| match &copy.state {
             CopyState::Sent { at, read: None, .. } => Some(*at),
@@ -118,7 +118,7 @@ impl PendingCopies {
         self.under_way.values().filter_map(sent).min()
     }
 
-    /// The learner has read everything that was sent to it before then.
+    /// Records that the learner has received everything sent before `before`.
     pub(super) fn note_read(&mut self, before: Time, now: Time) {
         for copy in self.under_way.values_mut() {
             if let CopyState::Sent { at, read: read @ None, .. } = &mut copy.state
@@ -129,7 +129,7 @@ impl PendingCopies {
         }
     }
 
-    /// The learner has a copy on stable media, by the number that it was sent under.
+    /// Records that the copy sent under `number` is durable at the learner.
     fn acknowledge(&mut self, number: u64) -> Option<BlockRange> {
         let present = self.replaced.get(&number).copied();
         let copy = self.under_way.remove(&present.unwrap_or(number))?;
@@ -137,7 +137,7 @@ impl PendingCopies {
             (None, CopyState::Sent { nth, .. }) => {
                 self.acknowledged = self.acknowledged.max(nth);
             }
-            // It was late, and not lost.
+            // The copy was late, not lost: raise the timeout.
             _replaced => self.patience = (self.patience * 2).min(HANGS_AFTER),
         }
         let under_way = &self.under_way;
@@ -151,7 +151,7 @@ impl PendingCopies {
             || read.is_some_and(|read| context.waited_since(read) > self.patience)
     }
 
-    /// Numbers and ranges of those that were sent and count as lost.
+    /// Numbers and ranges of the sent copies that count as lost.
     fn lost(&self, is_way_new: bool, context: &Context<'_>) -> Vec<(u64, BlockRange)> {
         let lost = |(number, copy): (&u64, &PendingCopy)| match copy.state {
             CopyState::Sent { nth, read, .. } if is_way_new || self.is_lost(nth, read, context) => {
@@ -162,7 +162,7 @@ impl PendingCopies {
         self.under_way.iter().filter_map(lost).collect()
     }
 
-    /// A copy has another number from now on.
+    /// Renumbers a copy.
     fn replace(&mut self, former: u64, present: u64) {
         self.under_way.remove(&former);
         let known = self.replaced.values_mut().filter(|number| **number == former);
@@ -172,7 +172,7 @@ impl PendingCopies {
 }
 
 impl Fill {
-    /// Has the store read a range for a copy; of a long one, it says first where there is data.
+    /// Starts the store read for a copy. A long range is surveyed first.
     fn read(
         &mut self,
         (learner, number): (ReplicaId, u64),
@@ -193,7 +193,7 @@ impl Fill {
 }
 
 impl Primary {
-    /// Reads as much as may be under way to a learner at the same time.
+    /// Starts reads until the learner's window is full.
     pub(super) fn read_next_copies(
         &mut self,
         at: usize,
@@ -205,13 +205,13 @@ impl Primary {
         let Some(fill) = &mut follower.fill else { return };
         let makes_way = context.fills.makes_way(fill.place);
         let copies_max = if makes_way { 1 } else { context.timing.copies_in_flight_max };
-        // Many short copies need no longer than few long ones.
+        // Many short copies take no longer than a few long ones.
         let copy_blocks = context.timing.copy_blocks;
         let window = copies_max.saturating_mul(copy_blocks);
         let mut room = window.saturating_sub(fill.copies.weight(copy_blocks));
         while room > 0 {
             if fill.place.is_awaited() {
-                // Clients wait: time counts for more than bytes.
+                // Clients are waiting: latency matters more than bytes.
                 fill.missing.close_first_gaps();
             }
             let known = fill.known_data.pop_front();
@@ -223,7 +223,7 @@ impl Primary {
         }
     }
 
-    /// The way to a learner is new.
+    /// Retries the sent copies after the connection to a learner has changed.
     pub(super) fn copy_sent_ones_again(
         &mut self,
         at: usize,
@@ -259,7 +259,7 @@ impl Primary {
         }
     }
 
-    /// The fill that a read of the store was for, if it is still under way: its follower, and the copy.
+    /// The follower and copy that a store read was for, if its fill is still running.
     fn copy_of(
         &mut self,
         (learner, start, number): (ReplicaId, StartNumber, u64),
@@ -286,7 +286,7 @@ impl Primary {
                 copy.state = CopyState::Read { data, seen: durable.last };
                 self.send_ready_copies(durable, context);
             }
-            // Unreadable here: it goes on once this is repaired.
+            // Unreadable here: the fill continues after the repair.
             None => {
                 let range = copy.range;
                 self.cut_off_fill(at, context);
@@ -295,8 +295,7 @@ impl Primary {
         }
     }
 
-    /// The store has said where a long range has data: that is read piece by piece, and the holes between
-    /// are told as they are.
+    /// Handles the survey of a long range: its data is read piece by piece, and the holes in between are sent as holes.
     pub(in crate::primary) fn on_fill_surveyed(
         &mut self,
         of: (ReplicaId, StartNumber, u64),
@@ -311,10 +310,10 @@ impl Primary {
             return;
         };
         match content {
-            // The pieces say which of them cannot be read.
+            // Reading the pieces will show which of them are unreadable.
             None => fill.known_data.extend(range.pieces(size)),
             Some(content) => {
-                // A long one ends before the first data: the rest is looked at again.
+                // A long survey ends before the first data: the remainder is surveyed again.
                 let told = content.range;
                 fill.missing.note(BlockRange::new(told.end(), range.end() - told.end()));
                 let written = content.written();
@@ -339,7 +338,7 @@ impl Primary {
         self.continue_filling(at, durable, context);
     }
 
-    /// Sends the pieces that their learner may be shown.
+    /// Sends the pieces that their learner may now see.
     pub(crate) fn send_ready_copies(
         &mut self,
         durable: &ReplicaDurable,
@@ -398,13 +397,13 @@ impl Primary {
     }
 }
 
-/// What a copy takes of those that may be under way: a long range is looked at first, and a disk that has to
-/// seek gives a short one no sooner than some blocks more.
+/// A copy's weight in the window. A long range is only surveyed at first, and on a disk that must seek a short read
+/// takes as long as one of several more blocks.
 fn weight(range: BlockRange, copy_blocks: u32) -> u32 {
     range.count.clamp(copy_blocks.div_ceil(SHORT_COPIES_MAX), copy_blocks)
 }
 
-/// The pieces of a range that have data, and the holes between them, as long as they are.
+/// Splits a range into pieces with data and the full-length holes between them.
 fn split(
     range: BlockRange,
     written: &[BlockRange],

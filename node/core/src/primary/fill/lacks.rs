@@ -22,13 +22,14 @@ use alloc::vec::Vec;
 use ashlar_types::message::data::{History, Uncommitted};
 use ashlar_types::{BlockRange, ChunkConfig, Lsn, ReplicaId, StartNumber};
 
-/// See the module.
+/// The writes that one replica has missed.
 #[derive(Debug)]
 pub(crate) struct MissedWrites {
     replica: ReplicaId,
-    /// Noted as a secondary: another primary may have begun to fill it since, and it must know of that.
+    /// Recorded as a secondary. Another primary may since have begun to fill the replica, so its history must account
+    /// for fills.
     by_secondary: bool,
-    /// It has everything up to here but `pieces`; none: up to the base of the term.
+    /// The replica has everything up to here except `pieces`; `None`: up to the term's base.
     complete_to: Option<Lsn>,
     pieces: Pieces,
     copied: CopiedRanges,
@@ -48,8 +49,8 @@ pub(super) struct FillPlan {
     pub(super) complete_to: Option<Lsn>,
 }
 
-/// What a new primary knows of replicas that left in its election: they were in sync up to then, and nobody
-/// has written since. An earlier term of the same election may have. Of others it knows what it has noted.
+/// The initial records of a new primary. Replicas that left in its election were in sync until then and have missed
+/// nothing, unless an earlier term of the same election has written. For the others it uses the records in `noted`.
 pub(in crate::primary) fn at_election(
     durable: &ReplicaDurable,
     mut noted: Vec<MissedWrites>,
@@ -71,14 +72,14 @@ pub(in crate::primary) fn at_election(
 }
 
 impl MissedWrites {
-    /// Nothing yet.
+    /// An empty record.
     fn of(replica: ReplicaId, complete_to: Option<Lsn>, context: &Context<'_>) -> Self {
         let pieces = Pieces::none(context.timing.copy_blocks);
         let copied = CopiedRanges { by: StartNumber(0), pieces: pieces.clone() };
         Self { replica, by_secondary: false, complete_to, pieces, copied }
     }
 
-    /// What a secondary notes of another one that leaves.
+    /// The record that a secondary starts for a replica that leaves.
     pub(crate) fn seen_by_secondary(
         replica: ReplicaId,
         complete_to: Lsn,
@@ -91,13 +92,14 @@ impl MissedWrites {
         self.replica
     }
 
-    /// It lacks a write over this range.
+    /// Records a missed write to this range.
     pub(crate) fn note(&mut self, range: BlockRange) {
         self.pieces.note(range);
     }
 
-    /// What the replica does not know to be committed may be anything. What differed before its first fill stands at
-    /// position zero: that has been in `pieces` since that fill, unless another primary began it.
+    /// Adds the ranges that the replica does not know to be committed, as their content is undefined. Entries at
+    /// position zero differed before its first fill, and have been in `pieces` since then, unless another primary began
+    /// that fill.
     fn note_uncommitted(&mut self, history: &History, blocks: u32) {
         let is_new = |entry: &&Uncommitted| entry.lsn > Lsn::ZERO || self.by_secondary;
         let all = BlockRange::new(0, blocks);
@@ -109,7 +111,7 @@ impl MissedWrites {
 }
 
 impl Primary {
-    /// Records a write that replicas which are away do not get.
+    /// Records a write as missed by the absent replicas.
     pub(in crate::primary) fn note_for_others(&mut self, range: BlockRange) {
         for lacks in &mut self.lacks {
             lacks.note(range);
@@ -140,13 +142,13 @@ impl Primary {
         self.lacks.iter().any(|lacks| lacks.replica == learner)
     }
 
-    /// How many blocks a replica that may come back lacks, if that is certain before it is asked.
+    /// How many blocks a replica that may return lacks, if that is certain without its history.
     pub(in crate::primary) fn known_to_lack(&self, replica: ReplicaId) -> Option<u32> {
         let known = |lacks: &&MissedWrites| lacks.replica == replica && !lacks.by_secondary;
         Some(self.lacks.iter().find(known)?.pieces.blocks())
     }
 
-    /// Whether the fill of a learner is small, if it is as is believed here.
+    /// Whether a learner's fill is small, going by the local record.
     pub(super) fn lacks_little(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> bool {
         let known = self.lacks.iter().find(|lacks| lacks.replica == learner);
         let is_short = blocks <= SMALL_COPIES_MAX * copy_blocks;
@@ -164,7 +166,7 @@ impl Primary {
         let follower = &self.followers[at];
         let known = self.lacks.iter_mut().find(|lacks| lacks.replica == follower.replica);
         if let Some(lacks) = known {
-            // It has been asked, and has not answered yet.
+            // Its history is requested, but has not arrived yet.
             let history = follower.history.as_ref()?;
             let reaches = history.last >= lacks.complete_to.unwrap_or(self.base);
             if reaches && (!lacks.by_secondary || history.knows_fills()) {
@@ -182,7 +184,7 @@ impl Primary {
         Some(FillPlan { pieces, copied, complete_to: Some(Lsn::ZERO) })
     }
 
-    /// Ends a fill that another one is to go on with.
+    /// Aborts a fill, and records its progress for the next one.
     pub(in crate::primary) fn cut_off_fill(&mut self, at: usize, context: &mut Context<'_>) {
         let follower = &mut self.followers[at];
         let (replica, acked) = (follower.replica, follower.acked);
@@ -192,11 +194,11 @@ impl Primary {
         follower.collect = Retry::default();
         let opened = acked.term == self.term;
         if !opened && fill.complete_to == Some(Lsn::ZERO) {
-            // Nothing is known of it, as before.
+            // As before the fill, nothing is known about the replica.
             return self.lacks.retain(|lacks| lacks.replica != replica);
         }
         let from = if opened { fill.base.max(acked) } else { fill.base };
-        // Where it has heard of the fill, the base is its position, even if it had more.
+        // If the learner has received the opening, its position is the base, even if it had more.
         let complete_to =
             if opened { Some(from) } else { fill.complete_to.map(|to| to.min(fill.base)) };
         let known = self.lacks.iter().find(|lacks| lacks.replica == replica);
@@ -211,7 +213,7 @@ impl Primary {
 }
 
 impl Fill {
-    /// What the learner did not say to have on stable media, and what it did.
+    /// Splits the fill into what the learner has not acknowledged as durable, and what it has.
     fn into_missing(mut self) -> (Pieces, CopiedRanges) {
         self.known_data.iter().for_each(|range| self.missing.note(*range));
         self.copies.ranges().for_each(|range| self.missing.note(range));

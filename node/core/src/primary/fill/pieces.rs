@@ -8,40 +8,40 @@ use super::copies::SHORT_COPIES_MAX;
 use alloc::collections::BTreeMap;
 use ashlar_types::BlockRange;
 
-/// Pieces of a word.
+/// Pieces per word.
 const WORD: u32 = u64::BITS;
-/// Most words, unless pieces would be longer than a copy: all of a chunk of 1 GiB, in some 100 KB.
+/// Maximum words, unless pieces would become longer than a copy: enough for a whole 1 GiB chunk, in about 100 KB.
 const WORDS_MAX: usize = 1 << 12;
-/// The same for one range. No write is so long; a trim of a whole volume, or a full copy, must cost little.
+/// Maximum words for one range. No write is that long; a trim of a whole volume, or a full copy, must be cheap.
 const WORDS_OF_RANGE_MAX: u32 = 16;
 
-/// A set of pieces of a chunk, each of some blocks.
+/// A set of equally sized pieces of a chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::primary) struct Pieces {
-    /// Blocks of a piece: a power of two.
+    /// Blocks per piece: a power of two.
     size: u32,
     copy_blocks: u32,
-    /// By their number. None of them is 0.
+    /// Words by index. None is 0.
     words: BTreeMap<u32, u64>,
 }
 
-/// So many bits of a word, at least one, from a certain one on.
+/// A mask of `count` bits, at least one, starting at bit `from`.
 const fn bits(from: u32, count: u32) -> u64 {
     u64::MAX >> (WORD - count) << from
 }
 
-/// How many groups of set bits a word has.
+/// Number of runs of set bits in a word.
 const fn runs(word: u64) -> u32 {
     (word & !(word << 1)).count_ones()
 }
 
 impl Pieces {
-    /// None, for copies of so many blocks.
+    /// An empty set, for copies of `copy_blocks` blocks.
     pub(in crate::primary) fn none(copy_blocks: u32) -> Self {
         Self { size: 1, copy_blocks: copy_blocks.max(1), words: BTreeMap::new() }
     }
 
-    /// Takes in every piece that a range touches.
+    /// Adds every piece that a range touches.
     pub(in crate::primary) fn note(&mut self, range: BlockRange) {
         let Some(last_block) = range.end().checked_sub(1).filter(|_| range.count > 0) else {
             return;
@@ -55,7 +55,7 @@ impl Pieces {
         self.coarsen_while(|pieces| pieces.words.len() > WORDS_MAX);
     }
 
-    /// Takes in all of another set.
+    /// Adds all pieces of another set.
     pub(in crate::primary) fn join(&mut self, other: &Self) {
         let mut other = other.clone();
         self.coarsen_while(|pieces| pieces.size < other.size);
@@ -67,7 +67,7 @@ impl Pieces {
         self.coarsen_while(|pieces| pieces.words.len() > WORDS_MAX);
     }
 
-    /// Makes pieces twice as long, again and again, while they fit into a copy.
+    /// Repeatedly doubles the piece size, as long as a piece fits in a copy.
     fn coarsen_while(&mut self, is_too_fine: impl Fn(&Self) -> bool) {
         while self.size <= self.copy_blocks / 2 && is_too_fine(self) {
             self.size *= 2;
@@ -83,14 +83,14 @@ impl Pieces {
         self.words.is_empty()
     }
 
-    /// How many blocks they have.
+    /// Total number of blocks.
     pub(in crate::primary) fn blocks(&self) -> u32 {
         let count: u32 = self.words.values().map(|word| word.count_ones()).sum();
         count.saturating_mul(self.size)
     }
 
-    /// For how many blocks they count, with gaps that may be closed; none, if for more than so many copies of full
-    /// length.
+    /// The set's weight in blocks, including gaps that may be closed; `None` if it exceeds the given number of
+    /// full-length copies.
     pub(in crate::primary) fn weight_within(&self, copies: u32) -> Option<u32> {
         let shortest = self.copy_blocks.div_ceil(SHORT_COPIES_MAX);
         self.words.values().try_fold(0, |sum, word| {
@@ -99,7 +99,7 @@ impl Pieces {
         })
     }
 
-    /// Takes in the gaps between the first ones, where one long copy is faster than the short ones.
+    /// Closes the gaps between the first pieces where one long copy is faster than several short ones.
     pub(in crate::primary) fn close_first_gaps(&mut self) {
         let Some(word) = self.words.values_mut().next() else { return };
         let span = WORD - word.leading_zeros() - word.trailing_zeros();
@@ -108,8 +108,8 @@ impl Pieces {
         }
     }
 
-    /// Takes out the first ones that follow each other: at most `blocks_max` blocks, and none behind the end of the
-    /// chunk.
+    /// Removes and returns the first run of consecutive pieces: at most `blocks_max` blocks, and none beyond the end of
+    /// the chunk.
     pub(in crate::primary) fn take(
         &mut self,
         blocks_max: u32,
@@ -144,7 +144,7 @@ mod tests {
     use alloc::vec::Vec;
     use core::iter;
 
-    /// So many blocks all over a chunk, and the set of them.
+    /// `count` blocks scattered over a chunk, and their set.
     fn scattered(count: u32, chunk_blocks: u32) -> (BTreeSet<u32>, Pieces) {
         let block = |nth: u32| nth.wrapping_mul(2_654_435_761).rotate_left(13) % chunk_blocks;
         let (blocks, mut pieces) =

@@ -11,15 +11,15 @@ use crate::primary::{InFlight, Primary};
 use core::ops::Range;
 use core::time::Duration;
 
-/// After each, half as many writes may be ahead of the learner.
+/// The allowed lag halves after each such interval.
 const HALF_LIFE: Duration = Duration::from_millis(250);
-/// How long writes may be held up so.
+/// Maximum time for which writes are throttled.
 const TAIL_MAX: Duration = Duration::from_secs(6);
-/// How long a learner has to say that it has heard of its fill, while writes are kept for it.
+/// Timeout for a learner to acknowledge the opening of its fill, while writes are retained for it.
 const OPENS_WITHIN: Duration = Duration::from_secs(1);
 
 impl Fill {
-    /// Writes that may be ahead of the learner now, if they are held up for it.
+    /// The learner's currently allowed lag in writes, if writes are throttled for it.
     fn ahead_max(&self, context: &Context<'_>) -> Option<usize> {
         let lag_max = context.timing.learner_lag_max;
         let passed = context.waited_since(self.tail_since?).as_millis() / HALF_LIFE.as_millis();
@@ -29,7 +29,7 @@ impl Fill {
 }
 
 impl Primary {
-    /// Committed writes that are kept for a learner.
+    /// Committed writes that are retained for a learner.
     fn kept_for(&self, at: usize) -> Range<usize> {
         let follower = &self.followers[at];
         let Some(fill) = &follower.fill else { return 0..0 };
@@ -37,8 +37,8 @@ impl Primary {
         upto(fill.base.max(follower.acked))..upto(self.committed)
     }
 
-    /// Whether these are so many bytes that the learner may soon stop the writes. They are counted only if all that
-    /// is in flight is that much.
+    /// Whether the retained writes are so large that the learner may soon block new ones. They are summed only if the
+    /// total in flight is that large.
     fn keeps_too_much(&self, kept: Range<usize>, context: &Context<'_>) -> bool {
         let bytes_max = context.timing.chunk_bytes_max / 2;
         let bytes = |write: &InFlight| write.data.data.len();
@@ -47,17 +47,17 @@ impl Primary {
             && self.in_flight.range(kept).map(bytes).sum::<usize>() > bytes_max
     }
 
-    /// Whether no learner that has all its copies waits for the writes to slow down.
+    /// Whether every fully copied learner is within its allowed lag.
     pub(in crate::primary) fn lets_learners_follow(&self, context: &Context<'_>) -> bool {
         let ahead_max = |at: usize| self.followers[at].fill.as_deref()?.ahead_max(context);
         let lets = |at| ahead_max(at).is_none_or(|max| self.kept_for(at).len() <= max);
         (0..self.followers.len()).all(lets)
     }
 
-    /// Whether a learner's fill is to be cut off.
+    /// Whether a learner's fill should be aborted.
     pub(super) fn is_too_far_behind(&mut self, at: usize, context: &Context<'_>) -> bool {
         let kept = self.kept_for(at);
-        // Half of both bounds, so that a learner hardly ever stops the writes themselves.
+        // Half of both limits, so that a learner rarely blocks the writes themselves.
         let lagging =
             kept.len() > context.timing.learner_lag_max || self.keeps_too_much(kept, context);
         let follower = &mut self.followers[at];
