@@ -47,10 +47,7 @@ impl NodeCore {
     /// # Panics
     /// On any other input while the data core is stalled: the caller must buffer it.
     pub fn handle(&mut self, now: Time, input: NodeInput, out: &mut NodeOutbox) {
-        assert!(
-            !self.stalled || Self::is_for_beats(&input),
-            "an input for a stalled core"
-        );
+        assert!(!self.stalled || Self::is_for_beats(&input), "an input for a stalled core");
         match input {
             NodeInput::Frame {
                 from: Endpoint::Peer(node, network),
