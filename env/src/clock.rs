@@ -22,7 +22,7 @@ pub trait Clock: Send + Sync + fmt::Debug {
     fn wall_millis(&self) -> u64;
 }
 
-/// The variable with which `ashlar chaos` asks a member or node for a [`drift`].
+/// The environment variable through which `ashlar chaos` sets the [`drift`] of a member or node.
 pub const DRIFT_VARIABLE: &str = "ASHLAR_CLOCK_DRIFT";
 
 /// Largest drift, in percent.
@@ -30,9 +30,9 @@ pub const DRIFT_MAX: u8 = 50;
 
 static DRIFT_PERCENT: AtomicI8 = AtomicI8::new(0);
 
-/// Lets [`SystemClock::now_nanos`] run so many percent fast, or slow below 0, to inject that fault. The clock jumps, so
-/// call it before the first reading. A library such as libfaketime cannot do this: it would also change the deadlines
-/// that threads give to the kernel.
+/// Fault injection: makes [`SystemClock::now_nanos`] run `percent` fast, or slow if negative. The clock jumps, so call
+/// it before the first reading. A library such as libfaketime cannot do this: it would also change the deadlines that
+/// threads pass to the kernel.
 pub fn drift(percent: i8) {
     DRIFT_PERCENT.store(percent, Ordering::Relaxed);
 }
@@ -69,7 +69,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// A clock that moves only when told to, for tests and the simulator.
+/// A manually advanced clock, for tests and the simulator.
 #[derive(Debug, Default)]
 pub struct ManualClock {
     nanos: AtomicU64,

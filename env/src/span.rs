@@ -1,8 +1,8 @@
-//! Times as people write them: `10s`, `2.5s`, `150ms`.
+//! Parses human-readable durations: `10s`, `2.5s`, `150ms`.
 
 use std::time::Duration;
 
-/// The duration that a text names; none if it names none. At most an hour: no run is longer.
+/// Parses a duration; `None` if it is invalid. At most an hour, because no run is longer.
 #[must_use]
 pub fn parse_span(text: &str) -> Option<Duration> {
     let text = text.trim();

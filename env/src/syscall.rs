@@ -1,11 +1,11 @@
-//! System calls that end early because the thread got a signal (EINTR).
+//! Retries system calls that a signal interrupts (EINTR).
 //!
-//! The standard library repeats most of its own. For direct calls it is up to the caller, also where no signal has a
-//! handler: some of them end early when a process was stopped and continues.
+//! The standard library retries most of its own. Direct calls must be retried by the caller, even without signal
+//! handlers: some fail with EINTR when the process is stopped and continued.
 
 use std::io::{self, ErrorKind};
 
-/// Makes a call again until no signal interrupts it.
+/// Retries a call while it fails with EINTR.
 ///
 /// # Errors
 /// Any other error of the call.

@@ -1,6 +1,6 @@
-//! Reads from connections with few system calls, and what the kernel counts for them.
+//! Socket reads with few system calls, and the kernel's packet counters.
 //!
-//! TCP hides lost packets from a program: it sends them again. Only these counters show them.
+//! TCP hides packet loss by retransmitting, so only these counters reveal it.
 
 use bytes::BytesMut;
 use socket2::SockRef;
@@ -10,16 +10,16 @@ use std::os::fd::{AsFd, AsRawFd};
 use tokio::io::Interest;
 use tokio::net::{TcpStream, UnixStream};
 
-/// Least free space for a read.
+/// Minimum spare buffer capacity for a read.
 const READ_BYTES_MIN: usize = 4096;
 
 /// A connection that [`read_ready`] reads from.
 pub trait ReadableStream: AsFd {
-    /// Makes a call that reads, if anything may have arrived. From `WouldBlock` on nothing has, until
-    /// the kernel reports more.
+    /// Calls `read` if the socket may be readable. `WouldBlock` clears the readiness until the kernel reports more
+    /// data.
     ///
     /// # Errors
-    /// `WouldBlock` if nothing has arrived, or that of the call.
+    /// `WouldBlock` if nothing has arrived, or the error of the call.
     fn when_readable<R>(&self, read: impl FnOnce() -> io::Result<R>) -> io::Result<R>;
 }
 
@@ -35,12 +35,12 @@ impl ReadableStream for UnixStream {
     }
 }
 
-/// Appends what has arrived to `input`, as far as that has free space; 0 if the other side has
-/// closed the connection. After `try_read_buf` a second read must find the connection empty before
-/// `readable` waits. Here the first one tells, by leaving free space.
+/// Appends received data to `input`, up to its spare capacity; returns 0 if the other side has closed the connection.
+/// After `try_read_buf`, `readable` waits only once a second read has found the socket empty. Here a short read clears
+/// the readiness.
 ///
 /// # Errors
-/// `WouldBlock` if nothing has arrived, or that of the host.
+/// `WouldBlock` if nothing has arrived, or the OS error.
 #[allow(unsafe_code, reason = "nothing safe reads into free space and tells how much there was")]
 pub fn read_ready(from: &impl ReadableStream, input: &mut BytesMut) -> io::Result<usize> {
     if input.len() == input.capacity() {
@@ -50,13 +50,13 @@ pub fn read_ready(from: &impl ReadableStream, input: &mut BytesMut) -> io::Resul
         let free = input.spare_capacity_mut();
         let size = free.len();
         let count = SockRef::from(from).recv(free)?;
-        // SAFETY: the kernel has written so many bytes to the free space, which begins at the end.
+        // SAFETY: the kernel has written `count` bytes to the spare capacity, which begins at the current length.
         unsafe { input.set_len(input.len() + count) };
         Ok((count, size))
     })
 }
 
-/// [`read_ready`] into these places, one after the other. They must not all be empty.
+/// Vectored [`read_ready`]. The buffers must not all be empty.
 ///
 /// # Errors
 /// As for [`read_ready`].
@@ -68,7 +68,8 @@ pub fn read_ready_into(
     read_until_short(from, || Ok(((&*SockRef::from(from)).read_vectored(places)?, size)))
 }
 
-/// Makes one read, which returns how many bytes it got, and for how many it had room. Fewer are all that have arrived.
+/// Performs one read, which returns the bytes read and the buffer capacity. A short read means that the socket is
+/// drained.
 fn read_until_short(
     from: &impl ReadableStream,
     read: impl FnOnce() -> io::Result<(usize, usize)>,
@@ -85,25 +86,25 @@ fn read_until_short(
     last.map_or(more, Ok)
 }
 
-/// Packets with data that this side has sent over a connection.
+/// Counters of the data packets sent on a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SentPackets {
-    /// All of them. 0 before Linux 4.6, which does not count them.
+    /// The total. 0 before Linux 4.6, which lacks this counter.
     pub all: u32,
-    /// Those that were sent again, because nobody had acknowledged them.
+    /// Retransmitted packets.
     pub again: u32,
 }
 
-/// The packets that were sent over a connection since it was made.
+/// The packet counters of a connection since it was opened.
 ///
 /// # Errors
-/// If this is no TCP socket.
+/// If this is not a TCP socket.
 #[allow(unsafe_code, reason = "neither the standard library, nix nor socket2 has TCP_INFO")]
 pub fn sent_packets(socket: &impl AsFd) -> io::Result<SentPackets> {
     let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
     let mut size = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).unwrap_or(0);
-    // SAFETY: the descriptor is open as long as it is borrowed, and the kernel writes at most
-    // `size` bytes, which is what `info` has.
+    // SAFETY: the descriptor is open as long as it is borrowed, and the kernel writes at most `size` bytes, the size of
+    // `info`.
     let outcome = unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),
@@ -133,7 +134,7 @@ mod tests {
         let mut to = to.into_std().unwrap();
         let mut input = BytesMut::with_capacity(8);
         let long = "i".repeat(3 * READ_BYTES_MIN);
-        // Less than there is space for, exactly as much, and more.
+        // Less than the buffer's capacity, exactly as much, and more.
         for text in ["ab", "cdefgh", long.as_str()] {
             to.write_all(text.as_bytes()).unwrap();
             let wanted = input.len() + text.len();

@@ -1,8 +1,8 @@
-//! TOML files that people write, as their editors save them: UTF-8 with or without a byte-order mark,
-//! UTF-16, which editors on Windows offer, and any line ends.
+//! Reads hand-written TOML files as editors save them: UTF-8 with or without a byte-order mark, UTF-16 (offered by
+//! Windows editors), and any line endings.
 //!
-//! Comments may be in any encoding of single bytes; nothing between quotes is ever guessed at. Files that
-//! programs write need none of this.
+//! Comments may be in any single-byte encoding; the encoding of quoted strings is never guessed. Machine-written files
+//! need none of this.
 
 use std::fs;
 use std::io::{Error, ErrorKind, Result};
@@ -11,12 +11,12 @@ use std::path::Path;
 /// Reads a file as text.
 ///
 /// # Errors
-/// If the file cannot be read, or is no text; then with the line at fault.
+/// If the file cannot be read, or is not text; the error then names the offending line.
 pub fn read(path: &Path) -> Result<String> {
     decode(&fs::read(path)?).map(|text| plain(&text))
 }
 
-/// With line ends and blanks that TOML has, in place of a lone CR and of the no-break spaces of web pages.
+/// Replaces lone CRs, and no-break spaces pasted from web pages, with line endings and spaces that TOML allows.
 fn plain(text: &str) -> String {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let mut place = TomlContext::Outside;
@@ -27,19 +27,19 @@ fn plain(text: &str) -> String {
     letters.collect()
 }
 
-/// Where in a line of TOML a character is.
+/// The lexical context of a character in TOML.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum TomlContext {
     Outside,
     /// In a string that this quote ends.
     Quoted(char),
-    /// Behind a backslash in a string.
+    /// After a backslash in a string.
     Escaped,
     Comment,
 }
 
 impl TomlContext {
-    /// Three quotes begin a string as one does, and a string goes on in the next line.
+    /// A triple quote opens a string like a single one, and strings continue across lines.
     fn after(self, letter: char) -> Self {
         match (self, letter) {
             (Self::Outside, '"' | '\'') => Self::Quoted(letter),
@@ -58,7 +58,7 @@ fn decode(bytes: &[u8]) -> Result<String> {
         [0xEF, 0xBB, 0xBF, rest @ ..] => from_utf8(rest),
         [0xFF, 0xFE, rest @ ..] => from_utf16(rest, u16::from_le_bytes),
         [0xFE, 0xFF, rest @ ..] => from_utf16(rest, u16::from_be_bytes),
-        // Without a mark: a file begins with a plain character, whose other byte is 0.
+        // No byte-order mark: a file starts with an ASCII character, whose other byte is 0.
         [1..=u8::MAX, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
         [0, 1..=u8::MAX, ..] => from_utf16(bytes, u16::from_be_bytes),
         _ => from_utf8(bytes),

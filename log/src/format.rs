@@ -1,7 +1,7 @@
-//! The bytes of a log segment. All numbers little-endian.
+//! The on-disk format of a log segment. All numbers are little-endian.
 //!
-//! A segment is a file `seg-<number, 16 hex digits>` of fixed size; numbers have no gaps. Files
-//! `spare-<n>` are empty segments kept for reuse. A segment starts with a header block:
+//! A segment is a file `seg-<number, 16 hex digits>` of fixed size; numbers have no gaps. Files `spare-<n>` are empty
+//! segments kept for reuse. A segment starts with a header block:
 //! ```text
 //!    0  magic         8 bytes "ASHLOG\0\0"
 //!    8  version       u32 (1)
@@ -16,8 +16,8 @@
 //!   64  state         up to 2048 bytes
 //! 4096  groups
 //! ```
-//! A group (everything of one sync) starts at a multiple of 4096 and is zero-padded to the next, so
-//! that no synced block is ever written again. It holds records, each at a multiple of 8:
+//! A group (the records of one sync) starts at a multiple of 4096 and is zero-padded to the next, so that no synced
+//! block is ever rewritten. It holds records, each at a multiple of 8:
 //! ```text
 //!    0  magic         u32   "ALGR"
 //!    4  crc           u32   CRC32C of bytes 8..40 and the payload
@@ -29,11 +29,11 @@
 //!   36  previous crc  u32   of the record before; of the header block for a segment's first
 //!   40  payload
 //! ```
-//! A group is written only after everything before it was synced. So if reading stops at byte p and
-//! some group that starts behind p is intact, synced content is gone: damage. If none is, what is
-//! missing was never synced: a torn tail. So that damage to the last group is not taken for one, an
-//! idle log is sealed with a group that only repeats the state. The header block is durable before the file gets its
-//! name, so a `seg-` file with a bad header is always damage.
+//! A group is written only after everything before it was synced. So if reading stops at byte p and an intact group
+//! starts after p, synced content is lost (damage). Otherwise the missing content was never synced (a torn tail). An
+//! idle log is sealed with a group that only repeats the state, so that damage to the last group is not mistaken for a
+//! torn tail. The header block is durable before the file gets its name, so a `seg-` file with a bad header is always
+//! damage.
 
 use ashlar_env::disk::{AlignedBuf, IO_ALIGN};
 
@@ -50,7 +50,7 @@ const SEGMENT_MAGIC: [u8; 8] = *b"ASHLOG\0\0";
 const RECORD_MAGIC: u32 = u32::from_le_bytes(*b"ALGR");
 const NO_STATE: u32 = u32::MAX;
 const STATE_AT: usize = 64;
-/// More than lies between two records.
+/// Longer than any gap between two records.
 const PADDING: [u8; 8] = [0; 8];
 
 const _: () = assert!(STATE_AT + STATE_MAX <= HEADER_LEN);
@@ -116,7 +116,7 @@ fn put(buf: &mut [u8], at: usize, bytes: &[u8]) {
     to.copy_from_slice(bytes);
 }
 
-/// Lengths and offsets in a segment: its size is checked to fit.
+/// Narrows a length or offset within a segment, whose size is validated to fit.
 fn small(n: u64) -> u32 {
     u32::try_from(n).unwrap_or_else(|_| unreachable!("{n} is beyond the end of any segment"))
 }

@@ -1,19 +1,18 @@
-//! A log of numbered records on disk: append, sync, cut either end, read by index.
+//! An on-disk log of numbered records: append, sync, truncate either end, read by index.
 //!
-//! It holds a Raft member's entries and hard state. Records are numbered without gaps; beside them
-//! there is one small **state** value, of which the newest wins. What it promises:
+//! It holds a Raft member's entries and hard state. Records are numbered without gaps. There is also one small
+//! **state** value, of which the newest wins. Guarantees:
 //!
-//! 1. After [`Log::sync`] returned, everything appended, cut or set before survives any crash.
-//! 2. After a crash the log is what it was at the last sync, plus some prefix of what came after.
-//! 3. A torn tail (never synced) is cut silently; damage before the synced end is a typed error
-//!    ([`LogError::Damaged`]), never a shorter log: a member that forgot an entry must not vote.
-//!    Damage to the very last group looks like a torn tail until something follows it, which is
-//!    what [`Log::seal`] is for.
-//! 4. A failed write or sync ends the log ([`LogError::Failed`]); nothing is retried.
+//! 1. After [`Log::sync`] returns, all earlier appends, truncations and state changes survive any crash.
+//! 2. After a crash the log is what it was at the last sync, plus some prefix of the later changes.
+//! 3. A torn tail (never synced) is truncated silently. Damage before the synced end is a typed error
+//!    ([`LogError::Damaged`]), never a shorter log: a member that lost an entry must not vote. Damage to the very last
+//!    group looks like a torn tail until another group follows it, hence [`Log::seal`].
+//! 4. A failed write or sync is fatal to the log ([`LogError::Failed`]); nothing is retried.
 //!
-//! Everything between two syncs is one **group**: one aligned write and one sync on preallocated
-//! space. The file layout is in [`mod@format`]. Calls block; give the log a thread of its own.
-//! What it does not do: know Raft, cache entries, compress.
+//! Everything between two syncs is one **group**: one aligned write and one sync on preallocated space. The file layout
+//! is in [`mod@format`]. Calls block, so give the log its own thread. It has no knowledge of Raft, no entry cache and
+//! no compression.
 
 pub mod format;
 mod read;
@@ -37,8 +36,7 @@ pub const STATE_MAX: usize = 2048;
 pub struct LogOptions {
     /// Bytes per segment; a multiple of 4096, at least 16 KiB. Bounds the longest record.
     pub segment_bytes: u64,
-    /// Empty segments kept for reuse: reuse saves the file system's allocation on the way of a
-    /// group commit.
+    /// Empty segments kept for reuse, which keeps file-system allocation off the group commit path.
     pub spare_segments: usize,
 }
 
@@ -51,11 +49,10 @@ impl Default for LogOptions {
 /// Why a log call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogError {
-    /// The disk refused something before anything was changed.
+    /// A disk error before anything was changed.
     #[error("the log's disk failed")]
     Disk(#[from] DiskError),
-    /// Content that had been synced is gone or changed. The log must not be used; the member is
-    /// to be removed and added again under a new id.
+    /// Synced content is lost or corrupt. The log must not be used: remove the member and add it again under a new id.
     #[error("log segment {segment} is damaged at byte {offset}: {why}")]
     Damaged {
         /// Number of the segment.
@@ -77,7 +74,7 @@ pub enum LogError {
         /// Newest version read here.
         supported: u32,
     },
-    /// An earlier write or sync failed; the log takes no more records until it is opened again.
+    /// An earlier write or sync failed; the log rejects records until it is reopened.
     #[error("the log failed earlier")]
     Failed,
     /// The record does not follow the last one.
@@ -98,7 +95,7 @@ pub enum LogError {
         /// Index after the last.
         next: u64,
     },
-    /// A record or state longer than the log takes.
+    /// A record or state exceeds the size limit.
     #[error("{len} bytes are too long; the limit is {limit}")]
     TooLong {
         /// Bytes offered.
@@ -106,7 +103,7 @@ pub enum LogError {
         /// Limit.
         limit: usize,
     },
-    /// Sizes that make no log.
+    /// Invalid sizes in the options.
     #[error("segments of {segment_bytes} bytes are not possible")]
     BadOptions {
         /// The configured size.
@@ -149,18 +146,18 @@ pub struct Log {
     /// State as of the records already written: what a new segment's header must carry.
     written: Base,
     pending: Vec<WaitingRecord>,
-    /// CRC of the last record written: the next one names it.
+    /// CRC of the last record written, which the next record includes.
     chain: u32,
     /// Where the next group starts in the last segment.
     end: u64,
     failed: bool,
-    /// An intact group behind what was synced last shows that it was synced.
+    /// Whether an intact group follows the last synced content, proving that it was synced.
     sealed: bool,
     /// Reused for every group.
     buffer: AlignedBuf,
 }
 
-/// What a new segment's header repeats, so that the segments before it can go.
+/// What a new segment's header repeats, so that earlier segments can be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Base {
     first: u64,
@@ -216,7 +213,7 @@ impl Log {
         usize::try_from(room).unwrap_or(0)
     }
 
-    /// True when something waits for [`Log::sync`].
+    /// Whether changes are pending for [`Log::sync`].
     #[must_use]
     pub fn needs_sync(&self) -> bool {
         !self.pending.is_empty()
@@ -306,10 +303,10 @@ impl Log {
         Ok(())
     }
 
-    /// Makes everything so far durable: one write and one sync, more only where a segment ends.
+    /// Makes all pending changes durable with one write and one sync; more only at a segment boundary.
     ///
     /// # Errors
-    /// `Failed`: what was pending may or may not survive; the log takes nothing any more.
+    /// `Failed`: pending changes may or may not survive, and the log rejects further ones.
     pub fn sync(&mut self) -> Result<(), LogError> {
         if self.failed {
             return Err(LogError::Failed);
@@ -328,9 +325,9 @@ impl Log {
         }
     }
 
-    /// Writes a group that repeats the state, unless that was the last thing written: damage to
-    /// what was synced before it is told from a torn tail from then on. For idle moments; does
-    /// nothing while something waits for [`Log::sync`] or there is no state.
+    /// Writes a group that repeats the state, unless the log is already sealed. Damage to earlier synced content can
+    /// then be distinguished from a torn tail. Call it when idle; does nothing if changes are pending for [`Log::sync`]
+    /// or there is no state.
     ///
     /// # Errors
     /// `Failed`.
@@ -441,8 +438,8 @@ impl Log {
     }
 }
 
-/// Notes where record `index` is now, unless it was cut meanwhile. Of several pending records of
-/// one index only the last is live, and it is settled last.
+/// Records the position of record `index`, unless it was truncated meanwhile. Of several pending records with one index
+/// only the last is live, and it is settled last.
 fn settle(places: &mut VecDeque<RecordPosition>, first: u64, index: u64, to: RecordPosition) {
     if let Some(at) = index.checked_sub(first)
         && let Some(place) = places.get_mut(as_usize(at))

@@ -1,6 +1,6 @@
-//! Opening: read every segment, follow the chain, cut a torn tail, refuse damage.
+//! Recovery: reads every segment, follows the CRC chain, truncates a torn tail, and rejects damage.
 //!
-//! The rule that tells the two apart is in [`crate::format`].
+//! [`crate::format`] explains how the two are distinguished.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(crate) fn open(
         open.push_back(Segment { number, size: header.size, file });
     }
     let Some(last) = open.pop_back() else { unreachable!("segment {newest} was opened") };
-    // What is accepted now must not vanish later: so far it may be only in a volatile cache.
+    // Recovered records must not vanish later, but may so far be only in a volatile cache.
     last.file.sync_data()?;
     disk.sync_dir()?;
     let log = Log {
@@ -113,8 +113,8 @@ impl LogReplay {
             }
         } else {
             self.base = header.base.clone();
-            // Records of dropped segments below `first` of a later cut are never asked for; the
-            // places before this segment's first record stay unknown until that cut is read.
+            // Records of dropped segments lie below the `first` of a later truncation, so they are never read.
+            // Positions before this segment's first record stay unknown until that truncation is replayed.
             let missing = self.base.next.saturating_sub(self.base.first);
             self.places.extend((0..missing).map(|_| RecordPosition::Pending(usize::MAX)));
         }
@@ -123,7 +123,7 @@ impl LogReplay {
         Ok(())
     }
 
-    /// Reads all groups of a segment. True when something torn was cut from the last one.
+    /// Reads all groups of a segment. Returns `true` if a torn tail was cut from the last one.
     fn segment(&mut self, number: u64, content: &[u8], last: bool) -> Result<bool, LogError> {
         loop {
             let start = self.end;
@@ -195,7 +195,7 @@ impl LogReplay {
         Ok(())
     }
 
-    /// Every live record must have a place in a segment that exists.
+    /// Checks that every live record is in an existing segment.
     fn check_whole(&self, number: u64) -> Result<(), LogError> {
         if self.places.iter().any(|p| matches!(p, RecordPosition::Pending(_))) {
             let why = "an earlier segment is missing";
@@ -221,7 +221,7 @@ fn intact_group_after(number: u64, content: &[u8], from: u64) -> Option<u64> {
     None
 }
 
-/// True when a block of `rest` starts with a record of this segment: left-overs of a torn group.
+/// Whether a block of `rest` starts with a record of this segment: the remains of a torn group.
 fn has_own_record(number: u64, rest: &[u8]) -> bool {
     rest.chunks(8).enumerate().any(|(nth, _)| {
         let at = rest.get(nth * 8..).unwrap_or_default();

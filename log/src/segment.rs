@@ -1,8 +1,8 @@
 //! The files of a log: naming, creation, reuse, removal.
 //!
-//! Order matters: a segment's header is durable before the file gets its `seg-` name, and the name
-//! is durable before a group is written into it; segments are dropped oldest first, only after the
-//! records that make them needless are synced.
+//! Order matters: a segment's header is durable before the file gets its `seg-` name, and the name is durable before a
+//! group is written into it. Segments are dropped oldest first, and only after the records that make them obsolete are
+//! synced.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Segments {
     /// Checks sizes.
     pub(crate) fn check(options: &LogOptions) -> Result<(), LogError> {
         let segment_bytes = options.segment_bytes;
-        // Offsets in a segment travel as u32.
+        // Offsets in a segment are stored as u32.
         let possible = (16 << 10)..=(1 << 31);
         if possible.contains(&segment_bytes) && segment_bytes.is_multiple_of(as_u64(HEADER_LEN)) {
             Ok(())
@@ -62,7 +62,7 @@ impl Segments {
         }
     }
 
-    /// Over the existing `segments`, oldest first.
+    /// Wraps the existing `segments`, oldest first.
     pub(crate) fn existing(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -72,7 +72,7 @@ impl Segments {
         Self { disk, options, older, last }
     }
 
-    /// Starts a log: its first segment, on an empty folder. Returns the chain's start.
+    /// Creates the first segment of a log in an empty folder. Returns the start of the CRC chain.
     pub(crate) fn create(
         disk: Arc<dyn Disk>,
         options: LogOptions,
@@ -87,7 +87,7 @@ impl Segments {
         self.options.segment_bytes
     }
 
-    /// The segment that takes groups.
+    /// The active segment.
     pub(crate) fn last(&self) -> &Segment {
         &self.last
     }
@@ -142,7 +142,7 @@ fn new_segment(
             name
         }
     };
-    // A crash must not give the file its old segment's name back once it is written over.
+    // Once the file is overwritten, a crash must not restore its old segment name.
     disk.sync_dir()?;
     let file = disk.open(&spare, OpenHow::EXISTING.direct())?;
     fill_up(&*file, options.segment_bytes)?;
@@ -154,7 +154,7 @@ fn new_segment(
     let name = segment_name(number);
     disk.rename(&spare, &name)?;
     disk.sync_dir()?;
-    // Opened anew so that errors name the segment.
+    // Reopen it so that errors name the segment.
     let file = disk.open(&name, OpenHow::EXISTING.direct())?;
     Ok((Segment { number, size, file }, crc))
 }

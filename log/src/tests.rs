@@ -52,7 +52,7 @@ enum Op {
     Reopen,
 }
 
-/// A position within the live range from a byte.
+/// Maps a byte to an index within the live range.
 fn pick(log: &Log, byte: u8) -> u64 {
     log.first_index() + (log.next_index() - log.first_index()) * u64::from(byte) / 255
 }
@@ -112,7 +112,7 @@ fn arbitrary_op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// Runs `ops`, cutting power at change `stop`, then reopens and compares. Returns whether power went.
+/// Runs `ops`, cutting power at change `stop`, then reopens and compares. Returns whether the power was cut.
 fn run(ops: &[Op], stop: u64, seed: u64, disk: &MemDisk) -> Result<bool, TestCaseError> {
     let (mut log, _) = open(disk).unwrap();
     let mut model = Model::new();
@@ -145,7 +145,7 @@ fn run(ops: &[Op], stop: u64, seed: u64, disk: &MemDisk) -> Result<bool, TestCas
     prop_assert!(!recovered.new);
     let mut found = Model::of(&log);
     prop_assert!(allowed.contains(&found), "found {found:?}\nallowed {allowed:?}");
-    // It goes on as if nothing had happened, through another crash.
+    // The recovered log works normally, and survives another crash.
     apply(&mut log, &mut found, &Op::Append(vec![5000, 3, 700]), 0xee).unwrap();
     log.sync().unwrap();
     disk.crash(&mut SeededRng::new(seed ^ 1));
@@ -261,7 +261,7 @@ fn a_sealed_log_tells_damage_of_its_last_group_from_a_torn_tail() {
     assert_eq!(disk.changes(), sealed, "one seal is enough");
     let whole = Model::of(&log);
     let name = segment::segment_name(1);
-    // The seal itself repeats what is known: without it nothing is lost.
+    // The seal only repeats known state, so losing it loses nothing.
     disk.flip(&name, 8192 + 3).unwrap();
     assert_eq!(Model::of(&open(&disk).unwrap().0), whole);
     disk.flip(&name, 8192 + 3).unwrap();

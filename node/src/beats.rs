@@ -27,9 +27,9 @@ use tokio::time::MissedTickBehavior;
 
 /// Interval between ticks. A heartbeat is due every 150 ms.
 const TICK: Duration = Duration::from_millis(50);
-/// Interval between looks at what the kernel counts for the connections. Loss is judged over half a minute.
+/// Interval for polling the kernel's packet counters. Loss is evaluated over half a minute.
 const COUNT_EVERY: Duration = Duration::from_secs(1);
-/// Ticks between two paddings of a connection (`net/padding.rs`): 2 s. Peers have their turns at different ones.
+/// Ticks between padding messages on a connection (`net/padding.rs`): 2 s. Staggered across peers.
 const PAD_EVERY: u32 = 40;
 /// Accepted connections that may wait for this thread.
 const ACCEPTED_MAX: usize = 64;
@@ -43,11 +43,11 @@ pub(crate) enum ToBeats {
     Peers(Vec<PeerAddress>),
 }
 
-/// The machine's way to this thread.
+/// The machine's sender to this thread.
 #[derive(Debug)]
 pub(crate) struct BeatOrders {
     sender: BoundedSender<ToBeats>,
-    /// Stores with little room, as they were named last.
+    /// The stores last reported as short of space.
     short_of_space: Vec<StoreId>,
 }
 
@@ -56,8 +56,8 @@ impl BeatOrders {
         Self { sender, short_of_space: Vec::new() }
     }
 
-    /// Progress and settled exceptions are repeated, so they may be lost. But peers have to hear of a full store at once.
-    /// An order to stop granting leases is sent once, as is the end of a volume.
+    /// Progress and settled exceptions are repeated, so they may be dropped, but peers must learn of a full store at
+    /// once. An order to stop granting leases is sent only once, as is the end of a volume.
     pub(crate) fn send(&mut self, order: ToBeats) {
         let loss = match &order {
             ToBeats::Order(BeatOrder::Progress { short_of_space, .. })
@@ -168,8 +168,8 @@ impl Beats {
                 _ = ticks.tick() => is_tick = true,
                 _ = counts.tick() => self.count_packets(),
             }
-            // Handle all orders first: a lease requested now must respect the latest exceptions,
-            // and a beat tell the latest progress.
+            // Handle all orders first: a lease requested now must respect the latest exceptions, and a beat must report
+            // the latest progress.
             loop {
                 match orders.try_recv() {
                     Ok(order) => self.on_order(order),
@@ -195,7 +195,7 @@ impl Beats {
         self.inputs.push(BeatInput::Tick);
     }
 
-    /// Lost packets are sent again by the kernel, and only its counters show them.
+    /// The kernel retransmits lost packets, so only its counters reveal loss.
     fn count_packets(&mut self) {
         for (node, network, packets) in self.table.sent_packets() {
             let SentPackets { all: sent, again: resent } = packets;
@@ -217,7 +217,7 @@ impl Beats {
     fn on_event(&mut self, event: NetEvent) {
         let mut inputs = Vec::new();
         self.table.on_event(event, &mut inputs);
-        // Before the first beat: a path that has just failed for its padding must not seem well again.
+        // Pad before the first beat, so that a path that just failed because of padding does not appear healthy again.
         if let Some(&NodeInput::LinkUp { node, network, .. }) = inputs.last() {
             self.table.pad(|other, over| (other, over) == (node, network), &mut inputs);
         }
@@ -276,8 +276,8 @@ impl Beats {
     }
 }
 
-/// An answer lists all exceptions, each heartbeat repeats the last one, and so does each measurement: all may be lost.
-/// The confirmation that an exception is in force is sent once.
+/// An answer lists all exceptions, and each heartbeat or measurement supersedes the last, so these may be dropped. The
+/// confirmation that an exception is in force is sent only once.
 const fn loss_of(news: &BeatNews) -> DropPolicy {
     match news {
         BeatNews::Heard { .. } | BeatNews::Answered { .. } | BeatNews::Measured { .. } => {
@@ -305,7 +305,7 @@ mod tests {
     use super::*;
     use std::task::{Context, Waker};
 
-    /// Otherwise a store would acknowledge what its spare slots take before primaries know that it is full.
+    /// Otherwise a store would acknowledge writes into its spare slots before primaries learn that it is full.
     #[test]
     fn progress_wakes_the_thread_only_when_a_store_gets_full_or_has_room_again() {
         let (sender, inbox) = bounded_sender::channel();

@@ -1,11 +1,10 @@
-//! A bounded channel between two threads of the node on which the sender never waits.
+//! A bounded channel between two threads of the node whose sender never blocks.
 //!
-//! When the receiver falls behind, messages that a later one repeats are dropped. Messages that
-//! must arrive are kept at the sender, in order: one for each replica at most, and for each time that
-//! a store gets full or has room again.
+//! When the receiver falls behind, messages that a later one supersedes are dropped. Messages that must arrive are
+//! queued at the sender, in order: at most one per replica, and one each time a store fills up or regains free space.
 //!
-//! Only these wake the receiver, unless many others wait: it takes all with its next tick, and before
-//! any frame. Wake-ups are most of what an idle node costs.
+//! Only these wake the receiver, unless many others are queued. Otherwise it drains the channel at its next tick, and
+//! before handling any frame. Wake-ups are most of the cost of an idle node.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +17,7 @@ const MESSAGES_MAX: usize = 1_024;
 /// Whether a message may be lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DropPolicy {
-    /// A later message repeats its content, and it may wait for the receiver's next tick.
+    /// A later message supersedes it, and it may wait for the receiver's next tick.
     Allowed,
     /// The message must arrive, and soon.
     Never,
@@ -57,7 +56,7 @@ pub(crate) fn channel<T>() -> (BoundedSender<T>, BoundedReceiver<T>) {
 }
 
 impl<T> BoundedReceiver<T> {
-    /// Waits until messages have to be taken, or the sender is dropped.
+    /// Waits until the channel must be drained, or the sender is dropped.
     pub(crate) async fn woken(&self) {
         self.wake.notified().await;
     }
@@ -69,7 +68,7 @@ impl<T> BoundedReceiver<T> {
 }
 
 impl<T> BoundedSender<T> {
-    /// Sends the message. If the channel is full, keeps or drops it.
+    /// Sends the message. If the channel is full, queues or drops it.
     pub(crate) fn send(&mut self, message: T, loss: DropPolicy) {
         self.flush();
         if self.kept.is_empty() {
@@ -88,7 +87,7 @@ impl<T> BoundedSender<T> {
         }
     }
 
-    /// Sends the kept messages as far as there is room.
+    /// Sends as many queued messages as fit the channel.
     pub(crate) fn flush(&mut self) {
         while let Some(message) = self.kept.pop_front() {
             if let Err(TrySendError::Full(message)) = self.to.try_send(message) {
@@ -114,7 +113,7 @@ mod tests {
         sender.send(5_002, DropPolicy::Allowed);
         sender.send(5_003, DropPolicy::Never);
         assert_eq!(inbox.try_recv(), Ok(0));
-        // The room goes to the message that has waited longest.
+        // The oldest queued message gets the free capacity.
         sender.send(5_004, DropPolicy::Allowed);
         let mut came = vec![];
         loop {

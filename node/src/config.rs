@@ -1,4 +1,4 @@
-//! What a node is told at its start: one TOML file, checked as a whole before anything is touched.
+//! A node's configuration: one TOML file, validated as a whole before anything is touched.
 //!
 //! ```toml
 //! zone = "a"
@@ -9,10 +9,9 @@
 //! control = ["http://10.1.0.11:7100", "http://10.1.0.12:7100", "http://10.1.0.13:7100"]
 //! capacity_bytes = 1099511627776
 //! ```
-//! One disk, in the folder `store` of `data_dir`; several are named, each with that capacity:
-//! `stores = ["/disks/1/ashlar", "/disks/2/ashlar"]`. `rack = "r7"` says what fails together with the
-//! node, so that other replicas are kept elsewhere.
-//! The rest has defaults. A key that is not known is an error, so that a mistyped one is noticed.
+//! This configures one store, in the folder `store` of `data_dir`. For several disks, each with that capacity, set
+//! `stores = ["/disks/1/ashlar", "/disks/2/ashlar"]`. `rack = "r7"` names the node's failure domain, so that other
+//! replicas are placed elsewhere. The other keys have defaults. Unknown keys are rejected, to catch typos.
 
 use ashlar_env::address::is_private;
 use ashlar_env::disk::EngineChoice;
@@ -31,28 +30,29 @@ mod settings;
 
 pub use settings::SETTINGS;
 
-/// Smallest capacity of a network: 10 Mbit/s. Beats alone take a part of less; and who writes `1000` means Mbit/s.
+/// Lowest network bandwidth: 10 Mbit/s. Below that, beats alone take a noticeable share, and a value like `1000` was
+/// meant as Mbit/s.
 const NETWORK_BYTES_PER_SECOND_MIN: u64 = 1_250_000;
-/// Default size of the journal. The state of the store is rebuilt from it at a start: 256 MiB take
-/// about half a second, twice as much would miss the second that a restart may take.
+/// Default journal size. The store's state is rebuilt from the journal at startup: 256 MiB take about half a second,
+/// and twice that would miss the one-second restart target.
 const JOURNAL_BYTES_DEFAULT: u64 = 256 << 20;
-/// Smallest journal: a few of the largest records must fit, or writers wait for one another.
+/// Smallest journal: a few of the largest records must fit, or writers block each other.
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
-/// Largest journal: its content stands in memory until it is applied.
+/// Largest journal: its content stays in memory until it is applied.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
-/// The journal is made of pieces of this size.
+/// The journal size must be a multiple of this.
 const JOURNAL_BYTES_STEP: u64 = 64 << 10;
 /// Smallest store that makes sense: one chunk of a volume.
 const CAPACITY_BYTES_MIN: u64 = 64 << 20;
-/// How long a stale replica is preferred to a new home (design.md section 7).
+/// How long readopting a stale replica is preferred to placing a new one (design.md section 7).
 const READOPT_SECONDS_DEFAULT: u64 = 600;
-/// Rate of the scrub on an idle node: a small part of what any disk gives.
+/// Scrub rate on an idle node: a small fraction of any disk's bandwidth.
 const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
-/// A week: the time for which damage that nobody reads may stay, on a disk of up to 10 TB.
+/// One week: how long damage to unread blocks may go undetected, on a disk of up to 10 TB.
 const SCRUB_CYCLE_SECONDS_DEFAULT: u64 = 7 * 24 * 3_600;
-/// A stream is opened within some 20 ms. Without a control plane this is what a start takes longer.
+/// Opening the stream takes about 20 ms. Without a control plane, startup is delayed by this long.
 const HEARS_FIRST_SECONDS_DEFAULT: u64 = 1;
-/// Beyond it a zone whose control plane is gone would seem to be gone itself.
+/// With a longer wait, a zone without a control plane would appear to be down entirely.
 const HEARS_FIRST_SECONDS_MAX: u64 = 60;
 
 /// A checked configuration.
@@ -62,44 +62,44 @@ pub struct NodeSettings {
     pub zone: ZoneId,
     /// Its number, unique in the zone.
     pub node: NodeId,
-    /// Folder of the node; made if it is not there.
+    /// The node's folder; created if missing.
     pub data_dir: PathBuf,
     /// Folders of its stores, one for each disk: at least one.
     pub stores: Vec<PathBuf>,
-    /// Listener on the primary network. Peers and clients are told this address; with port 0 the
-    /// host chooses one at each start.
+    /// Listen address on the primary network, advertised to peers and clients. With port 0 the OS picks a port at each
+    /// start.
     pub primary_address: SocketAddr,
     /// Listener on the replication network.
     pub replication_address: SocketAddr,
-    /// Bytes that the primary network carries in a second, each way; 0: not known.
+    /// Bandwidth of the primary network in bytes per second, in each direction; 0 if unknown.
     pub primary_bytes_per_second: u64,
-    /// The same of the replication network.
+    /// The same for the replication network.
     pub replication_bytes_per_second: u64,
-    /// What fails with the node: power, a switch. Replicas of a chunk are kept under different labels where
-    /// that is possible; empty: it has none.
+    /// The node's failure domain (power, switch); empty if it has none. Replicas of a chunk are placed under different
+    /// labels where possible.
     pub rack: String,
     /// Members of the zone's control plane, as `http://ip:port`.
     pub control: Vec<String>,
     /// Bytes of each store's journal, preallocated.
     pub journal_bytes: u64,
-    /// Bytes that replicas may take in each store.
+    /// Capacity of each store for replicas, in bytes.
     pub capacity_bytes: u64,
-    /// How disk work is handed to the kernel.
+    /// How disk I/O is submitted to the kernel.
     pub io_engine: EngineChoice,
-    /// How long a stale replica is preferred to a new home.
+    /// How long readopting a stale replica is preferred to placing a new one.
     pub readopt_window: Duration,
-    /// Bytes of copies for learners that it sends in a second, and takes, under any load; 0: they never wait.
+    /// Guaranteed rate of copies for learners, sent and received, under any load; 0 disables throttling.
     pub copy_bytes_per_second_min: u64,
-    /// Bytes that the background scrub reads in a second while there is nothing else to do; 0: none.
+    /// Background scrub rate on an idle node; 0 disables the scrub.
     pub scrub_bytes_per_second: u64,
-    /// Time in which it reads every block once.
+    /// Time in which the scrub reads every block once.
     pub scrub_cycle: Duration,
-    /// How long clients of a node that holds replicas wait, after its start, for the control plane's
-    /// first word.
+    /// How long a restarted node that holds replicas delays clients while it waits for the first message from the
+    /// control plane.
     pub hears_first: Duration,
 }
 
-/// Why a node cannot be started with a configuration.
+/// Why a configuration is rejected.
 #[derive(Debug, Error)]
 pub enum NodeConfigError {
     /// The file cannot be read.
@@ -107,13 +107,13 @@ pub enum NodeConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The OS error.
         cause: std::io::Error,
     },
-    /// The file is no TOML, or a value has another type.
+    /// The file is not valid TOML, or a value has the wrong type.
     #[error("{0}")]
     Malformed(#[from] toml::de::Error),
-    /// All keys that are missing or not known.
+    /// All missing or unknown keys.
     #[error("{0}")]
     Keys(String),
     /// A value that cannot be used.
@@ -128,7 +128,7 @@ pub enum NodeConfigError {
     },
 }
 
-/// As it stands in the file.
+/// The file's content before validation.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawConfig {
@@ -198,28 +198,28 @@ fn wrong(field: &'static str, problem: impl ToString, remedy: &'static str) -> N
 }
 
 impl NodeSettings {
-    /// Reads and checks a configuration file.
+    /// Reads and validates a configuration file.
     ///
     /// # Errors
-    /// The first thing that is wrong with it, and what to do about it.
+    /// The first problem found, with its remedy.
     pub fn load(path: &Path) -> Result<Self, NodeConfigError> {
         let text = ashlar_env::text::read(path)
             .map_err(|cause| NodeConfigError::Unreadable { path: path.to_owned(), cause })?;
         text.parse()
     }
 
-    /// The same node with these folders for its stores.
+    /// Replaces the store folders.
     ///
     /// # Errors
-    /// If one of them is empty or named twice.
+    /// If a path is empty or listed twice.
     pub fn with_stores(self, folders: Vec<PathBuf>) -> Result<Self, NodeConfigError> {
         Ok(Self { stores: stores(&self.data_dir, folders)?, ..self })
     }
 
-    /// The same node in this rack.
+    /// Replaces the rack label.
     ///
     /// # Errors
-    /// If that is no label.
+    /// If the label is invalid.
     pub fn with_rack(self, label: String) -> Result<Self, NodeConfigError> {
         Ok(Self { rack: rack(label)?, ..self })
     }
@@ -284,10 +284,10 @@ impl FromStr for NodeSettings {
     }
 }
 
-/// Folder of the store within the node's folder, if no other is named.
+/// Default store folder, within the node's folder.
 const STORE_FOLDER: &str = "store";
 
-/// The folders of the stores: those that are named, none of them twice.
+/// Resolves the store folders and rejects duplicates.
 fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, NodeConfigError> {
     if named.is_empty() {
         return Ok(vec![data_dir.join(STORE_FOLDER)]);
@@ -301,7 +301,7 @@ fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, NodeConf
         if folder.as_os_str().is_empty() {
             return Err(wrong("stores", "one of them is empty", "name a folder for each disk"));
         }
-        // Links and dots may lead to one folder in two ways.
+        // Symlinks and dot components can give one folder two paths.
         let real = folder.canonicalize().unwrap_or_else(|_not_there_yet| folder.clone());
         if !seen.insert(real) {
             let problem = format!("{} is named twice", folder.display());
@@ -363,7 +363,7 @@ fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), No
     Err(wrong(field, problem, "give it bytes: 125000000 for 1 Gbit/s; 0 if it is not known"))
 }
 
-/// An address to listen on: of this host, not of all the world's.
+/// Parses a listen address, which must be a specific address of this host.
 fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr, NodeConfigError> {
     let address: SocketAddr = text
         .parse()
@@ -384,7 +384,7 @@ fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr
     Ok(address)
 }
 
-/// `ip:port` is what peers say, `http://ip:port` what operators write; both mean the same.
+/// Accepts both `ip:port`, which peers send, and `http://ip:port`, which operators write.
 pub(crate) fn endpoint(text: &str) -> Result<String, NodeConfigError> {
     let with_scheme =
         text.split_once("://").filter(|(scheme, _)| scheme.eq_ignore_ascii_case("http"));

@@ -1,13 +1,13 @@
-//! The stream to the zone's control plane: dialled, kept, dialled again, for ever.
+//! The stream to the zone's control plane: connects, and reconnects forever.
 //!
-//! Carries what the core emits and what the control plane sends; decides neither. While there is no
-//! stream, what the core has to say is dropped: at the next opening it tells everything again. The
-//! rules of the stream are in `proto/ashlar/v1/node.proto`.
+//! Carries messages between the core and the control plane, and makes no decisions on them. While the stream is down,
+//! the core's messages are dropped; it resends everything when the stream reopens. The protocol is in
+//! `proto/ashlar/v1/node.proto`.
 //!
-//! A node whose registration is refused for good (its number belongs to another store) ends, unless
-//! it already serves: then it goes on serving and asks again now and then. One whose store is revoked
-//! ends in any case, and does not open that store again ([`revoked`]). A copy beside its original ends
-//! too: at their peers, the connections of each would replace those of the other.
+//! If the registration is rejected permanently (the node number belongs to another store), the node exits, unless it is
+//! already serving: then it keeps serving and retries occasionally. A node with a revoked store always exits, and never
+//! opens that store again ([`revoked`]). A clone of a running node also exits, because each would displace the other's
+//! connections at their peers.
 
 use crate::admission::Admission;
 use crate::config::endpoint;
@@ -39,67 +39,66 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Status, Streaming};
 
-/// Waits between attempts: an election takes about a second.
+/// Reconnect backoff: an election takes about a second.
 const REDIAL: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), max: Duration::from_secs(1) };
-/// How long a connection may take to be made.
+/// Connect timeout.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// How long a member may take to accept or refuse a registration, which it commits first.
+/// Timeout for a member to accept or reject a registration, which it commits first.
 const REGISTER_WITHIN: Duration = Duration::from_secs(5);
-/// A member that does not answer a ping for so long is given up.
+/// Interval between keepalive pings.
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// How long an answer to a ping may take.
+/// Timeout of a keepalive ping.
 const PING_WITHIN: Duration = Duration::from_secs(2);
-/// Messages that may wait in the stream: the next heartbeat waits behind them, and each may have a thousand reports. What
-/// comes after them is kept as the newest state (`task/to_control.rs`).
+/// Most messages queued in the stream. Kept small: the next heartbeat queues behind them, and each may hold a thousand
+/// reports. Further messages are coalesced (`task/to_control.rs`).
 pub(crate) const UP_MAX: usize = 2;
-/// A stream that lived as long was a good one: the next attempt follows without a wait.
+/// A stream that lasted this long resets the backoff.
 const GOOD_STREAM: Duration = Duration::from_secs(1);
-/// Pointers to a leader that are followed at once; then there is a wait, as in an election members
-/// may point at each other.
+/// Leader redirects followed without backoff. Limited, because members may redirect to each other during an election.
 const POINTERS_MAX: u32 = 3;
-/// Before a node that serves asks again after it was refused for good.
+/// Retry interval of a serving node whose registration was rejected permanently.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
-/// What the stream needs to know.
+/// State of the task that maintains the stream.
 #[derive(Debug)]
 pub struct Control {
-    /// Members are reached over it.
+    /// Opens connections to members.
     pub(crate) reach: Arc<dyn Connector>,
-    /// Members of the configuration, as `http://ip:port`.
+    /// Members from the configuration file, as `http://ip:port`.
     pub(crate) configured: Vec<String>,
-    /// Members that the control plane named last, `ip:port`: dialled first.
+    /// The latest member list from the control plane, as `ip:port`; tried first.
     pub(crate) members: Vec<String>,
-    /// How the node introduces itself, with the stores that work.
+    /// The node's registration, listing its working stores.
     pub(crate) registration: Registration,
-    /// Those, whenever they change: the stream is opened anew then.
+    /// The working stores. The stream is reopened when they change.
     pub(crate) stores: watch::Receiver<Vec<StoreId>>,
-    /// The address that the connection starts from.
+    /// Source address of the connection.
     pub(crate) source: IpAddr,
-    /// Learns the zone's key.
+    /// Receives the zone's public key.
     pub(crate) admission: Arc<Admission>,
-    /// Where the list of peers is kept.
+    /// Where the peer list is saved.
     pub(crate) folder: PathBuf,
-    /// Those of its stores, where one that is revoked is marked.
+    /// The folder of each store, for the revocation marker.
     pub(crate) folders: BTreeMap<StoreId, PathBuf>,
-    /// The list as it was found there.
+    /// The saved peer list.
     pub(crate) known: Vec<PeerAddress>,
-    /// Latest leadership that has spoken: nothing of an earlier one is taken in, here or in the core.
+    /// Highest control-plane term seen. Messages of earlier terms are rejected, here and in the core.
     pub(crate) term: ControlTerm,
     /// The node holds replicas.
     pub(crate) serves: bool,
-    /// Opens to clients at the first word.
+    /// Opened for clients by the first message from the control plane.
     pub(crate) startup_gate: StartupGateControl,
     /// To the machine's task.
     pub(crate) events: mpsc::Sender<ControlEvent>,
-    /// From there: what a peer has handed on while there was no stream.
+    /// From the machine's task: messages that a peer relayed while the stream was down.
     pub(crate) told: mpsc::Receiver<ControlDown>,
 }
 
-/// Why a stream could not be had, or has ended.
+/// Why a stream failed to open, or ended.
 #[derive(Debug, Error)]
 enum StreamEnd {
-    /// Refused with a reason.
+    /// Rejected with a reason.
     #[error("{0}")]
     Refused(ApiError),
     /// The call failed otherwise.
@@ -108,16 +107,16 @@ enum StreamEnd {
     /// No connection.
     #[error("cannot connect: {0}")]
     Connect(String),
-    /// No answer in time.
+    /// Timed out.
     #[error("no answer within {} s", REGISTER_WITHIN.as_secs())]
     Late,
-    /// The member ended it.
+    /// The member closed the stream.
     #[error("ended by the control plane")]
     Ended,
-    /// The member led once, and does not know yet that another does.
+    /// The member is a deposed leader that has not noticed yet.
     #[error("deposed leader: its term {theirs} is lower than {seen}")]
     Replaced { theirs: ControlTerm, seen: ControlTerm },
-    /// A store has failed: the node introduces itself without it.
+    /// A store has failed, so the node must register again without it.
     #[error("the node has other stores now")]
     OtherStores,
     /// The machine's task has ended.
@@ -132,14 +131,14 @@ impl From<Status> for StreamEnd {
 }
 
 impl StreamEnd {
-    /// The leader that a member points at.
+    /// The leader that the member redirected to.
     fn leader(&self) -> Option<String> {
         let Self::Refused(refusal) = self else { return None };
         let address = refusal.metadata.get("leader_address")?;
         (refusal.reason == Reason::NotLeader).then(|| endpoint(address).ok()).flatten()
     }
 
-    /// Whether asking again will not help.
+    /// The error, if it is permanent and a retry will not help.
     fn for_good(&self) -> Option<&ApiError> {
         match self {
             Self::Refused(refusal) => refusal.reason.refuses_node_for_good().then_some(refusal),
@@ -154,12 +153,12 @@ impl StreamEnd {
     }
 }
 
-/// Keeps the stream as long as the node runs. Returns only if the node is refused for good and
-/// serves nobody, or must serve nobody any more.
+/// Maintains the stream while the node runs. Returns only if the node is rejected permanently and is not serving, or if
+/// it must stop serving.
 pub async fn keep(mut control: Control) -> ApiError {
     let mut backoff = Backoff::new(REDIAL);
     let mut rng = SeededRng::system();
-    // Not all nodes of a zone begin with the same member.
+    // Spread the nodes' first attempts over the members.
     let mut at = usize::try_from(rng.next_u64() >> 33).unwrap_or(0);
     let mut pointed: Option<String> = None;
     let mut pointers = 0;
@@ -220,12 +219,12 @@ pub async fn keep(mut control: Control) -> ApiError {
     }
 }
 
-/// Only the refusal of a node that runs beside its original says where that is.
+/// Only the rejection of a clone includes the address of the running original.
 pub(crate) fn is_of_a_copy(refusal: &ApiError) -> bool {
     refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
 }
 
-/// Waits until the stores that work are others; for ever if the machine has ended.
+/// Waits until the set of working stores changes; forever if the machine has ended.
 async fn changed(stores: &mut watch::Receiver<Vec<StoreId>>) {
     if stores.changed().await.is_err() {
         std::future::pending::<()>().await;
@@ -233,8 +232,8 @@ async fn changed(stores: &mut watch::Receiver<Vec<StoreId>>) {
 }
 
 impl Control {
-    /// The stream of a node that has no replicas yet, by itself: what it brings goes to `events`, and
-    /// what it keeps of that into `folder`. The simulation of the shells runs it without the node.
+    /// Runs only the stream, for a node without replicas. Sends its events to `events` and saves its state in `folder`.
+    /// Used by the simulation of the shells.
     #[must_use]
     pub fn alone(
         registration: Registration,
@@ -249,7 +248,7 @@ impl Control {
             configured: members.iter().filter_map(|member| endpoint(member).ok()).collect(),
             members: known_members::load(folder),
             registration,
-            // Its sender is gone: these stores never fail.
+            // The sender is dropped, so these stores never fail.
             stores: watch::channel(stores).1,
             source,
             admission: Arc::new(Admission::load(folder)),
@@ -264,7 +263,7 @@ impl Control {
         }
     }
 
-    /// The members to dial, in turn. Those of the configuration stay in it: the list may be older.
+    /// The members to try, in order. Always includes the configured ones, because the saved list may be older.
     fn endpoints(&self) -> Vec<String> {
         let told = self.members.iter().filter_map(|member| endpoint(member).ok());
         let mut all: Vec<String> = told.collect();
@@ -274,7 +273,7 @@ impl Control {
         all
     }
 
-    /// One stream from its opening to its end.
+    /// Opens one stream and runs it until it ends.
     async fn stream(&mut self, member: &str, last_error: &mut String) -> StreamEnd {
         let (up, mut down) = match timeout(REGISTER_WITHIN, self.open(member)).await {
             Ok(Ok(opened)) => opened,
@@ -284,18 +283,18 @@ impl Control {
         let mut up = Some(up);
         let end = self.listen(member, &mut up, &mut down, last_error).await;
         if up.is_none() {
-            // The core hands on what peers say until it has heard that the stream is open.
+            // The core forwards relayed messages until it learns that the stream is open.
             self.forget_told();
         }
         end
     }
 
-    /// What a peer has handed on is older than what the stream says.
+    /// Discards relayed messages, which are older than those on the stream.
     fn forget_told(&mut self) {
         while self.told.try_recv().is_ok() {}
     }
 
-    /// Takes in what the control plane says, until the stream ends. `up` goes to the core with the first message.
+    /// Handles messages from the control plane until the stream ends. Passes `up` to the core with the first message.
     async fn listen(
         &mut self,
         member: &str,
@@ -324,7 +323,7 @@ impl Control {
                 return StreamEnd::Replaced { theirs: order.term, seen: self.term };
             }
             self.term = order.term;
-            // The leader speaks first; one that does not lead ends the stream without a message.
+            // The leader sends first; any other member closes the stream without a message.
             if let Some(up) = up.take() {
                 if self.events.send(ControlEvent::Open(up)).await.is_err() {
                     return StreamEnd::Stopping;
@@ -375,7 +374,7 @@ impl Control {
         self.reach.connect(&endpoint).await.map_err(refused)
     }
 
-    /// Marks the store that a refusal names, so that it is not opened again.
+    /// Marks the store named in a rejection as revoked, so that it is not opened again.
     async fn mark_revoked(&self, refusal: &ApiError) {
         let named = refusal.metadata.get("store").and_then(|store| store.parse().ok());
         let folder = named.and_then(|store: StoreId| Some((store, self.folders.get(&store)?)));
@@ -397,7 +396,7 @@ impl Control {
         }
     }
 
-    /// Keeps where the members are for a start after all configured ones were replaced.
+    /// Saves the member list, so that the node can start after all configured members were replaced.
     async fn keep_members(&mut self, members: &[String]) {
         if self.members == members || members.is_empty() {
             return;
@@ -411,14 +410,14 @@ impl Control {
         }
     }
 
-    /// Keeps the list for a start without a control plane.
+    /// Saves the peer list, so that the node can start without a control plane.
     async fn keep_peers(&mut self, peers: &[PeerAddress]) {
         if self.known == peers {
             return;
         }
         peers.clone_into(&mut self.known);
         let (folder, list) = (self.folder.clone(), peers.to_vec());
-        // A few times in the life of a zone: a thread of its own for the sync costs nothing.
+        // This happens a few times in the life of a zone, so a blocking thread for the sync is cheap enough.
         let saved = tokio::task::spawn_blocking(move || known_peers::save(&folder, &list)).await;
         if let Ok(Err(error)) = saved {
             tracing::warn!(%error, "the list of peers could not be saved");

@@ -1,19 +1,19 @@
-//! Huge pages for the start of a node, and only for that.
+//! Uses huge pages during node startup only.
 //!
-//! A node with 100,000 replicas touches 400 MB when it starts, and a third of that time would be page faults. The C library
-//! asks for huge pages if the environment says so, which has to be before the process begins. Later a request could wait
-//! while the kernel makes room for such a page.
+//! A node with 100,000 replicas touches 400 MB at startup, and page faults would take a third of that time. The C
+//! library requests huge pages if an environment variable is set before the process starts. After startup they could
+//! stall a request while the kernel compacts memory.
 
 use ashlar_types::Time;
 use std::time::Duration;
 
-/// A start that takes longer waits for other nodes, and clients are served meanwhile.
+/// A longer startup is waiting for other nodes, and already serves clients.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// The variable, and its value. `ashlar dev` sets it for nodes, as does their unit (docs/install.md).
+/// The variable and its value. Set for nodes by `ashlar dev` and by their systemd unit (docs/install.md).
 pub const ENVIRONMENT: (&str, &str) = ("GLIBC_TUNABLES", "glibc.malloc.hugetlb=1");
 
-/// Until when a node asks for them at most; `None`: no more.
+/// Deadline for disabling huge pages; `None` once they are disabled.
 #[derive(Debug)]
 pub(crate) struct HugePages(Option<Time>);
 
@@ -22,7 +22,7 @@ impl HugePages {
         Self(Some(now + START_MAX))
     }
 
-    /// So many chunks that the node leads are not served yet.
+    /// `unserved`: chunks that the node is primary of and does not serve yet.
     pub(crate) fn on_tick(&mut self, now: Time, unserved: usize) {
         if self.0.take_if(|until| unserved == 0 || now >= *until).is_some() {
             stop_asking();
@@ -30,7 +30,7 @@ impl HugePages {
     }
 }
 
-/// Without the variable it stays with the host whether there are huge pages.
+/// Without the variable, leave huge pages to the host's policy.
 fn stop_asking() {
     let (variable, value) = ENVIRONMENT;
     if std::env::var(variable).is_ok_and(|set| set.contains(value))

@@ -1,10 +1,9 @@
-//! Stores that the zone has revoked: a salvage went on without them, or their node was removed
-//! (docs/decisions/0011).
+//! Stores that the zone has revoked, because a salvage excluded them or their node was removed (docs/decisions/0011).
 //!
-//! A primary that is the only in-sync replica serves from its start without asking anyone. A
-//! process that learns that one of its stores is revoked therefore stops at once, and leaves a
-//! marker file in the folder of that store. While the marker is there, no node opens the store.
-//! Emptying the folder removes the marker together with the outdated data.
+//! A primary that is the only in-sync replica serves right after startup, without any confirmation. A process that
+//! learns that one of its stores is revoked therefore stops at once, and leaves a marker file in the folder of that
+//! store. No node opens a store with this marker. Emptying the folder removes the marker together with the outdated
+//! data.
 
 use ashlar_types::StoreId;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! Completes the reads that the machine's task has begun through the ring of a store.
+//! Completes the reads that the machine's task has submitted to a store's io_uring.
 
 use crate::store::{OpenedStore, RingReader};
 use ashlar_env::clock::SystemClock;
@@ -9,24 +9,24 @@ use std::sync::Arc;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Lets small reads go through a ring, where they may.
+/// Enables io_uring for small reads, where that is allowed.
 ///
 /// # Errors
-/// If the runtime cannot watch the ring.
+/// If the runtime cannot poll the ring.
 pub(crate) fn start(stores: &mut [(usize, OpenedStore)], engine: EngineChoice) -> io::Result<()> {
     let store = with_ring(stores, engine).map(|(_, opened)| &mut opened.store);
     let Some(ring) = store.and_then(|store| store.read_through_ring(Arc::new(SystemClock))) else {
         return Ok(());
     };
     #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
-    // SAFETY: the reader owns its descriptor, and has no other for as long as it lives.
+    // SAFETY: the reader owns its descriptor, and keeps the same one for its whole lifetime.
     let ring = unsafe { AsyncFd::register_with_interest(ring, Interest::READABLE) }?;
     drop(spawn_named("ring-reads", complete(ring)));
     Ok(())
 }
 
-/// The only store of a node. Several keep to their threads: the kernel may block the caller for a disk that hangs, and
-/// the other disks have to go on then.
+/// The node's store, if it has only one. Several stores use their read threads: the kernel may block the caller on a
+/// hung disk, and the other disks must keep working.
 fn with_ring<T>(stores: &mut [T], engine: EngineChoice) -> Option<&mut T> {
     match (stores, engine) {
         ([only], EngineChoice::Auto | EngineChoice::Uring) => Some(only),
@@ -37,7 +37,7 @@ fn with_ring<T>(stores: &mut [T], engine: EngineChoice) -> Option<&mut T> {
 async fn complete(ring: AsyncFd<Arc<RingReader>>) {
     // It fails only when the runtime shuts down.
     while let Ok(mut ready) = ring.readable().await {
-        // First, so that a read which ends meanwhile makes it readable again.
+        // Clear readiness first, so that a read that completes meanwhile sets it again.
         ready.clear_ready();
         ring.get_ref().complete();
     }

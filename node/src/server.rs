@@ -92,7 +92,7 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Whether the node is a copy of one that runs. Each start of it would disturb that one.
+    /// Whether the node is a clone of a running node, which each restart would disrupt.
     #[must_use]
     pub fn is_copy(&self) -> bool {
         matches!(self, Self::Refused(refusal) if control::is_of_a_copy(refusal))
@@ -251,10 +251,10 @@ async fn serve(
     run_machine(machine, event_sources, background.stream, shutdown).await
 }
 
-/// Runs the machine until `shutdown`, or until the control plane refuses the node (`stream`).
+/// Runs the machine until `shutdown`, or until the control plane rejects the node (`stream`).
 ///
-/// It gets a task of its own. Between its tasks and the future that it was started with, a runtime
-/// looks at all sockets, which would be once more for each message.
+/// The machine gets its own task. The runtime polls all sockets when it switches between its tasks and its root future,
+/// which would cost an extra poll per message.
 async fn run_machine(
     machine: NodeLoop<Store>,
     sources: EventSources,

@@ -1,11 +1,10 @@
-//! Delays clients after the start of a node until it has heard from the control plane, for at most
-//! the time in the configuration (`hears_first_seconds`).
+//! Delays clients after startup until the first message from the control plane, or until a timeout
+//! (`hears_first_seconds`).
 //!
-//! A primary that is the only in-sync replica needs no consent to serve. If its store was revoked
-//! by a salvage while the process was down (docs/decisions/0011), only the control plane can tell
-//! it so, and until then clients would read and write outdated data. If no control plane answers,
-//! healthy volumes must be served nonetheless (design.md section 2), hence the time limit. Peers
-//! need not wait: terms open meanwhile.
+//! A primary that is the only in-sync replica needs no confirmation to serve. If its store was revoked by a salvage
+//! while the process was down (docs/decisions/0011), it can learn this only from the control plane, and until then
+//! clients would read and write outdated data. Healthy volumes must be served even without a control plane (design.md
+//! section 2), hence the timeout. Peers are not delayed, so terms open meanwhile.
 
 use std::time::Duration;
 use tokio::sync::watch;

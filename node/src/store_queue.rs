@@ -1,15 +1,13 @@
-//! The queue in front of one store: records and reads that the core has issued, and those that wait
-//! until the store has space.
+//! The queue in front of one store: records and reads that the core has issued, including those blocked on free space.
 //!
-//! Records go to the store in the order in which the core issued them. While the store has no space
-//! they wait in that order, and reads of their chunks wait behind them. A full store does not delay
-//! the others.
+//! Records go to the store in the order in which the core issued them. While the store has no space they are queued in
+//! that order, and reads of their chunks queue behind them. A full store does not delay the others.
 //!
-//! All records already have a position, so none of them may be dropped, and a trim further back may
-//! free the space that they need. So they wait only until all primaries have learned that the store
-//! is full and stop assigning positions to writes that need new space. Then they get the space that
-//! the store keeps in reserve. Where that is too little (`docs/limits.md` says when), records that
-//! follow no content of their chunk go first (`StoreBacklog::let_others_pass`).
+//! All records already have a position, so none may be dropped, and a trim later in the queue may free the space that
+//! they need. They therefore wait only until all primaries have learned that the store is full and stop assigning
+//! positions to writes that need new space. Then they may use the store's reserve. If that is not enough (see
+//! `docs/limits.md`), records that are not behind content of their own chunk move ahead
+//! (`StoreBacklog::let_others_pass`).
 
 use crate::log_line::log_line;
 use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
@@ -54,21 +52,20 @@ pub(crate) struct StoreBacklog {
     pub(crate) records: VecDeque<NumberedRecord>,
     chunks: BTreeSet<ChunkId>,
     reads: Vec<ReadRequest>,
-    /// Whether the log has the message that the store is full: written once, and not while the
-    /// store is making space.
+    /// Whether the "store is full" message was logged. It is logged once, and not while the store is freeing space.
     is_logged: bool,
     /// Ticks since then.
     ticks: u32,
-    /// Numbers that the store knows other records by than the core does.
+    /// Ranges of reordered records, whose numbers differ between the store and the core.
     renumbered: VecDeque<Range<JournalSeq>>,
 }
 
 impl StoreBacklog {
-    /// Moves to the front the records of each chunk up to its first one with content. Trims and erasures would wait for
-    /// ever behind content that needs their space. Returns whether any has moved.
+    /// Moves each chunk's records before its first one with content to the front. Otherwise trims and erasures would
+    /// wait forever behind content that needs their space. Returns whether any record moved.
     ///
-    /// Each chunk keeps its order, which is all that a restart relies on. The numbers stay in their places, because a
-    /// store takes them only in order; see [`Self::durable`].
+    /// Per-chunk order is preserved, which is all that recovery relies on. The numbers do not move with the records,
+    /// because a store accepts them only in order; see [`Self::durable`].
     fn let_others_pass(&mut self) -> bool {
         let mut blocked = BTreeSet::new();
         let passes = |(_, record): &NumberedRecord| {
@@ -97,16 +94,15 @@ impl StoreBacklog {
         true
     }
 
-    /// What is durable in the numbers of the core, if this is in those of the store: records that have changed places
-    /// count only once all of them are.
+    /// Translates the store's durable number to the core's. Reordered records count as durable only once all of them
+    /// are.
     pub(crate) fn durable(&mut self, seq: JournalSeq) -> JournalSeq {
         self.renumbered.retain(|range| seq < range.end);
         self.renumbered.front().map_or(seq, |range| seq.min(JournalSeq(range.start.0 - 1)))
     }
 
-    /// Drops the content that waits for a replica which the next record erases, so that it needs no
-    /// space. No configuration names the replica any more, so no one relies on what it acknowledges
-    /// meanwhile.
+    /// Drops the queued content of a replica that the next record erases, so that it needs no space. The replica is in
+    /// no configuration any more, so nothing relies on its acknowledgements.
     fn forget_content(&mut self, chunk: ChunkId) {
         for (_, record) in self.records.iter_mut().filter(|(_, record)| record.chunk() == chunk) {
             if let Record::Write { data, .. } | Record::Fill { data, .. } = record {
@@ -157,12 +153,12 @@ impl<S: Storage> StoreQueue<S> {
     fn note_full(&mut self, full: NoSpace, inputs: &mut Vec<NodeInput>) {
         if full != NoSpace::Soon && !core::mem::replace(&mut self.full.is_logged, true) {
             log_line!(LogLine::Full, store = %self.id, %full);
-            // At once, because learners take content until the core knows.
+            // Report at once, because learners accept content until the core knows.
             self.report_space(inputs);
         }
     }
 
-    /// Handles a tick: offers waiting records again, and reclaims freed space.
+    /// Handles a tick: retries blocked records, and reclaims freed space.
     pub(crate) fn on_tick(&mut self, inputs: &mut Vec<NodeInput>) {
         self.ticks = self.ticks.wrapping_add(1);
         if self.ticks.is_multiple_of(GIVE_BACK_TICKS) {
@@ -173,7 +169,7 @@ impl<S: Storage> StoreQueue<S> {
         self.retry_full(inputs);
     }
 
-    /// Offers waiting records again one by one, up to the first that still finds no space.
+    /// Retries blocked records one by one, up to the first that still finds no space.
     pub(crate) fn retry_full(&mut self, inputs: &mut Vec<NodeInput>) {
         if self.full.records.is_empty() {
             return;
@@ -211,7 +207,7 @@ impl<S: Storage> StoreQueue<S> {
         self.release_reads(inputs);
     }
 
-    /// Starts the reads that no record of their chunk holds back any more.
+    /// Starts the reads that are no longer blocked by a record of their chunk.
     fn release_reads(&mut self, inputs: &mut Vec<NodeInput>) {
         self.full.chunks = self.full.records.iter().map(|(_, record)| record.chunk()).collect();
         self.reads.append(&mut self.full.reads);

@@ -1,14 +1,13 @@
 //! Opens the stores of a node: each folder is one disk.
 //!
-//! The node refuses to start with a store of another node or zone, with one that another process
-//! has open, and with two folders that have the same store id (one disk is a copy of the other). It
-//! does start without a store whose disk cannot be read, and logs that the replicas there are gone;
-//! the same holds for a store that the zone has revoked. Without any store it does not start.
+//! The node refuses to start with a store of another node or zone, with one that another process has open, and with two
+//! folders that have the same store id (a cloned disk). It skips a store that is unreadable or revoked, and logs that
+//! the replicas there are gone. It needs at least one store to start.
 //!
-//! The process has one start number. It is higher than any that its stores have seen, and durable
-//! in each of them before the node sends anything, because terms, leases and fills are
-//! distinguished by it. If no disk is left that knows an earlier number, it starts from the wall
-//! clock: peers may remember the previous process and must not confuse the two.
+//! The process has one start number. It is higher than any that its stores have seen, and durable in each of them
+//! before the node sends anything, because terms, leases and fills are distinguished by it. If no remaining disk
+//! records an earlier number, it is derived from the wall clock: peers may remember the previous process and must not
+//! confuse the two.
 
 use crate::config::NodeSettings;
 use crate::hint;

@@ -1,17 +1,14 @@
-//! The task that owns the machine of a node: collect events, let the core decide, apply the
-//! effects.
+//! The task that owns the machine of a node: collect events, let the core decide, apply the effects.
 //!
-//! Each turn takes everything that is ready (frames of all connections, events of the stores and
-//! the control plane), passes it to the core with a single reading of the clock, and applies the
-//! effects in batches: all records to the journal at once, all reads at once. What the turn has to
-//! send leaves at its end, with one vectored write per connection, because each write wakes another
-//! process. The task makes no decisions, and waits for new events, not for a disk (but see
-//! `ring_reads.rs`).
+//! Each turn takes everything that is ready (frames of all connections, events of the stores and the control plane),
+//! passes it to the core with a single reading of the clock, and applies the effects in batches: all records to the
+//! journal at once, all reads at once. Output is flushed at the end of the turn, with one vectored write per
+//! connection, because each write wakes another process. The task makes no decisions, and never blocks on a disk (but
+//! see `ring_reads.rs`).
 //!
-//! When a store fails, nothing is known about its disk any more: the store and its replicas are
-//! removed, and the node registers again without them. When the last store fails, the task ends
-//! with its error, and so does the process; its replicas become stale because they cannot be
-//! reached.
+//! When a store fails, the state of its disk is unknown: the store and its replicas are removed, and the node registers
+//! again without them. When the last store fails, the task and the process end with its error; its replicas become
+//! stale because they are unreachable.
 
 use crate::admission::Admission;
 use crate::beats::{BeatOrders, ToBeats};
@@ -59,10 +56,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// If there is no space; `records` is unchanged then.
     fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
-    /// The same for records that nothing new follows; they may use the space kept in reserve.
-    ///
-    /// # Errors
-    /// See [`Storage::append`].
+    /// Like `append`, but may use the reserve. For records that no new writes follow.
     fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
     /// Whether appending also writes the records, because the store is in memory.
@@ -80,7 +74,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     /// Reclaims the space of erased and trimmed data, if there is any.
     fn give_back(&mut self);
 
-    /// Keeps so many slots for writes that have a position when the file system fills up.
+    /// Reserves this many slots for writes that already have a position when the file system fills up.
     fn keep_for_writes(&mut self, _slots: usize) {}
 
     /// Makes the store fail if its files were deleted.
@@ -146,10 +140,10 @@ pub(crate) struct NodeLoop<S> {
     relayed: mpsc::Sender<ControlDown>,
     inputs: Vec<NodeInput>,
     last_tick: Time,
-    /// Until all chunks are served that the node leads.
+    /// Set until the node serves all chunks that it is primary of.
     start: Option<StartPhase>,
     huge_pages: HugePages,
-    /// The turn has a single message: what it causes is sent before a journal is written here.
+    /// The turn has a single message, so its output is flushed before a journal is written inline.
     is_alone: bool,
 }
 
@@ -202,11 +196,11 @@ impl<S: Storage + 'static> NodeLoop<S> {
         let mut yielded = self.last_tick;
         loop {
             if std::mem::replace(&mut yielded, self.last_tick) != self.last_tick {
-                // A round that came a moment too early would have no tick.
+                // A round that started slightly too early would miss the tick.
                 let now = Time::from_nanos(self.clock.now_nanos());
                 ticks.reset_after((self.last_tick + TICK).since(now));
-                // While rounds are long, other threads always have something new, and nothing below would ever wait:
-                // no connection would have its turn.
+                // During long rounds other threads always have new events, so nothing below would ever yield, and the
+                // connections would starve.
                 tokio::task::yield_now().await;
             }
             if self.inputs.is_empty() {
@@ -251,7 +245,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                 self.table.on_event(event, &mut self.inputs);
             }
             self.round();
-            // What stores in memory have written at once is acknowledged with the same messages.
+            // Acknowledge the inline writes of in-memory stores in the same flush.
             let written = sources.store.take();
             if !written.is_empty() {
                 for (number, events) in written {
@@ -319,7 +313,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
                         self.table.update_peers(peers, &mut self.inputs);
                         self.beats.send(ToBeats::Peers(peers.clone()));
                     }
-                    // While there is no stream, the order is repeated.
+                    // Safe to drop: the order is repeated while there is no stream.
                     let _full = self.relayed.try_send(message);
                 }
                 NodeEffect::VolumeLeft(volume) => self.admission.forget(volume),
@@ -329,8 +323,8 @@ impl<S: Storage + 'static> NodeLoop<S> {
         self.control.flush();
         let by_threads = self.stores.iter_mut().filter(|queue| !queue.store.writes_at_once());
         by_threads.for_each(|queue| queue.append(&mut self.inputs));
-        // Journals in memory are written here. A single write is mirrored before that, so that it is
-        // written everywhere at the same time. Under load fewer messages count for more.
+        // In-memory journals are written inline here. Mirror a single write first, so that all replicas write it in
+        // parallel. Under load, sending fewer messages matters more.
         if self.is_alone {
             self.table.flush(&mut self.inputs);
         }

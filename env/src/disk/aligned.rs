@@ -16,8 +16,8 @@ pub struct AlignedBuf {
 }
 
 impl AlignedBuf {
-    /// `len` zero bytes, rounded up to a non-zero multiple of [`IO_ALIGN`]. Pages that are new from the kernel take no
-    /// memory until they are used; an allocation with an alignment would write zeroes to all of them.
+    /// `len` zero bytes, rounded up to a non-zero multiple of [`IO_ALIGN`]. Fresh pages from the kernel take no memory
+    /// until they are touched; an aligned allocation would write zeroes to all of them.
     #[must_use]
     pub fn zeroed(len: usize) -> Self {
         let len = len.max(1).next_multiple_of(IO_ALIGN);
@@ -77,11 +77,11 @@ mod tests {
         assert_eq!(&AlignedBuf::copied(b"abc")[..4], b"abc\0");
     }
 
-    /// A peer that announces a large frame, and never sends it, must not cost its memory.
+    /// A large frame that a peer announces but never sends must not consume memory.
     #[test]
     fn new_pages_take_no_memory_until_they_are_used() {
         use std::os::unix::fs::FileExt;
-        // So large that the C library takes it from the kernel, whatever other tests have freed.
+        // Large enough that the C library maps fresh pages, whatever other tests have freed.
         let buf = AlignedBuf::zeroed(256 << 20);
         let size = nix::unistd::sysconf(nix::unistd::SysconfVar::PAGE_SIZE).unwrap().unwrap();
         let page = (buf.as_ptr().addr() + buf.len() / 2) as u64 / size.unsigned_abs();

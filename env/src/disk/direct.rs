@@ -56,7 +56,7 @@ impl RealDisk {
             .open(folder.join(LOCK_NAME))
             .map_err(|e| io_error("open the lock of", &shown, &e))?;
         take_lock(&lock, &shown)?;
-        // A file system that does not say what it is counts as a disk.
+        // A file system of unknown type counts as a disk.
         let in_memory = fstatfs(&handle).is_ok_and(|found| found.filesystem_type() == TMPFS_MAGIC);
         Ok(Self {
             folder: folder.to_owned(),
@@ -80,8 +80,8 @@ impl RealDisk {
         if how.is_direct() && !self.in_memory && !self.refused_direct.load(Ordering::Relaxed) {
             match options.clone().custom_flags(libc::O_DIRECT).open(&path) {
                 Ok(file) => {
-                    // A read would otherwise wait for the file system's journal, to note its time. Only the owner
-                    // of a file may turn that off.
+                    // Otherwise a read would wait for the file system's journal to update atime. Only the file's owner
+                    // may disable that.
                     let flags = FcntlArg::F_SETFL(OFlag::O_DIRECT | OFlag::O_NOATIME);
                     if let Err(error) = fcntl(&file, flags) {
                         tracing::info!(file = %path.display(), %error, "cannot turn off access times");
@@ -258,7 +258,7 @@ impl DiskFile for RealFile {
             || DiskError::Io { what: "preallocate", name: self.name.clone(), errno: libc::EFBIG };
         let from = i64::try_from(now).map_err(|_| out_of_range())?;
         let len = i64::try_from(size - now).map_err(|_| out_of_range())?;
-        // Callers take every error for a full disk.
+        // Callers treat every error as a full disk.
         match uninterrupted(|| Ok(fallocate(&self.file, FallocateFlags::empty(), from, len)?)) {
             Ok(()) => Ok(()),
             // Without fallocate, space is allocated by the first write instead.

@@ -57,7 +57,7 @@ pub enum IoBuf {
     Read(RecycledBuf),
     /// Write the buffer to the file.
     Write(RecycledBuf),
-    /// Write blocks from where they are; the file must [accept](super::accepts) them.
+    /// Write blocks without copying them; the file must [accept](super::accepts) them.
     WriteShared(Bytes),
 }
 
@@ -176,7 +176,7 @@ impl IoEngine {
     /// and returns them with their results in any order.
     #[must_use]
     pub fn run(&mut self, ops: Vec<IoOp>) -> Vec<IoOp> {
-        // For a single operation a plain call is cheapest, and in memory for each of them.
+        // A plain call is cheapest for a single operation, and for files in memory.
         if ops.len() < 2 || ops.iter().all(|op| op.file.never_waits()) {
             return inline(ops);
         }

@@ -140,8 +140,8 @@ impl MemDisk {
         self.lock().refuses_files = refused;
     }
 
-    /// From now on all files say that they never wait ([`DiskFile::never_waits`]). Otherwise they
-    /// pass for those of a disk, which most tests are about.
+    /// From now on all files report [`DiskFile::never_waits`]. By default they behave like files on a disk, which most
+    /// tests need.
     pub fn say_never_waits(&self) {
         self.lock().never_waits = true;
     }

@@ -214,8 +214,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
         self.sync_data()
     }
 
-    /// [`DiskFile::write_durable`] of several parts, one after the other, as one write. Each must be
-    /// one that the file [`accepts`].
+    /// Vectored [`DiskFile::write_durable`]. Each part must be one that the file [`accepts`].
     ///
     /// # Errors
     /// As for [`DiskFile::write_durable`].
@@ -243,9 +242,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Whether accesses must be aligned to [`IO_ALIGN`].
     fn is_direct(&self) -> bool;
 
-    /// Whether no call waits for a device, because the file system is in memory. Then a thread that
-    /// must not wait may write or read some 100 KiB itself, which takes less time than to wake
-    /// another thread.
+    /// Whether the file system is in memory, so that no call blocks on a device. A thread that must not block may then
+    /// read or write some 100 KiB inline, which is faster than waking another thread.
     fn never_waits(&self) -> bool {
         false
     }
@@ -254,7 +252,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 }
 
-/// Whether whole blocks can be written to the file from where they are, without an aligned copy.
+/// Whether whole blocks can be written to the file directly, without an aligned copy.
 #[must_use]
 pub fn accepts(file: &dyn DiskFile, blocks: &[u8]) -> bool {
     !file.is_direct() || blocks.as_ptr().addr().is_multiple_of(IO_ALIGN)

@@ -1,7 +1,7 @@
-//! Reads over io_uring that nobody waits for: the caller begins them, and takes them when the ring is readable.
+//! Asynchronous reads over io_uring: the caller submits them, and collects the results when the ring is readable.
 //!
-//! So a thread that serves sockets can read from a disk without waking another one. The kernel does not block it for the
-//! read, but may while the queue of the device is full, or for metadata that it has not cached.
+//! This lets a thread that serves sockets read from a disk without waking another thread. The kernel does not block it
+//! for the read itself, but may while the device queue is full, or for uncached metadata.
 #![allow(
     unsafe_code,
     reason = "the caller of submission must guarantee that buffers outlive the operation"
@@ -18,7 +18,7 @@ use super::RecycledBuf;
 use super::engine::BATCH_DEPTH;
 use super::uring::{enter, start_ring};
 
-/// Reads of one file, each with a `T` of the caller. Dropping it waits for those that the kernel has.
+/// Reads of one file, each tagged with a `T`. Dropping it waits for the reads in flight.
 pub struct ReadRing<T> {
     ring: IoUring,
     file: OwnedFd,
@@ -37,11 +37,11 @@ impl<T> ReadRing<T> {
         Ok(Self { ring, file, in_flight: BTreeMap::new(), next: 0 })
     }
 
-    /// Begins reads, each of so many bytes at an offset, both multiples of [`IO_ALIGN`](super::IO_ALIGN). Takes no more
-    /// of them than it has places for.
+    /// Submits reads, each given by offset and length, both multiples of [`IO_ALIGN`](super::IO_ALIGN). Takes only as
+    /// many as fit the ring.
     ///
     /// # Panics
-    /// If a length is no such multiple.
+    /// If a length is not such a multiple.
     pub fn begin(&mut self, reads: &mut impl Iterator<Item = (T, u64, u32)>) {
         for (read, offset, len) in reads.take(BATCH_DEPTH as usize - self.in_flight.len()) {
             let buf = RecycledBuf::new(len as usize);
@@ -55,14 +55,14 @@ impl<T> ReadRing<T> {
             let queued = unsafe { self.ring.submission().push(&entry) };
             assert!(queued.is_ok(), "the ring has a place for each read in flight");
         }
-        // The kernel stops at an entry that it refuses.
+        // The kernel stops submitting at an entry that it rejects.
         while !self.ring.submission().is_empty() {
             enter(&self.ring, 0);
         }
     }
 
-    /// Takes the reads that have ended; never blocks. One that has failed, or is short, has no content: a plain call can
-    /// repeat it, and tell why.
+    /// Collects completed reads; never blocks. A failed or short read has no content: retry it with a plain call to get
+    /// the error.
     pub fn take(&mut self) -> Vec<(T, Option<RecycledBuf>)> {
         let mut ended = Vec::new();
         for entry in self.ring.completion() {
@@ -75,7 +75,7 @@ impl<T> ReadRing<T> {
         ended
     }
 
-    /// Blocks until a read has ended; `false` if there is none to wait for.
+    /// Blocks until a read completes; `false` if none is in flight.
     pub fn wait(&mut self) -> bool {
         let is_busy = !self.in_flight.is_empty();
         if is_busy {
@@ -86,7 +86,7 @@ impl<T> ReadRing<T> {
 }
 
 impl<T> AsFd for ReadRing<T> {
-    /// Readable while [`ReadRing::take`] has something.
+    /// Readable while [`ReadRing::take`] has completions.
     fn as_fd(&self) -> BorrowedFd<'_> {
         // SAFETY: the ring keeps its descriptor open for as long as it is borrowed.
         unsafe { BorrowedFd::borrow_raw(self.ring.as_raw_fd()) }
@@ -124,7 +124,7 @@ mod tests {
             assert!(std::env::var_os("ASHLAR_CI").is_none(), "CI needs io_uring");
             return println!("SKIP: io_uring is refused");
         };
-        // The last one reaches beyond the end.
+        // The last read extends past the end of the file.
         let mut reads = (0..100_usize).map(|nth| (nth, nth as u64 * 4096, 8192));
         ring.begin(&mut reads);
         assert_eq!(reads.len(), 100 - BATCH_DEPTH as usize);

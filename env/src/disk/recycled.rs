@@ -1,7 +1,7 @@
-//! Large buffers that are used again.
+//! A pool of large buffers.
 //!
-//! The C library gives large blocks back to the kernel when they are freed. The next one then takes a page fault for
-//! every 4 KiB, which costs more than everything else that is done with its content.
+//! The C library returns large blocks to the kernel when they are freed. The next allocation then takes a page fault
+//! for every 4 KiB, which costs more than all processing of its content.
 
 use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 
 use super::{AlignedBuf, IO_ALIGN};
 
-/// Smaller buffers are not kept: the C library reuses them itself.
+/// Smaller buffers are not pooled: the C library reuses them itself.
 const BYTES_MIN: usize = 64 << 10;
 
 /// Most bytes that a process keeps in unused buffers.
@@ -25,8 +25,8 @@ struct Spare {
 }
 
 impl Spare {
-    /// The newest one, which is most likely still in a cache, that has this length or up to a quarter more. Content
-    /// may stay in it until a checkpoint, so more would be wasted for long.
+    /// Takes the newest buffer (most likely still cached) of this length or up to a quarter more. Content may occupy it
+    /// until a checkpoint, so any excess is wasted for a long time.
     fn take(&mut self, len: usize) -> Option<AlignedBuf> {
         let at = self
             .buffers
@@ -35,7 +35,7 @@ impl Spare {
         self.buffers.remove(at).inspect(|buffer| self.bytes -= buffer.len())
     }
 
-    /// Keeps a buffer. Returns the oldest ones if they are too many now.
+    /// Adds a buffer to the pool. Returns the oldest ones if the pool is over its limit.
     fn keep(&mut self, buffer: AlignedBuf) -> Vec<AlignedBuf> {
         self.bytes += buffer.len();
         self.buffers.push_back(buffer);
@@ -48,8 +48,8 @@ impl Spare {
     }
 }
 
-/// An aligned buffer that is kept for the next user when it is dropped. It begins with the content of the last one, which
-/// may belong to another volume: pass on only what has been overwritten.
+/// An aligned buffer that returns to the pool when dropped. It starts with the previous user's content, which may
+/// belong to another volume: expose only what has been overwritten.
 #[derive(Debug)]
 pub struct RecycledBuf {
     /// Taken when it is dropped.
@@ -68,10 +68,10 @@ impl RecycledBuf {
         Self { memory: Some(spare.unwrap_or_else(|| AlignedBuf::zeroed(len))), len }
     }
 
-    /// Overwrites all of it with these parts, one after the other.
+    /// Overwrites the whole buffer with the concatenated parts.
     ///
     /// # Panics
-    /// If they are not as long together: former content would be passed on.
+    /// If their total length differs from the buffer's, which would leak old content.
     pub fn copy_from<'a>(&mut self, parts: impl IntoIterator<Item = &'a [u8]>) {
         let mut rest = &mut self[..];
         for part in parts {
@@ -93,7 +93,7 @@ impl Drop for RecycledBuf {
     fn drop(&mut self) {
         if let Some(buffer) = self.memory.take_if(|buffer| buffer.len() >= BYTES_MIN) {
             let surplus = SPARE.lock().unwrap_or_else(PoisonError::into_inner).keep(buffer);
-            // Not under the lock: it may take a system call.
+            // Free them outside the lock: it may take a system call.
             drop(surplus);
         }
     }

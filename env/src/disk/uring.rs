@@ -48,7 +48,8 @@ impl Uring {
             if in_flight == 0 && next >= ops.len() {
                 return ops;
             }
-            // With half of them, a long batch costs one system call per 16 operations, and the disk always has work.
+            // Wait for half of them: a long batch then costs one system call per 16 operations, and the disk always has
+            // work.
             enter(&self.ring, in_flight.div_ceil(2));
             let done: Vec<(usize, i32)> = self
                 .ring
@@ -92,7 +93,7 @@ impl Uring {
     }
 }
 
-/// A ring with [`BATCH_DEPTH`] places.
+/// A ring with [`BATCH_DEPTH`] entries.
 pub(super) fn start_ring() -> io::Result<IoUring> {
     let ring = IoUring::new(BATCH_DEPTH)?;
     // Some sandboxes allow the set-up but refuse submissions, so try an empty one.
@@ -100,7 +101,7 @@ pub(super) fn start_ring() -> io::Result<IoUring> {
     Ok(ring)
 }
 
-/// Submits what is queued, and waits until so many operations are done.
+/// Submits what is queued, and waits for `done` completions.
 pub(super) fn enter(ring: &IoUring, done: usize) {
     while let Err(e) = ring.submit_and_wait(done) {
         // Returning with operations in flight would free memory that the kernel still writes to.

@@ -1,4 +1,5 @@
-//! The keys of a node's file for `docs/configuration.md`. `docs/cli.md` has what the command line can replace.
+//! The keys of a node's configuration file, for `docs/configuration.md`. `docs/cli.md` lists the command-line
+//! overrides.
 
 use ashlar_types::setting::Setting;
 
@@ -105,7 +106,7 @@ pub const SETTINGS: &[Setting] = &[
         "seconds",
         "at most 60",
         "How long clients wait after a start until the node has heard its control plane, which \
-         may have [revoked](salvage.md#revoked-stores) its stores meanwhile.",
+         may have [revoked](recovery.md#revoked-stores) its stores meanwhile.",
     ),
     Setting::optional(
         "scrub_bytes_per_second",

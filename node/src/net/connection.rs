@@ -148,7 +148,7 @@ pub(crate) async fn read_some(stream: &TcpStream, input: &mut BytesMut) -> Resul
     read_by(stream, || tcp::read_ready(stream, input)).await
 }
 
-/// Waits until `read` finds something in the socket.
+/// Waits until `read` gets data from the socket.
 async fn read_by(
     stream: &TcpStream,
     mut read: impl FnMut() -> io::Result<usize>,
@@ -212,7 +212,7 @@ impl Batch<'_> {
         events.send(frames).await.map_err(|_| ReadEnd::Stopping)
     }
 
-    /// Sends a client's requests on, as many at a time as its credit allows.
+    /// Forwards a client's requests, as many at a time as its credit allows.
     async fn hand_over_within(
         mut self,
         credit: &Credit,
@@ -227,7 +227,7 @@ impl Batch<'_> {
         for message in core::mem::take(&mut self.messages) {
             let bytes = request_bytes(&message).ok_or(ReadEnd::NotARequest)?;
             if !credit.try_take(bytes) {
-                // Send the requests collected so far before waiting for their answers.
+                // Forward the requests collected so far before waiting for their answers.
                 let messages = core::mem::take(&mut messages);
                 Self { connection, messages, events }.hand_over().await?;
                 credit.take(bytes, stream).await?;
@@ -308,12 +308,12 @@ impl Outbound {
         self.queue.waiting_bytes()
     }
 
-    /// The packets that were sent over it, if the kernel counts them.
+    /// The connection's packet counters, if the kernel provides them.
     pub(crate) fn sent_packets(&self) -> Option<SentPackets> {
         tcp::sent_packets(&self.stream).ok()
     }
 
-    /// Bytes of its largest packets, without their headers.
+    /// The connection's maximum segment size (MSS), in bytes.
     pub(crate) fn segment_bytes(&self) -> Option<u32> {
         SockRef::from(&*self.stream).tcp_mss().ok()
     }

@@ -24,14 +24,12 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-/// Waits between attempts. A restarted peer is found within a second; the jitter keeps its peers
-/// from connecting all at once.
+/// Reconnect backoff. A restarted peer is found within a second; jitter keeps its peers from all connecting at once.
 const REDIAL: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), max: Duration::from_secs(1) };
-/// Time-out of a connection attempt: long enough for a lost packet, which is sent again after a
-/// second.
+/// Connect timeout: long enough for a lost packet, which is retransmitted after a second.
 const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
-/// After a connection has lasted this long, the next attempts start again without a wait.
+/// A connection that lasted this long resets the backoff.
 const GOOD_LINK: Duration = Duration::from_secs(1);
 
 /// Local addresses of outgoing connections.

@@ -20,7 +20,7 @@ use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// Time limit for either side's hello. Even a loaded host needs only milliseconds.
+/// Timeout for either side's hello. Even a loaded host needs only milliseconds.
 const HELLO_WITHIN: Duration = Duration::from_secs(2);
 /// Largest hello in bytes; a token fits many times.
 const HELLO_BYTES_MAX: usize = 16 << 10;

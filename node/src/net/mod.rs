@@ -147,7 +147,7 @@ impl NetContext {
         Self { me, stores, admission, startup_gate, lane, events, beat_connections, numbers }
     }
 
-    /// The same for the heartbeat thread, which receives the events of its own connections.
+    /// A copy for the heartbeat thread, which receives the events of its own connections.
     pub(crate) fn for_beats(&self, events: mpsc::Sender<NetEvent>) -> Self {
         Self { lane: Lane::Beats, events, ..self.clone() }
     }

@@ -1,18 +1,18 @@
-//! Padding between beats: a packet as large as data has them.
+//! Pads beat connections with full-size packets, to detect MTU black holes.
 //!
-//! A network with a wrong MTU somewhere carries small packets and loses large ones. Beats alone would call it well while
-//! no write gets through. Behind padding they wait as data does, so the path counts as down and the other one is used.
+//! A path with a wrong MTU delivers small packets and drops large ones. Beats alone would report it as healthy while no
+//! write gets through. Behind padding they stall as data does, so the path is marked down and the other one is used.
 
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, RequestId};
 
-/// Largest packets of networks. Larger ones are those of loopback, which need no test.
+/// Largest packet size on real networks. Only loopback exceeds it, and needs no test.
 const JUMBO_BYTES: u32 = 9_216;
 
-/// Bytes of a run of blocks in a frame.
+/// Encoded size of a run of blocks in a frame.
 const RUN_BYTES: u32 = 8;
 
-/// A message that fills a TCP segment of this size, and that every release ignores on a connection for beats.
+/// A message that fills a TCP segment of this size, and that every release ignores on a beat connection.
 pub(super) fn padding(segment_bytes: u32) -> Option<DataMessage> {
     let range = BlockRange { first: 0, count: 1 };
     let runs = (segment_bytes <= JUMBO_BYTES).then(|| segment_bytes.div_ceil(RUN_BYTES))?;

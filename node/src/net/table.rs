@@ -258,7 +258,7 @@ impl ConnectionTable {
         }
     }
 
-    /// Queues padding on the connections for beats that are meant.
+    /// Queues padding on the selected beat connections.
     pub(crate) fn pad(
         &mut self,
         is_meant: impl Fn(NodeId, Network) -> bool,
@@ -292,7 +292,7 @@ impl ConnectionTable {
         self.touched = touched;
     }
 
-    /// The packets that were sent over each connection to a peer.
+    /// The packet counters of each connection to a peer.
     pub(crate) fn sent_packets(&self) -> impl Iterator<Item = (NodeId, Network, SentPackets)> {
         let links = self.links.iter();
         links.filter_map(|((node, network), link)| Some((*node, *network, link.sent_packets()?)))
@@ -334,8 +334,7 @@ impl ConnectionTable {
 /// What to do with a client's request.
 enum RequestAdmission {
     Yes,
-    /// Too many requests are unanswered: refuse this one. With its number and the credit that it
-    /// used.
+    /// Too many requests are in flight: reject this one. Holds its id and the credit that it used.
     TooMany(RequestId, usize),
     /// The request violates the protocol: close the connection.
     Never(&'static str),

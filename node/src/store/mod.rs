@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  append -> queue + overlay (at once readable) -> journal thread: one write, one sync -> Durable
-//!                     |                                   |  when a third of the ring is full
+//!                     |                                   |  when three eighths of the ring are full
 //!                     v                                   v
 //!  read  <- overlay, else data file <---- apply thread: data, sync, map, sync, superblock
 //! ```

@@ -1,16 +1,16 @@
-//! Logs when a node that has started serves all chunks that it leads. It opens a term for each of them first, which takes
+//! Logs when a restarted node serves all chunks that it is primary of. It must first open a term for each, which takes
 //! a while if there are very many.
 
 use ashlar_types::Time;
 use std::time::Duration;
 
-/// How far the node is.
+/// Startup progress.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct StartPhase {
     began: Time,
-    /// Chunks that it led then.
+    /// Chunks that the node was primary of at startup.
     chunks: usize,
-    /// How long it took until it served the first one, and half of them.
+    /// Time until the first chunk, and half of the chunks, were served.
     first: Option<Duration>,
     half: Option<Duration>,
 }
@@ -21,7 +21,7 @@ impl StartPhase {
         (unserved > 0).then_some(Self { began: now, chunks: unserved, first: None, half: None })
     }
 
-    /// So many chunks are not served yet. Returns whether that is over.
+    /// Records the number of chunks not served yet. Returns whether startup is complete.
     pub(super) fn note(&mut self, now: Time, unserved: usize) -> bool {
         let since = now.since(self.began);
         if unserved < self.chunks {

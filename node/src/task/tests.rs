@@ -182,7 +182,7 @@ impl Rig {
     }
 
     fn write(&mut self, index: u32) {
-        // As another node's primary would, which has not heard yet that the store is full.
+        // Act like a remote primary that has not yet learned that the store is full.
         let space = NodeInput::Space { store: ME.store, capacity_bytes: 4, used_bytes: 1 };
         self.machine.inputs.push(space);
         let block = vec![7; BLOCK_SIZE];
@@ -292,7 +292,7 @@ fn a_store_that_lacks_room_for_a_record_counts_as_full_at_once_whatever_it_says(
     assert_eq!(rig.machine.stores[0].full.records.len(), 1, "the second one has a position");
 }
 
-/// Lets the store's patience run out.
+/// Waits until blocked records may use the store's reserve.
 fn wait_a_second(rig: &mut Rig) {
     for _ in 0..20 {
         rig.clock.advance(u64::try_from(TICK.as_nanos()).unwrap());
@@ -415,7 +415,7 @@ fn a_control_plane_that_reads_nothing_for_a_minute_keeps_its_stream() {
     assert_eq!(messages.try_recv().err(), Some(mpsc::error::TryRecvError::Empty));
 }
 
-/// Each reading shows a tick's time more: all rounds are long.
+/// Advances by one tick per reading, so every round is long.
 #[derive(Debug)]
 struct Overloaded(Arc<ManualClock>);
 
@@ -430,7 +430,7 @@ impl Clock for Overloaded {
     }
 }
 
-/// Otherwise no heartbeat leaves, and the node is taken for dead because it has much to do.
+/// Otherwise no heartbeat is sent, and a busy node is declared dead.
 #[tokio::test]
 async fn other_tasks_run_between_long_rounds_however_many_events_wait() {
     let Rig { mut machine, clock, .. } = Rig::new();

@@ -1,9 +1,9 @@
-//! What the node says to the control plane, while the stream has no room for it.
+//! Queues the node's messages to the control plane while the stream is full.
 //!
-//! A control plane that is slow for a while is no reason to open the stream anew: that makes it look at everything
-//! again. So what waits is kept as the newest state: one heartbeat, one report for each replica, one proposal for each
-//! chunk (and one to follow). It is bounded by what the node holds, not by how often that changes, and nothing is said
-//! twice. Everything has its turn, however often the rest changes meanwhile.
+//! A temporarily slow control plane is no reason to reopen the stream, which would make it process everything again.
+//! Instead, pending messages are coalesced to the newest state: one heartbeat, one report per replica, one proposal per
+//! chunk (plus one to follow). The queue is bounded by what the node holds, not by its rate of change, and nothing is
+//! sent twice. No entry is starved, however often the others change.
 
 use ashlar_proto::v1;
 use ashlar_types::message::cluster::{
@@ -15,7 +15,7 @@ use std::ops::Bound;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
-/// Reports, proposals or volumes with notes in one message.
+/// Most reports, proposals or volumes with notes in one message.
 const TOLD_AT_ONCE_MAX: usize = 1_024;
 
 /// The node's end of the stream.
@@ -26,7 +26,7 @@ pub(super) struct ToControl {
 }
 
 impl ToControl {
-    /// A stream is open. What waited for the one before is said anew.
+    /// Switches to a new stream. What was pending for the previous one is reported afresh.
     pub(super) fn open(&mut self, stream: mpsc::Sender<v1::NodeUp>) {
         *self = Self { stream: Some(stream), waiting: PendingReports::default() };
     }
@@ -36,8 +36,8 @@ impl ToControl {
         *self = Self::default();
     }
 
-    /// Says something, now or once there is room. Without a stream it is dropped: the core repeats everything after
-    /// the next opening.
+    /// Sends a message, or queues it until the stream has capacity. Without a stream it is dropped: the core resends
+    /// everything when the stream reopens.
     pub(super) fn say(&mut self, up: ControlUp) {
         if self.stream.is_some() {
             self.waiting.put(up);
@@ -45,7 +45,7 @@ impl ToControl {
         }
     }
 
-    /// Returns once something that waits can be said; never, if nothing waits.
+    /// Waits until a pending message can be sent; forever if none is pending.
     pub(super) async fn room(&self) {
         match &self.stream {
             Some(stream) if !self.waiting.is_empty() => drop(stream.reserve().await),
@@ -53,7 +53,7 @@ impl ToControl {
         }
     }
 
-    /// Says what waits, as far as there is room.
+    /// Sends as many pending messages as fit the stream.
     pub(super) fn flush(&mut self) {
         while let Some(stream) = &self.stream {
             if self.waiting.is_empty() {
@@ -73,25 +73,26 @@ impl ToControl {
     }
 }
 
-/// The newest of everything that waits.
+/// Pending messages, coalesced to the newest state.
 #[derive(Debug, Default)]
 struct PendingReports {
     heartbeat: Option<Heartbeat>,
-    /// None at all is said, too: then the node has no replica.
+    /// An empty map is sent too: it means that the node has no replicas.
     reports: Option<BTreeMap<(ChunkId, ReplicaId), ReplicaReport>>,
-    /// By chunk, and whether the primary is to follow: that was asked for, and is proposed beside everything else.
+    /// Keyed by chunk and by whether the primary is to follow. That proposal was requested, and is sent in addition to
+    /// any other.
     proposals: BTreeMap<(ChunkId, bool), Proposal>,
-    /// The answer to the last question.
+    /// The answer to the latest query.
     configs: Option<Vec<HeldConfig>>,
-    /// The same of nodes without a stream, with one of their stores.
+    /// Pending messages relayed for nodes without a stream, each with one of that node's stores.
     relayed: BTreeMap<NodeId, (StoreId, Option<StartNumber>, Self)>,
     /// The last message was a heartbeat.
     has_beaten: bool,
-    /// The last message but heartbeats was the node's own.
+    /// The last message other than a heartbeat was the node's own, not a relayed one.
     has_told: bool,
-    /// The last one of these had proposals.
+    /// The node's last own message held proposals.
     has_proposed: bool,
-    /// The node for which something was said last.
+    /// The node whose message was relayed last.
     last_relayed: Option<NodeId>,
 }
 
@@ -132,7 +133,7 @@ impl PendingReports {
             ControlUp::Relayed(Relayed { node, store, start, message }) => {
                 let (known, process, waiting) = self.relayed.entry(node).or_default();
                 if start.is_some() && start != *process {
-                    // What the process before said must not pass as this one's.
+                    // Messages of the node's previous process must not be attributed to this one.
                     *waiting = Self::default();
                 }
                 (*known, *process) = (store, start.or(*process));
@@ -141,7 +142,7 @@ impl PendingReports {
         }
     }
 
-    /// The next message. No heartbeat follows another one while anything else waits.
+    /// The next message. Never two heartbeats in a row while anything else is pending.
     fn take(&mut self) -> Option<ControlUp> {
         if (!self.has_beaten || self.has_only_beats())
             && let Some(beat) = self.heartbeat.take()
@@ -155,8 +156,8 @@ impl PendingReports {
         own.or_else(|| self.take_relayed())
     }
 
-    /// Proposals and the rest take turns: somebody may wait for either, and proposals are repeated. Reports come before
-    /// answers: an answer says that all replicas were reported.
+    /// Proposals alternate with the rest: either may be awaited, and proposals are retried. Reports precede answers,
+    /// because an answer implies that all replicas were reported.
     fn take_own(&mut self) -> Option<ControlUp> {
         let others_wait = self.has_proposed && (self.reports.is_some() || self.configs.is_some());
         if !others_wait && !self.proposals.is_empty() {
@@ -174,7 +175,7 @@ impl PendingReports {
         self.configs.take().map(ControlUp::Configs)
     }
 
-    /// Something of the next node.
+    /// A relayed message of the next node, in round-robin order.
     fn take_relayed(&mut self) -> Option<ControlUp> {
         let after = self.last_relayed.map_or(Bound::Unbounded, Bound::Excluded);
         let mut later = self.relayed.range((after, Bound::Unbounded));
@@ -189,7 +190,7 @@ impl PendingReports {
     }
 }
 
-/// The volumes that a heartbeat names are named once a minute only, so the one that replaces it names them too.
+/// Volumes are listed in a heartbeat only once a minute, so the heartbeat that replaces it inherits them.
 fn keep_noted(beat: &mut Heartbeat, before: Heartbeat) {
     let named: BTreeSet<VolumeId> = beat.noted.iter().map(|noted| noted.volume).collect();
     let others = before.noted.into_iter().filter(|noted| !named.contains(&noted.volume));
@@ -197,7 +198,7 @@ fn keep_noted(beat: &mut Heartbeat, before: Heartbeat) {
     beat.noted.truncate(TOLD_AT_ONCE_MAX);
 }
 
-/// Takes out as many as one message has.
+/// Removes as many entries as fit one message.
 fn first_of<K: Ord, V>(all: &mut BTreeMap<K, V>) -> Vec<V> {
     std::iter::from_fn(|| all.pop_first()).take(TOLD_AT_ONCE_MAX).map(|(_, value)| value).collect()
 }
@@ -233,7 +234,7 @@ mod tests {
         ControlUp::Propose(vec![Proposal { chunk, epoch: Epoch(epoch), proposer, change }])
     }
 
-    /// Reads everything that there is, and lets what waits follow.
+    /// Drains the stream, including all pending messages.
     fn read(control: &mut ToControl, stream: &mut mpsc::Receiver<v1::NodeUp>) -> Vec<ControlUp> {
         let mut read = Vec::new();
         while let Ok(wire) = stream.try_recv() {
@@ -265,7 +266,7 @@ mod tests {
         }
         assert!(control.stream.is_some(), "slowness alone ends no stream");
         let read = read(&mut control, &mut messages);
-        // Two were on their way before anything waited.
+        // Two messages were in the stream before queueing began.
         let newest = ControlUp::Replicas(
             (0..3)
                 .flat_map(|index| match report(index, 5_000) {
@@ -369,7 +370,7 @@ mod tests {
         assert_eq!(said[1..], [ControlUp::Replicas(vec![]), ControlUp::Configs(vec![])]);
     }
 
-    /// The leader of a zone takes a hundredth of a second for each message, and there are many nodes.
+    /// A zone's leader needs 10 ms per message, and there are many nodes.
     #[test]
     fn a_heartbeat_waits_behind_few_reports_however_many_there_are() {
         let (stream, mut messages) = mpsc::channel(UP_MAX);
