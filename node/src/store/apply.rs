@@ -165,8 +165,8 @@ impl Applier {
         state.reading.get(state.parity ^ 1).is_none_or(|n| *n == 0)
     }
 
-    /// Runs the checkpoint. Call it only after [`Applier::earlier_reads_done`]. `false`: the file
-    /// system has no space for the state of the replicas. Nothing has changed then; call it again.
+    /// Runs the checkpoint. Call it only after [`Applier::earlier_reads_done`]. Returns `false`, with nothing changed,
+    /// if the file system has no space for the replica state; retry then.
     pub(crate) fn run(&mut self, job: &ApplyJob) -> Result<bool, StoreFailure> {
         let state = match self.write_state(job) {
             Err(error) if may_pass(&error) => return Ok(false),
@@ -225,9 +225,9 @@ impl Applier {
             shared.lock().progress = (bytes * STATE_PROGRESS / all).min(STATE_PROGRESS);
             shared.journal_wake.notify();
         })?;
-        // The next whole has all that has come since the last one.
+        // The next full snapshot includes all changes since the last one.
         self.state_files.reserve(end.whole.max(all))?;
-        // More if there is room: a small state may grow to many times its size after the file system has filled up.
+        // Reserve more if possible: a small state may grow many times over after the file system has filled up.
         self.state_files.reserve(self.superblock.journal_bytes / 8)?;
         self.begun = self.shared.lock().progress;
         Ok(Some(end))
@@ -322,7 +322,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Adjacent contents as one write. They are copied, unless there is one that the file accepts where it is.
+    /// Combines adjacent contents into one write. Copies them, unless there is only one and the file accepts it
+    /// directly.
     fn gather(&mut self, run: &[(BlockRange, BlockContent)]) -> IoBuf {
         if let [(_, BlockContent::Data { bytes, .. })] = run
             && accepts(&*self.shared.data, bytes)

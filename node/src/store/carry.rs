@@ -1,14 +1,13 @@
-//! Carries over content for which there is no slot: it is journalled again until there is one.
+//! Carries over content that has no slot: it is journalled again until it gets one.
 //!
-//! This happens only when the file system is full. Writes that already had a position need a slot
-//! for each part of a chunk that had none, and the file has too few. Their content is in the
-//! journal and in memory anyway, so a limited amount is accepted, and whatever has no slot at a
-//! checkpoint is written again after it, as content of the next period. This way the trims and
-//! erasures behind such writes are executed, and free slots.
+//! This happens only when the file system is full. Writes that already had a position need a slot for each part of a
+//! chunk that had none, and the file has too few. Their content is in the journal and in memory anyway, so a limited
+//! amount is accepted, and whatever has no slot at a checkpoint is written again after it, as content of the next
+//! period. This lets the trims and erasures queued behind such writes run and free slots.
 //!
-//! Replay finds carried-over content twice, identically: in the records before the checkpoint, and
-//! after it. After an unfinished checkpoint it therefore contains nothing new and is wiped together
-//! with it, so a process that crashes at every start does not fill the journal.
+//! Replay finds carried-over content twice, identically: in the records before the checkpoint, and after it. After an
+//! unfinished checkpoint it is therefore redundant and is wiped together with the checkpoint, so a crash loop does not
+//! fill the journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,18 +1,18 @@
 //! The work of the journal thread: groups of records, and the checkpoint between two periods.
 //!
-//! A call of [`Committer::step`] writes at most one group. It never blocks on another thread, so
-//! that tests can run it step by step; `threads.rs` waits where necessary. If the journal is in
-//! memory, callers of the store write small groups themselves ([`Committer::write_at_once`]), which
-//! saves two wake-ups, and leave everything else to the thread. The journal has enough
-//! space that waiting for the apply thread always ends: a period uses at most three eighths of the
-//! ring before it is closed, plus a quarter that may be queued by then, and applying the previous
-//! period needs no journal space. After a head start, the next period fills only as fast as the
-//! previous one is applied, which spreads one long delay over many short ones.
+//! A call of [`Committer::step`] writes at most one group. It never blocks on another thread, so that tests can run it
+//! step by step; `threads.rs` waits where necessary. If the journal is in memory, callers of the store write small
+//! groups inline ([`Committer::write_at_once`]), which saves two wake-ups, and leave everything else to the thread.
 //!
-//! The state of the replicas is part of a checkpoint in the journal as long as it fits an eighth of
-//! the ring, and 4 MiB. A larger one is handed to the apply thread, which writes it to files of its
-//! own (`outgrown.rs`), while records go on being journalled. While the file system has no room for
-//! these files, it stays in the journal up to a third of the ring, as in earlier releases.
+//! Waiting for the apply thread cannot deadlock: a period uses at most three eighths of the ring before it is closed,
+//! plus a quarter that may be queued by then, and applying the previous period needs no journal space. After a head
+//! start, the next period is throttled to the rate at which the previous one is applied, which turns one long stall
+//! into many short ones.
+//!
+//! A checkpoint writes the replica state to the journal as long as it fits both an eighth of the ring and 4 MiB. A
+//! larger state goes to the apply thread, which writes it to separate state files (`outgrown.rs`) while journalling
+//! continues. If the file system has no space for these files, the state stays in the journal up to a third of the
+//! ring, as in earlier releases.
 
 use std::sync::Arc;
 
@@ -33,8 +33,8 @@ const CHECKPOINT_PART: usize = 256 << 10;
 /// Most bytes of replica states in a checkpoint, however large the journal: all writes wait while they are written.
 const SHARE_MAX: u64 = 4 << 20;
 
-/// Records without content that end a period, unless there are so many replicas that a checkpoint costs more than to
-/// replay them. A million fit into a period, and each start of a node adds some for every replica.
+/// Number of records without content that closes a period, unless there are so many replicas that a checkpoint costs
+/// more than replaying them. A million would fit into a period, and each node start adds some for every replica.
 const SMALL_RECORDS_MAX: usize = 1 << 16;
 
 /// How much of a period may be written before the previous one is applied at all, in thousandths.
@@ -74,9 +74,9 @@ pub(crate) struct Committer {
     pub(super) small_records: usize,
     /// Largest checkpoint that is written to the journal, in bytes.
     pub(super) share: u64,
-    /// The same while there is no room elsewhere.
+    /// The same limit while there is no space for the state files.
     pub(super) share_at_need: u64,
-    /// Whether the last checkpoint exceeded that, and the state is in files of its own.
+    /// Whether the last checkpoint exceeded the limit, so that the state is in the state files.
     outgrown: bool,
     /// Upper bound of the journal space of a checkpoint written now, in bytes.
     checkpoint_bound: u64,
@@ -84,7 +84,7 @@ pub(crate) struct Committer {
     carried_bound: u64,
     /// Most bytes that may be carried over now.
     carried_most: u64,
-    /// Why the journal is not written any more.
+    /// The failure that stopped journal writes.
     failure: Option<StoreFailure>,
 }
 
@@ -95,8 +95,7 @@ pub(super) const fn group_limit(journal_bytes: u64) -> u64 {
 }
 
 impl Committer {
-    /// `data` is a separate descriptor, see [`write_placed`]. `outgrown`: the state is in files of
-    /// its own.
+    /// `data` is a separate descriptor, see [`write_placed`]. `outgrown`: the state is in the state files.
     pub(crate) fn new(
         shared: Arc<StoreShared>,
         journal: Journal,
@@ -139,7 +138,7 @@ impl Committer {
         if self.outgrown {
             return 0;
         }
-        // Many replicas are not looked at one by one each time.
+        // With many replicas, use the estimate instead of measuring each one every time.
         let about = as_u64(self.state.about_bytes());
         if about > 2 * self.share_for(about) {
             return self.share;
@@ -148,14 +147,14 @@ impl Committer {
         bytes.min(self.share_for(bytes))
     }
 
-    /// Largest checkpoint that is written to the journal while the state has so many bytes.
+    /// Largest checkpoint that is written to the journal, for a state of `bytes`.
     fn share_for(&self, bytes: u64) -> u64 {
         let has_room = self.shared.lock().state_room >= bytes;
         if has_room { self.share } else { self.share_at_need }
     }
 
-    /// Adjusts the limit of carried-over content: the larger the state, the less. Content that was
-    /// accepted before, or `carried` just now, stays within it.
+    /// Adjusts the limit on carried-over content: the larger the state, the lower the limit. It still covers content
+    /// accepted earlier, or `carried` just now.
     fn limit_carried(&mut self, carried: u64) {
         let most = carried_max(self.journal.size(), self.checkpoint_bound + as_u64(PAGE));
         let before = std::mem::replace(&mut self.shared.lock().carried_max, most);
@@ -176,9 +175,8 @@ impl Committer {
         self.write_batch()
     }
 
-    /// [`Self::step`] for a caller that must not wait: writes what is queued, if the journal is in
-    /// memory, that is little, and no checkpoint comes first. Returns `false` if anything is left
-    /// for the journal thread, which must be woken then.
+    /// Non-blocking [`Self::step`]: writes the queue inline if the journal is in memory, the queue is small, and no
+    /// checkpoint is due first. Returns `false` if work remains for the journal thread, which must then be woken.
     pub(crate) fn write_at_once(&mut self) -> Result<bool, StoreFailure> {
         self.release_applied();
         if self.batch.is_empty()
@@ -188,8 +186,8 @@ impl Committer {
             && self.take()
         {
             let is_written = self.write_batch()? == CommitStep::Wrote;
-            // The thread goes on with the batch, or begins the checkpoint that is due. One that was
-            // requested may have closed the period behind these records.
+            // The journal thread continues the batch, or starts a due checkpoint. A requested checkpoint may have
+            // closed the period after these records.
             let is_due = !is_written || self.boundary().is_some();
             self.shared.lock().step_wanted |= is_due;
         }
@@ -210,7 +208,7 @@ impl Committer {
                 if self.is_applying() {
                     return Ok(CommitStep::NeedsApply);
                 }
-                // The next checkpoint finds no room for the state, and needs none.
+                // The state will not fit the next checkpoint, which therefore needs no journal space for it.
                 self.checkpoint_bound = 0;
                 if !self.has_room(&staged) {
                     return Err(StoreFailure::JournalTooSmall { bytes: self.room_for(0) });
@@ -255,8 +253,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Writes a staged group, durably. After a failure nothing is tried again: two threads may write,
-    /// and the other one may come here before the failure is known to it.
+    /// Writes a staged group, durably. Never writes again after a failure: two threads may write, and the other one may
+    /// get here before it has seen the failure.
     fn write_group(&mut self, staged: &StagedGroup) -> Result<(), StoreFailure> {
         if self.failure.is_none() {
             self.failure = self.journal.write(staged).err().map(StoreFailure::from);
@@ -268,7 +266,7 @@ impl Committer {
         Ok(())
     }
 
-    /// Tells the journal thread, which seals an idle journal, what the last group was.
+    /// Publishes the last group to the journal thread, which seals an idle journal.
     fn note_group(&self) {
         let is_sealed = self.journal.is_sealed();
         let mut state = self.shared.lock();
@@ -280,7 +278,7 @@ impl Committer {
         }
     }
 
-    /// Whether a write of the journal waits for no device.
+    /// Whether journal writes never block on a device.
     pub(crate) fn never_waits(&self) -> bool {
         self.journal.never_waits()
     }
@@ -381,7 +379,7 @@ impl Committer {
         self.journal.fits(staged) && self.journal.room_after(staged) >= after
     }
 
-    /// Journal space that a checkpoint of so many bytes needs, with what is carried over behind it.
+    /// Journal space needed for a checkpoint of this size and the content carried over after it.
     fn room_for(&self, checkpoint: u64) -> u64 {
         // It must fit on either side of the end of the ring. Carried-over content is split into
         // groups, so at most one of them can be in the way there.
@@ -389,7 +387,7 @@ impl Committer {
         2 * (checkpoint + as_u64(PAGE)) + carried
     }
 
-    /// Whether a checkpoint is running, or has just given room back.
+    /// Whether a checkpoint is running, or has just freed space.
     fn is_applying(&self) -> bool {
         let state = self.shared.lock();
         state.is_applying() || state.done.is_some()
@@ -397,7 +395,8 @@ impl Committer {
 
     /// The state of all replicas as entries of a checkpoint; `None` if it has outgrown the journal.
     fn entries(&self) -> Option<Vec<Vec<u8>>> {
-        // It returns only when it is much smaller, since each move writes all of it.
+        // Hysteresis: the state returns to the journal only when it is much smaller, because each move rewrites all of
+        // it.
         if self.outgrown && as_u64(self.state.about_bytes()) > self.share / 2 {
             return None;
         }
@@ -433,7 +432,7 @@ impl Committer {
         (self.period_start, self.small_records) = (mark.end, 0);
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
-        // Before the state outgrows the journal, there is room for it elsewhere.
+        // Reserve space for the state files before the state outgrows the journal.
         let expected = if whole > self.share / 2 { whole } else { 0 };
         self.limit_carried(carried);
         let mut state = self.shared.lock();

@@ -14,12 +14,11 @@ use bytes::Bytes;
 use super::place::Bits;
 use super::suspects::Suspects;
 
-/// Newest supported format version. Only stores whose state has outgrown the journal
-/// ([`Superblock::state`]) have it, so that earlier releases refuse these by name.
+/// Newest supported format version. Used only by stores whose state has outgrown the journal ([`Superblock::state`]),
+/// so that earlier releases reject them by their version.
 pub const VERSION: u32 = 5;
-/// The version of all other stores that are written. Version 1 has zeros in place of the suspects.
-/// Before version 3 the blocks of every record followed it in the journal, and a part of a chunk
-/// had one slot.
+/// The version written for all other stores. Version 1 has zeros in place of the suspects. Before version 3 the blocks
+/// of every record followed it in the journal, and a part of a chunk had one slot.
 pub(crate) const VERSION_USUAL: u32 = 4;
 /// Oldest supported format version.
 const VERSION_MIN: u32 = 1;
@@ -92,16 +91,16 @@ pub(crate) struct Superblock {
     pub(crate) state: Option<StateEnd>,
 }
 
-/// Names the content of a state file (`outgrown.rs`): everything from its beginning to this group.
+/// The end of a state file's valid content (`outgrown.rs`): everything from its start up to this group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct StateEnd {
     /// Which of the two files.
     pub(crate) copy: u8,
-    /// Bytes of the whole state, at its beginning. Changes follow.
+    /// Size of the full snapshot at the start of the file, in bytes. Deltas follow it.
     pub(crate) whole: u64,
     /// Bytes of both.
     pub(crate) end: u64,
-    /// Number that the next group gets; the first one has 1.
+    /// Number of the next group; the first one is 1.
     pub(crate) number: u64,
     /// CRC of the last group.
     pub(crate) chain: u32,
@@ -214,7 +213,8 @@ impl GroupHead {
         (head.store == store).then_some((head, entries, crc))
     }
 
-    /// What a page claims that begins like a header. Every header that [`Self::open`] accepts is among these.
+    /// Parses a page that starts like a header, without validating it. Accepts every header that [`Self::open`]
+    /// accepts.
     pub(crate) fn unchecked(page: &[u8]) -> Option<Self> {
         let fields = page.strip_prefix(&GROUP_MAGIC)?.get(size_of::<u32>()..)?;
         Self::parse(&mut Reader::new(fields)).ok()

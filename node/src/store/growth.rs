@@ -1,12 +1,11 @@
-//! Grows the data file before its space is needed, on a separate thread.
+//! Grows the data file ahead of demand, on a separate thread.
 //!
-//! Allocating space may wait for the disk, and on most file systems for every transfer in progress
-//! on the file. Callers of `Store::append` never wait for that: records that do not fit the file
-//! yet are refused, and offered again after it has grown. Random writes to an empty volume need a
-//! slot each, so a burst of them is faster than any growth ahead of demand.
+//! Allocating space may block on the disk, and on most file systems on all I/O in flight on the file. Callers of
+//! `Store::append` never wait for that: records that do not fit the file yet are rejected, and retried after it has
+//! grown. Random writes to an empty volume need a slot each, so a burst of them outruns any preallocation.
 //!
-//! If the file system cannot allocate a whole step, the step is halved, down to [`LEAST_SLOTS`], so
-//! that all space gets used. After that the store is **full**: see `room.rs`.
+//! If the file system cannot allocate a whole step, the step is halved, down to [`LEAST_SLOTS`], so that all space gets
+//! used. After that the store is **full**: see `room.rs`.
 
 use std::time::Duration;
 
@@ -32,16 +31,15 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// State of the growth thread.
 #[derive(Debug, Default)]
 pub(crate) struct Growth {
-    /// Number of slots that the file should have, if it has fewer.
+    /// Target size of the file, in slots.
     wanted: u32,
-    /// Whether not even the smallest step was possible. Until one succeeds, the store is limited to
-    /// its present file.
+    /// Whether even the smallest step failed. Until one succeeds, the store is limited to its current file size.
     pub(super) failed: bool,
 }
 
 impl StoreShared {
-    /// Makes space for `more` slots. If the file has to grow, wakes the growth thread and refuses
-    /// the records until it has. `kept`: the records may use the slots that are kept in reserve.
+    /// Makes space for `more` slots. If the file has to grow, wakes the growth thread and rejects the records until it
+    /// has. `kept`: the records may use the reserve.
     pub(super) fn make_room(
         &self,
         state: &mut LockedState,
@@ -52,8 +50,7 @@ impl StoreShared {
             return Ok(());
         }
         if state.map.grown() == 0 && !state.growth.failed {
-            // Nothing is in progress on an empty file, so its first step is quick enough to do
-            // here.
+            // An empty file has no I/O in flight, so its first step is quick enough to do inline.
             let grown = self.grow(&mut state.map, more);
             state.growth.failed = grown.is_err();
             if grown.is_ok() {
@@ -129,7 +126,7 @@ impl StoreShared {
         }
         let space = state.space();
         drop(state);
-        // Waiting callers offer their records again, or learn that there is no space.
+        // Blocked callers retry their records, or learn that there is no space.
         reporter.report(StoreEvent::Space(space));
         true
     }

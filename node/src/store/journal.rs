@@ -157,8 +157,8 @@ impl Journal {
         self.staged(as_u32(part.len()), (0, parts), kind)
     }
 
-    /// Copies header and entries into the group buffer, and the contents that the file does not
-    /// accept where they are. Returns the parts of the group.
+    /// Copies header and entries into the group buffer, along with contents that the file does not accept directly.
+    /// Returns the parts of the group.
     fn prepare<'a>(&mut self, contents: impl Iterator<Item = &'a Bytes> + Clone) -> Vec<GroupPart> {
         let contents = contents.filter(|content| !content.is_empty());
         let is_accepted = |content: &Bytes| accepts(&*self.file, content);
@@ -260,7 +260,7 @@ pub(crate) struct StagedGroup {
 enum GroupPart {
     /// These bytes of the group buffer.
     Buffered(Range<usize>),
-    /// Content that stays where it has arrived.
+    /// Content written directly from its receive buffer.
     Shared(Bytes),
 }
 
@@ -289,7 +289,7 @@ pub(crate) trait Replayer {
     /// Handles the next item.
     fn take(&mut self, item: ReplayedItem) -> Result<(), OpenError>;
 
-    /// Whether an item only repeats content that earlier items have brought as journalled data.
+    /// Whether an item only repeats content already replayed as journalled data.
     fn has(&self, item: &ReplayedItem) -> bool;
 }
 
@@ -412,10 +412,10 @@ fn after(head: &GroupHead, crc: u32) -> Cursor {
     Cursor { end: head.position + head.len(), number: head.number + 1, chain: crc }
 }
 
-/// The journal in memory, without groups before the one that the replay begins with (`scan.rs`).
+/// The journal in memory, without the groups before the start of the replay (`scan.rs`).
 struct Ring {
     content: Bytes,
-    /// Where headers may be.
+    /// Offsets of candidate headers.
     heads: Vec<u64>,
     size: u64,
     store: StoreId,

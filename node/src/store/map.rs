@@ -64,8 +64,7 @@ pub(crate) struct SlotMap {
     reserved: BTreeSet<(ChunkId, u32)>,
     /// Number of slots for which the data file has space.
     grown: u32,
-    /// Offsets of pages to be wiped: those of an unfinished checkpoint, or of slots that damage has
-    /// brought back.
+    /// Offsets of pages to be wiped: those of an unfinished checkpoint, or outdated ones that damage has resurrected.
     void: Vec<u64>,
 }
 
@@ -109,8 +108,8 @@ impl SlotMap {
         let mut slot = 0u32;
         let mut buf = AlignedBuf::zeroed(PAGES_AT_ONCE * PAGE);
         let used = u64::from(sb.slots_used) * 2 * as_u64(PAGE);
-        // An unfinished checkpoint may have written beyond. The next one does not overwrite all of
-        // it, since a slot is skipped if its large write is superseded.
+        // An unfinished checkpoint may have written pages beyond the used slots. The next one does not overwrite them
+        // all, because it skips a slot whose large write is superseded.
         let bytes = used.max(file.size()? / (2 * as_u64(PAGE)) * 2 * as_u64(PAGE));
         let mut at = 0u64;
         while at < bytes {
@@ -197,8 +196,8 @@ impl SlotMap {
         }
     }
 
-    /// Adds a slot of a part. If another slot has some of the same blocks, damage has brought back
-    /// an outdated page: the later page is valid, and the chunk becomes suspect.
+    /// Adds a slot of a part. If another slot has some of the same blocks, damage has resurrected an outdated page: the
+    /// later page wins, and the chunk becomes suspect.
     fn place(
         &mut self,
         chunk: ChunkId,
@@ -383,7 +382,7 @@ impl SlotMap {
         (0..self.used()).map(|slot| (slot, self.free.contains(&slot), mapped(slot))).collect()
     }
 
-    /// The current content of a slot, as a change that changes nothing.
+    /// The current content of a slot, as a no-op change.
     pub(crate) fn unchanged(&self, slot: u32, zone: ZoneId) -> SlotChange {
         let parts = self.chunks.iter().flat_map(|(chunk, slots)| {
             let slots = slots.iter().flat_map(|(index, all)| all.iter().map(move |m| (*index, m)));

@@ -35,11 +35,11 @@ use super::shared::{StoreShared, note_record};
 use super::suspects::Suspects;
 use super::{OpenError, Owner, Reporter, StoreOptions};
 
-/// A period with several requests of 1 MiB must fit twice. Tests use a smaller one.
+/// A period with several requests of 1 MiB must fit twice. Tests use a smaller journal.
 const JOURNAL_BYTES_MIN: u64 = if cfg!(test) { 256 << 10 } else { 16 << 20 };
 /// Replay may hold most of the journal in memory.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
-/// A smaller state is loaded in a moment.
+/// A smaller state loads in negligible time.
 const LARGE_STATE_BYTES: u64 = 1 << 20;
 
 const SUPER: &str = "super";
@@ -198,8 +198,8 @@ fn open_found(
     Ok(StoreComponents { shared, committer, applier, reader, state, superblock, new })
 }
 
-/// Reads the journal, and the state at its beginning if that is not in it. One waits for the disk and the other for the
-/// processor, so a large state is loaded meanwhile.
+/// Reads the journal, and the initial state if that is in the state files. The first is I/O-bound and the second
+/// CPU-bound, so a large state is loaded in parallel.
 fn read_journal_and_state(
     disk: &dyn Disk,
     file: &dyn DiskFile,
@@ -224,7 +224,7 @@ fn read_journal_and_state(
     })
 }
 
-/// Replays the journal. `outgrown`: the state at its beginning, if it is not in the journal.
+/// Replays the journal. `outgrown`: the initial state, if it is not in the journal.
 fn replay_journal(
     scanned: JournalScan,
     sb: &Superblock,

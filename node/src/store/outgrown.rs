@@ -1,14 +1,13 @@
-//! Keeps the state of the replicas in files of its own when it has outgrown the journal.
+//! Keeps the replica state in separate files once it has outgrown the journal.
 //!
-//! Usually a checkpoint writes this state to the journal (`commit.rs`). One that exceeds its share
-//! there goes to one of two files instead: first whole, then, behind it, what each later checkpoint
-//! changes. When the changes are as long as the whole, the next checkpoint writes the whole anew, to
-//! the other file. So a checkpoint costs about as much as the records that it replaces, however
-//! many replicas there are.
+//! Usually a checkpoint writes this state to the journal (`commit.rs`). A state that exceeds its share there goes to
+//! one of two files instead: first a full snapshot, then a delta appended by each later checkpoint. When the deltas are
+//! as large as the snapshot, the next checkpoint writes a new snapshot to the other file. A checkpoint therefore costs
+//! about as much as the records that it replaces, however many replicas there are.
 //!
-//! The files have groups like the journal's. What the superblock names is never overwritten: the
-//! next changes go behind it, the next whole goes to the other file. Whatever a crash leaves there
-//! counts for nothing until a superblock names it, and everything is durable before one does.
+//! The files consist of groups like the journal's. Content that the superblock refers to is never overwritten: deltas
+//! are appended after it, and the next snapshot goes to the other file. Anything that a crash leaves there is ignored
+//! until a superblock refers to it, and is durable before one does.
 
 use std::sync::Arc;
 
@@ -24,7 +23,7 @@ use super::journal::{Cursor, GROUP_BYTES, Journal};
 /// The two files. They exist only in stores that need them, or will soon.
 pub(crate) const STATE: [&str; 2] = ["state-0", "state-1"];
 
-/// Whether an error says only that there is no space for now, or that too many files are open.
+/// Whether an error is transient: no space, or too many open files.
 pub(crate) fn may_pass(error: &DiskError) -> bool {
     match error {
         DiskError::NoSpace { .. } => true,
@@ -40,24 +39,24 @@ pub(crate) struct StateFiles {
     store: StoreId,
     start: StartNumber,
     files: [Option<Arc<dyn DiskFile>>; 2],
-    /// What the superblock names, and the state that it stands for.
+    /// The position recorded in the superblock, and the state at that position.
     known: Option<(StateEnd, DurableState)>,
-    /// Size that both files have at least: a state that is smaller finds room, whatever happens.
+    /// Size preallocated in both files, so that a smaller state always fits.
     pub(crate) reserved: u64,
-    /// The present file may have decayed: write the next state whole, to the other one.
+    /// The current file may be corrupt: write the next state as a full snapshot to the other one.
     pub(crate) renew: bool,
 }
 
 impl StateFiles {
-    /// `known`: the state in the files, if the superblock names one.
+    /// `known`: the state in the files, if the superblock refers to one.
     pub(crate) fn new(disk: Arc<dyn Disk>, sb: &Superblock, known: Option<DurableState>) -> Self {
         let known = sb.state.zip(known);
         let (store, start) = (sb.store, sb.start);
         Self { disk, store, start, files: [None, None], known, reserved: 0, renew: false }
     }
 
-    /// Writes the state durably, and returns the place that the next superblock must name. After an
-    /// error that [`may_pass`] it can be called again. `progress` is told how many bytes are written.
+    /// Writes the state durably, and returns the position for the next superblock. Can be retried after an error that
+    /// [`may_pass`]. Calls `progress` with the number of bytes written.
     pub(crate) fn write(
         &mut self,
         state: &DurableState,
@@ -75,7 +74,7 @@ impl StateFiles {
             if !matches!(appended, Err(DiskError::NoSpace { .. })) {
                 return appended;
             }
-            // The other file has room for the whole, which was taken in good time.
+            // The other file has space for a full snapshot, which was preallocated.
             self.renew = true;
             let written = self.write(state, progress);
             self.renew = written.is_ok();
@@ -85,15 +84,15 @@ impl StateFiles {
         Ok(StateEnd { whole: end.end, ..end })
     }
 
-    /// Notes what the superblock names now; `None`: the state is in the journal.
+    /// Records what the superblock now refers to; `None`: the state is in the journal.
     pub(crate) fn named(&mut self, end: Option<StateEnd>, state: Option<&DurableState>) {
         let copy = |known: &(StateEnd, DurableState)| known.0.copy;
         self.renew &= end.is_some_and(|end| self.known.as_ref().map(copy) == Some(end.copy));
         self.known = end.zip(state.cloned());
     }
 
-    /// Takes space for a state of so many bytes, and for its changes, before it is needed: later the
-    /// file system may be full. Without space it is tried again by the next checkpoint.
+    /// Preallocates space for a state of `bytes` and its deltas, because the file system may be full later. If there is
+    /// no space, the next checkpoint retries.
     pub(crate) fn reserve(&mut self, bytes: u64) -> Result<(), DiskError> {
         let bytes = bytes.saturating_mul(2).next_multiple_of(as_u64(GROUP_BYTES));
         if bytes <= self.reserved {
@@ -134,7 +133,7 @@ impl StateFiles {
         Ok(file)
     }
 
-    /// Writes entries in groups behind `from`.
+    /// Appends entries in groups after `from`.
     fn append(
         &self,
         file: &Arc<dyn DiskFile>,
@@ -143,7 +142,7 @@ impl StateFiles {
         progress: &dyn Fn(u64),
     ) -> Result<StateEnd, DiskError> {
         let cursor = Cursor { end: from.end, number: from.number, chain: from.chain };
-        // A ring that never comes round.
+        // A ring that never wraps around.
         let mut to = Journal::new(file.clone(), u64::MAX, self.store, self.start, cursor, 0);
         let (mut group, mut bytes) = (Vec::new(), 0);
         let mut entries = entries.peekable();
@@ -167,7 +166,7 @@ impl StateFiles {
     }
 }
 
-/// Reads the state that the superblock names.
+/// Reads the state that the superblock refers to.
 pub(crate) fn read_state(
     disk: &dyn Disk,
     store: StoreId,
@@ -207,8 +206,7 @@ pub(crate) fn read_state(
     Ok(state)
 }
 
-/// Reads the group at `at` into the buffer, and returns its length; `None` if it has none that ends
-/// before `end`.
+/// Reads the group at `at` into the buffer, and returns its length; `None` if no group there ends before `end`.
 fn read_group(
     file: &dyn DiskFile,
     at: u64,
@@ -231,7 +229,7 @@ fn read_group(
     Ok(Some(len))
 }
 
-/// Takes in the entries of one group; `None` if one of them is invalid.
+/// Applies the entries of one group; `None` if one of them is invalid.
 fn load(state: &mut DurableState, entries: &[u8], count: u32) -> Option<()> {
     let mut from = Reader::new(entries);
     for _ in 0..count {

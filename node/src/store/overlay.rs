@@ -198,7 +198,7 @@ impl Layer {
             layer.extents.iter().map(move |(first, extent)| (*chunk, *first, extent))
         });
         let placed = extents.filter(|(_, _, e)| matches!(e.content, BlockContent::Placed { .. }));
-        // Such extents never cross the border of a part.
+        // Such extents never cross a part boundary.
         placed.map(|(chunk, first, _)| (chunk, first / SLOT_BLOCKS))
     }
 

@@ -195,7 +195,7 @@ impl LockedState {
         self.periods.iter().any(|p| p.claims.get(&slot).is_some_and(|c| c.bits.meets(bits)))
     }
 
-    /// Whether records before these have claimed slots that no map page names yet.
+    /// Whether earlier records have claimed slots that no map page refers to yet.
     pub(super) fn has_claims_beside(&self, made: &[NewClaim]) -> bool {
         let mut claims = self.periods.iter().flat_map(|period| &period.claims);
         claims.any(|(slot, claim)| {
@@ -228,7 +228,7 @@ impl LockedState {
         self.map.take_cold()
     }
 
-    /// Undoes claims that were just made; `used` slots had ever been allocated before.
+    /// Undoes claims that were just made. `used`: the number of slots ever allocated before them.
     pub(crate) fn unclaim(&mut self, made: impl IntoIterator<Item = NewClaim>, used: u32) {
         let Some(newest) = self.periods.back_mut() else { return };
         for NewClaim { slot, bits, fresh } in made {

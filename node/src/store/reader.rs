@@ -15,7 +15,7 @@ use crate::log_line::log_line;
 
 use super::{ReadDone, ReadError, ReadRequest};
 
-/// Blocks of a batch that is read from memory: 256 KiB.
+/// Batch size in blocks for an in-memory store: 256 KiB.
 const IN_MEMORY_BLOCKS: u32 = 64;
 
 /// A resolved read that needs the disk.
@@ -35,8 +35,8 @@ pub(crate) struct StoreReader {
 }
 
 impl StoreReader {
-    /// Takes all waiting jobs. From memory nothing is read side by side, so there it takes only what stays in the
-    /// processor's cache until it is verified. That is sent while the next jobs are read.
+    /// Takes all pending jobs. An in-memory store has no parallel reads, so there it takes only as much as stays in the
+    /// CPU cache until it is verified. That batch is sent while the next one is read.
     pub(crate) fn take(&self) -> Vec<ReadJob> {
         let mut state = self.shared.lock();
         let mut blocks = 0;
@@ -72,7 +72,7 @@ impl StoreReader {
     }
 }
 
-/// These jobs use the data file no more, so a checkpoint may overwrite their places.
+/// Records that these jobs no longer use the data file, so that a checkpoint may overwrite their blocks.
 pub(super) fn note_ended(shared: &StoreShared, jobs: &[ReadJob]) {
     let mut state = shared.lock();
     for job in jobs {
@@ -166,7 +166,7 @@ pub(crate) fn assemble(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) 
     BlockData { range, sums, data: joined(&data) }
 }
 
-/// Runs of whole blocks, one after the other.
+/// Concatenates runs of whole blocks.
 fn joined(runs: &[&Bytes]) -> Bytes {
     match runs {
         [] => Bytes::new(),

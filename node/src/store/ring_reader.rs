@@ -1,10 +1,11 @@
-//! Small reads that the store's caller begins and completes itself, over io_uring.
+//! Small reads that the store's caller submits and completes itself, over io_uring.
 //!
-//! The way through the read thread costs two wake-ups, which take longer than a fast disk does, and a read that comes
-//! while that thread runs a batch waits for all of it. Large reads stay there, because to verify them would hold the
-//! caller up. So does the second attempt of a read that has failed: that thread says why.
+//! Going through the read thread costs two wake-ups, which take longer than a fast disk, and a read that arrives during
+//! a batch waits for the whole batch. Large reads still use the read thread, because verifying them would stall the
+//! caller. So does the retry of a failed read, which yields the error.
 //!
-//! The kernel holds the caller up while the queue of the disk is full. Once it has, the read thread does all for a while.
+//! The kernel blocks the caller while the disk's queue is full. After such a stall, the read thread handles all reads
+//! for a while.
 
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::Arc;
@@ -21,22 +22,22 @@ use super::shared::{ReadSection, StoreShared};
 use super::{Reporter, StoreEvent};
 use crate::seam::{Mutex, MutexGuard, PoisonError};
 
-/// Most blocks of such a read: 128 KiB.
+/// Largest read through the ring, in blocks: 128 KiB.
 const BLOCKS_MAX: u32 = 32;
 
-/// To begin reads takes some microseconds each. A caller that needed this long was held up.
+/// Submitting takes a few microseconds per read. A submission that takes this long was blocked.
 const HELD_UP: Duration = Duration::from_millis(10);
 
-/// For how long the ring gets no new reads then.
+/// How long the ring is bypassed after a stall.
 const REST: Duration = Duration::from_secs(5);
 
-/// See the module. Whenever its descriptor is readable, [`RingReader::complete`] has to be called.
+/// Performs small reads over io_uring. Call [`RingReader::complete`] whenever its descriptor is readable.
 #[derive(Debug)]
 pub struct RingReader {
     ring: Mutex<ReadRing<ReadJob>>,
     descriptor: RawFd,
     clock: Arc<dyn Clock>,
-    /// In nanoseconds of the clock.
+    /// Until when the ring is bypassed, in nanoseconds of the clock.
     rests_until: AtomicU64,
     shared: Arc<StoreShared>,
     reporter: Reporter,
@@ -56,7 +57,7 @@ impl RingReader {
         Some(Self { ring: Mutex::new(ring), descriptor, clock, rests_until, shared, reporter })
     }
 
-    /// Offset and length of what a job needs from the disk, if that is one small piece.
+    /// Offset and length of a job's disk read, if it is a single small one.
     pub(super) fn place_of(job: &ReadJob) -> Option<(u64, u32)> {
         let mut places = job.pieces.iter().filter_map(|(range, piece)| match piece {
             ReadSection::Disk { offset, .. } => Some((*offset, range.count * as_u32(BLOCK_SIZE))),
@@ -66,7 +67,7 @@ impl RingReader {
         is_small.then(|| places.next().filter(|_| places.next().is_none())).flatten()
     }
 
-    /// Begins jobs, each with its place. The read thread gets those for which the ring has no room.
+    /// Submits jobs, each with its offset and length. Those that do not fit the ring go to the read thread.
     pub(super) fn begin(&self, jobs: Vec<(ReadJob, u64, u32)>) {
         let now = || Time::from_nanos(self.clock.now_nanos());
         let (began, mut jobs) = (now(), jobs.into_iter());
@@ -82,7 +83,7 @@ impl RingReader {
         }
     }
 
-    /// Verifies the reads that have ended, and reports them as [`StoreEvent::Read`].
+    /// Verifies completed reads, and reports them as [`StoreEvent::Read`].
     pub fn complete(&self) {
         let ended = self.ring().take();
         let (mut jobs, mut done) = (Vec::new(), Vec::new());

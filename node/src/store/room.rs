@@ -66,7 +66,7 @@ impl StoreShared {
         if let Err(none) = self.make_room(state, needed, kept) {
             let carried = kept && none != NoSpace::Soon && !takes_slots;
             if !(carried && state.may_carry(records)) {
-                // Large first writes have their slots only after a checkpoint; writes over them wait for it.
+                // Large first writes get their slots only at a checkpoint; overwrites wait for it.
                 if none != NoSpace::Soon && state.has_claims_beside(made) {
                     state.checkpoint_wanted = true;
                     self.journal_wake.notify();
@@ -82,9 +82,9 @@ impl StoreShared {
 }
 
 impl LockedState {
-    /// Available space, as reported to the control plane. More used than total means that writes
-    /// must wait (`ashlar_types::limit::is_short_of_space`): the file system is full, and only the
-    /// reserve is left, or not even space for the state of the replicas.
+    /// Available space, as reported to the control plane. If used exceeds total, writes must wait
+    /// (`ashlar_types::limit::is_short_of_space`): the file system is full, and only the reserve is left, or there is
+    /// not even space for the replica state.
     pub(crate) fn space(&self) -> StoreUsage {
         let (map, capacity) = (&self.map, self.map.capacity());
         if self.lacks_state_room {

@@ -1,7 +1,7 @@
-//! Reads of the journal at a start what a replay can need: the groups from a certain number on.
+//! Reads the part of the journal that replay may need at startup: the groups from a given number on.
 //!
-//! All of the file is looked through, because an intact group anywhere proves damage before it (`journal.rs`). Most of it
-//! is of former rounds, and takes no memory here: to get that from the kernel took longer than to read the disk.
+//! The whole file is scanned, because an intact group anywhere proves damage before it (`journal.rs`). Most of it holds
+//! earlier laps of the ring and is not kept: faulting in memory for it took longer than reading the disk.
 
 use ashlar_env::disk::{AlignedBuf, DiskError, DiskFile};
 use ashlar_types::StoreId;
@@ -9,13 +9,13 @@ use bytes::Bytes;
 
 use super::format::{GroupHead, PAGE, as_u64, as_usize};
 
-/// Bytes of one read. In tests so few that groups lie in several.
+/// Size of one read. Small in tests, so that groups span several reads.
 const READ_BYTES: usize = if cfg!(test) { 3 * PAGE } else { 8 << 20 };
 
 /// What was read of a journal.
 #[derive(Debug)]
 pub(super) struct JournalScan {
-    /// All of it, with zeros wherever no wanted group can be.
+    /// The whole journal, with zeros wherever no wanted group can be.
     pub(super) content: Bytes,
     /// Offsets of the pages that look like the header of a wanted group, in order.
     pub(super) heads: Vec<u64>,
@@ -27,7 +27,7 @@ pub(super) fn groups_from(
     size: u64,
     (store, number): (StoreId, u64),
 ) -> Result<JournalScan, DiskError> {
-    // Pages of it that are never written take no memory.
+    // Untouched pages take no memory.
     let mut journal = vec![0; as_usize(size)];
     let mut buffer = AlignedBuf::zeroed(READ_BYTES);
     let (mut at, mut wanted_end, mut heads) = (0, 0, Vec::new());
@@ -37,7 +37,8 @@ pub(super) fn groups_from(
         for (to, page) in part.chunks_mut(PAGE).zip(read.chunks(PAGE)) {
             let head = GroupHead::unchecked(page);
             if let Some(head) = head.filter(|head| head.store == store && head.number >= number) {
-                // It may be damaged, or content that looks like a header: a true one before it keeps its length.
+                // This header may be damaged, or be content that looks like one, so it must not shorten an earlier real
+                // group.
                 wanted_end = wanted_end.max(at + head.len());
                 heads.push(at);
             }

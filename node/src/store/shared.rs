@@ -21,15 +21,15 @@ use super::reader::ReadJob;
 use super::{NoSpace, NumberedRecord, ReadRequest, StoreFailure};
 use crate::seam::{AtomicBool, Condvar, Mutex, MutexGuard, Ordering, PoisonError};
 
-/// Records that may wait for others are written once this many bytes of them are queued.
+/// Deferrable records are written once this many bytes of them are queued.
 const GROUP_DELAY_BYTES_MAX: u64 = 4 << 20;
 
-/// Longest time that such a record waits. Messages that depend on it are held back meanwhile, so
-/// the wait must be bounded; a busy store has written it together with others by then.
+/// Longest delay of a deferrable record. Bounded, because messages that depend on it are held back meanwhile; a busy
+/// store has batched it with other records by then.
 pub(crate) const GROUP_DELAY_MAX: Duration = Duration::from_millis(5);
 
-/// Most bytes, as [`journal_cost`] counts them, that a caller writes to a journal in memory itself:
-/// 42 writes of 4 KiB. More is copied while the caller does something else.
+/// Most bytes, by [`journal_cost`], that a caller writes inline to an in-memory journal: 42 writes of 4 KiB. Larger
+/// amounts are copied in parallel with the caller's other work.
 const AT_ONCE_BYTES_MAX: u64 = 512 << 10;
 
 /// Shared by all threads of a store.
@@ -126,15 +126,15 @@ pub(crate) struct ApplyJob {
 #[derive(Debug)]
 pub(crate) struct LockedState {
     pub(crate) queue: VecDeque<QueuedRecord>,
-    /// Worst-case journal size of the queued records, and of those that must not wait.
+    /// Worst-case journal size of the queued records, and of the urgent ones.
     queue_bytes: u64,
     urgent_bytes: u64,
-    /// Whether records that may wait have waited long enough.
+    /// Whether deferrable records have reached their deadline.
     pub(crate) overdue: bool,
     /// Number of groups written since the start, and whether the last one seals the journal.
     pub(crate) groups: u64,
     pub(crate) is_sealed: bool,
-    /// A caller has left something to the journal thread that the queue does not show.
+    /// A caller has left work for the journal thread that the queue does not show.
     pub(crate) step_wanted: bool,
     /// Queued bytes of the newest period.
     newest_bytes: u64,
@@ -152,9 +152,9 @@ pub(crate) struct LockedState {
     /// Progress of the running checkpoint, in thousandths.
     pub(crate) progress: u64,
     pub(crate) checkpoint_wanted: bool,
-    /// The checkpoint that is running finds no space for the state of the replicas.
+    /// The running checkpoint has no space for the replica state.
     pub(crate) lacks_state_room: bool,
-    /// Bytes of a state for which there is room outside the journal.
+    /// Largest state, in bytes, for which there is space outside the journal.
     pub(crate) state_room: u64,
     /// Number of checkpoints completed since the start.
     pub(crate) checkpoints: u64,
@@ -177,11 +177,10 @@ pub(crate) struct LockedState {
     pub(crate) parity: usize,
 }
 
-/// Worst-case size of a record in the journal: alone in a group. Short records that come by the ten
-/// thousand, when a node starts and opens a term for each of its chunks, are queued together and
-/// share groups. So each takes at most twice its own size, even with a share of the padding.
-/// Counted as if they were alone, every thousand of them would close a period, and each period ends
-/// with a checkpoint.
+/// Worst-case size of a record in the journal: alone in a group. The exception is the short records that arrive by the
+/// ten thousand when a starting node opens a term for each chunk. They are queued together and share groups, so each
+/// takes at most twice its own size, including padding. If they were counted as alone, every thousand would close a
+/// period and force a checkpoint.
 fn journal_cost(record: &Record, slots: &[u32]) -> u64 {
     let len = entry_len(record, slots);
     let is_short = match record {
@@ -254,8 +253,8 @@ impl StoreShared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Appends records, all or none. They are readable at once and durable later. `kept`: they may
-    /// use the reserve. Returns whether the journal is to be written, or its thread woken.
+    /// Appends records, all or none. They are readable at once and durable later. `kept`: they may use the reserve.
+    /// Returns whether the caller must write the journal or wake its thread.
     pub(crate) fn append(
         &self,
         records: &mut Vec<NumberedRecord>,
@@ -301,7 +300,7 @@ impl StoreShared {
             state.close_period();
         }
         self.grow_ahead(state);
-        // The first record that may wait starts the timer of the journal thread.
+        // The first deferrable record starts the journal thread's timer.
         Ok(urgent || was_empty || state.queue_bytes > GROUP_DELAY_BYTES_MAX)
     }
 
@@ -436,9 +435,8 @@ impl LockedState {
             || (!self.queue.is_empty() && (self.overdue || self.periods.len() > 1))
     }
 
-    /// Whether a caller may write all that is queued to a journal in memory: it is little, and goes
-    /// nowhere else. Records that may wait do not wait then, because that would wake the journal
-    /// thread.
+    /// Whether a caller may write the whole queue inline to an in-memory journal: it is small, and goes only to the
+    /// journal. Deferrable records are included, because deferring them would wake the journal thread.
     pub(crate) fn begin_at_once(&mut self) -> bool {
         let begins = self.failed.is_none()
             && !self.queue.is_empty()

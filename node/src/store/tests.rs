@@ -27,7 +27,7 @@ use super::open::{self, StoreComponents};
 use super::shared::{ApplyJob, ResolvedRead, StoreShared};
 use super::*;
 
-/// A size of `few` for each change, of `many` with `ASHLAR_NIGHTLY` set.
+/// `few` in regular runs, `many` with `ASHLAR_NIGHTLY` set.
 fn nightly<T>(few: T, many: T) -> T {
     if std::env::var_os("ASHLAR_NIGHTLY").is_some() { many } else { few }
 }
@@ -58,7 +58,7 @@ pub(super) fn content(first: u32, count: u32, mark: u8, mixed: bool) -> BlockDat
     let sums: Vec<_> =
         range.blocks().map(|b| (!(mixed && b.is_multiple_of(3))).then_some(sum)).collect();
     let blocks = sums.iter().flatten().count();
-    // Content with an even mark is aligned, and written from where it is. Other content has to be copied.
+    // Content with an even mark is aligned, and written without a copy. Other content has to be copied.
     let (skipped, bytes) = (usize::from(mark % 2), blocks * BLOCK_SIZE);
     let data = Bytes::from_owner(AlignedBuf::copied(&vec![mark; skipped + bytes]));
     let data = data.slice(skipped..skipped + bytes);
@@ -209,7 +209,7 @@ impl Rig {
         Ok(done)
     }
 
-    /// From now on the state of the replicas is in files of its own from so many bytes on.
+    /// Sets the size at which the replica state moves to the state files.
     fn outgrow_at(&mut self, bytes: u64) {
         self.parts.committer.share = bytes;
         self.parts.committer.share_at_need = bytes;

@@ -27,8 +27,8 @@ use super::{
 /// Pause between two steps of a verification, which limits it to 80 MiB/s.
 const VERIFY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Most blocks that a caller reads from a store in memory itself, together: 128 KiB. Scrubs and
-/// copies for learners read twice as much at a time, so the read thread does that.
+/// Most blocks per call that a caller reads inline from an in-memory store: 128 KiB. Scrubs and copies for learners
+/// read twice as much at a time, so they use the read thread.
 const READ_AT_ONCE_BLOCKS_MAX: u32 = 32;
 
 /// Idle time after which the journal is sealed. Long compared to the gaps between the writes of a
@@ -40,11 +40,11 @@ const SEAL_AFTER: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Store {
     shared: Arc<StoreShared>,
-    /// Of the journal thread, unless a caller writes to a journal in memory.
+    /// Used by the journal thread, and by callers that write inline to an in-memory journal.
     committer: Arc<Mutex<Committer>>,
     writes_at_once: bool,
     ring: Option<Arc<RingReader>>,
-    /// Some FUSE file systems report no link for any file.
+    /// Some FUSE file systems report a link count of 0 for every file.
     counts_links: bool,
     reporter: Reporter,
     threads: Vec<JoinHandle<()>>,
@@ -130,8 +130,8 @@ impl Store {
         self.append_as(records, true)
     }
 
-    /// Whether the journal is in memory, so that [`Store::append`] writes a few records itself. That
-    /// takes less time than to wake the journal thread, and to be woken by it.
+    /// Whether the journal is in memory, so that [`Store::append`] writes small batches inline. That is faster than
+    /// waking the journal thread and being woken by it.
     #[must_use]
     pub fn writes_at_once(&self) -> bool {
         self.writes_at_once
@@ -159,8 +159,8 @@ impl Store {
         Ok(())
     }
 
-    /// Lets small reads bypass the read thread, if the disk and the host allow it. The caller of
-    /// [`Store::read`] has to complete them from now on, and may have to wait for a disk that hangs.
+    /// Lets small reads bypass the read thread, if the disk and the host allow it. The caller of [`Store::read`] must
+    /// then complete them, and may block on a hung disk.
     pub fn read_through_ring(&mut self, clock: Arc<dyn Clock>) -> Option<Arc<RingReader>> {
         let new =
             || RingReader::new(self.shared.clone(), self.reporter.clone(), clock).map(Arc::new);
@@ -223,20 +223,21 @@ impl Store {
         self.shared.lock().space()
     }
 
-    /// Frees the space of erased and trimmed data, if there is any. Call it periodically; a busy
-    /// store does it without being asked.
+    /// Frees the space of erased and trimmed data, if there is any. Call it periodically; a busy store does it
+    /// automatically.
     pub fn give_back(&self) {
         if self.shared.lock().give_back() {
             self.shared.journal_wake.notify();
         }
     }
 
-    /// Keeps so many slots for writes that have a position when the file system fills up.
+    /// Reserves this many slots for writes that already have a position when the file system fills up.
     pub fn keep_for_writes(&self, slots: usize) {
         self.shared.lock().map.keep_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));
     }
 
-    /// Fails the store if its data file was deleted. Writes to it would still succeed, and be gone with the process.
+    /// Fails the store if its data file was deleted. Writes to it would still succeed, but be lost when the process
+    /// exits.
     pub fn check_files(&self) {
         if self.counts_links && is_unlinked(&self.shared) {
             let gone = DiskError::NotFound { name: self.shared.data.name().to_owned() };
@@ -261,7 +262,7 @@ impl Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        // A checkpoint may wait for them.
+        // A checkpoint may be waiting for these reads.
         self.ring.iter().for_each(|ring| ring.complete_all());
         self.shared.lock().stopping = true;
         self.shared.journal_wake.notify();
@@ -321,8 +322,8 @@ fn journal_thread(committer: &Mutex<Committer>, reporter: &Reporter) {
     shared.grow_wake.notify();
 }
 
-/// Waits until the running checkpoint has come further. Returns `false` if the store is shutting
-/// down while that waits for space: what is still queued was never reported as durable.
+/// Waits for the running checkpoint to make progress. Returns `false` if the store shuts down while the checkpoint
+/// waits for space; records still queued were never reported as durable.
 fn wait_for_apply(shared: &StoreShared) -> bool {
     let mut state = shared.lock();
     let seen = state.progress;
@@ -348,7 +349,7 @@ fn idle(committer: &Mutex<Committer>, shared: &StoreShared) -> Result<bool, Stor
         };
         state = after;
         if passed && state.queue.is_empty() {
-            // Otherwise callers are writing.
+            // If the group count has changed, callers are writing inline.
             if state.groups == groups {
                 drop(state);
                 lock(committer).seal()?;
@@ -396,7 +397,7 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
         let Some(job) = applier.take_job() else { continue };
         let mut state = shared.lock();
         while !Applier::earlier_reads_done(&state) {
-            // The read thread ends then, and repeats no read that fails in the ring.
+            // After a failure the read thread exits, so failed ring reads are not retried.
             if state.failed.is_some() {
                 return;
             }
@@ -409,9 +410,9 @@ fn apply_thread(mut applier: Applier, reporter: &Reporter) {
     }
 }
 
-/// Runs a checkpoint. If there is no space for the state of the replicas, it is tried again until
-/// there is some, or the store ends; the next start then begins where this one did. Meanwhile the
-/// store reads, and journals what fits the ring.
+/// Runs a checkpoint. If there is no space for the replica state, retries until there is, or until the store stops; the
+/// next start then replays from the same position as this one. Meanwhile the store serves reads, and journals what fits
+/// the ring.
 fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result<(), StoreFailure> {
     let shared = applier.shared.clone();
     while !applier.run(job)? {

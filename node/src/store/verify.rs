@@ -1,11 +1,10 @@
-//! Verifies the store's metadata once per scrub cycle: the current map page of every slot, both
-//! copies of the superblock, and indirectly the journal.
+//! Verifies the store's metadata once per scrub cycle: the current map page of every slot, both copies of the
+//! superblock, and indirectly the journal.
 //!
-//! The map in memory has the content of all pages from when they were intact. A damaged page is
-//! therefore rewritten in place with identical bytes, and an interruption leaves it no worse. The
-//! live part of the journal is not read while the process runs; instead a checkpoint at the end of
-//! each verification makes it obsolete. The same holds for the state of the replicas, wherever it
-//! is.
+//! The map in memory holds the intact content of all pages. A damaged page is therefore rewritten in place with its
+//! original bytes, and an interruption leaves it no worse. The live part of the journal is not read while the process
+//! runs; instead a checkpoint at the end of each verification makes it obsolete. The same applies to the replica state,
+//! in the journal or in the state files.
 
 use ashlar_env::disk::AlignedBuf;
 

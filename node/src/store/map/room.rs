@@ -1,12 +1,12 @@
-//! Space accounting: slots in use, reserved for content in memory, and kept back.
+//! Space accounting: slots in use, slots reserved for content in memory, and the reserve.
 //!
-//! The capacity limits what the zone may reserve, not the size of the file: freed slots that no
-//! checkpoint has released yet, and parts in several slots, temporarily take more. Content within
-//! the capacity therefore always gets a slot as long as the file system has space.
+//! The capacity limits what the zone may reserve, not the size of the file: freed slots that no checkpoint has released
+//! yet, and parts in several slots, temporarily take more. Content within the capacity therefore always gets a slot as
+//! long as the file system has space.
 //!
-//! The file always has some more slots than needed. When the file system has no more space, new
-//! writes wait (`primary/space.rs` of the core), and these slots are for writes that already have a
-//! position. Small writes can do with fewer, see `carry.rs`.
+//! The file always keeps a reserve of slots beyond those needed. When the file system is full, new writes wait
+//! (`primary/space.rs` of the core), and the reserve serves writes that already have a position. Small writes can
+//! manage with fewer slots, see `carry.rs`.
 
 use ashlar_types::limit::{ROOM_BLOCKS, spare_bytes};
 use ashlar_types::{BlockRange, ChunkId};
@@ -46,10 +46,10 @@ impl SlotMap {
         self.used().saturating_add(reserved.saturating_sub(as_u32(self.free.len())))
     }
 
-    /// Slots that the file keeps beyond those needed, as long as the file system has space: an
-    /// eighth, so that a small store does not lose much. A file that is shorter than the capacity may not get any
-    /// longer, so it keeps what writes with a position may need, up to half of its slots. In a longer one no more can
-    /// be written than the capacity has left, which is less than the eighth by the time that it is needed.
+    /// Size of the reserve while the file system has space: an eighth, so that a small store does not lose much. A file
+    /// shorter than the capacity may fail to grow, so it reserves what writes with a position may need, up to half of
+    /// its slots. In a longer file, writes are limited by the remaining capacity, which is less than that eighth by the
+    /// time the reserve is needed.
     pub(crate) fn kept(&self) -> u32 {
         let bytes = spare_bytes(u64::from(self.capacity.min(self.grown)) * SLOT_BYTES);
         let share = u32::try_from(bytes / SLOT_BYTES).unwrap_or(u32::MAX).max(1);
@@ -57,7 +57,7 @@ impl SlotMap {
         share.max(in_flight.min(self.grown / 2))
     }
 
-    /// Writes with a position may need so many slots from now on.
+    /// Sets the number of slots that writes with a position may need.
     pub(crate) const fn keep_for_writes(&mut self, slots: u32) {
         self.in_flight_max = slots;
     }
@@ -72,12 +72,12 @@ impl SlotMap {
         self.takeable().saturating_sub(self.promised())
     }
 
-    /// Whether the file is too small for `more` slots in addition to those kept back.
+    /// Whether the file is too small for `more` slots in addition to the reserve.
     pub(crate) fn lacks(&self, more: u32) -> bool {
         self.spare() < self.kept().saturating_add(more)
     }
 
-    /// Reserved slots that the file does not have; the content of as many parts is carried over.
+    /// Number of reserved slots that the file lacks. The content of that many parts is carried over.
     pub(crate) fn overfull(&self) -> u32 {
         self.promised().saturating_sub(self.takeable())
     }

@@ -1,10 +1,10 @@
-//! A store in memory: a caller writes and reads what is little, and leaves the rest to the threads.
+//! An in-memory store: callers do small writes and reads inline, and leave the rest to the threads.
 
 use std::sync::mpsc::{Receiver, channel};
 
 use super::*;
 
-/// A caller writes what it has appended. Returns whether nothing is left to the journal thread.
+/// Writes the appended records inline. Returns whether no work remains for the journal thread.
 fn write(rig: &mut Rig) -> bool {
     rig.parts.committer.write_at_once().unwrap()
 }
@@ -29,7 +29,7 @@ fn many_and_large_records_are_left_to_the_journal_thread() {
     assert_eq!(rig.durable(), 0);
     rig.settle().unwrap();
     assert_eq!(rig.durable(), 60);
-    // It goes to a place of its own in the data file.
+    // A large write goes directly to the data file.
     rig.append([fill(1, 0, 16, 2)]).unwrap();
     assert!(!write(&mut rig));
     assert_eq!(rig.durable(), 60);
@@ -58,7 +58,7 @@ fn a_checkpoint_that_is_due_is_left_to_the_journal_thread() {
     assert_eq!(Rig::open(&disk).blocks().unwrap(), blocks);
 }
 
-/// Trimmed space is asked for with a tick, and the record of that turn may be the last one for long.
+/// A tick requests the reclaiming of trimmed space, and that turn's record may be the last for a long time.
 #[test]
 fn a_checkpoint_that_was_requested_is_not_forgotten_when_a_caller_writes_first() {
     let mut rig = Rig::open(&MemDisk::new());
@@ -73,7 +73,7 @@ fn a_checkpoint_that_was_requested_is_not_forgotten_when_a_caller_writes_first()
     assert_eq!(rig.parts.shared.lock().checkpoints, 1);
 }
 
-/// The journal thread may have its turn before it knows of the failure.
+/// The journal thread may run before it has seen the failure.
 #[test]
 fn a_write_of_a_caller_that_has_failed_is_not_tried_again_by_the_journal_thread() {
     let disk = MemDisk::new();
@@ -102,7 +102,7 @@ fn running(disk: &MemDisk) -> (OpenedStore, Receiver<StoreEvent>) {
 #[test]
 fn a_caller_reads_a_few_blocks_and_the_read_thread_many() {
     let (opened, events) = running(&MemDisk::new());
-    // Large content is in the data file alone once it is durable.
+    // Once durable, large content is only in the data file.
     opened.store.append(&mut vec![(JournalSeq(1), fill(0, 0, 128, 7))]).unwrap();
     assert!(matches!(events.recv().unwrap(), StoreEvent::Durable(JournalSeq(1))));
     let read = |first, count| {

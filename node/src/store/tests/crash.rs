@@ -301,7 +301,7 @@ fn everything_large() -> Vec<Op> {
     ops
 }
 
-/// Of so many changes one is the last, and every night each. `points.rs` has all of another load.
+/// Stride between tested crash points; 1 in nightly runs. `points.rs` tests every point of another workload.
 fn step() -> u64 {
     nightly(4, 1)
 }

@@ -40,7 +40,7 @@ fn damage_to_a_head_ends_the_replay_there_and_no_replica_is_believed() {
         assert_eq!(suspects(&rig), (0..known).collect::<Vec<_>>(), "{at}");
         assert!(rig.parts.state.has_gaps(), "{at}: it knows all that it ever held");
         assert_eq!(rig.blocks().unwrap().len(), blocks);
-        // The store works on, and the lost groups are not reported as damage again.
+        // The store keeps working, and the lost groups are not reported as damage again.
         let opened = Record::OpenFill { chunk: chunk(2), base: ashlar_types::Lsn::ZERO.next() };
         rig.append([adopt(2, 1, 1), opened, fill(2, 5, 1, 7)]).unwrap();
         rig.checkpoint().unwrap();
@@ -407,7 +407,7 @@ fn whatever_rots_while_the_store_runs_is_found_by_a_verification_and_written_ane
         assert_eq!(suspects(&rig), [0; 0], "{file} at {at}");
         assert!(!rig.parts.state.has_gaps());
         assert_eq!(rig.blocks().unwrap(), expected, "{file} at {at}");
-        // The store works on as before.
+        // The store keeps working.
         rig.append([fill(0, 2, 1, 4)]).unwrap();
         rig.checkpoint().unwrap();
         assert_eq!(suspects(&Rig::open(&disk)), [0; 0]);

@@ -17,7 +17,7 @@ fn trim(nth: u32) -> Record {
     zero(nth / 4, nth % 4 * 256, 256)
 }
 
-/// Appends a record like a `StoreQueue`: offers it again after space was made.
+/// Appends a record like a `StoreQueue`: retries after space was freed.
 fn take(rig: &mut Rig, record: &Record) {
     for _ in 0..8 {
         match rig.append([record.clone()]) {
@@ -60,7 +60,7 @@ fn without_more(disk: &MemDisk) -> Rig {
 
 #[test]
 fn only_a_file_that_is_shorter_than_the_capacity_keeps_slots_for_the_writes_of_all_nodes() {
-    // Slots that are taken until new writes must wait, and then by those that have a position.
+    // Slots allocated before new writes must wait, and then by writes that already have a position.
     let taken = |capacity_slots: u64, in_flight_max| {
         let disk = MemDisk::new();
         let options = StoreOptions { capacity_bytes: capacity_slots << 20, ..PROMISED };

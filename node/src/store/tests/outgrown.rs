@@ -11,7 +11,7 @@ use super::super::format::{PAGE, StateEnd, VERSION, VERSION_USUAL};
 use super::stored::disk_of;
 use super::*;
 
-/// More than fit a journal of this size: their state has some 300 bytes each.
+/// More replicas than fit a journal of this size, at about 300 bytes of state each.
 const MANY: u32 = 1_200;
 
 fn state_end(rig: &Rig) -> Option<StateEnd> {
@@ -30,7 +30,7 @@ fn with_many(disk: &MemDisk) -> Rig {
     rig
 }
 
-/// Opens the store anew, which must find the same state.
+/// Reopens the store and checks that the state is unchanged.
 fn again(disk: &MemDisk, rig: Rig) -> Rig {
     let state = rig.parts.committer.state().clone();
     drop(rig);
@@ -112,7 +112,7 @@ fn a_state_that_has_outgrown_the_journal_is_kept_beside_it() {
             rig = again(&disk, rig);
         }
     }
-    // With few replicas, it returns to the journal, and the store to earlier releases.
+    // With few replicas the state returns to the journal, and earlier releases can open the store again.
     rig.append((1..MANY).map(|n| Record::Erase { chunk: chunk(n) })).unwrap();
     rig.outgrow_at(128 << 10);
     rig.checkpoint().unwrap();
@@ -137,7 +137,7 @@ fn terms_of_a_thousand_chunks_share_a_few_checkpoints() {
     rig.append((0..MANY).map(open)).unwrap();
     rig.append((0..MANY).map(commit)).unwrap();
     rig.settle().unwrap();
-    // All that may be queued in a journal of this size are 240 at a time.
+    // A journal of this size can queue only 240 at a time.
     let made = checkpoints(&rig) - before;
     assert!(made <= 20, "{made} checkpoints for 3,600 short records");
     again(&disk, rig);
@@ -162,8 +162,8 @@ fn both_superblocks_are_of_the_usual_version_once_the_state_is_back_in_the_journ
     assert_eq!(versions(), [VERSION_USUAL; 2]);
 }
 
-/// `stored/ended.zst` is a store that an earlier release ended for good: the state of its 314
-/// replicas did not fit the journal, whatever `journal_bytes` said at later starts.
+/// `stored/ended.zst` is a store that failed permanently under an earlier release: the state of its 314 replicas did
+/// not fit the journal, whatever `journal_bytes` was set to later.
 #[test]
 fn a_store_that_an_earlier_release_ended_goes_on_whole() {
     let disk = disk_of(include_bytes!("stored/ended.zst"));
@@ -203,11 +203,11 @@ fn a_checkpoint_costs_what_has_changed_and_not_what_there_is() {
         let is_whole = now.copy != last.copy;
         wholes += u32::from(is_whole);
         written += if is_whole { now.whole } else { now.end - last.end };
-        // A start reads no more than this.
+        // This bounds what is read at startup.
         assert!(now.end <= 2 * now.whole + 4096, "{now:?}");
         last = now;
     }
-    // A page for each change; and the whole once for as many bytes of changes.
+    // One page per delta, and one full snapshot each time the deltas reach its size.
     assert!(wholes <= 3, "written whole {wholes} times");
     assert!(written <= 3 * 200 * 4096, "{written} bytes for 200 changes");
 }
@@ -244,7 +244,7 @@ fn a_state_that_is_not_synced_is_noticed() {
     }
 }
 
-/// Gives the file system no more space than it has in use; `false`: any amount.
+/// Limits the file system to its current usage; `false` removes the limit.
 fn fill_up(disk: &MemDisk, full: bool) {
     let size = |name: &String| disk.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
     let used = disk.list().unwrap().iter().map(size).sum();
@@ -267,13 +267,13 @@ fn without_space_for_the_state_the_store_waits_and_then_goes_on() {
             rig.settle().unwrap();
             assert!(taken < MANY, "the state needs no space");
         }
-        // It reads, and journals what the ring takes.
+        // The store still serves reads, and journals what fits the ring.
         assert_eq!(rig.read(0, 0, 4).unwrap().data_blocks(), 3);
         let durable = rig.durable();
         rig.append([adopt(taken, 1, 1)]).unwrap();
         rig.settle().unwrap();
         assert_eq!(rig.durable(), durable + 1);
-        // A process that ends meanwhile loses nothing.
+        // A process that exits meanwhile loses nothing.
         let ended = disk.fork();
         refuse(&ended, false);
         assert_eq!(Rig::open(&ended).parts.state.len(), usize::try_from(taken + 1).unwrap());
@@ -325,7 +325,7 @@ fn a_state_that_earlier_releases_kept_in_the_journal_needs_no_other_room() {
         }
     }
     assert_eq!(state_end(&rig), None);
-    // It leaves the journal as soon as it can.
+    // The state leaves the journal as soon as there is space.
     fill_up(&disk, false);
     rig.checkpoint().unwrap();
     rig.checkpoint().unwrap();
@@ -379,8 +379,8 @@ fn a_state_that_decays_is_written_anew_by_a_verification() {
             again(&disk, rig);
             continue;
         }
-        // Otherwise nobody knows what the store held: it is kept aside, like one whose journal does
-        // not begin with a whole checkpoint.
+        // Otherwise the store's replicas are unknown, so it is moved aside, like one whose journal does not begin with
+        // a complete checkpoint.
         drop(rig);
         let rig = Rig::open(&disk);
         assert!(rig.parts.new && rig.parts.state.is_empty());

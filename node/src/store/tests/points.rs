@@ -63,7 +63,7 @@ struct Load {
     moves: Option<usize>,
 }
 
-/// Of those of a whole night the part that is asked for: with `ASHLAR_NIGHTLY=4` a quarter.
+/// The number of seeds. `ASHLAR_NIGHTLY=4` selects a quarter of the full nightly count.
 fn seeds(few: u64, many: u64) -> u64 {
     let part = std::env::var("ASHLAR_NIGHTLY").ok().map(|part| part.parse().unwrap_or(1));
     part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
@@ -73,7 +73,7 @@ fn small(rng: &mut SeededRng, bound: u32) -> u32 {
     u32::try_from(rng.below(u64::from(bound))).unwrap()
 }
 
-/// A record that a core could hand over after everything before.
+/// A record that a core could validly issue next.
 fn any_record(rng: &mut SeededRng, model: &Model, mark: u8) -> Record {
     let n = small(rng, 3);
     let chunk = chunk(n);
@@ -161,7 +161,7 @@ impl Load {
         Self { moves: Some(0), ..Self::new(seed) }
     }
 
-    /// Lets the next checkpoint write the state elsewhere than the last one, or where it is.
+    /// Makes the next checkpoint either move the state or leave it where it is.
     fn move_state(&mut self) {
         let is_out = self.rig.parts.applier.superblock.state.is_some();
         let goes_out = self.rng.chance(3, 4);
@@ -322,7 +322,7 @@ fn crash_everywhere(made: &Recording, depth: Depth) -> Tried {
     while let Some(point) = replay.next_point() {
         tried.operations += 1;
         let promise = made.promised(&point);
-        // A sync that is missing shows without any random subset: nothing unsynced survives.
+        // A missing sync is detected without random subsets, by the case in which nothing unsynced survives.
         let fates = point.fates(nightly(2, 8)).into_iter().map(Some);
         for fate in fates.chain([None]) {
             let disks = fate.map_or_else(|| point.after_kill(), |fate| point.after_power_cut(fate));

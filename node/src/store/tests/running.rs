@@ -19,7 +19,7 @@ fn open_in(folder: &std::path::Path, options: StoreOptions) -> (OpenedStore, Rec
     (opened, events)
 }
 
-/// A new folder beside the test program: the usual place may be in memory.
+/// A new folder next to the test binary: the default temporary folder may be in memory.
 fn folder_on_disk() -> tempfile::TempDir {
     tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }
@@ -40,7 +40,7 @@ impl Live {
         Self { opened, events, ring: None, seq: 0, durable: 0, model, answers: BTreeMap::new() }
     }
 
-    /// `false` if the host or the file system has no ring to give.
+    /// `false` if the host or the file system does not support the ring.
     #[allow(clippy::print_stdout, reason = "a test that is skipped says so")]
     fn read_through_ring(&mut self, clock: Arc<dyn Clock>) -> bool {
         self.ring = self.opened.store.read_through_ring(clock);
@@ -173,7 +173,7 @@ fn a_mixed_load_reads_its_own_writes_and_survives_a_restart_by_the_ring() {
     mixed_load(EngineChoice::Auto, true);
 }
 
-/// A store that reads through a ring, with blocks 0 to 15 of chunk 0 in its data file alone.
+/// A store that reads through a ring, with blocks 0 to 15 of chunk 0 only in its data file.
 fn with_ring(folder: &std::path::Path) -> Option<Live> {
     let mut live = Live::new(open_in(folder, SMALL), Model::default());
     live.append(fill(0, 0, 16, 2));
@@ -215,7 +215,7 @@ fn a_read_in_the_ring_counts_for_a_checkpoint_and_is_completed_when_the_store_en
     assert_eq!(marks, [2], "what was there when the read began");
 }
 
-/// The read thread has ended with the store, and repeats no read that fails in the ring.
+/// The read thread has exited with the store, so failed ring reads are not retried.
 #[test]
 fn a_failed_store_ends_although_a_checkpoint_waits_for_a_read_that_fails() {
     let dir = folder_on_disk();
@@ -226,7 +226,7 @@ fn a_failed_store_ends_although_a_checkpoint_waits_for_a_read_that_fails() {
     begin_checkpoint(&shared);
     std::fs::remove_file(data).unwrap();
     live.opened.store.check_files();
-    // This test, the handle, its committer and its ring are left.
+    // The remaining references: this test, the handle, its committer and its ring.
     wait_until("the end of its threads", || Arc::strong_count(&shared) == 4);
     drop(live);
     assert_eq!(shared.lock().checkpoints, 0);
@@ -234,7 +234,7 @@ fn a_failed_store_ends_although_a_checkpoint_waits_for_a_read_that_fails() {
 
 #[test]
 fn a_ring_that_has_held_its_caller_up_leaves_reads_to_the_thread_for_a_while() {
-    /// Each reading shows 10 ms more.
+    /// Advances by 10 ms per reading.
     #[derive(Debug)]
     struct Slow(ManualClock);
     impl Clock for Slow {
@@ -254,7 +254,7 @@ fn a_ring_that_has_held_its_caller_up_leaves_reads_to_the_thread_for_a_while() {
     }
     live.append(fill(0, 0, 16, 2));
     live.await_durable();
-    // Nobody completes what is in the ring from now on.
+    // From now on, reads in the ring are never completed.
     let ring = live.ring.take().unwrap();
     live.begin_read(1, 0, 3);
     live.begin_read(2, 0, 3);
@@ -272,7 +272,7 @@ fn a_ring_that_has_held_its_caller_up_leaves_reads_to_the_thread_for_a_while() {
 fn reads_for_which_the_ring_has_no_room_go_to_the_thread() {
     let dir = folder_on_disk();
     let Some(mut live) = with_ring(dir.path()) else { return };
-    // Nobody completes what is in the ring.
+    // Reads in the ring are never completed.
     live.ring = None;
     (0..40).for_each(|ticket| live.begin_read(ticket, 0, 3));
     assert!((32..40).all(|ticket| live.answer(ticket) == Some(2)));
