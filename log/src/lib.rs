@@ -96,7 +96,7 @@ pub enum LogError {
         next: u64,
     },
     /// A record or state exceeds the size limit.
-    #[error("{len} bytes are too long; the limit is {limit}")]
+    #[error("{len} bytes is too long; the limit is {limit}")]
     TooLong {
         /// Bytes offered.
         len: usize,
@@ -318,7 +318,7 @@ impl Log {
         match self.write_pending() {
             Ok(()) => Ok(()),
             Err(e) => {
-                tracing::error!(error = %e, "the log failed; it takes no more records");
+                tracing::error!(error = %e, "the log failed; it rejects new records");
                 self.failed = true;
                 Err(LogError::Failed)
             }

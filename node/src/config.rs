@@ -237,7 +237,7 @@ impl FromStr for NodeSettings {
         let raw: RawConfig = toml::from_str(text)?;
         let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "choose such a name"))?;
         if raw.node == 0 {
-            return Err(wrong("node", "0 is no node number", "number the nodes from 1"));
+            return Err(wrong("node", "0 is not allowed", "number the nodes from 1"));
         }
         if raw.data_dir.as_os_str().is_empty() {
             return Err(wrong("data_dir", "is empty", "name the folder that holds the store"));
@@ -316,7 +316,7 @@ fn rack(label: String) -> Result<String, NodeConfigError> {
         return Ok(label);
     }
     let remedy = "give it at most 64 characters of a-z A-Z 0-9 . _ -";
-    Err(wrong("rack", format!("{label:?} is no label of a rack"), remedy))
+    Err(wrong("rack", format!("{label:?} is not a valid label"), remedy))
 }
 
 fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
@@ -324,7 +324,7 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
     if !size.contains(&raw.journal_bytes) || !raw.journal_bytes.is_multiple_of(JOURNAL_BYTES_STEP) {
         return Err(wrong(
             "journal_bytes",
-            format!("{} is no size of a journal", raw.journal_bytes),
+            format!("{} is not a supported size", raw.journal_bytes),
             "give it 16 MiB (16777216) to 1 GiB, a multiple of 64 KiB",
         ));
     }
@@ -338,14 +338,14 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
     if raw.scrub_cycle_seconds == 0 {
         return Err(wrong(
             "scrub_cycle_seconds",
-            "0 is no time",
+            "0 is invalid",
             "give it 1 or more; scrub_bytes_per_second = 0 turns the scrub off",
         ));
     }
     if raw.hears_first_seconds > HEARS_FIRST_SECONDS_MAX {
         return Err(wrong(
             "hears_first_seconds",
-            format!("{} is too long: nobody is served meanwhile", raw.hears_first_seconds),
+            format!("{} is too long: clients wait for that long", raw.hears_first_seconds),
             "give it 60 or less",
         ));
     }
@@ -359,7 +359,7 @@ fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), No
     if bytes_per_second == 0 || bytes_per_second >= NETWORK_BYTES_PER_SECOND_MIN {
         return Ok(());
     }
-    let problem = format!("{bytes_per_second} bytes a second are less than 10 Mbit/s");
+    let problem = format!("{bytes_per_second} bytes per second is below 10 Mbit/s");
     Err(wrong(field, problem, "give it bytes: 125000000 for 1 Gbit/s; 0 if it is not known"))
 }
 
@@ -367,12 +367,12 @@ fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), No
 fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr, NodeConfigError> {
     let address: SocketAddr = text
         .parse()
-        .map_err(|_| wrong(field, format!("{text:?} is no address"), "write it as ip:port"))?;
+        .map_err(|_| wrong(field, format!("{text:?} is malformed"), "write it as ip:port"))?;
     if address.ip().is_unspecified() || address.ip().is_multicast() {
         let remedy = "name the one address of this host that peers reach on this network";
         return Err(wrong(
             field,
-            format!("{} is not an address of one host", address.ip()),
+            format!("{} is a wildcard or multicast IP", address.ip()),
             remedy,
         ));
     }

@@ -117,7 +117,7 @@ enum StreamEnd {
     #[error("deposed leader: its term {theirs} is lower than {seen}")]
     Replaced { theirs: ControlTerm, seen: ControlTerm },
     /// A store has failed, so the node must register again without it.
-    #[error("the node has other stores now")]
+    #[error("the node's stores changed")]
     OtherStores,
     /// The machine's task has ended.
     #[error("the node is stopping")]
@@ -402,7 +402,7 @@ impl Control {
             return;
         }
         members.clone_into(&mut self.members);
-        tracing::info!(?members, "the control plane has other members");
+        tracing::info!(?members, "control plane membership changed");
         let (folder, list) = (self.folder.clone(), members.to_vec());
         let saved = tokio::task::spawn_blocking(move || known_members::save(&folder, &list)).await;
         if let Ok(Err(error)) = saved {

@@ -67,7 +67,7 @@ impl<T> ReadRing<T> {
         let mut ended = Vec::new();
         for entry in self.ring.completion() {
             let Some((read, buf)) = self.in_flight.remove(&entry.user_data()) else {
-                unreachable!("the end of a read that has not begun")
+                unreachable!("completion of a read never submitted")
             };
             let is_whole = usize::try_from(entry.result()) == Ok(buf.len());
             ended.push((read, is_whole.then_some(buf)));

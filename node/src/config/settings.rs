@@ -30,7 +30,7 @@ pub const SETTINGS: &[Setting] = &[
         "capacity_bytes",
         "bytes",
         "from 67108864 (64 MiB)",
-        "What replicas may take in each store. Its file system needs [more](disk.md#room).",
+        "Capacity of each store for replicas. Its file system needs [more](disk.md#room).",
     ),
     Setting::required(
         "primary_address",
@@ -57,7 +57,7 @@ pub const SETTINGS: &[Setting] = &[
         "0",
         "bytes per second",
         "from 1250000 (10 Mbit/s); 0: not known",
-        "What the primary network of this host carries each way: 125000000 for 1 Gbit/s. Data then \
+        "Bandwidth of this host's primary network, each way: 125000000 for 1 Gbit/s. Data then \
          [takes at most 80 %](networks.md#ceilings) of it.",
     ),
     Setting::optional(
@@ -65,7 +65,7 @@ pub const SETTINGS: &[Setting] = &[
         "0",
         "bytes per second",
         "from 1250000 (10 Mbit/s); 0: not known",
-        "The same of the replication network. If both are known, data may leave a [poor primary \
+        "The same for the replication network. If both are known, data may leave a [poor primary \
          network](networks.md#data-that-leaves-a-poor-primary-network).",
     ),
     Setting::optional(
@@ -73,7 +73,7 @@ pub const SETTINGS: &[Setting] = &[
         "\"\"",
         "label",
         "at most 64 characters of a-z A-Z 0-9 . _ -",
-        "What fails together with the node: power, a switch. Replicas of a chunk are kept under \
+        "Failure domain of the node (power, switch). Replicas of a chunk are placed under \
          different labels where that is possible.",
     ),
     Setting::optional(
@@ -89,23 +89,23 @@ pub const SETTINGS: &[Setting] = &[
         "600",
         "seconds",
         "",
-        "How long a replica that is away is waited for before another one is made. A chunk that is \
-         down to one replica, or whose writes wait, gets another one at once.",
+        "How long to wait for an unavailable replica before replacing it. A chunk that is \
+         down to one replica, or whose writes wait, gets a replacement at once.",
     ),
     Setting::optional(
         "copy_bytes_per_second_min",
         "33554432",
         "bytes per second",
         "0: copies never wait for clients",
-        "What a node sends, and takes, to [fill replicas](operate.md#how-fast-replicas-are-rebuilt) however many \
-         requests it has. With fewer it copies more.",
+        "Guaranteed rate, sent and received, to [fill replicas](operate.md#how-fast-replicas-are-rebuilt) under \
+         any load. A less busy node copies faster.",
     ),
     Setting::optional(
         "hears_first_seconds",
         "1",
         "seconds",
         "at most 60",
-        "How long clients wait after a start until the node has heard its control plane, which \
+        "How long a starting node delays clients while it waits for the control plane, which \
          may have [revoked](recovery.md#revoked-stores) its stores meanwhile.",
     ),
     Setting::optional(
@@ -135,7 +135,7 @@ pub const SETTINGS: &[Setting] = &[
         "\"auto\"",
         "",
         "`auto`, `uring`, `threads`",
-        "How disk operations are handed to the kernel. `auto` takes io_uring where the kernel \
+        "How disk operations are submitted to the kernel. `auto` uses io_uring where the kernel \
          allows it, and threads otherwise.",
     ),
 ];
