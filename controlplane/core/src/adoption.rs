@@ -1,9 +1,9 @@
-//! Which chunks have durably adopted the present generation of their volume. An attachment waits for all of them
-//! (design.md 4.8), and calls for the volume say so meanwhile.
+//! Tracks which chunks have durably adopted the current generation of their volume. An attachment waits for all of them
+//! (design.md 4.8), and calls for the volume report that meanwhile.
 //!
-//! Noted when nodes report, as nobody could go through all chunks after each report. A chunk has adopted a generation
-//! once one replica in sync has: every write needs all of them. A node does not forget it, so that it need not say it
-//! again on its next stream.
+//! Updated as nodes report, because scanning all chunks after each report would cost too much. A chunk has adopted a
+//! generation once one in-sync replica has, since every write needs all of them. Adoption is durable, so a node need
+//! not repeat it on its next stream.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -26,7 +26,7 @@ impl Adoption {
         Self(BTreeMap::new())
     }
 
-    /// What is noted of a chunk, under the newest generation of its volume. Each begins anew.
+    /// The adoption flag of a chunk for the newest generation of its volume. A new generation resets all flags.
     fn note(&mut self, config: &ChunkConfig) -> Option<(Generation, &mut bool)> {
         let adopted = self.0.entry(config.chunk.volume).or_default();
         if adopted.generation < config.generation {
@@ -39,15 +39,15 @@ impl Adoption {
         Some((adopted.generation, adopted.chunks.get_mut(index)?))
     }
 
-    /// A replica in sync says which generation it has adopted.
+    /// Records the generation that an in-sync replica has adopted.
     pub(crate) fn on_report(&mut self, config: &ChunkConfig, said: Generation) {
         if let Some((generation, has_adopted)) = self.note(config) {
             *has_adopted |= said >= generation;
         }
     }
 
-    /// A chunk has another configuration. `has_any` tells whether a replica in sync has said that it adopted a
-    /// generation: a replica that did so before may have left.
+    /// Handles a configuration change. `has_any` checks whether an in-sync replica has reported adopting a generation:
+    /// the one that reported it earlier may have left.
     pub(crate) fn on_config(
         &mut self,
         config: &ChunkConfig,
@@ -66,7 +66,7 @@ impl Adoption {
         self.0.remove(&volume);
     }
 
-    /// Those of a volume's chunks, of which there are so many, that have not adopted a generation.
+    /// The chunks of a volume that have not adopted a generation, given its chunk count.
     pub(crate) fn missing(
         &self,
         volume: VolumeId,

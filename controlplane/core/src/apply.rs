@@ -1,8 +1,7 @@
-//! Applies committed commands to the state: deterministic, the same on every member.
+//! Applies committed commands to the state, deterministically on every member.
 //!
-//! Answers are part of the state: a call that is repeated with its token gets the stored answer. A
-//! refused command changes nothing but the clock. The rules for configurations are in
-//! [`crate::change`].
+//! Results are part of the state: a call retried with its token gets the stored result. A rejected command changes only
+//! the clock. The rules for configurations are in [`crate::change`].
 
 use crate::change::{self, ChangeRefusal};
 use crate::codec::wire_enum;
@@ -23,7 +22,7 @@ use ashlar_types::{
 };
 use thiserror::Error;
 
-/// What a command led to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandResult {
     /// Nothing to tell.
@@ -72,11 +71,11 @@ pub struct CommandEffects {
     pub answer: Result<CommandResult, CommandRefusal>,
     /// For each change of [`ZoneAction::Change`], in order.
     pub outcomes: Vec<ChangeOutcome>,
-    /// Entries that are different now, or gone.
+    /// Entries that were changed or removed.
     pub changed: BTreeSet<Key>,
 }
 
-/// Why a command was not carried out.
+/// Why a command was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum CommandRefusal {
     /// No such volume.
@@ -99,7 +98,7 @@ pub enum CommandRefusal {
     /// Not attached.
     #[error("the volume is not attached")]
     NotAttached,
-    /// The attachment named is not the present one.
+    /// The named attachment is not the current one.
     #[error("the attachment has ended: generation {current} is attached now")]
     OtherGeneration {
         /// The present one.
@@ -139,7 +138,7 @@ pub enum CommandRefusal {
         /// Number recorded.
         recorded: StartNumber,
     },
-    /// A chunk cannot be salvaged so.
+    /// A chunk cannot be salvaged as requested.
     #[error("chunk {chunk} cannot be salvaged: {cause}")]
     Salvage {
         /// The chunk.
@@ -147,7 +146,7 @@ pub enum CommandRefusal {
         /// Why.
         cause: SalvageRefusal,
     },
-    /// The volume cannot grow so.
+    /// The volume cannot grow as requested.
     #[error(transparent)]
     Growth(GrowthRefusal),
     /// Nothing was named to salvage.
@@ -170,7 +169,7 @@ pub enum CommandRefusal {
          itself, and its data is outdated; with empty stores {node} can join"
     )]
     NodeRemoved {
-        /// The node that brings it.
+        /// The node that registers with it.
         node: NodeId,
         /// The store.
         store: StoreId,
@@ -180,7 +179,7 @@ pub enum CommandRefusal {
     NodeNeeded {
         /// The node.
         node: NodeId,
-        /// Everything that keeps it.
+        /// Everything that blocks the removal.
         obstacles: Vec<RemovalObstacle>,
     },
     /// Since the control plane was rescued, not every replica has reported what it holds.
@@ -322,7 +321,7 @@ impl ZoneState {
         }
     }
 
-    /// Carries out a call of a client, unless its token says that it was carried out before.
+    /// Executes a client call, unless its token shows that it was already executed.
     fn act_once(
         &mut self,
         token: Option<&TokenUse>,
@@ -421,9 +420,9 @@ impl ZoneState {
         Ok(CommandResult::Done {})
     }
 
-    /// Orders to erase a replica that no configuration names any more. The order is kept until the
-    /// replica's node confirms it: a store that is away may come back with the replica, and would
-    /// serve a deleted chunk. A revoked store never comes back.
+    /// Records an erase order for a replica that no configuration names any more. The order is kept until the replica's
+    /// node confirms it: an absent store may return with the replica, and would serve a deleted chunk. A revoked store
+    /// never returns.
     pub(crate) fn erase(
         &mut self,
         chunk: ChunkId,
@@ -436,7 +435,7 @@ impl ZoneState {
         }
     }
 
-    /// Drops orders to erase on revoked stores: no node could carry them out.
+    /// Drops erase orders on revoked stores: no node could execute them.
     pub(crate) fn forget_erasures_of_revoked_stores(&mut self, changed: &mut BTreeSet<Key>) {
         let never: Vec<_> = self.void_erasures().collect();
         for (chunk, replica) in never {

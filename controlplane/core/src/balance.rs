@@ -1,23 +1,22 @@
-//! Balance: replicas move from the fullest nodes to the emptiest ones, by the moves that there are
-//! (`moves.rs`), until all are filled to within [`SPREAD_MAX`] of each other (decisions/0014).
+//! Balancing: moves replicas (`moves.rs`) from the fullest nodes to the emptiest, until all fill levels are within
+//! [`SPREAD_MAX`] of each other (decisions/0014).
 //!
-//! A node is as full as what configurations promise on its stores, of what these can hold: by what counts
-//! for placement, and not by what is written, which follows an erasure late.
+//! A node's fill level is the bytes that configurations promise on its stores, divided by their capacity. This is what
+//! placement counts. Written bytes are not used, because they lag behind an erasure.
 //!
 //! Rules:
-//! - it is the last thing to do: nothing moves while a replica is missing anywhere, while a drained node holds
-//!   anything, while searches are bounded or other moves begin;
-//! - only nodes that are up, heard, not drained and not slow take part, and only chunks all of whose replicas
-//!   are on such nodes;
-//! - the source is fuller by more than [`GAP_MIN`], and stays at least as full as the target: each move
-//!   makes the sum of capacity times fullness squared smaller, so that moves come to an end and none is
-//!   taken back;
-//! - racks stay as far apart as they are, and the bound on sharing nodes is kept where it gives way for
-//!   nobody's loss: here always;
-//! - at most [`BALANCE_MOVES_MAX`] are under way in a zone, and [`MOVES_PER_NODE_MAX`] at a node.
+//! - it has the lowest priority: nothing moves while any replica is missing, a drained node holds replicas, searches
+//!   are limited, or other moves are starting;
+//! - only nodes that are up, sending heartbeats, not drained and not slow take part, and only chunks with all replicas
+//!   on such nodes;
+//! - the source is fuller by more than [`GAP_MIN`], and stays at least as full as the target. Each move thus reduces
+//!   the sum of capacity times fill level squared, so balancing terminates and no move is undone;
+//! - rack diversity is preserved, and the bound on sharing nodes is always kept: only a lost replica justifies relaxing
+//!   it;
+//! - at most [`BALANCE_MOVES_MAX`] moves are in flight per zone, and [`MOVES_PER_NODE_MAX`] per node.
 //!
-//! Which replica leaves in the end is not noted anywhere. It is found anew from what the nodes hold then
-//! ([`leaver`]), by the same rule by which the move was chosen, so that another leader goes on with it.
+//! Which replica finally leaves is not stored. It is recomputed from the fill levels at that time ([`leaver`]), by the
+//! rule that chose the move, so a new leader can finish the move.
 
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind};
 use crate::moves::{self, MOVES_PER_NODE_MAX};
@@ -32,25 +31,25 @@ use ashlar_types::{ChunkConfig, NodeId, Time};
 use core::cmp::Reverse;
 use core::time::Duration;
 
-/// How far apart the fullest and the emptiest node may be: 10 % of capacity, in millionths. Half of it would
-/// move twice as much after each node that is added, and would be passed by a few new volumes.
+/// Largest tolerated difference between the fullest and the emptiest node: 10 % of capacity, in millionths. Half of
+/// that would move twice as much data after each added node, and a few new volumes would exceed it.
 pub const SPREAD_MAX: u64 = 100_000;
-/// How much fuller the source must be than the target. Half of [`SPREAD_MAX`]: whatever stands between
-/// the fullest and the emptiest is as far from one of them, so that there is a way over it; and what has
-/// just become good enough is left alone.
+/// How much fuller the source must be than the target. Half of [`SPREAD_MAX`], so any node in between is at least that
+/// far from the fullest or the emptiest and can serve as an intermediate hop, while nodes just within tolerance are
+/// left alone.
 pub const GAP_MIN: u64 = SPREAD_MAX / 2;
-/// Moves under way for balance in a zone. Each reads and writes a chunk once over the primary network, which
-/// is the clients': with two at a node this keeps four pairs of nodes busy, however large the zone is.
+/// Most balancing moves in flight per zone. Each reads and writes a chunk once over the primary network, which clients
+/// also use. At two per node this keeps four pairs of nodes busy, whatever the zone's size.
 pub const BALANCE_MOVES_MAX: usize = 8;
-/// Between two looks for replicas to move.
+/// Interval between scans for replicas to move.
 pub const BALANCE_EVERY: Duration = Duration::from_millis(250);
-/// The same after a look that found none, though the nodes differ.
+/// The interval after a scan that found no move although the nodes are unbalanced.
 pub const BALANCE_REST: Duration = Duration::from_secs(5);
-/// Chunks of one node that are looked at in one look; the next fruitless one goes on behind them.
+/// Chunks examined per node and scan. After a fruitless scan, the next one continues after them.
 const CHUNKS_PER_LOOK: usize = 64;
-/// Places tried in one look: what is looked through without end would delay everything that waits for the leader.
+/// Placements tried per scan: an unbounded scan would delay everything that waits for the leader.
 const TRIES_PER_LOOK: usize = 2_000;
-/// Moves to come that are counted; more are told as so many.
+/// Cap on the reported number of remaining moves.
 const DUE_MAX: u32 = 10_000;
 
 /// How full a node is.
@@ -58,7 +57,7 @@ const DUE_MAX: u32 = 10_000;
 pub struct FillLevel {
     /// Bytes promised on its stores.
     pub promised: u64,
-    /// Bytes that these can hold, as far as they have been heard of.
+    /// Capacity of its stores, as far as reported.
     pub capacity: u64,
 }
 
@@ -85,7 +84,7 @@ impl FillLevel {
 pub struct FillLevels(BTreeMap<NodeId, FillLevel>);
 
 impl FillLevels {
-    /// By all that is promised, also to replicas that are about to leave.
+    /// Counts all promised bytes, including replicas that are about to leave.
     #[must_use]
     pub fn of(state: &ZoneState, seen: &Observations) -> Self {
         let level = |record: &crate::command::NodeRecord| {
@@ -100,7 +99,7 @@ impl FillLevels {
         Self(state.nodes().map(|record| (record.node, level(record))).collect())
     }
 
-    /// The same once every move has ended that is under way, and what is given up is gone.
+    /// The fill levels once all moves in flight have finished and released replicas are gone.
     #[must_use]
     pub fn expected(&self, state: &ZoneState) -> Self {
         let mut after = self.clone();
@@ -109,7 +108,7 @@ impl FillLevels {
                 after.take_away(node, state.bytes_of(config.chunk));
             }
         }
-        // Of whole chunks: the others keep what is stale until they are.
+        // Whole chunks only: the others keep their stale replicas until they are whole.
         let at_rest = state.at_rest_with_stale().iter().filter_map(|chunk| state.config(*chunk));
         let is_filled = |config: &&ChunkConfig| config.is_whole() && !config.learners.is_empty();
         for config in at_rest.chain(state.configs_in_motion().filter(is_filled)) {
@@ -142,7 +141,7 @@ impl FillLevels {
         }
     }
 
-    /// Whether a replica of so many bytes does more good on `to` than on `from`.
+    /// Whether moving a replica of this size from `from` to `to` improves the balance.
     fn is_better(&self, from: NodeId, to: NodeId, bytes: u64) -> bool {
         let (gives, takes) = (self.level(from), self.level(to));
         gives.ppm() > takes.ppm().saturating_add(GAP_MIN)
@@ -156,15 +155,15 @@ impl FillLevels {
     }
 }
 
-/// Where a node stands; without a label, alone.
+/// The node's rack. A node without a label is its own rack.
 fn rack(node: NodeId, state: &ZoneState) -> Result<&str, NodeId> {
     state.node(node).map(|record| record.rack.as_str()).filter(|rack| !rack.is_empty()).ok_or(node)
 }
 
-/// Which replica leaves a chunk that has one more in sync than is wanted, counting `also` as in sync: what is on a
-/// drained node; otherwise one of two in a rack, if there are two; of these, or of all, the one on the
-/// fullest node, and of equals the one that joined last. The primary only if its node is fuller than each other by more
-/// than [`GAP_MIN`]: it has to agree, and writers wait meanwhile.
+/// Picks the replica that leaves a chunk with one surplus in-sync replica, counting `also` as in sync. A replica on a
+/// drained node goes first. Otherwise the candidates are replicas that share a rack, or all if none do. Of these, the
+/// one on the fullest node leaves; on a tie, the one that joined last. The primary leaves only if its node is fuller
+/// than every other by more than [`GAP_MIN`], because it has to agree and writers wait meanwhile.
 pub(crate) fn leaver(
     config: &ChunkConfig,
     also: Option<NodeId>,
@@ -209,33 +208,33 @@ fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool
     search.is_full()
         && state.configs_short().next().is_none()
         && state.draining().all(|record| state.replicas_on(record.node) == 0)
-        // What is on its way stands in no configuration yet: it would be counted on one side only.
+        // Pending placements are in no configuration yet, so they would be counted on one side only.
         && seen.placing().next().is_none()
 }
 
-/// Chunks that have one more replica, or will have, than is wanted.
+/// Number of chunks that have, or will have, one surplus replica.
 fn under_way(state: &ZoneState) -> usize {
     state.configs_in_motion().count()
 }
 
 /// One search for moves.
 struct BalanceRound {
-    /// All that is promised: by it the one that leaves is found.
+    /// Levels by all promised bytes, used to pick the replica that leaves.
     promised: FillLevels,
-    /// What will be, by which moves are judged.
+    /// Levels after the moves in flight, used to evaluate new moves.
     expected: FillLevels,
     /// Nodes that take part, the fullest first.
     nodes: Vec<NodeId>,
     tries: usize,
-    /// Replicas go to the emptiest node and to no other: a way over another one is for chunks that it cannot
-    /// take, and not for a moment in which it is busy.
+    /// Move only to the emptiest node. An intermediate hop is for chunks that it cannot take, not for when it is
+    /// briefly busy.
     straight: bool,
-    /// A replica could move, but for a node that is busy.
+    /// A replica could move, but a node is busy.
     waits: bool,
 }
 
 impl BalanceRound {
-    /// Where a replica might go from a node, the best first.
+    /// Candidate targets for a replica from a node, best first.
     fn homes(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
         let emptiest = self.nodes.iter().min_by_key(|node| self.expected.ppm(**node));
         let is_worth = |to: &NodeId| self.expected.is_better(from, *to, bytes);
@@ -247,7 +246,7 @@ impl BalanceRound {
 }
 
 impl ProposalJudge<'_> {
-    /// Begins moves for balance, if nothing else is to do, and as many as the pace allows.
+    /// Starts as many balancing moves as the rate limit allows, if nothing is more urgent.
     pub(crate) fn begin_balance(
         &mut self,
         busy: &mut BTreeMap<NodeId, usize>,
@@ -306,7 +305,7 @@ impl ProposalJudge<'_> {
         }
     }
 
-    /// Whether a chunk is whole, at rest, and on nodes that take part alone.
+    /// Whether a chunk is whole, at rest, and only on participating nodes.
     fn may_leave(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
         let takes_part = |node| look.nodes.contains(&node);
         config.in_sync.len() == usize::from(config.copies_wanted)
@@ -316,7 +315,7 @@ impl ProposalJudge<'_> {
             && config.in_sync.iter().all(|replica| takes_part(replica.node))
     }
 
-    /// Begins to move a replica of a chunk to where it does more good.
+    /// Starts moving a replica of a chunk to a node that improves the balance.
     fn find_better(
         &mut self,
         config: &ChunkConfig,
@@ -350,8 +349,8 @@ impl ProposalJudge<'_> {
         }
     }
 
-    /// Which replica will leave a chunk in exchange for one more on `to`, if the zone is better for it. Racks stay as
-    /// far apart as they are: where `to` shares one, it would be `to` itself ([`leaver`]).
+    /// The replica that would leave a chunk in exchange for a new one on `to`, if that improves the balance. Rack
+    /// diversity is preserved: if `to` shares a rack, `to` itself would be picked ([`leaver`]).
     fn who_leaves(
         &self,
         config: &ChunkConfig,
@@ -366,21 +365,20 @@ impl ProposalJudge<'_> {
     }
 }
 
-/// What balance does with the replicas of a node.
+/// Balancing progress of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeBalance {
-    /// Replicas that are about to leave it: another is filled, or in sync, in their place.
+    /// Replicas about to leave it: their replacement is being filled or is in sync.
     pub leaving: u32,
-    /// Replicas that come to it now.
+    /// Replicas moving to it now.
     pub coming: u32,
-    /// Replicas that are still to leave it, about.
+    /// Estimate of the replicas still to leave it.
     pub due_out: u32,
-    /// Replicas that are still to come to it, about.
+    /// Estimate of the replicas still to move to it.
     pub due_in: u32,
 }
 
-/// How far balance is: of each node with a part in it. Replicas of drained nodes and of shared racks are told
-/// elsewhere.
+/// Balancing progress of each node involved. Moves off drained nodes and out of shared racks are reported elsewhere.
 #[must_use]
 pub fn shares(
     now: Time,

@@ -1,13 +1,12 @@
-//! Bounds the calls to another zone: how many run, how many wait, and when none is made.
+//! Limits calls to another zone: concurrency, queue length, and a circuit breaker.
 //!
-//! The region gateway has one [`Bulkhead`] per zone and API, so that a zone that hangs takes no
-//! resources from another one. It only decides; its owner makes the calls, supplies time and random
-//! numbers, and carries out the effects. Invariants:
+//! The region gateway has one [`Bulkhead`] per zone and API, so that a hung zone takes no resources from another. It
+//! only decides; its owner makes the calls, supplies time and random numbers, and executes the effects. Invariants:
 //!
-//! - At most `running_max` calls run and at most `waiting_max` wait; each of them ends in exactly
-//!   one [`BulkheadEffect::Begin`] or [`BulkheadEffect::Refuse`], and no call begins after its deadline.
-//! - While the breaker is open no call begins and none waits. The gateway probes the zone by itself
-//!   ([`BulkheadEffect::ProbeAt`]), so that no call has to find out.
+//! - At most `running_max` calls run and at most `waiting_max` are queued. Each gets exactly one
+//!   [`BulkheadEffect::Begin`] or [`BulkheadEffect::Refuse`], and none starts after its deadline.
+//! - While the breaker is open, no call starts or is queued. The gateway probes the zone itself
+//!   ([`BulkheadEffect::ProbeAt`]), so no call has to serve as a probe.
 //! - Retries are at most a tenth of the calls, beyond a small initial budget.
 //!
 //! ```text
@@ -27,7 +26,7 @@ use core::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// Calls that pay for one retry: 10 % of the calls may be made again (design.md section 10).
+/// Calls that earn one retry: 10 % of calls may be retried (design.md section 10).
 const CALLS_PER_RETRY: u32 = 10;
 
 /// Number of a call, chosen by the owner; never reused.
@@ -37,24 +36,24 @@ pub struct BulkheadCallId(pub u64);
 /// Bounds of one bulkhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BulkheadLimits {
-    /// Calls that run at a time.
+    /// Most concurrent calls.
     pub running_max: usize,
-    /// Calls that wait for one of them to end.
+    /// Most queued calls.
     pub waiting_max: usize,
     /// Failures in a row that open the breaker.
     pub failures_to_open: u32,
-    /// How long to wait before the next probe: grows from the first to the last.
+    /// Backoff between probes.
     pub open: BackoffPolicy,
-    /// A running call that its caller gives up after this long counts as a time-out.
+    /// A running call that its caller cancels after this long counts as a timeout.
     pub patience: Duration,
     /// Initial budget of retries.
     pub retries_stored_max: u32,
 }
 
-/// What the bulkhead is told.
+/// Input to the bulkhead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BulkheadInput {
-    /// A call wants to be made.
+    /// Requests admission of a call.
     Ask {
         /// Its number.
         call: BulkheadCallId,
@@ -68,7 +67,7 @@ pub enum BulkheadInput {
         /// How.
         outcome: CallOutcome,
     },
-    /// The caller has given up this call, running or waiting. Harmless when it has ended.
+    /// The caller cancelled this call, running or queued. Ignored if it has ended.
     Gone {
         /// Its number.
         call: BulkheadCallId,
@@ -89,7 +88,7 @@ pub enum CallOutcome {
     Failed,
 }
 
-/// What the owner does.
+/// An action for the owner to execute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BulkheadEffect {
     /// Make this call.
@@ -106,7 +105,7 @@ pub enum BulkheadEffect {
 pub struct BulkheadRefusal {
     /// Why.
     pub why: RefusalCause,
-    /// How long to wait, with jitter, so that refused callers do not come back together.
+    /// How long to wait, with jitter, so that rejected callers do not retry at the same time.
     pub retry_after: Duration,
 }
 
@@ -115,7 +114,7 @@ pub struct BulkheadRefusal {
 pub enum RefusalCause {
     /// The limits of running and waiting calls are reached.
     Full,
-    /// Its deadline came before its turn.
+    /// Its deadline passed in the queue.
     Late,
     /// The zone does not answer; none of its calls is made for now.
     Open {
@@ -126,7 +125,7 @@ pub enum RefusalCause {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Breaker {
-    /// Calls are made; failures in a row.
+    /// Calls are admitted; counts consecutive failures.
     Closed { failures: u32 },
     /// No call is made before a probe is answered.
     Open { since: Time, probe_at: Time },
@@ -176,7 +175,7 @@ impl Bulkhead {
             BulkheadInput::Gone { call } => {
                 self.waiting.retain(|(waiting, _)| *waiting != call);
                 let began = self.running.remove(&call);
-                // A caller that gives up early says nothing about the zone.
+                // An early cancellation is no evidence about the zone.
                 if began.is_some_and(|began| now.since(began) >= self.limits.patience) {
                     self.on_outcome(now, rng, CallOutcome::Failed, out);
                 }
@@ -198,7 +197,7 @@ impl Bulkhead {
         }
     }
 
-    /// Since when no call is made; `None` while calls are made.
+    /// When the breaker opened; `None` while it is closed.
     #[must_use]
     pub const fn open_since(&self) -> Option<Time> {
         match self.breaker {
@@ -272,8 +271,8 @@ impl Bulkhead {
     ) {
         let Breaker::Open { since, .. } = self.breaker else { return };
         match outcome {
-            // One answered probe is no proof: the next failure opens the breaker again, and only an
-            // answered call resets the waits.
+            // One successful probe is no proof: the next failure reopens the breaker, and only a successful call resets
+            // the backoff.
             CallOutcome::Answered => {
                 let failures = self.limits.failures_to_open.saturating_sub(1);
                 self.breaker = Breaker::Closed { failures };
@@ -291,8 +290,7 @@ impl Bulkhead {
         out.push(BulkheadEffect::ProbeAt(probe_at));
     }
 
-    /// Refused because the bulkhead is full: try again after the breaker's first wait, or up to
-    /// twice that.
+    /// Rejection by a full bulkhead: retry after one to two times the breaker's initial backoff.
     fn refusal(&self, why: RefusalCause, rng: u64) -> BulkheadRefusal {
         BulkheadRefusal { why, retry_after: spread(self.limits.open.first, rng) }
     }
@@ -304,7 +302,7 @@ impl Bulkhead {
     }
 }
 
-/// Not before the zone was asked again.
+/// Rejection by an open breaker: retry no earlier than the next probe.
 fn open_refusal(now: Time, rng: u64, since: Time, probe_at: Time) -> BulkheadRefusal {
     let left = probe_at.since(now).max(Duration::from_millis(100));
     BulkheadRefusal { why: RefusalCause::Open { since }, retry_after: spread(left, rng) }

@@ -1,20 +1,20 @@
-//! The rules for changes of a chunk's configuration.
+//! The rules for changing a chunk's configuration.
 //!
-//! Every change is a compare-and-set on the epoch and gives epoch + 1. The rules (design.md
-//! section 3), each with a test that fails without it:
+//! Every change is a compare-and-set that increments the epoch. The rules (design.md section 3), each with a test that
+//! fails without it:
 //! - only the primary proposes removals of secondaries, learners and promotions;
-//! - a removal or election that leaves fewer than `copies_min` in sync needs the node declared
-//!   dead, the replica's report that it is stale or gone, or its node registered without its store;
-//! - only a member of the in-sync set is elected; the old primary becomes stale, unless it agreed at
-//!   this epoch to follow: then it stays in sync, and no replica leaves;
-//! - only a learner is promoted, and what it has is of the present election;
-//! - only a stale replica is re-adopted. One whose store has lost part of it, or whose filling was given up, comes back
-//!   as another incarnation, from nothing;
-//! - a stale replica is retired only while as many as are wanted are in sync;
-//! - one replica more than is wanted is filled, never two; one that is in sync is released only while as
-//!   many as are wanted are in sync without it, and never the primary;
-//! - a node never holds two replicas of one chunk: where a new one takes the place of a stale one, that
-//!   one's store is away, and it is given up.
+//! - a removal or election that leaves fewer than `copies_min` in sync requires that the node is declared dead, the
+//!   replica reports itself stale or gone, or its node has registered without its store;
+//! - only an in-sync replica is elected. The old primary becomes stale, unless it agreed to follow at this epoch: then
+//!   it stays in sync, and no replica leaves;
+//! - only a learner is promoted, and its data must be from the current election;
+//! - only a stale replica is re-adopted. If its store has lost part of it, or its fill was aborted, it restarts empty
+//!   as a new incarnation;
+//! - a stale replica is retired only while the wanted number of replicas is in sync;
+//! - at most one surplus replica is filled. An in-sync replica is released only if the wanted number stays in sync
+//!   without it, and never if it is the primary;
+//! - a node never holds two replicas of one chunk. A new replica replaces a stale one on the same node only if the
+//!   stale one's store is absent, and the stale one is then dropped.
 
 use crate::command::{ChangeKind, ChunkChange, NodeRecord, RemovalEvidence, StoreLocation};
 use crate::state::Chunk;
@@ -24,7 +24,7 @@ use ashlar_types::{
 };
 use thiserror::Error;
 
-/// Why a change was not made.
+/// Why a change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ChangeRefusal {
     /// The chunk does not exist, or no longer.
@@ -66,7 +66,7 @@ pub enum ChangeRefusal {
     /// The node holds a replica of the chunk.
     #[error("the node holds a replica of the chunk")]
     HoldsReplica,
-    /// Too few are in sync to give a replica up.
+    /// Too few replicas are in sync to drop one.
     #[error("fewer than {copies_wanted} replicas are in sync")]
     NotWhole {
         /// Replicas that must be in sync.
@@ -81,19 +81,19 @@ pub enum ChangeRefusal {
     /// The node never registered.
     #[error("the node is not known")]
     UnknownNode,
-    /// The replica's store was said to be away, and its node has it.
+    /// The replica's store was claimed to be absent, but its node has it.
     #[error("the node has the replica's store")]
     StoreThere,
     /// The replica's store has gone: the leader planned the change before the node reported that.
     #[error("the node does not have the replica's store any more")]
     StoreGone,
-    /// A replica is to give way to one on another node.
+    /// The replacement for a replica is on a different node.
     #[error("the replica is on another node than the one that is to take its place")]
     OtherNode,
     /// The node does not have that store (any more).
     #[error("the node does not have that store")]
     UnknownStore,
-    /// The result would contradict itself.
+    /// The resulting configuration would be inconsistent.
     #[error("the resulting configuration would be invalid: {0}")]
     Contradiction(#[from] ConfigError),
 }
@@ -263,8 +263,8 @@ fn is_whole(config: &ChunkConfig, is_gone: &impl Fn(ReplicaId) -> bool) -> bool 
     there >= usize::from(config.copies_wanted)
 }
 
-/// Takes a replica out of the in-sync set and remembers it as stale. One that is away with its store
-/// keeps what it has: if all others are lost, it may be the best that is left (decisions/0004).
+/// Moves a replica from the in-sync set to the stale set. One whose store is absent keeps its data: if all others are
+/// lost, it may be the best one left (decisions/0004).
 fn leave_in_sync(
     config: &mut ChunkConfig,
     replica: ReplicaId,
@@ -327,8 +327,8 @@ fn elect(
     Ok(())
 }
 
-/// Fills a stale replica again. A suspect one does not know what it has forgotten, not even which
-/// epochs it had adopted: its name is given up, and the epoch of this change numbers another one.
+/// Refills a stale replica. A suspect one may have lost anything, even the epochs it had adopted, so its id is dropped
+/// and it gets a new incarnation from the epoch of this change.
 fn readopt(chunk: &mut Chunk, replica: ReplicaId) -> Result<Option<ReplicaId>, ChangeRefusal> {
     let epoch = chunk.config.epoch;
     let stale = &mut chunk.config.stale;
@@ -344,7 +344,7 @@ fn readopt(chunk: &mut Chunk, replica: ReplicaId) -> Result<Option<ReplicaId>, C
     Ok(None)
 }
 
-/// Adds a replica that is numbered by this change.
+/// Adds a learner whose incarnation comes from this change.
 fn add_learner_on(
     config: &mut ChunkConfig,
     place: StoreLocation,
@@ -358,7 +358,7 @@ fn add_learner_on(
     add_learner(config, replica)
 }
 
-/// A stale replica that is away with its store gives way to one on the same node.
+/// Drops a stale replica whose store is absent, to make way for a new one on the same node.
 fn give_up_away(
     config: &mut ChunkConfig,
     away: ReplicaId,
@@ -376,7 +376,7 @@ fn give_up_away(
     Ok(())
 }
 
-/// A secondary leaves although nothing is wrong with it: its place is taken.
+/// Removes a healthy secondary that has been replaced.
 fn release(
     config: &mut ChunkConfig,
     replica: ReplicaId,
@@ -405,8 +405,8 @@ fn add_learner(config: &mut ChunkConfig, replica: ReplicaId) -> Result<(), Chang
     Ok(())
 }
 
-/// Gives up filling: a replica that was in sync once becomes stale again, another one is removed.
-/// With what was copied into it so far, its old content is no longer a usable base.
+/// Aborts a fill. A learner that was once in sync becomes stale again; any other is removed. After the partial copy,
+/// its old content is no longer a usable base.
 fn remove_learner(
     chunk: &mut Chunk,
     replica: ReplicaId,
@@ -429,9 +429,8 @@ fn promote(chunk: &mut Chunk, replica: ReplicaId) -> Result<(), ChangeRefusal> {
     Ok(())
 }
 
-/// Gives a stale replica up. Its name is never used again: another replica on that node would have
-/// another incarnation. So a node that is asked to erase it by its full name, however late, erases
-/// nothing that is needed.
+/// Drops a stale replica. Its id is never reused: a later replica on that node has another incarnation. So an erase
+/// order with the full id, however late, never erases needed data.
 fn retire(
     config: &mut ChunkConfig,
     replica: ReplicaId,

@@ -1,46 +1,46 @@
-//! Which wall time the commands of a leader carry.
+//! Chooses the wall time that a leader's commands carry.
 //!
-//! The zone's clock is the latest time that any command carried. It never goes back, and client tokens expire by
-//! it. So one wall clock that is years ahead for a moment would do harm twice:
-//! - all tokens would expire with it, and a call that is repeated then would be made twice. So a leader believes its clock
-//!   at once only if calls of the last hour stay known. Otherwise the zone's clock waits until the leader's has shown
-//!   such a time for some minutes, as it does after the zone was off for days. Calls that are made meanwhile carry the
-//!   earlier time, and are still repeated, as by clients that wait for nodes to start. So it goes on in steps then, with
-//!   an hour between them;
-//! - no token would expire any more, for years, until there are so many that every call is refused. So where the
-//!   zone's clock is far ahead of the leader's, the leader lets it go on from there, as fast as time passes.
+//! The zone clock is the latest time that any command carried. It never goes back, and client tokens expire by it. A
+//! wall clock that briefly jumps years ahead would therefore do harm in two ways:
+//! - all tokens would expire, and a retried call would execute twice. So a leader trusts its clock immediately only if
+//!   the tokens of the last hour survive. Otherwise the zone clock waits until the leader's clock has shown such a time
+//!   for some minutes, as it does after the zone was off for days. Calls made meanwhile carry the earlier time and may
+//!   still be retried, for example by clients waiting for nodes to start. So the zone clock then advances in steps, an
+//!   hour apart;
+//! - no token would expire for years afterwards, until there are so many that every call is rejected. So if the zone
+//!   clock is far ahead of the leader's, the leader advances it from there at the rate of real time.
 //!
-//! That is decided here and not where commands are applied, so that members of every release apply them alike.
+//! This is decided here, not where commands are applied, so that members of every release apply them identically.
 
 use crate::state::{TOKEN_LIFE_MILLIS, ZoneState};
 use ashlar_types::Time;
 use core::time::Duration;
 
-/// How far the zone's clock may be ahead before it is not waited for: clocks that are set right step back by less.
-/// Tokens live longer by as much.
+/// How far the zone clock may be ahead before the leader stops waiting for its own to catch up: clock corrections step
+/// back by less. Tokens live longer by up to this much.
 const AHEAD_MAX_MILLIS: u64 = 60 * 60 * 1_000;
-/// How long calls stay known at least while the same member leads, whatever its wall clock shows.
+/// Minimum lifetime of tokens under one leader, whatever its wall clock shows.
 const KNOWN_FOR: Duration = Duration::from_secs(60 * 60);
 const KNOWN_FOR_MILLIS: u64 = KNOWN_FOR.as_secs() * 1_000;
-/// How much more time than this leader has seen may have passed, by its wall clock alone.
+/// Largest jump of the wall clock, beyond the elapsed time this leader has measured, that is trusted immediately.
 const UNSEEN_MAX_MILLIS: u64 = TOKEN_LIFE_MILLIS - KNOWN_FOR_MILLIS;
-/// A wall clock that shows more than that for so long is believed: one that is set right again is so sooner.
+/// A larger jump is trusted once it has persisted this long: a wrong clock is corrected sooner.
 const BELIEVED_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// The time that a leader's commands carry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandClock {
-    /// When the leader looked first, and what the zone's clock showed then.
+    /// The time of this leader's first reading, and the zone clock at that time.
     began: Option<(Time, u64)>,
-    /// While its wall clock shows a time that cannot be believed at once: when more of it is, and up to where it is now.
+    /// While the wall clock is not fully trusted: when the next step is allowed, and the time trusted so far.
     doubted: Option<(Time, u64)>,
-    /// Since when the zone's clock goes on by itself, and what it showed then.
+    /// Since when the zone clock runs independently of the wall clock, and its value then.
     ahead: Option<(Time, u64)>,
 }
 
 impl CommandClock {
-    /// The time for a command, in milliseconds since 1970, from the leader's wall clock and the zone's. To be asked now
-    /// and then also without a command, as this is how it learns for how long the wall clock has shown what.
+    /// The time for a command, in milliseconds since 1970, from the leader's wall clock and the zone clock. Call it
+    /// periodically even without a command, so that it can track how long a clock jump has persisted.
     pub fn millis(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
         let zone_millis = state.clock_millis();
         let wall_millis = self.believed(now, wall_millis, state);
@@ -48,7 +48,7 @@ impl CommandClock {
             self.ahead = None;
             return wall_millis;
         }
-        // The zone's clock is beyond that when entries of a former leader were applied meanwhile.
+        // The zone clock can be later than that if entries of a former leader were applied meanwhile.
         let on = |ahead| going_on(now, ahead);
         if let Some(millis) = self.ahead.map(on).filter(|millis| *millis >= zone_millis) {
             return millis;
@@ -57,7 +57,7 @@ impl CommandClock {
         zone_millis
     }
 
-    /// The wall clock; while that is far too late, what is believed of it.
+    /// The wall clock, capped at the trusted time while it is far ahead.
     fn believed(&mut self, now: Time, wall_millis: u64, state: &ZoneState) -> u64 {
         let zone_millis = state.clock_millis();
         // Nothing is committed yet that could expire.
@@ -85,7 +85,7 @@ impl CommandClock {
     }
 }
 
-/// What a clock shows now that showed `from` at some time.
+/// The current value of a clock that showed `from` at `since`.
 fn going_on(now: Time, (since, from): (Time, u64)) -> u64 {
     let passed = u64::try_from(now.since(since).as_millis()).unwrap_or(u64::MAX);
     from.saturating_add(passed)

@@ -19,18 +19,18 @@ pub struct HealthCounts {
     pub total: u32,
     /// As many in sync as wanted.
     pub whole: u32,
-    /// Fewer, but writes go on.
+    /// Fewer, but writes continue.
     pub degraded: u32,
     /// Writes cannot proceed.
     pub stuck: u32,
 }
 
-/// How one chunk is.
+/// The health of one chunk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChunkHealth {
     /// As many in sync as wanted.
     Whole,
-    /// Fewer, but writes go on.
+    /// Fewer, but writes continue.
     Degraded,
     /// Writes cannot proceed.
     Stuck(StuckReason),
@@ -87,7 +87,7 @@ pub fn health(
             next_action: next_action.into(),
         });
     }
-    // Its node lives, so no other cause would be reported.
+    // Its node is alive, so no other cause would be reported.
     if state.is_store_gone(primary) {
         return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
@@ -106,7 +106,7 @@ pub fn health(
     let opening = seen
         .report(config.chunk, primary)
         .is_some_and(|report| report.state == ReplicaState::Opening);
-    // An opening may wait for space, too.
+    // Opening a term can also wait for space.
     let all_answer = config.secondaries().all(|replica| usable(replica.node));
     if !short.is_empty() && (!opening || all_answer) {
         return ChunkHealth::Stuck(no_space(short));
@@ -126,7 +126,7 @@ pub fn health(
     }
 }
 
-/// The control plane decides nothing about the chunk yet: what needs a decision waits.
+/// The chunk is not settled yet, so anything that needs a control-plane decision waits.
 fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> StuckReason {
     let blocked_on = seen.inquiry.waits_for(state, config.chunk).into_iter().collect();
     StuckReason {
@@ -168,10 +168,9 @@ fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> StuckReason {
     }
 }
 
-/// Stores that every write needs are full (design.md section 8). Reads and writes over existing
-/// content go on.
+/// Stores that every write needs are full (design.md section 8). Reads and overwrites continue.
 fn no_space(mut short: Vec<NodeId>) -> StuckReason {
-    // The same words whichever of them is the primary, so that `status` has one line.
+    // Sorted, so that the text does not depend on which node is primary and `status` shows one line.
     short.sort_unstable();
     let names: Vec<String> = short.iter().map(|node| format!("{node}")).collect();
     StuckReason {
@@ -183,7 +182,7 @@ fn no_space(mut short: Vec<NodeId>) -> StuckReason {
     }
 }
 
-/// The primary's store is gone, or it says itself that it has lost part of the chunk.
+/// The primary's store is gone, or the primary reports that it has lost part of the chunk.
 fn lost_primary(
     config: &ChunkConfig,
     state: &ZoneState,
@@ -214,7 +213,7 @@ fn lost_primary(
     StuckReason { cause, blocked_on: whole, next_action }
 }
 
-/// How a volume's chunks are.
+/// Counts a volume's chunks by health.
 #[must_use]
 pub fn volume_counts(
     volume: VolumeId,
@@ -226,7 +225,7 @@ pub fn volume_counts(
     volume_counts_by(volume, state, &stuck)
 }
 
-/// The same, where it is known which chunks are stuck: for many volumes at a time.
+/// The same, given the stuck chunks. For many volumes at a time.
 #[must_use]
 pub fn volume_counts_by(
     volume: VolumeId,
@@ -251,8 +250,8 @@ pub fn stuck_chunks(
     stuck_within(.., state, seen, verdicts)
 }
 
-/// Every chunk of these that [`health`] finds stuck. Most causes concern all chunks in which a store has some part, so
-/// that hardly any is looked at: this is asked each second, and for each status.
+/// The given chunks that [`health`] finds stuck. Most causes apply to all chunks in which a store has a given role, so
+/// few chunks are examined individually. This runs every second, and for each status request.
 fn stuck_within(
     range: impl RangeBounds<ChunkId> + Clone,
     state: &ZoneState,
@@ -313,7 +312,7 @@ pub fn attach_blocked_on(
     if is_attach_safe(volume, generation, state, seen) {
         return BTreeSet::new();
     }
-    // There may be 65,536, while a new leader has heard of none: what each store holds tells the nodes.
+    // There may be 65,536, none yet reported to a new leader, so derive the nodes from the per-store index.
     let waiting: BTreeSet<ChunkId> = seen.without_adoption(state, volume.id, generation).collect();
     let is_waited_for = |held: &StoreContent| {
         let in_sync = [&held.leads, &held.follows].into_iter();
@@ -323,7 +322,7 @@ pub fn attach_blocked_on(
     state.held().filter_map(|(node, _, held)| is_waited_for(held).then_some(node)).collect()
 }
 
-/// What keeps the present attachment of a volume waiting, and what to do about it.
+/// What blocks the current attachment of a volume, and what to do about it.
 #[must_use]
 pub fn attach_stuck(
     volume: &VolumeRecord,

@@ -1,13 +1,11 @@
-//! Draining: an operator wants all replicas moved away from a node (decisions/0014).
+//! Draining: moves all replicas off a node at an operator's request (decisions/0014).
 //!
-//! Only a mark is committed: the node takes no new replicas, and the leader moves away what it
-//! holds, one replica at a time (`moves.rs`). There is no list of steps that could be lost: the
-//! configurations show the progress, so a new leader goes on where the last one stopped. The mark
-//! stays until an operator cancels it, even when the node is empty.
+//! Only a mark is committed: the node takes no new replicas, and the leader moves its replicas away one at a time
+//! (`moves.rs`). There is no list of steps to lose: the configurations show the progress, so a new leader continues
+//! where the last one stopped. The mark stays until an operator cancels it, even when the node is empty.
 //!
-//! Before it is set, the leader checks that the drain can finish ([`check`]): it refuses if a chunk
-//! would have fewer than `copies_min` in sync without the node, or if no other node has room for a
-//! replica.
+//! Before setting the mark, the leader checks that the drain can finish ([`check`]). It rejects the drain if a chunk
+//! would have fewer than `copies_min` in sync without the node, or if no other node has space for a replica.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::moves;
@@ -23,7 +21,7 @@ use thiserror::Error;
 
 /// Most blocked chunks that are named with the cause.
 const BLOCKED_NAMED_MAX: usize = 100;
-/// Replicas that are looked at one by one to tell how far a drain is: some milliseconds.
+/// Most replicas examined individually to report a drain's progress: a few milliseconds of work.
 const LOOKS_MAX: usize = 1_024;
 
 /// A node that is being drained.
@@ -37,7 +35,7 @@ pub struct DrainRecord {
 
 wire_struct! { DrainRecord { node, since_millis } }
 
-/// Why a node is not drained.
+/// Why a drain is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum DrainRefusal {
     /// Too few would be in sync without it.
@@ -74,9 +72,9 @@ pub enum DrainRefusal {
 /// What a drain will move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExpectedMoves {
-    /// Replicas that need another home.
+    /// Replicas that need a new node.
     pub copies: u32,
-    /// Bytes that these can hold.
+    /// Their total size.
     pub bytes: u64,
 }
 
@@ -89,7 +87,7 @@ pub struct BlockedReplica {
     pub cause: alloc::string::String,
 }
 
-/// How far the drain of a node is.
+/// The progress of a node's drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DrainProgress {
     /// Replicas of every kind that it still holds.
@@ -100,7 +98,7 @@ pub struct DrainProgress {
     pub blocked: u32,
     /// Some of those, with the reasons.
     pub named: Vec<BlockedReplica>,
-    /// Replicas given up, on stores that work, that it has not confirmed to have erased.
+    /// Dropped replicas on working stores whose erasure it has not confirmed yet.
     pub erasing: u32,
 }
 
@@ -116,7 +114,7 @@ impl ZoneState {
         self.draining.values()
     }
 
-    /// Marks a node, or takes the mark away. Marked twice it has been drained since the first time.
+    /// Sets or clears a node's drain mark. Setting it again keeps the original start time.
     pub(crate) fn drain(
         &mut self,
         node: NodeId,
@@ -139,12 +137,12 @@ impl ZoneState {
     }
 }
 
-/// Whether a node can be drained, as this leader sees it: `space` is what it knows of all nodes. Chunks on
-/// those that are drained already, and those that lack a replica, must find what they need without it: it may
-/// be the home that they wait for. With room enough for all of them that is known without a look at any.
+/// Whether a node can be drained, in this leader's view; `space` covers all nodes. Chunks on nodes that are already
+/// draining, and degraded chunks, must also find space without this node, as it may be the target they are waiting for.
+/// If there is ample space for all of them, no chunk is examined.
 ///
 /// # Errors
-/// The first chunk that prevents it.
+/// The first chunk that prevents the drain.
 pub fn check(
     node: NodeId,
     state: &ZoneState,
@@ -176,13 +174,13 @@ fn first_below_minimum(node: NodeId, state: &ZoneState) -> Option<&ChunkConfig> 
     state.in_sync_on(node).filter_map(first).min_by_key(|config| config.chunk)
 }
 
-/// What moves when a node is drained, and how many bytes at most need another home then.
+/// What a drain of the node moves, and an upper bound on the bytes that then need a new place.
 fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
     let (copies, bytes) = (count(state.replicas_on(node)), state.promised_on(node));
     let mut expected = ExpectedMoves { copies, bytes };
     let others = state.draining().map(|record| record.node).filter(|other| *other != node);
     let mut needed = bytes + others.map(|other| state.promised_on(other)).sum::<u64>();
-    // Any other chunk names as many replicas as it wants, and needs a home for each that leaves.
+    // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
     for config in state.configs_uneven() {
         let (homes, bytes) = (homes_needed(config, node, state), state.bytes_of(config.chunk));
         needed += bytes * homes as u64;
@@ -194,7 +192,7 @@ fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
     (expected, needed)
 }
 
-/// Whether there is so much room that homes need not be looked for one by one.
+/// Whether there is so much free space that replicas need not be placed one by one.
 fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
     let largest = state.volumes().map(|volume| volume.geometry.chunk_bytes()).max();
     let copies = state.volumes().map(|volume| usize::from(volume.copies_wanted)).max();
@@ -202,7 +200,7 @@ fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpace<'_
     space.has_plenty(needed, largest.unwrap_or(0), others, node)
 }
 
-/// Finds a home for each replica that needs one. With a quarter of a million replicas that takes a second.
+/// Finds a place for each replica that needs one. Takes a second for a quarter of a million replicas.
 pub(crate) fn find_homes(
     node: NodeId,
     state: &ZoneState,
@@ -234,9 +232,9 @@ fn homes_needed(config: &ChunkConfig, node: NodeId, state: &ZoneState) -> usize 
     usize::from(config.copies_wanted).saturating_sub(stays)
 }
 
-/// How far a node's drain is. This is asked for all the time, and a node may have a quarter of a million replicas: how
-/// many there are of each kind follows from counts. The first replicas are looked at, and some of chunks that lack one,
-/// to name what is blocked. Whether there is room for the rest is taken to be as it is for these.
+/// The progress of a node's drain. It is polled constantly and a node may hold a quarter of a million replicas, so the
+/// totals come from counters. Only the first replicas, and some of degraded chunks, are examined to name what is
+/// blocked. Whether there is space for the rest is extrapolated from these.
 #[must_use]
 pub fn progress(
     node: NodeId,

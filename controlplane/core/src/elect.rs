@@ -1,15 +1,13 @@
-//! Which chunks need another primary, and in which order (design.md section 6).
+//! Decides which chunks need a new primary, and in which order (design.md section 6).
 //!
-//! Elections have their own resources: they are planned before anything else, are committed in
-//! entries of their own, wait for no other change of their chunk, and Raft reserves room for them
-//! (`controlplane/raft/src/driver.rs`). The most urgent come first: chunks of attached volumes,
-//! then those with a single replica, then those that have waited longest.
+//! Elections have their own resources: they are planned first, are committed in separate entries, wait for no other
+//! change of their chunk, and Raft reserves capacity for them (`controlplane/raft/src/driver.rs`). The order of urgency
+//! is: chunks of attached volumes, then chunks with a single replica, then the longest waiting.
 //!
-//! A node that dies may lead a hundred thousand chunks. One plan looks at as many of them as can be elected for now, and
-//! at those first that somebody uses.
+//! A dead node may have led a hundred thousand chunks. One plan examines only as many as can get an election now,
+//! chunks in use first.
 //!
-//! Without a living in-sync replica there is no election: no other replica has every acknowledged
-//! write.
+//! Without a live in-sync replica there is no election: no other replica has every acknowledged write.
 
 use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
@@ -27,26 +25,25 @@ use core::cell::OnceCell;
 use core::ops::Bound;
 use core::time::Duration;
 
-/// How long a primary that lives and is connected may take to agree, where another can be elected
-/// without it: one heartbeat.
+/// How long to wait for a live, connected primary to agree when the election does not need its agreement: one
+/// heartbeat.
 pub const AGREE_WITHIN: Duration = Duration::from_millis(300);
-/// Chunks of volumes in use that one plan looks at because something is wrong with a primary: as many as one command
-/// can elect for.
+/// Most chunks of volumes in use that one plan examines for a faulty primary: as many elections as fit in one command.
 const USED_AT_ONCE: usize = CHANGES_PER_COMMAND_MAX;
-/// The same of chunks that nobody uses: as many as may be elected for at once.
+/// The same for idle chunks: the burst size of their elections.
 const QUIET_AT_ONCE: usize = QUIET_ELECTIONS_AT_ONCE as usize;
-/// How long a node is waited for that ends again after each start.
+/// How long to wait for a node in a crash loop.
 const RESTARTS_AWAITED: Duration = Duration::from_secs(60);
 
 /// What to do about primaries now, the most urgent first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Elections {
-    /// To commit. Those whose outcome is not known yet are left out.
+    /// Changes to commit, excluding those already in flight.
     pub changes: Vec<ChunkChange>,
-    /// Primaries that should be asked to follow another: they live, and an election either needs
-    /// their agreement or keeps a replica by it.
+    /// Live primaries to ask to follow another replica. Their agreement is either required for the election or keeps
+    /// their replica in sync.
     pub asks: Vec<(NodeId, ChunkId, Epoch)>,
-    /// How many of the changes nobody waits for.
+    /// How many of the changes are for idle chunks.
     pub quiet: usize,
     /// How many chunks were looked at.
     pub looks: usize,
@@ -78,7 +75,7 @@ pub fn elections(
     let mut elections = Elections { looks, ..Elections::default() };
     for (config, step) in due {
         let (chunk, epoch) = (config.chunk, config.epoch);
-        // Nobody reads or writes: a node that is only restarted keeps these.
+        // Idle chunks: a node that is merely restarting keeps their primaries.
         let is_quiet = !primaries.is_used(chunk.volume);
         let is_full = elections.changes.len() >= CHANGES_PER_COMMAND_MAX;
         if (is_quiet && elections.quiet >= quiet_left)
@@ -105,7 +102,7 @@ pub fn elections(
     elections
 }
 
-/// Repeated, as the question may have been lost.
+/// The request is repeated, as it may have been lost.
 fn is_ask_due(now: Time, chunk: ChunkId, epoch: Epoch, seen: &Observations) -> bool {
     seen.asked(chunk, epoch).is_none_or(|(_, last)| now.since(last) >= AGREE_WITHIN)
 }
@@ -114,8 +111,8 @@ fn is_attached(volume: VolumeId, state: &ZoneState) -> bool {
     state.volume(volume).is_some_and(|volume| volume.attachment.is_some())
 }
 
-/// Sorts before whatever can wait for longer: attached first, then those with a single replica that lives, as only a
-/// primary can have another one made; then by when it began to wait.
+/// Sort key, most urgent first: attached volumes; then chunks with a single live replica, as only a primary can have a
+/// new one placed; then by waiting time.
 fn urgency(
     config: &ChunkConfig,
     state: &ZoneState,
@@ -131,10 +128,9 @@ fn urgency(
     (!attached, !attached && has_two, since.unwrap_or(Time::ZERO))
 }
 
-/// The new primary: of the living in-sync secondaries the one on the node with the fewest
-/// primaries. One that clients could not reach a moment ago, one on a drained node, and one that
-/// the control plane hears only through a peer are elected only if there is no other, in this order
-/// of preference.
+/// The new primary: the live in-sync secondary on the node with the fewest primaries. Fallbacks, in order of
+/// preference: one that clients recently could not reach, one on a drained node, and one whose heartbeats are only
+/// relayed by a peer.
 pub(crate) fn successor(
     now: Time,
     config: &ChunkConfig,
@@ -157,13 +153,13 @@ pub(crate) fn successor(
     })
 }
 
-/// What a zone knows of its primaries.
+/// Context for evaluating a zone's primaries.
 pub(crate) struct Primaries<'a> {
     now: Time,
     state: &'a ZoneState,
     seen: &'a Observations,
     verdicts: &'a Verdicts,
-    /// Found out when a chunk has a replica to spare: that takes a look at all of them.
+    /// Computed lazily when a chunk has a surplus replica, because it takes a full scan.
     levels: OnceCell<FillLevels>,
 }
 
@@ -177,14 +173,14 @@ impl<'a> Primaries<'a> {
         Self { now, state, seen, verdicts, levels: OnceCell::new() }
     }
 
-    /// Whether somebody reads or writes a volume, or may.
+    /// Whether a volume is, or may be, in use.
     pub(crate) fn is_used(&self, volume: VolumeId) -> bool {
         is_attached(volume, self.state) || self.seen.is_asked_for(self.now, volume)
     }
 
-    /// Chunks whose primary may have to be replaced: those with whose primary something is wrong, and those with a
-    /// replica to spare. A zone has many chunks, and nearly always nothing is wrong: a chunk that is not here is not
-    /// looked at. Nor are those that have to wait in any case.
+    /// Chunks whose primary may have to be replaced: those with a faulty primary, and those with a surplus replica. A
+    /// zone has many chunks and nearly all are healthy, so no others are examined. Chunks that must wait anyway are
+    /// skipped too.
     pub(crate) fn in_question(&self) -> BTreeMap<ChunkId, &'a ChunkConfig> {
         let (state, seen) = (self.state, self.seen);
         let (mut used, mut quiet) = (Vec::new(), Vec::new());
@@ -197,7 +193,7 @@ impl<'a> Primaries<'a> {
         if seen.quiet_elections_left(self.now) == 0 {
             quiet.clear();
         }
-        // Where not all have their turn, those that lack a replica already need not wait for it.
+        // If not all fit into this plan, chunks that are already degraded do not wait for their turn.
         let short_max =
             if awaited.is_some() || quiet.len() > QUIET_AT_ONCE { QUIET_AT_ONCE } else { 0 };
         let short = in_turn(state.short().iter(), seen.turn(), short_max);
@@ -211,7 +207,7 @@ impl<'a> Primaries<'a> {
         let seems_well = match self.verdicts.get(&node) {
             Some(Verdict::Up { cut }) => !cut,
             Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
-            // No replica is elected in the place of one that is not judged.
+            // A primary without a verdict is not replaced.
             Some(Verdict::Relayed { .. } | Verdict::Unknown { .. }) | None => true,
         };
         let alone =
@@ -219,8 +215,8 @@ impl<'a> Primaries<'a> {
         seems_well && !alone()
     }
 
-    /// A node that leads many chunks and may only be restarting: it keeps those that nobody uses. None if something is
-    /// wrong with a second node, as chunks may be down to one replica then.
+    /// A node that leads many chunks and may just be restarting: it keeps its idle primaries. None if a second node is
+    /// also faulty, as chunks may then be down to one replica.
     fn awaited(&self) -> Option<NodeId> {
         let mut unwell = self.verdicts.keys().copied().filter(|node| !self.is_well(*node));
         let node = unwell.next().filter(|_| unwell.next().is_none())?;
@@ -235,7 +231,7 @@ impl<'a> Primaries<'a> {
         (is_many && self.now.since(changed) < RESTART_AWAITED).then_some(node)
     }
 
-    /// Whether a volume can do without its primaries for a while: nobody uses it or waits for new chunks, and two
+    /// Whether a volume can do without its primaries for a while: it is idle, no call waits for new chunks, and two
     /// other replicas are left.
     fn can_wait(&self, id: VolumeId) -> bool {
         let is_settled = |volume: &VolumeRecord| volume.ready && volume.copies_wanted > 2;
@@ -244,7 +240,7 @@ impl<'a> Primaries<'a> {
             && !self.is_used(id)
     }
 
-    /// Those of some chunks that cannot wait.
+    /// The given chunks that cannot wait.
     fn pressing(&self, chunks: &BTreeSet<ChunkId>) -> Vec<ChunkId> {
         let (mut pressing, mut next) = (Vec::new(), chunks.first());
         while let Some(ChunkId { volume, .. }) = next {
@@ -257,8 +253,8 @@ impl<'a> Primaries<'a> {
         pressing
     }
 
-    /// Chunks whose primary is on a node or a store with which something is wrong, or says so of itself. Their ids
-    /// alone, which cost little however many there are.
+    /// Chunks whose primary is on a faulty node or store, or reports a fault itself. Returns only ids, which are cheap
+    /// even in large numbers.
     fn in_doubt(&self, awaited: Option<NodeId>) -> Vec<ChunkId> {
         let mut chunks = Vec::new();
         for (node, store, held) in self.state.held() {
@@ -273,7 +269,7 @@ impl<'a> Primaries<'a> {
         chunks
     }
 
-    /// What is due about a chunk's primary.
+    /// The next step for a chunk's primary.
     pub(crate) fn step(&self, config: &ChunkConfig) -> Option<ElectionStep> {
         let verdict = self.verdicts.get(&config.primary.node)?;
         if self.seen.is_electing(config.chunk, config.epoch) || !self.state.is_settled(config) {
@@ -282,7 +278,7 @@ impl<'a> Primaries<'a> {
         self.replace(config, verdict).or_else(|| self.leave(config))
     }
 
-    /// A primary that cannot serve any more.
+    /// Replaces a primary that can no longer serve.
     fn replace(&self, config: &ChunkConfig, verdict: &Verdict) -> Option<ElectionStep> {
         let (now, state, seen) = (self.now, self.state, self.seen);
         if seen.says_unfit(config.chunk, config.primary, config.epoch) {
@@ -304,9 +300,8 @@ impl<'a> Primaries<'a> {
         if seen.has_agreed(config) {
             return Some(ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary }));
         }
-        // It lives: without its agreement it leaves the in-sync set, which must not cost replicas
-        // that writes need. Where it costs none, the primary is asked if others reach it, and not
-        // waited for.
+        // The primary is alive. Without its agreement it leaves the in-sync set, which must keep the replicas that
+        // writes need. If enough remain, ask it if it is reachable, but do not wait for it.
         let enough = config.in_sync.len() > usize::from(config.copies_min);
         let asked = seen.asked(config.chunk, config.epoch);
         let has_had_time = asked.is_some_and(|(first, _)| now.since(first) >= AGREE_WITHIN);
@@ -316,8 +311,8 @@ impl<'a> Primaries<'a> {
         Some(ElectionStep::Ask)
     }
 
-    /// A primary that works and has to leave its node (`moves.rs`): another one takes over only
-    /// once it agrees. There is no hurry, so it costs no replica.
+    /// Replaces a healthy primary that has to leave its node (`moves.rs`), only once it agrees. This is not urgent, so
+    /// it must not cost a replica.
     fn leave(&self, config: &ChunkConfig) -> Option<ElectionStep> {
         if config.in_sync.len() <= usize::from(config.copies_wanted) {
             return None;
@@ -343,9 +338,9 @@ impl<'a> Primaries<'a> {
     }
 }
 
-/// Whether a primary hears no node, only the control plane, and its secondaries say the same: at least
-/// one of them does not reach it, and none does. Other voters are not asked, so that no majority is
-/// needed: only secondaries can complete its writes.
+/// Whether a primary reaches only the control plane and no node, and its secondaries confirm it: at least one reports
+/// it unreachable, and none reachable. Other voters are ignored and no majority is needed, because only secondaries can
+/// complete its writes.
 fn is_alone(now: Time, config: &ChunkConfig, seen: &Observations) -> bool {
     let primary = config.primary.node;
     if !seen.may_judge(now)

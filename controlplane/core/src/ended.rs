@@ -1,13 +1,13 @@
-//! Which volumes have ended, so that nodes need not remember their erased replicas any more.
+//! Decides which volumes have ended, so that nodes can forget their erased replicas.
 //!
-//! A volume that this state does not know is not ended for that reason alone: a leader that was replaced, and one that
-//! goes on after a rescue, may never have heard of it.
+//! A volume unknown to this state has not necessarily ended: a deposed leader, or one running after a rescue, may never
+//! have seen it.
 
 use crate::state::ZoneState;
 use ashlar_types::VolumeId;
 use ashlar_types::message::cluster::NotedVolume;
 
-/// Where the time of its creation stands in a volume's id, a UUID of version 7.
+/// Position of the creation time in a volume id (UUID version 7).
 const TIME_SHIFT: u32 = 80;
 
 impl ZoneState {

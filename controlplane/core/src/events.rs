@@ -1,9 +1,8 @@
-//! What has happened in a zone, for people: nodes that died or came back, volumes whose writes waited, missing
-//! replicas, large interruptions. No decision looks at it.
+//! Zone events for operators: nodes that died or returned, volumes whose writes waited, missing replicas, large
+//! interruptions. No decision depends on them.
 //!
-//! The leader looks once a second and tells what differs from its last look. What passes in less than that, or in two
-//! seconds for writes, is no event: a fail-over takes no longer. A new leader has told nothing yet, so it tells at once
-//! what is not well.
+//! The leader samples once a second and reports what changed. A condition shorter than that, or than two seconds for
+//! writes, produces no event: a failover takes no longer. A new leader immediately reports all current problems.
 
 use crate::describe::{ChunkHealth, health};
 use crate::observe::Observations;
@@ -16,7 +15,7 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkId, NodeId, Time, VolumeId};
 use core::time::Duration;
 
-/// Writes that wait for less are no event.
+/// Shorter write stalls produce no event.
 const WAITS_AFTER: Duration = Duration::from_secs(2);
 /// Most volumes that are named at a time: others are counted.
 const VOLUMES_NAMED_MAX: usize = 16;
@@ -24,13 +23,13 @@ const VOLUMES_NAMED_MAX: usize = 16;
 /// What has happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventKind {
-    /// A member leads from now on.
+    /// A member became leader.
     Leader,
     /// A node is declared dead: others take over.
     NodeDead,
     /// A node lives, but its peers or clients do not reach it.
     NodeCutOff,
-    /// A node is well again.
+    /// A node is healthy again.
     NodeUp,
     /// Writes to a volume have waited for two seconds.
     WritesWait,
@@ -53,14 +52,14 @@ pub struct ZoneEvent {
     pub kind: EventKind,
     /// The node that it is about.
     pub node: Option<NodeId>,
-    /// The volume that it is about; none, if they are many.
+    /// The volume concerned; none if there are many.
     pub volume: Option<VolumeId>,
-    /// The same in words.
+    /// Human-readable description.
     pub text: String,
 }
 
 impl ZoneEvent {
-    /// One about the whole zone.
+    /// An event about the whole zone.
     const fn of_zone(kind: EventKind, text: String) -> Self {
         Self { kind, node: None, volume: None, text }
     }
@@ -77,18 +76,18 @@ pub struct LeaderView<'a> {
     pub state: &'a ZoneState,
     /// What it sees, and which chunks are stuck.
     pub seen: &'a Observations,
-    /// What it thinks of nodes.
+    /// Its verdicts about nodes.
     pub verdicts: &'a Verdicts,
     /// There is a large interruption.
     pub is_interrupted: bool,
 }
 
-/// Finds what is new since the leader looked last.
+/// Detects changes since the leader's last sample.
 #[derive(Clone, Debug, Default)]
 pub struct EventDetector {
     /// That it leads.
     leads: bool,
-    /// Nodes that are not well.
+    /// Nodes that are unhealthy.
     nodes: BTreeMap<NodeId, EventKind>,
     /// Volumes whose writes wait, since when.
     waiting: BTreeMap<VolumeId, Time>,
@@ -98,7 +97,7 @@ pub struct EventDetector {
 }
 
 impl EventDetector {
-    /// What has happened since the last look.
+    /// The events since the last sample.
     pub fn look(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
         if !core::mem::replace(&mut self.leads, true) {
@@ -141,7 +140,7 @@ impl EventDetector {
                     let text = format!("{node} is up, but cut off: {}", verdict.cause());
                     (EventKind::NodeCutOff, text)
                 }
-                // It is soon clear how the node is, or it goes on as before.
+                // The node's state will be clear soon, or is unchanged.
                 Verdict::Unknown { .. } | Verdict::Relayed { .. } => continue,
             };
             let is_news = match kind {
@@ -164,7 +163,7 @@ impl EventDetector {
                 waiting.insert(chunk.volume, (since, chunk));
             }
         }
-        // New volumes serve after a while.
+        // New volumes need some time before they serve.
         waiting.retain(|volume, _| look.state.volume(*volume).is_some_and(|known| known.ready));
         let begun = waiting.iter().filter(|(volume, _)| !self.waiting.contains_key(*volume));
         let begun = begun.map(|(volume, (_, chunk))| (*volume, waits(look, *volume, *chunk)));

@@ -22,7 +22,7 @@ const FIELDS: &str = "state (creating, available, in-use), attached (true, false
                       chunks (whole, degraded, stuck: as the worst of them is), name (one name, or the \
                       beginning of names with * behind it)";
 
-/// Why a text is no filter.
+/// Why a filter cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FilterError {
     /// Longer than [`FILTER_BYTES_MAX`].
@@ -41,7 +41,7 @@ pub enum FilterError {
         field: &'static str,
         /// What was written.
         value: String,
-        /// What can be written.
+        /// The accepted values.
         wanted: &'static str,
     },
 }
@@ -87,15 +87,15 @@ enum FilterTerm {
     NameBegins(String),
 }
 
-/// A filter that was read.
+/// A parsed filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter(Vec<FilterTerm>);
 
 impl Filter {
-    /// Reads a filter.
+    /// Parses a filter.
     ///
     /// # Errors
-    /// What is wrong with it, and what can be written instead.
+    /// What is wrong with it, and what is accepted instead.
     pub fn parse(text: &str) -> Result<Self, FilterError> {
         if text.len() > FILTER_BYTES_MAX {
             return Err(FilterError::TooLong);
@@ -115,7 +115,7 @@ impl Filter {
         self.0.iter().any(|term| matches!(term, FilterTerm::Chunks(_)))
     }
 
-    /// Whether a volume is to be listed. `counts` is asked only if a term needs it.
+    /// Whether a volume matches. `counts` is called only if a term needs it.
     pub fn admits(
         &self,
         volume: &VolumeRecord,

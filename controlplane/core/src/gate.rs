@@ -1,15 +1,15 @@
-//! The zone's gate: nodes do not search for room that is not there (design.md section 7).
+//! The zone's search gate: stops nodes from searching when there is no free space (design.md section 7).
 //!
-//! In April 2011 thousands of nodes went on asking for space after it had run out. Here the leader knows the room of all
-//! nodes, and tells them:
+//! In April 2011 thousands of nodes kept asking for space after it had run out. Here the leader knows the free space of
+//! all nodes, and sets their search budget:
 //!
 //! ```text
-//!        no node has room for the smallest missing replica       nobody searches
-//!        what is left is kept (`place/reserve.rs`)               chunks that are down to one replica search
-//!        there is room again                                     these at once; others 1, 2, 4, ... a second
+//! no node has space for the smallest missing replica    no searches
+//! the rest is reserved (`place/reserve.rs`)             only chunks that are down to one replica search
+//! there is space again                                  these at once; others 1, 2, 4, ... a second
 //! ```
-//! A chunk that finds no place for reasons of its own (it is larger, or all nodes with room hold it) leaves the gate open,
-//! and backs off by itself. Pure and volatile: a new leader begins with an open gate.
+//! A chunk that finds no place for its own reasons (it is larger, or all nodes with space already hold it) leaves the
+//! gate open and backs off by itself. Pure and volatile: a new leader starts with an open gate.
 
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
@@ -17,9 +17,9 @@ use ashlar_types::Time;
 use ashlar_types::message::cluster::SearchBudget;
 use core::time::Duration;
 
-/// How often the room is looked at while replicas are missing.
+/// How often free space is checked while replicas are missing.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long each step of the opening lasts.
+/// Duration of each step of the ramp-up.
 const STEP: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub struct SearchGate {
 }
 
 impl SearchGate {
-    /// Opens or closes it by the room that there is now.
+    /// Opens or closes the gate according to the current free space.
     pub fn look<'a>(
         &mut self,
         now: Time,
@@ -61,16 +61,16 @@ impl SearchGate {
         };
     }
 
-    /// Whether chunks do not search because room is short.
+    /// Whether searches are stopped for lack of space.
     #[must_use]
     pub const fn lacks_room(&self) -> bool {
         matches!(self.position, GatePosition::Closed | GatePosition::OnlyUrgent)
     }
 
-    /// What is left of a budget behind the gate.
+    /// Restricts a budget to what the gate allows.
     #[must_use]
     pub fn narrow(&self, now: Time, budget: SearchBudget) -> SearchBudget {
-        // While others search by steps, urgent chunks search as often as ever.
+        // The ramp-up does not limit urgent chunks.
         let urgent = if budget.only_urgent { budget } else { SearchBudget::FULL };
         let urgent = SearchBudget { only_urgent: true, ..urgent };
         match self.position {
@@ -85,7 +85,7 @@ impl SearchGate {
     }
 }
 
-/// Searches of each node in a second, behind a gate that began to open then; `None`: it is open.
+/// Searches per node and second for a gate that began to open at `since`; `None` if it is fully open.
 fn per_second(now: Time, since: Time) -> Option<u32> {
     let steps = u32::try_from(now.since(since).as_secs() / STEP.as_secs()).ok()?;
     1_u32.checked_shl(steps).filter(|step| *step < SearchBudget::FULL.per_second)

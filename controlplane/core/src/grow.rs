@@ -1,12 +1,11 @@
-//! Growth of volumes: chunks are added after the last one, and the size changes once they serve
-//! (decisions/0018).
+//! Volume growth: chunks are appended, and the size changes once they serve (decisions/0018).
 //!
-//! - Nothing that exists changes: no configuration of a chunk, no generation, no attachment.
-//! - Clients see the old size until every new chunk has a primary that serves.
+//! - Existing chunk configurations, the generation and the attachment do not change.
+//! - Clients see the old size until every new chunk has a serving primary.
 //! - A volume never shrinks, and its chunks keep their size.
-//! - One command carries all new chunks: a growth that is refused leaves nothing behind.
+//! - One command carries all new chunks, so a rejected growth leaves nothing behind.
 //!
-//! It places nothing (`place.rs`) and does not judge who serves (`plan.rs`).
+//! Placement is in `place.rs`, and the check that chunks serve is in `plan.rs`.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::Placement;
@@ -19,7 +18,7 @@ use ashlar_types::{
 };
 use thiserror::Error;
 
-/// A growth whose chunks are there and do not all serve yet.
+/// A growth whose chunks exist but do not all serve yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GrowthRecord {
     /// The volume.
@@ -34,7 +33,7 @@ wire_struct! {
     GrowthRecord { volume, size_bytes, since_millis }
 }
 
-/// Why a volume does not grow so.
+/// Why a growth is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum GrowthRefusal {
     /// Smaller than it is.
@@ -71,12 +70,12 @@ pub enum GrowthRefusal {
         /// The largest size that it can grow to now.
         largest_bytes: u64,
     },
-    /// A size that no volume has.
+    /// An invalid volume size.
     #[error(transparent)]
     Size(GeometryError),
 }
 
-/// What a volume is to be.
+/// The volume's geometry at the target size.
 fn target(geometry: Geometry, size_bytes: u64) -> Result<Geometry, GrowthRefusal> {
     let chunk_bytes = geometry.chunk_bytes();
     let to = Geometry::new(size_bytes, chunk_bytes).map_err(|error| match error {
@@ -95,7 +94,7 @@ fn target(geometry: Geometry, size_bytes: u64) -> Result<Geometry, GrowthRefusal
 }
 
 impl ZoneState {
-    /// Growths that are not over, in order of volume.
+    /// Growths in progress, ordered by volume.
     pub fn growths(&self) -> impl Iterator<Item = &GrowthRecord> {
         self.growing.values()
     }
@@ -106,7 +105,7 @@ impl ZoneState {
         self.growing.get(&volume).map(|growth| growth.size_bytes)
     }
 
-    /// Configurations of the chunks that clients are told of, in order.
+    /// Configurations of the chunks visible to clients, in order.
     pub fn told_configs(&self, volume: &VolumeRecord) -> impl Iterator<Item = &ChunkConfig> {
         let count = volume.geometry.chunk_count();
         self.volume_configs(volume.id).take_while(move |config| config.chunk.index.0 < count)
@@ -211,7 +210,7 @@ impl ZoneState {
         changed.insert(Key::Growth(id));
     }
 
-    /// The volume with its new size, of which clients are told from now on.
+    /// Sets the volume's new size, which is visible to clients from now on.
     fn resize(
         &mut self,
         volume: VolumeRecord,
@@ -226,22 +225,22 @@ impl ZoneState {
         larger
     }
 
-    /// Notes a growth; its chunks count at what they will hold.
+    /// Records a growth; its chunks are accounted at their final size.
     pub(crate) fn put_growth(&mut self, growth: GrowthRecord) {
         self.recount(growth.volume, |state| {
             state.growing.insert(growth.volume, growth);
         });
     }
 
-    /// The growth of a volume that is gone.
+    /// Drops the growth of a deleted volume.
     pub(crate) fn forget_growth(&mut self, id: VolumeId, changed: &mut BTreeSet<Key>) {
         if self.growing.remove(&id).is_some() {
             changed.insert(Key::Growth(id));
         }
     }
 
-    /// Changes what chunks of a volume can hold, and counts again what is promised for them: of those that
-    /// are there, the last one and those behind it.
+    /// Changes the sizes of a volume's chunks, and recomputes the bytes promised for the affected ones: the last
+    /// existing chunk and those after it.
     fn recount(&mut self, id: VolumeId, change: impl FnOnce(&mut Self)) {
         let count = self.volumes.get(&id).map_or(0, |volume| volume.geometry.chunk_count());
         let last = ChunkIndex(count.saturating_sub(1));

@@ -1,10 +1,9 @@
-//! What is looked up in the state otherwise than by its key: which node holds what, which chunks are not at rest, what
-//! is to be erased where.
+//! Secondary indexes of the state: which node holds what, which chunks are not at rest, what is to be erased where.
 //!
-//! So that a leader looks at what needs something, and not at all that there is. Never stored: built when a state
-//! is loaded, and changed together with it, by [`ZoneState::put_chunk`], [`ZoneState::take_chunk`],
-//! [`ZoneState::take_chunks_of`], [`ZoneState::put_erasure`] and [`ZoneState::take_erasure`] alone. Nothing is left of
-//! what is gone, so that equal states compare equal however they came about.
+//! They let a leader examine only what needs work. They are never stored: they are built when a state is loaded, and
+//! updated only by [`ZoneState::put_chunk`], [`ZoneState::take_chunk`], [`ZoneState::take_chunks_of`],
+//! [`ZoneState::put_erasure`] and [`ZoneState::take_erasure`]. Empty entries are removed, so that equal states compare
+//! equal whatever their history.
 
 use crate::command::{NodeRecord, StoreLocation};
 use crate::moves;
@@ -23,7 +22,7 @@ pub(crate) mod lacking;
 /// An order to erase.
 type EraseOrder = (ChunkId, ReplicaId);
 
-/// What a store holds, by its part in each chunk.
+/// The chunks on a store, by the role of its replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoreContent {
     /// Chunks of which it has the primary.
@@ -37,7 +36,7 @@ pub(crate) struct StoreContent {
 }
 
 impl StoreContent {
-    /// The chunks in which it has the part that this replica has.
+    /// The set of chunks for this replica's role.
     fn part(&mut self, config: &ChunkConfig, replica: ReplicaId) -> &mut BTreeSet<ChunkId> {
         if replica == config.primary {
             &mut self.leads
@@ -56,15 +55,15 @@ impl StoreContent {
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Indexes {
-    /// Whole chunks with stale replicas in which nothing is filled. These replicas may be given up.
+    /// Whole chunks with stale replicas and no learner. Their stale replicas may be retired.
     at_rest_with_stale: BTreeSet<ChunkId>,
-    /// Chunks in which one more than is wanted is in sync or filled.
+    /// Chunks with a surplus replica, in sync or being filled.
     in_motion: BTreeSet<ChunkId>,
-    /// Of these: it is in sync.
+    /// Of these, those whose surplus replica is in sync.
     with_spare: BTreeSet<ChunkId>,
     /// Chunks in which a replica is being filled, or waits for its turn.
     filled: BTreeSet<ChunkId>,
-    /// In how many fills a node takes part, as the one that copies or the one that is filled.
+    /// Number of fills per node, as source or target.
     filling: BTreeMap<NodeId, usize>,
     /// Chunks with fewer in sync than are wanted.
     short: BTreeSet<ChunkId>,
@@ -74,7 +73,7 @@ pub(crate) struct Indexes {
     uneven: BTreeSet<ChunkId>,
     /// Chunks with two replicas in sync in one rack.
     crowded: BTreeSet<ChunkId>,
-    /// What chunks lack, added up.
+    /// Totals of missing replicas.
     lacking: MissingReplicas,
     /// What each store of a node holds.
     held: BTreeMap<(NodeId, StoreId), StoreContent>,
@@ -106,7 +105,7 @@ impl Indexes {
         }
     }
 
-    /// Sets of chunks by how they are, each with whether this one belongs to it.
+    /// The sets of chunks by condition, each with whether this chunk belongs in it.
     fn by_condition(&mut self, config: &ChunkConfig) -> [(&mut BTreeSet<ChunkId>, bool); 7] {
         let wanted = usize::from(config.copies_wanted);
         let stale = !config.stale.is_empty();
@@ -163,7 +162,7 @@ impl Indexes {
         self.count_no_more(config);
     }
 
-    /// Takes a chunk out of what is counted.
+    /// Removes a chunk from the counters.
     fn count_no_more(&mut self, config: &ChunkConfig) {
         for node in taking_part(config) {
             if let Some(fills) = self.filling.get_mut(&node) {
@@ -187,14 +186,13 @@ fn has_same_replicas(one: &ChunkConfig, other: &ChunkConfig) -> bool {
         && one.stale == other.stale
 }
 
-/// Nodes that take part in what is filled of a chunk: its primary copies.
+/// Nodes involved in a chunk's fills, including the primary as the source.
 fn taking_part(config: &ChunkConfig) -> impl Iterator<Item = NodeId> {
     let copies = config.learners.first().map(|_| config.primary);
     copies.into_iter().chain(config.learners.iter().copied()).map(|replica| replica.node)
 }
 
-/// So many of these, and others at the next turn: where there are very many, what is first there does not hold up all
-/// others.
+/// A window of the set that rotates with each turn, so that the first entries of a large set do not starve the rest.
 pub(crate) fn in_turn<'a>(
     all: impl ExactSizeIterator<Item = &'a ChunkId> + Clone,
     turn: usize,
@@ -205,7 +203,7 @@ pub(crate) fn in_turn<'a>(
     all.copied().cycle().skip(skip).take(most.min(count))
 }
 
-/// The chunks of several sets that have none in common, in order.
+/// Merges disjoint sets of chunks in order.
 fn in_order<'a>(
     sets: impl Iterator<Item = &'a BTreeSet<ChunkId>>,
     from: Bound<ChunkId>,
@@ -229,7 +227,7 @@ impl ZoneState {
     pub(crate) fn put_chunk(&mut self, chunk: Chunk) {
         let id = chunk.config.chunk;
         let is_settled = self.is_settled(&chunk.config);
-        // An attachment changes all chunks of a volume at once, and nothing that is looked up.
+        // An attachment changes all chunks of a volume at once, but no indexed field.
         if let Some(known) = self.chunks.get_mut(&id)
             && has_same_replicas(&known.config, &chunk.config)
             && known.readopting == chunk.readopting
@@ -274,7 +272,7 @@ impl ZoneState {
         }
     }
 
-    /// All of it is loaded: racks were not known when the chunks were.
+    /// Completes the index after loading: racks were not yet known when the chunks were loaded.
     pub(crate) fn finish_loading(&mut self) {
         if self.nodes.values().any(|node| !node.rack.is_empty()) {
             self.find_crowded(self.chunks.keys().copied().collect());
@@ -298,14 +296,14 @@ impl ZoneState {
         &self.index.crowded
     }
 
-    /// A replica is to be erased.
+    /// Adds an erase order.
     pub(crate) fn put_erasure(&mut self, chunk: ChunkId, replica: ReplicaId) {
         self.erasures.insert((chunk, replica));
         let store = (replica.node, replica.store);
         self.index.erasing.entry(store).or_default().insert((chunk, replica));
     }
 
-    /// A replica is erased, or never will be. False if it was not to be.
+    /// Removes an erase order that is done or void. False if there was none.
     pub(crate) fn take_erasure(&mut self, chunk: ChunkId, replica: ReplicaId) -> bool {
         let store = (replica.node, replica.store);
         if let Some(of_store) = self.index.erasing.get_mut(&store) {
@@ -322,8 +320,8 @@ impl ZoneState {
         self.erasures.iter().copied().inspect(|_| look())
     }
 
-    /// Those of them that their holders can erase now, store by store. One whose store is away is erased if that comes
-    /// back, which may never happen: nobody waits for it.
+    /// Erase orders that can be executed now, store by store. An order for an absent store is not awaited: it is
+    /// executed if the store returns, which may never happen.
     pub fn awaited_erasures(&self) -> impl Iterator<Item = EraseOrder> {
         self.awaited().flatten().copied().inspect(|_| look())
     }
@@ -340,7 +338,7 @@ impl ZoneState {
         here.map(|(_, of_store)| of_store)
     }
 
-    /// Those of them that nobody will ever carry out, as their stores are revoked.
+    /// Erase orders that will never be executed, because their stores are revoked.
     pub(crate) fn void_erasures(&self) -> impl Iterator<Item = EraseOrder> {
         self.erasures_where(|place| self.is_revoked(place.node, place.store))
     }
@@ -376,7 +374,7 @@ impl ZoneState {
         self.erasing_on(node).flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
     }
 
-    /// The same from one of them on, but for stores that are away.
+    /// The same from a given order on, excluding absent stores.
     pub fn awaited_erasures_on(
         &self,
         node: NodeId,
@@ -441,12 +439,12 @@ impl ZoneState {
         self.chunks_of_node(node).filter_map(|chunk| self.config(chunk))
     }
 
-    /// The chunks of these.
+    /// The ids of those chunks.
     pub(crate) fn chunks_of_node(&self, node: NodeId) -> impl Iterator<Item = ChunkId> {
         self.chunks_of_node_from(node, Bound::Unbounded)
     }
 
-    /// The same from one of them on.
+    /// The same from a given chunk on.
     pub fn chunks_of_node_from(
         &self,
         node: NodeId,
@@ -471,7 +469,7 @@ impl ZoneState {
         self.held_on(node).flat_map(|(_, held)| &held.behind).copied()
     }
 
-    /// What chunks lack, added up.
+    /// Totals of missing replicas.
     pub(crate) const fn lacking(&self) -> &MissingReplicas {
         &self.index.lacking
     }
@@ -487,12 +485,12 @@ impl ZoneState {
         &self.index.at_rest_with_stale
     }
 
-    /// In how many fills each node takes part, as the one that copies or the one that is filled.
+    /// Number of fills per node, as source or target.
     pub(crate) const fn filling(&self) -> &BTreeMap<NodeId, usize> {
         &self.index.filling
     }
 
-    /// Configurations in which one more than is wanted is in sync or filled, in order of chunk.
+    /// Configurations with a surplus replica, in sync or being filled, ordered by chunk.
     pub fn configs_in_motion(&self) -> impl Iterator<Item = &ChunkConfig> {
         self.index.in_motion.iter().filter_map(|chunk| self.config(*chunk))
     }
@@ -507,7 +505,7 @@ impl ZoneState {
         self.index.short.iter().filter_map(|chunk| self.config(*chunk))
     }
 
-    /// The chunks of these.
+    /// The ids of those chunks.
     pub(crate) const fn short(&self) -> &BTreeSet<ChunkId> {
         &self.index.short
     }
@@ -532,8 +530,8 @@ impl ZoneState {
         self.index.short.range(chunks_of(volume)).copied()
     }
 
-    /// Configurations with fewer in sync than are wanted, or in which something is filled or moves, in order of
-    /// chunk. Each costs the same, however many there are.
+    /// Configurations that are degraded, or have a fill or move in progress, ordered by chunk. The cost per item is
+    /// constant.
     pub fn configs_unrestored(&self, from: Bound<ChunkId>) -> impl Iterator<Item = &ChunkConfig> {
         let next = move |from: Bound<ChunkId>| {
             let sets = [&self.index.short, &self.index.in_motion];
@@ -559,7 +557,7 @@ impl ZoneState {
         u32::try_from(primaries).unwrap_or(u32::MAX)
     }
 
-    /// How far the replicas of a node are from leaving it, by the node of the primary that has to copy.
+    /// The move stages of a node's replicas, by the node of the primary that has to copy.
     pub(crate) fn stages_on(&self, node: NodeId) -> impl Iterator<Item = (NodeId, StageCounts)> {
         self.index.stages.on(node)
     }
@@ -593,7 +591,8 @@ impl ZoneState {
     }
 }
 
-/// An entry of the state was looked at. Tests count them: work is bounded by what needs some, not by what there is.
+/// Counts an access to a state entry. Tests use it to check that work scales with what needs doing, not with the size
+/// of the state.
 #[cfg(not(test))]
 pub(crate) const fn look() {}
 
@@ -613,7 +612,7 @@ pub(crate) mod counted {
         LOOKS.set(LOOKS.get() + 1);
     }
 
-    /// How many entries were looked at meanwhile.
+    /// How many entries `work` accessed.
     pub(crate) fn looks(work: impl FnOnce()) -> usize {
         let before = LOOKS.get();
         work();

@@ -1,10 +1,10 @@
-//! What a leader asks nodes after a rescue, chunk by chunk, and when a chunk is settled (`rescue.rs`).
+//! Queries nodes chunk by chunk after a rescue, and decides when a chunk is settled (`rescue.rs`).
 //!
-//! A node that opens a stream first reports all its replicas. So once it has answered any question,
-//! it has *spoken*: replicas of configurations that are unknown here are noticed, and asked about.
+//! A node that opens a stream first reports all its replicas. So once it has answered any query, it has *spoken*: its
+//! replicas of unknown configurations have been noticed, and are queried too.
 //!
-//! Volatile, as everything that a leader observes: a new leader asks again. The cost is in
-//! proportion to the chunks that are not settled.
+//! Volatile, like all of a leader's observations: a new leader asks again. The cost is proportional to the number of
+//! unsettled chunks.
 
 use crate::rescue::SettledChunk;
 use crate::state::ZoneState;
@@ -19,10 +19,10 @@ pub const ASKED_AT_ONCE_MAX: usize = 256;
 /// Most chunks that are settled by one command, and as many that are found to be newer: some 300 bytes each, and 700
 /// with as many replicas as a chunk can have.
 pub const SETTLED_AT_ONCE_MAX: usize = 1_024;
-/// After which a question without an answer is asked again.
+/// Timeout after which an unanswered query is repeated.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
 
-/// What was asked and said.
+/// Pending queries and the answers so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inquiry {
     begun: bool,
@@ -31,16 +31,16 @@ pub struct Inquiry {
     /// The last question to each node that has no answer yet, and when it was asked.
     asked: BTreeMap<NodeId, (Time, Vec<ChunkId>)>,
     told: BTreeSet<(ChunkId, NodeId)>,
-    /// What a node was asked about and left out: its store has lost part of it.
+    /// Per node: chunks omitted from its answer, because its store has lost part of them.
     withheld: BTreeMap<NodeId, BTreeSet<ChunkId>>,
-    /// By chunk: nodes that have erased their replica. There was a newer configuration than one that names it.
+    /// Per chunk: nodes that have erased their replica, which implies a configuration newer than any that names it.
     erased: BTreeMap<ChunkId, BTreeSet<NodeId>>,
     spoken: BTreeSet<NodeId>,
     /// Configurations newer than the committed ones.
     newest: BTreeMap<ChunkId, ChunkConfig>,
     /// Of these, those that are to be committed.
     found: BTreeSet<ChunkId>,
-    /// Chunks that something was heard of since they were looked at.
+    /// Chunks with new information since they were last checked.
     touched: BTreeSet<ChunkId>,
 }
 
@@ -76,7 +76,7 @@ impl Inquiry {
         }
     }
 
-    /// Asks about everything that is not settled, once.
+    /// Queues queries for all unsettled chunks, once.
     fn begin(&mut self, state: &ZoneState) {
         if self.begun {
             return;
@@ -90,7 +90,7 @@ impl Inquiry {
         }
     }
 
-    /// What a node is to be asked now; nothing in particular, if all that matters is that it speaks.
+    /// The next query for a node. It is empty if the node only needs to have spoken.
     pub fn question(&mut self, now: Time, state: &ZoneState, node: NodeId) -> Option<Vec<ChunkId>> {
         if state.unsettled().len() == 0 {
             return None;
@@ -108,8 +108,7 @@ impl Inquiry {
         Some(chunks)
     }
 
-    /// The stream of a node is another one: what it was asked is lost, and what it left out it may know
-    /// again.
+    /// A node has opened a new stream: its pending query is lost, and it may now know the chunks it omitted.
     pub(crate) fn on_connected(&mut self, node: NodeId) {
         self.asked.remove(&node);
         if let Some(withheld) = self.withheld.remove(&node) {
@@ -117,7 +116,8 @@ impl Inquiry {
         }
     }
 
-    /// A node has answered. `by_stream`: by its own, on which it has told of all its replicas before.
+    /// Handles a node's answer. `by_stream`: it came over the node's own stream, on which it has already reported all
+    /// its replicas.
     pub fn on_told(
         &mut self,
         state: &ZoneState,
@@ -185,7 +185,7 @@ impl Inquiry {
     /// Chunks that are settled now.
     pub fn settled(&mut self, state: &ZoneState) -> Vec<SettledChunk> {
         if state.unsettled().len() == 0 {
-            // Nothing is kept of it.
+            // Drop all inquiry state.
             if self.begun {
                 *self = Self::default();
             }
@@ -220,7 +220,7 @@ impl Inquiry {
         chunks.iter().filter_map(|chunk| self.newest.get(chunk)).cloned().collect()
     }
 
-    /// What was to be committed was not taken.
+    /// Requeues chunks whose commit failed.
     pub fn again(&mut self, settled: &[ChunkId], found: &[ChunkId]) {
         self.touched.extend(settled);
         self.found.extend(found);
@@ -234,8 +234,8 @@ impl Inquiry {
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
         // newer, none can be missing.
         let at_risk = !fenced.is_empty() && state.fenced_nodes() >= usize::from(newest.copies_min);
-        // A later configuration was lost with all its replicas, and with what they acknowledged.
-        // A node calls the replicas of a failed store erased too; that store is fenced then.
+        // A later configuration was lost with all its replicas and their acknowledged writes. A node also reports the
+        // replicas of a failed store as erased; that store is then fenced.
         let mut unfenced = newest.in_sync.iter().filter(|replica| !fenced.contains(replica));
         let erased = self.erased.get(&chunk);
         let is_outdated = erased.is_some_and(|nodes| unfenced.any(|r| nodes.contains(&r.node)));
@@ -260,7 +260,7 @@ impl Inquiry {
         nodes
     }
 
-    /// Nodes that hold a replica of the chunk and have not said, or cannot say, under which configuration.
+    /// Nodes that hold a replica of the chunk and have not reported, or cannot report, its configuration.
     fn still_asked(&self, state: &ZoneState, chunk: ChunkId) -> impl Iterator<Item = NodeId> {
         let asked = self.due.iter().chain(&self.withheld);
         let holders =
@@ -271,7 +271,7 @@ impl Inquiry {
         holders.filter(move |node| !is_fenced(node))
     }
 
-    /// Nodes that may hold what nobody here knows of: they have not spoken, or not for all of their stores.
+    /// Nodes that may hold replicas unknown here: they have not spoken, or not for all their stores.
     fn silent_nodes(&self, state: &ZoneState) -> BTreeSet<NodeId> {
         let is_silent = |record: &&crate::command::NodeRecord| {
             state.check_revoked(record).is_ok()
@@ -281,12 +281,12 @@ impl Inquiry {
         state.nodes().filter(is_silent).map(|record| record.node).collect()
     }
 
-    /// Replicas in sync or learning that are fenced, and those that have said nothing.
+    /// The in-sync replicas and learners that are fenced, and those that have not answered.
     fn voices(&self, state: &ZoneState, config: &ChunkConfig) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
         let members = config.in_sync.iter().chain(&config.learners).copied();
         let (fenced, others): (Vec<_>, Vec<_>) =
             members.partition(|replica| state.is_revoked(replica.node, replica.store));
-        // One that has another store in its place cannot speak for the one that is gone.
+        // A node whose store was replaced cannot answer for the old store.
         let is_silent = |replica: &ReplicaId| {
             state.is_store_gone(*replica) || !self.told.contains(&(config.chunk, replica.node))
         };

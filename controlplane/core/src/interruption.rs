@@ -49,7 +49,7 @@ pub const AWAY_MAX: Duration = Duration::from_secs(5 * 60);
 pub const LONGEST: Duration = Duration::from_secs(15 * 60);
 /// It is over when the nodes are back for this long. Primaries reach them a few seconds later than the control plane.
 pub const BACK_FOR: Duration = Duration::from_secs(10);
-/// How long each step of the opening lasts.
+/// Duration of each step of the ramp-up.
 pub const STEP: Duration = Duration::from_secs(10);
 
 const _: () =

@@ -89,7 +89,7 @@ pub struct VolumeRecord {
 /// One client's right to write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachmentRecord {
-    /// What the client calls itself.
+    /// The client's self-chosen name.
     pub client_name: String,
     /// When it was committed, milliseconds since 1970.
     pub since_millis: u64,
@@ -310,7 +310,7 @@ impl ZoneState {
         self.volume_configs_from(volume, ChunkIndex(0))
     }
 
-    /// The same from one of them on.
+    /// The same from a given chunk on.
     pub(crate) fn volume_configs_from(
         &self,
         volume: VolumeId,

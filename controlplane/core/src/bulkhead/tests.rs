@@ -1,4 +1,4 @@
-//! Each rule of the bulkhead as a sentence.
+//! One test for each rule of the bulkhead.
 
 use super::*;
 use alloc::vec;
@@ -75,7 +75,7 @@ fn no_more_calls_run_and_wait_than_may() {
     assert_eq!(world.ask(0, 4, 9_000), []);
     let refused = world.ask(0, 5, 9_000);
     assert_eq!(why(&refused), Some(RefusalCause::Full));
-    // A slot that is free again goes to who has waited longest.
+    // A freed slot goes to the oldest queued call.
     assert_eq!(world.end(10, 2, CallOutcome::Answered), [BulkheadEffect::Begin(BulkheadCallId(3))]);
     assert_eq!(world.end(10, 2, CallOutcome::Answered), [], "a second end of the same call");
     let gone = BulkheadInput::Gone { call: BulkheadCallId(4) };
@@ -117,7 +117,7 @@ fn failures_in_a_row_open_the_breaker_and_refuse_who_waits() {
     ));
     assert_eq!(why(&world.ask(101, 6, 9_000)), Some(RefusalCause::Open { since: at(100) }));
     assert_eq!(world.bulkhead.open_since(), Some(at(100)));
-    // What ran when it opened changes nothing any more.
+    // Calls that were running when it opened have no further effect.
     assert_eq!(world.end(102, 4, CallOutcome::Answered), []);
     assert!(world.bulkhead.open_since().is_some());
 }
@@ -137,7 +137,7 @@ fn only_an_answered_probe_closes_it_and_then_one_failure_opens_it_again() {
     let mut world = World::new();
     let first = world.open(0);
     assert!(first.since(at(0)) < LIMITS.open.first);
-    // Time alone lets nobody through: a caller would pay for finding out.
+    // Time alone does not close the breaker: a caller would have to serve as the probe.
     assert!(why(&world.ask(60_000, 1, 90_000)).is_some());
     let effects = world.handle(60_000, BulkheadInput::Probed { outcome: CallOutcome::Failed });
     assert!(matches!(effects.as_slice(), [BulkheadEffect::ProbeAt(_)]), "{effects:?}");

@@ -1,7 +1,8 @@
-//! Takes all chunks of a volume out of the state. There may be 65,536, and every member applies that in one piece.
+//! Removes all chunks of a volume from the state. There may be 65,536, and every member applies the deletion in one
+//! step.
 //!
-//! In what is ordered by chunk those of a volume stand side by side. So each set is gone through once, from the first
-//! of them to the last, instead of being searched for each. What is added comes in order, all at once.
+//! A volume's chunks are contiguous in any set ordered by chunk. So each set is traversed once over that range instead
+//! of being searched per chunk. New entries are added in one sorted batch.
 
 use super::{EraseOrder, Indexes, chunks_of, look};
 use crate::state::{Key, ZoneState};
@@ -28,7 +29,7 @@ impl ZoneState {
         join(&mut self.erasures, orders);
     }
 
-    /// What is to be erased of a chunk that is gone, in order.
+    /// The erase orders for a deleted chunk, in order.
     fn orders_of(&self, config: &ChunkConfig) -> Vec<EraseOrder> {
         let is_there = |replica: &ReplicaId| !self.is_revoked(replica.node, replica.store);
         let replicas = config.replicas().filter(is_there);
@@ -39,7 +40,7 @@ impl ZoneState {
 }
 
 impl Indexes {
-    /// The same as a removal of each of these chunks, which are all that a volume has.
+    /// Equivalent to removing each of these chunks, which must be all chunks of a volume.
     fn remove_volume(
         &mut self,
         volume: VolumeId,
@@ -87,8 +88,7 @@ fn take_from(set: &mut BTreeSet<ChunkId>, volume: VolumeId) {
     set.extract_if(chunks_of(volume), |_| true).for_each(drop);
 }
 
-/// Adds entries that are in order. If they are more than there were, a new set is made of all: that takes a fraction of
-/// the time.
+/// Adds sorted entries. If they outnumber the existing ones, the set is rebuilt, which takes a fraction of the time.
 fn join<T: Ord>(set: &mut BTreeSet<T>, more: Vec<T>) {
     if more.len() > set.len() {
         set.append(&mut more.into_iter().collect());

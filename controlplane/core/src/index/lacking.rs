@@ -1,24 +1,24 @@
-//! What chunks lack that have fewer replicas than are wanted, added up; and which nodes they hold back or keep busy.
+//! Totals of the replicas that degraded chunks are missing, and the nodes that these chunks keep in quarantine or busy.
 
 use crate::state::Chunk;
 use alloc::collections::BTreeMap;
 use ashlar_types::{ChunkConfig, NodeId};
 
-/// See the module. Nothing is kept of what is 0.
+/// Totals over all degraded chunks. Zero counts are not stored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MissingReplicas {
-    /// Chunks with a replica that has no place yet, by what it can hold.
+    /// Number of chunks with an unplaced replica, by replica size.
     by_size: BTreeMap<u64, usize>,
-    /// What these replicas can hold: those that writes need, or that are the second; and the others.
+    /// Bytes of unplaced replicas: the urgent ones (needed for writes, or a chunk's second replica), and the others.
     urgent_bytes: u128,
     other_bytes: u128,
-    /// Chunks that lack a replica which a node had, and has not got back.
+    /// Per node: chunks still missing a replica that the node held.
     holding_back: BTreeMap<NodeId, usize>,
-    /// Chunks that can wait and in which a node fills a replica, as their primary.
+    /// Per node: non-urgent chunks in which it fills a replica as the primary.
     sources: BTreeMap<NodeId, usize>,
 }
 
-/// How many more replicas a chunk has to begin before it can lose one and take writes.
+/// How many more replicas a chunk must start before it can lose one and still accept writes.
 pub(crate) fn urgently_missing(config: &ChunkConfig) -> usize {
     let needed = config.copies_min.max(2).min(config.copies_wanted);
     usize::from(needed).saturating_sub(config.in_sync.len() + config.learners.len())
@@ -41,12 +41,12 @@ impl MissingReplicas {
         }
     }
 
-    /// Counts a chunk of so many bytes.
+    /// Adds a chunk of this size to the totals.
     pub(crate) fn add(&mut self, chunk: &Chunk, bytes: u64) {
         self.count(chunk, bytes, true);
     }
 
-    /// Counts it no more.
+    /// Removes it from the totals.
     pub(crate) fn remove(&mut self, chunk: &Chunk, bytes: u64) {
         self.count(chunk, bytes, false);
     }
@@ -71,23 +71,23 @@ impl MissingReplicas {
         }
     }
 
-    /// What the smallest replica can hold that has no place yet.
+    /// Size of the smallest unplaced replica.
     pub(crate) fn smallest(&self) -> Option<u64> {
         self.by_size.keys().next().copied()
     }
 
-    /// What all of them can hold: the urgent ones, and the others.
+    /// Total size of unplaced replicas: the urgent ones, and the others.
     pub(crate) fn bytes(&self) -> (u64, u64) {
         let fitting = |bytes| u64::try_from(bytes).unwrap_or(u64::MAX);
         (fitting(self.urgent_bytes), fitting(self.other_bytes))
     }
 
-    /// How many chunks hold a node back.
+    /// How many chunks keep a node in quarantine.
     pub(crate) fn holding_back(&self, node: NodeId) -> usize {
         self.holding_back.get(&node).copied().unwrap_or(0)
     }
 
-    /// How many nodes have something to copy that can wait.
+    /// How many nodes are the source of a non-urgent fill.
     pub(crate) fn sources(&self) -> usize {
         self.sources.len()
     }
