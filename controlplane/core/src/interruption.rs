@@ -1,8 +1,8 @@
 //! Large interruption: many nodes are lost at once (design.md section 6).
 //!
-//! In the outage of April 2011 all nodes that had lost their peers searched for new replicas at the
-//! same time. Here the zone limits searches instead: it waits for lost replicas that may come back,
-//! and only chunks with a single replica left, or whose writes wait, still search.
+//! In the outage of April 2011 all nodes that had lost their peers searched for new replicas at the same time. Here the
+//! zone limits searches instead: it waits for lost replicas that may return, and only chunks with a single replica
+//! left, or with blocked writes, still search.
 //!
 //! ```text
 //!          3 nodes and 10 % of all are away, lost within 30 s
@@ -14,16 +14,15 @@
 //!    |                                                        v
 //!    +----------------------------------------------------- others, too: 1, 2, 4, ... a second, each for 10 s
 //! ```
-//! It is over sooner when the nodes are back for 10 s: their replicas get what they lack, so nobody searches because of
-//! them. It is over after 15 minutes at latest. As many new losses begin it anew.
+//! It ends earlier once the nodes have been back for 10 s: their replicas catch up, so they cause no searches. It ends
+//! after 15 minutes at the latest. The same number of new losses restarts it.
 //!
-//! A node counts from the time at which it is found lost until it is back, so nodes that are restarted one after the
-//! other are no interruption. A node without replicas does not count: nothing is searched for because of it. A new
-//! leader has no history: nodes that are lost when it begins to judge count as lost then, so that an interruption
-//! outlives the leader. The price: if as many nodes have been lost for long and still have replicas, chunks that are
-//! not urgent wait for five minutes after each change of leaders.
+//! A node counts from when it is found lost until it is back, so a rolling restart is not an interruption. A node
+//! without replicas does not count, as it causes no searches. A new leader has no history: nodes that are already lost
+//! count as lost when it starts to judge, so that an interruption outlives the leader. The cost: if enough nodes have
+//! been lost for long and still hold replicas, non-urgent chunks wait five minutes after each leader change.
 //!
-//! Pure and volatile: driven by the leader at every plan.
+//! Pure and volatile: the leader drives it at every plan.
 
 use crate::observe::Observations;
 use crate::state::ZoneState;
@@ -34,18 +33,18 @@ use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, Time};
 use core::time::Duration;
 
-/// Fewer lost nodes are no large interruption.
+/// Fewest lost nodes that make a large interruption.
 pub const LOST_MIN: usize = 3;
-/// Nor is a smaller part of the zone's nodes, in percent.
+/// Smallest share of the zone's nodes that makes one, in percent.
 pub const LOST_PERCENT: usize = 10;
 /// They must be lost within this time.
 pub const LOST_WITHIN: Duration = Duration::from_secs(30);
 /// Urgent chunks search more often when no node was lost for this long.
 pub const QUIET: Duration = Duration::from_secs(60);
-/// Nodes that stay away are waited for until this time after the last loss. It is less than the usual
-/// `readopt_window_seconds`, for which a primary waits anyway.
+/// How long after the last loss absent nodes are awaited. Less than the usual `readopt_window_seconds`, which a primary
+/// waits anyway.
 pub const AWAY_MAX: Duration = Duration::from_secs(5 * 60);
-/// It ends after this time at latest.
+/// Maximum duration of an interruption.
 pub const LONGEST: Duration = Duration::from_secs(15 * 60);
 /// It is over when the nodes are back for this long. Primaries reach them a few seconds later than the control plane.
 pub const BACK_FOR: Duration = Duration::from_secs(10);
@@ -55,12 +54,12 @@ pub const STEP: Duration = Duration::from_secs(10);
 const _: () =
     assert!(QUIET.as_secs() < AWAY_MAX.as_secs() && AWAY_MAX.as_secs() < LONGEST.as_secs());
 
-/// What the zone knows of its losses.
+/// Tracks a zone's node losses.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Interruption {
-    /// Since when only urgent chunks search; none, if all do.
+    /// Since when only urgent chunks may search; none if all may.
     since: Option<Time>,
-    /// Since when nodes search more often by steps; none, if they do not.
+    /// When the ramp-up of searches began; none outside a ramp-up.
     opening: Option<Time>,
     /// Since when most of the nodes are back.
     back: Option<Time>,
@@ -96,14 +95,15 @@ impl Interruption {
         }
     }
 
-    /// Nodes that may begin an interruption. Those that were lost before the last one opened have had their effect.
+    /// Number of lost nodes that count towards a new interruption. Losses from before the last ramp-up have already had
+    /// their effect.
     fn lost_lately(&self, now: Time) -> usize {
         let is_new = |at: &&Time| self.opening.is_none_or(|opening| **at > opening);
         let lately = self.lost.values().filter(|at| now.since(**at) < LOST_WITHIN);
         lately.filter(is_new).count()
     }
 
-    /// Lets urgent chunks search more often, and then all chunks, when the time for that has come.
+    /// Starts the ramp-up when it is due: first for urgent chunks, then for all.
     fn may_end(&mut self, now: Time, since: Time) {
         let quiet = now.since(self.last_loss);
         let are_back = self.back.is_some_and(|at| now.since(at) >= BACK_FOR);
@@ -111,25 +111,25 @@ impl Interruption {
         if are_back || stay_away {
             (self.since, self.back) = (None, None);
         }
-        // If nodes stay away, many chunks begin to search now: by steps, too.
+        // If nodes stay away, many chunks start searching now, so ramp up again.
         if stay_away || (self.opening.is_none() && (are_back || quiet >= QUIET)) {
             self.opening = Some(now);
         }
     }
 
-    /// Since when there is a large interruption, and how many nodes are lost; none, if there is none.
+    /// The start of the current large interruption and the number of lost nodes, if there is one.
     #[must_use]
     pub fn is_on(&self) -> Option<(Time, usize)> {
         self.since.map(|since| (since, self.lost.len()))
     }
 
-    /// How long chunks that can wait still do, unless more nodes are lost, or those that are lost return.
+    /// How much longer non-urgent chunks must wait, unless more nodes are lost or the lost ones return.
     #[must_use]
     pub fn left(&self, now: Time) -> Option<Duration> {
         self.since.map(|since| (self.last_loss + AWAY_MAX).min(since + LONGEST).since(now))
     }
 
-    /// What nodes may search for now.
+    /// The current search budget of nodes.
     #[must_use]
     pub fn budget(&self, now: Time) -> SearchBudget {
         let only_urgent = self.since.is_some();
@@ -146,10 +146,9 @@ impl Interruption {
     }
 }
 
-/// Nodes whose replicas are lost to their peers: dead, cut off, without a primary network, or
-/// unreachable for half of the voters. (A tie keeps a primary; here it costs only a pause, and a zone
-/// that falls apart in halves must not copy itself twice.) None, if the leader may not judge: it does not know whether
-/// those that were lost are back.
+/// Nodes whose replicas are lost to their peers: dead, cut off, without a primary network, or unreachable for half of
+/// the voters. (A tie keeps a primary. Here it counts as a loss, which costs only a pause, and a zone split in halves
+/// must not copy itself twice.) None if the leader may not judge yet: it does not know whether lost nodes are back.
 #[must_use]
 pub fn lost_nodes(
     now: Time,
@@ -181,7 +180,7 @@ mod tests {
 
     const SECOND: u64 = 1_000;
 
-    /// Nodes of these numbers are lost at a time.
+    /// Marks these nodes as lost at the given time.
     fn at(interruption: &mut Interruption, millis: u64, nodes: usize, lost: &[u32]) -> bool {
         let lost = lost.iter().map(|node| NodeId(*node)).collect();
         interruption.on_losses(Time::from_millis(millis), nodes, lost);
@@ -214,7 +213,7 @@ mod tests {
     fn nodes_that_are_restarted_one_after_the_other_are_none() {
         let mut zone = Interruption::default();
         for second in 0_u32..60 {
-            // One each 2 s, which is away for 3 s.
+            // One node every 2 s, each away for 3 s.
             let away = [second / 2, second.saturating_sub(1) / 2].map(|node| node % 10 + 1);
             assert!(!at(&mut zone, u64::from(second) * SECOND, 10, &away), "at {second} s");
         }
@@ -238,7 +237,7 @@ mod tests {
         }
     }
 
-    /// What nodes may search for, in steps of ten seconds.
+    /// The search budgets, in steps of ten seconds.
     fn budgets(zone: &mut Interruption, seconds: Range<u64>, lost: &[u32]) -> Vec<(bool, u32)> {
         let budget = |second: u64| {
             at(zone, second * SECOND, 10, lost);
@@ -258,7 +257,7 @@ mod tests {
         assert_eq!(budgets(&mut zone, 0..60, &[1, 2, 3]), [(true, 1); 6]);
         let later = budgets(&mut zone, 60..140, &[1, 2, 3]);
         assert_eq!(later, STEPS.map(|per_second| (true, per_second)));
-        // Three more are a new one, two are not.
+        // Three more losses start a new interruption; two do not.
         assert_eq!(budgets(&mut zone, 140..150, &[1, 2, 3, 4, 5]), [(true, 100)]);
         assert_eq!(budgets(&mut zone, 150..160, &[1, 2, 3, 4, 5, 6]), [(true, 1)]);
     }

@@ -1,8 +1,8 @@
-//! Names of the entries of a zone's state (`state.rs`), and their bytes.
+//! Keys of the entries of a zone's state (`state.rs`), and their encoding.
 //!
 //! ```text
 //! byte 0  kind: 1 clock, 2 volume, 3 chunk, 4 node, 5 token, 6 erasure, 7 member, 8 zone key, 9 revoked
-//!         store, 10 salvaged chunk, 11 statement about an attachment, 12 drained node, 13 patience of a
+//!         store, 10 salvaged chunk, 11 statement about an attachment, 12 drained node, 13 request timeout of a
 //!         volume, 14 growth of a volume, 15 rescue, or with a second byte 1 the limit of re-mirroring
 //! then    the id, big-endian so that keys sort as ids do
 //! ```
@@ -35,28 +35,28 @@ pub enum Key {
     Revoked(StoreLocation),
     /// What the salvage of a chunk may have lost.
     Salvaged(ChunkId),
-    /// What an operator stated about a volume's attachment.
+    /// An operator's fencing statement for a volume's attachment.
     Fenced(VolumeId),
     /// A node that is drained.
     Draining(NodeId),
-    /// How long requests of a volume wait, if not for ever.
+    /// A volume's request timeout, if it has one.
     ErrorAfter(VolumeId),
-    /// A growth that is not over.
+    /// A growth in progress.
     Growth(VolumeId),
     /// The latest rescue of the control plane.
     Rescue,
-    /// What an operator allows a zone that makes replicas again.
+    /// The operator's limit on re-mirroring.
     Limit,
 }
 
 impl Key {
-    /// First bytes of keys. A store of entries reads and clears all of these; what it has beside
-    /// them begins with another byte. Earlier releases read no further kinds: they would miss such an entry instead of
-    /// refusing its version. So new ones have a second byte behind 15.
+    /// The range of first key bytes. A store of entries reads and clears this whole range, and keeps its own data under
+    /// other bytes. Earlier releases read no further kinds, and would miss such an entry instead of rejecting its
+    /// version. So new kinds use 15 followed by a second byte.
     pub const KINDS: core::ops::RangeInclusive<u8> = 1..=15;
 
-    /// Whether there may be hundreds of thousands of its kind, or whether it stands among these. Such keys are in the same
-    /// order as their bytes.
+    /// Whether its kind can have hundreds of thousands of entries, or sorts between such kinds. These keys sort in the
+    /// same order as their bytes.
     pub(crate) const fn is_of_many(&self) -> bool {
         matches!(self, Self::Chunk(_) | Self::Node(_) | Self::Token(_) | Self::Erase(..))
     }

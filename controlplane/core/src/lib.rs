@@ -1,51 +1,50 @@
-//! The decisions of a zone's control plane; pure.
+//! The decision logic of a zone's control plane; pure.
 //!
-//! | file | decides |
+//! | file | covers |
 //! |---|---|
-//! | [`command`] | what can be committed, and its bytes |
-//! | [`state`] | what is committed: volumes, chunks, nodes, tokens, erasures; its bytes |
-//! | [`snapshot`] | its bytes, made in parts |
-//! | `index` | what is looked up in the state otherwise than by key |
-//! | [`apply`] | what a committed command does; the same on every member |
-//! | [`clock`] | which time commands carry |
-//! | [`quota`] | which calls are taken when very many are remembered |
-//! | [`change`] | which change of a chunk's configuration is allowed (invariants 1 and 4) |
-//! | [`observe`] | what this leader sees: heartbeats, evidence, reports; volatile |
-//! | `reports` | what nodes say of their replicas |
+//! | [`command`] | commands and their encoding |
+//! | [`state`] | the committed state (volumes, chunks, nodes, tokens, erasures) and its encoding |
+//! | [`snapshot`] | incremental encoding of snapshots |
+//! | `index` | secondary indexes of the state |
+//! | [`apply`] | applying committed commands, identically on every member |
+//! | [`clock`] | the time that commands carry |
+//! | [`quota`] | admission of calls when the token table is nearly full |
+//! | [`change`] | allowed changes of a chunk's configuration (invariants 1 and 4) |
+//! | [`observe`] | the leader's volatile observations: heartbeats, evidence, reports |
+//! | `reports` | nodes' reports of their replicas |
 //! | `adoption` | which chunks have adopted the generation of an attachment |
-//! | `proposals` | which proposals of primaries are judged first |
-//! | [`verdict`] | who is dead, on evidence (design.md section 6) |
-//! | `votes` | what nodes say of each other, added up |
-//! | [`networks`] | which networks are slow or lossy, for people alone |
-//! | [`place`] | where replicas go: room, racks; what room is kept for lost replicas |
-//! | [`sharing`] | which nodes share chunks, and how few with each |
-//! | [`elect`] | which chunks need another primary, the most urgent first |
-//! | [`spread`] | which primaries are handed over, so that all nodes serve about as many chunks |
-//! | [`interruption`] | whether so many nodes are lost that searching for new homes stops |
-//! | [`limit`] | what an operator allows a zone that makes replicas again |
-//! | [`gate`] | whether nodes search at all while room is short |
+//! | `proposals` | the queue of primaries' proposals |
+//! | [`verdict`] | which nodes are dead, on evidence (design.md section 6) |
+//! | `votes` | the tally of nodes' votes about each other |
+//! | [`networks`] | which networks are slow or lossy; for display only |
+//! | [`place`] | placement: free space, racks, space reserved for lost replicas |
+//! | [`sharing`] | which nodes share chunks, and the bound on their number |
+//! | [`elect`] | which chunks need a new primary, the most urgent first |
+//! | [`spread`] | primary hand-overs, so that all nodes serve about as many chunks |
+//! | [`interruption`] | whether so many nodes are lost that searches stop |
+//! | [`limit`] | the operator's limit on re-mirroring |
+//! | [`gate`] | whether nodes may search while space is short |
 //! | [`plan`] | what the leader proposes next |
-//! | [`moves`] | which replicas go from one working node to another, and when the former leaves |
-//! | `stages` | how far the move of a replica is, and how many replicas of each node are how far |
-//! | [`drain`] | which nodes are to hold nothing, whether they can, and how far that is |
-//! | [`quarantine`] | which chunks hold a node back that has failed |
-//! | [`removal`] | when the zone forgets a node, and what that revokes |
-//! | [`replaced`] | when the zone gives up disks that were replaced |
-//! | [`grow`] | how a volume grows, and when clients are told |
-//! | [`salvage`] | when an operator has a stale replica take over, and what that revokes |
-//! | [`rescue`] | how a zone goes on with one member of its control plane |
-//! | [`inquiry`] | what nodes are asked after that, and what is settled by their answers |
-//! | [`salvage_plan`] | what a salvage would do, as the leader sees it before it proposes one |
-//! | [`describe`] | how volumes and chunks are, with causes |
+//! | [`moves`] | moves of replicas between working nodes, and release of the old replica |
+//! | `stages` | the stage of each move, and counts per node and stage |
+//! | [`drain`] | draining nodes: feasibility and progress |
+//! | [`quarantine`] | which chunks keep a failed node in quarantine |
+//! | [`removal`] | when a node can be removed, and what that revokes |
+//! | [`replaced`] | when the zone gives up replaced disks |
+//! | [`grow`] | volume growth, and when clients see it |
+//! | [`salvage`] | an operator's promotion of a stale replica, and what that revokes |
+//! | [`rescue`] | continuing with a single control-plane member |
+//! | [`inquiry`] | querying nodes after a rescue, and settling chunks by their answers |
+//! | [`salvage_plan`] | the leader's check of a salvage before it proposes one |
+//! | [`describe`] | health of volumes and chunks, with causes |
 //! | [`remirror`] | why replicas are missing, and what happens next |
-//! | [`events`] | what people are told of what happens |
-//! | [`filter`] | which volumes a list is to hold |
-//! | [`bulkhead`] | what calls to another zone may cost (design.md section 10) |
-//! | [`way`] | kinds of calls to another zone, and which of its members is asked |
+//! | [`events`] | events for operators |
+//! | [`filter`] | filters for volume lists |
+//! | [`bulkhead`] | limits on calls to another zone (design.md section 10) |
+//! | [`remote_calls`] | kinds of calls to another zone, and which of its members is called |
 //!
-//! No clock, no random numbers, no I/O: time is an argument, random numbers come in commands.
-//! Applying a command never depends on what one leader saw, except as evidence that the command
-//! carries.
+//! No clock, no random numbers, no I/O: time is an argument, and random numbers come in commands. Applying a command
+//! never depends on one leader's observations, except as evidence that the command carries.
 #![no_std]
 extern crate alloc;
 

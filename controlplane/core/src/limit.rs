@@ -1,8 +1,9 @@
-//! What an operator allows a zone that makes missing replicas again (design.md section 7).
+//! The operator's limit on rebuilding missing replicas (design.md section 7).
 //!
-//! In April 2011 people had to find a way to stop futile searches without stopping anything else, and then one to let new
-//! nodes take replicas while the old ones stayed closed. Here that is one committed record, so it outlives leaders. It
-//! never holds up mirroring, elections or moves. Former replicas return whatever it is, within its rate of copies.
+//! In April 2011 operators had to find a way to stop futile searches without stopping anything else, and then a way to
+//! let new nodes take replicas while the old ones stayed closed. Here that is one committed record, so it outlives
+//! leaders. It never blocks mirroring, elections or moves. Former replicas return regardless of it, subject to its copy
+//! rate.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::state::{Key, ZoneState};
@@ -11,15 +12,15 @@ use alloc::vec::Vec;
 use ashlar_types::message::cluster::SearchBudget;
 use ashlar_types::{NodeId, wire_struct};
 
-/// The lowest rate of copies that can be set.
+/// The lowest copy rate that can be set.
 pub const COPY_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
-/// See the module. The default limits nothing.
+/// The operator's limit on re-mirroring. The default limits nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemirrorLimit {
     /// Searches that each node may begin in a second; 0: none, even if writes wait.
     pub searches_per_second: Option<u32>,
-    /// What all nodes together copy in a second for chunks that can wait; 0: any amount.
+    /// Zone-wide copy rate for non-urgent chunks; 0: unlimited.
     pub copy_bytes_per_second: u64,
     /// Nodes that get no new replicas, in order.
     pub closed: Vec<NodeId>,
@@ -44,13 +45,13 @@ impl ZoneState {
         self.limit.as_ref().is_some_and(|limit| limit.closed.binary_search(&node).is_ok())
     }
 
-    /// A budget of each node, within the limit. Nodes that have something to copy share the zone's rate.
+    /// Applies the limit to the per-node budget. Nodes that have something to copy share the zone's rate.
     #[must_use]
     pub fn within_limit(&self, mut budget: SearchBudget) -> SearchBudget {
         let Some(limit) = &self.limit else { return budget };
         if let Some(most) = limit.searches_per_second {
             budget.most_per_second = Some(budget.most_per_second.map_or(most, |own| own.min(most)));
-            // As near as nodes of earlier releases come to it.
+            // The closest approximation that nodes of earlier releases understand.
             budget.per_second = budget.per_second.min(most).max(1);
             budget.only_urgent |= most == 0;
         }
@@ -72,7 +73,7 @@ impl ZoneState {
         Ok(CommandResult::Done {})
     }
 
-    /// A node is removed: another one may get its number.
+    /// Forgets that a removed node was closed, as another node may get its number.
     pub(crate) fn forget_closed(&mut self, node: NodeId, changed: &mut BTreeSet<Key>) {
         if let Some(mut limit) = self.limit.clone().filter(|_| self.is_closed(node)) {
             limit.closed.retain(|closed| *closed != node);
@@ -80,7 +81,7 @@ impl ZoneState {
         }
     }
 
-    /// One that limits nothing is not stored, so that the zone can go back to an earlier release.
+    /// An empty limit is not stored, so that the zone can be downgraded to an earlier release.
     fn put_limit(&mut self, limit: RemirrorLimit, changed: &mut BTreeSet<Key>) {
         self.limit = Some(limit).filter(|limit| *limit != RemirrorLimit::default());
         changed.insert(Key::Limit);

@@ -1,13 +1,13 @@
-//! The members of the control plane in the committed state.
+//! Control-plane membership in the committed state.
 //!
-//! Raft has the voters. The state has the members' addresses, which ones were removed, and which
-//! store an added one started with. In a zone whose members never changed it has none of this:
-//! every member's configuration names them all. The first change adds them.
+//! Raft tracks the voters. The state holds the members' addresses, which ones were removed, and which store an added
+//! one started with. It holds none of this until the membership first changes; before that, every member's
+//! configuration lists all members.
 //!
-//! - A number is never used again: a removed member stays removed.
+//! - A number is never reused: a removed member stays removed.
 //! - A member that has run never starts with another store: it would have forgotten its votes.
-//! - Adding and removing are applied with Raft's own change of the same entry, so they are never
-//!   refused here; what can be refused is refused before they are proposed.
+//! - Additions and removals are applied with Raft's membership change in the same entry, so they are never rejected
+//!   here. They are validated before they are proposed.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::{MemberRecord, ZoneAction};
@@ -94,7 +94,7 @@ impl ZoneState {
         }
     }
 
-    /// The members that the zone began with, when they change for the first time.
+    /// Records the zone's initial members at the first membership change.
     fn bring_in(&mut self, before: &[(u64, String)], changed: &mut BTreeSet<Key>) {
         if self.members.is_empty() {
             for (member, address) in before {

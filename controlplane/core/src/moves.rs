@@ -1,23 +1,21 @@
-//! Moves of replicas between nodes that all work (decisions/0014): away from nodes that are drained, out of a
-//! rack that has two of one chunk, once another has room, and from full nodes to empty
-//! ones (`balance.rs`).
+//! Moves of replicas between working nodes (decisions/0014): off drained nodes, out of a rack that holds two replicas
+//! of a chunk once another rack has space, and from full nodes to empty ones (`balance.rs`).
 //!
 //! ```text
 //! whole --AddSpare--> one is being filled --promoted--> one more in sync than wanted
 //!   --(a primary that leaves agrees to follow)--> --Release--> stale --Retire--> erased
 //! ```
 //! Rules:
-//! - the new replica comes first: one leaves only while as many as are wanted are in sync without it, and
-//!   each of these has said so under the present epoch to this leader;
-//! - a chunk has at most one spare at a time, and only one that is whole gets one: missing replicas are
-//!   restored first. One exception: a replica that is away on a drained node is not waited for;
-//! - a primary that is to leave agrees to follow another first (`elect.rs`, decisions/0003);
-//! - the pace is bounded: no more moves begin in a second than a node may search, none while only
-//!   urgent searches are allowed, and no node takes part in more than [`MOVES_PER_NODE_MAX`] as the one
-//!   that copies or the one that is filled. Primaries fill more at a time (`fills_max`), so that moves
-//!   never take the last place from a replica that is missing.
+//! - the new replica comes first: the old one leaves only if the wanted number is in sync without it, and each of those
+//!   has confirmed that to this leader under the current epoch;
+//! - a chunk has at most one spare at a time, and only a whole chunk gets one: missing replicas are restored first. One
+//!   exception: an absent replica on a drained node is not awaited;
+//! - a departing primary first agrees to follow another replica (`elect.rs`, decisions/0003);
+//! - moves are rate-limited: no more start per second than a node may search, none while only urgent searches are
+//!   allowed, and no node is source or target of more than [`MOVES_PER_NODE_MAX`]. Primaries allow more concurrent
+//!   fills (`fills_max`), so moves never take the last fill slot from a missing replica.
 //!
-//! Nothing here is remembered: the configurations show what is under way.
+//! This module keeps no state: the configurations show which moves are in flight.
 
 use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
@@ -34,31 +32,30 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId};
 use core::cell::LazyCell;
 
-/// Moves under way in which one node copies, or is filled.
+/// Most moves in flight per node, as source or target.
 pub const MOVES_PER_NODE_MAX: usize = 2;
-/// Replicas for which one plan looks for another home. A plan is due many times a second.
+/// Most replicas that one plan tries to place. Plans run many times a second.
 const TRIES_PER_PLAN: usize = 256;
-/// How long it looks at the same ones, if there are more.
+/// How long plans try the same replicas before rotating to others.
 const TURN_NANOS: u64 = 50_000_000;
 
 /// How a place is found for a replica that moves.
 type FindPlace<'a> = fn(&mut ZoneSpace<'a>, &WantedReplica) -> Option<StoreLocation>;
 
-/// Whether one more is in sync, or will be, than is wanted.
+/// Whether the chunk has, or will have, a surplus in-sync replica.
 pub(crate) fn has_spare(config: &ChunkConfig) -> bool {
     config.in_sync.len() + config.learners.len() > usize::from(config.copies_wanted)
 }
 
-/// Nodes that hold a replica of a chunk, or still have to erase an older one, unless that is away with
-/// its store: then nobody knows whether it ever will.
+/// Nodes that hold a replica of a chunk, or still have to erase an older one. An erasure on an absent store does not
+/// count, as it may never happen.
 pub(crate) fn holders(config: &ChunkConfig, state: &ZoneState) -> Vec<NodeId> {
     let is_there = |replica: &ReplicaId| !state.is_store_gone(*replica);
     let erasing = state.erasures_of(config.chunk).filter(is_there);
     config.replicas().chain(erasing).map(|replica| replica.node).collect()
 }
 
-/// Nodes that a primary itself sees on neither network: it could not fill them, and would ask for their
-/// removal at once.
+/// Nodes that the primary reaches on neither network: it could not fill them, and would propose their removal at once.
 pub(crate) fn unreached_by(
     primary: NodeId,
     seen: &Observations,
@@ -82,8 +79,8 @@ pub(crate) fn not_homes(
     holders(config, state).into_iter().chain(unreached).collect()
 }
 
-/// One more replica of a chunk: on none of the nodes that hold it or cannot be filled, and away from the
-/// racks of those that are to keep a replica.
+/// The placement request for one more replica of a chunk: not on nodes that hold it or cannot be filled, and outside
+/// the racks of the replicas that stay.
 pub(crate) fn wanted(
     config: &ChunkConfig,
     state: &ZoneState,
@@ -98,7 +95,7 @@ pub(crate) fn wanted(
     }
 }
 
-/// That no node can take a replica, with the reason of each.
+/// The message that no node can take a replica, with each node's reason.
 pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> String {
     let rejected = space.rejected(bytes, not);
     let reasons: Vec<String> =
@@ -106,8 +103,8 @@ pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> Stri
     format!("no node can take another replica: {}", reasons.join("; "))
 }
 
-/// Which replica leaves a chunk that has one more in sync than is wanted. None while that is the primary: it agrees to
-/// follow first.
+/// The replica that leaves a chunk with a surplus in-sync replica. None while that is the primary, which must first
+/// agree to follow.
 fn leaver(config: &ChunkConfig, state: &ZoneState, levels: &FillLevels) -> Option<ReplicaId> {
     let node = balance::leaver(config, None, state, levels)?;
     config.secondaries().find(|replica| replica.node == node)
@@ -123,7 +120,7 @@ pub(crate) fn crowding(config: &ChunkConfig, state: &ZoneState) -> Option<Replic
     config.in_sync.iter().rev().find(|r| **r != config.primary && shares(r)).copied()
 }
 
-/// Replicas whose place another has taken.
+/// Releases replicas that have been replaced.
 pub(crate) fn release(
     state: &ZoneState,
     seen: &Observations,
@@ -175,8 +172,8 @@ impl<'a> ProposalJudge<'a> {
         self.begin_balance(&mut busy, plan);
     }
 
-    /// Chunks of drained nodes, each with that node, then those of crowded racks. Where there are many, some of
-    /// them, and others the next time: what cannot move now would hold up all else.
+    /// Chunks of drained nodes, each with that node, then chunks of crowded racks. Of many, a rotating subset, so that
+    /// chunks that cannot move now do not starve the rest.
     fn due_to_move(&self) -> Vec<(ChunkId, Option<NodeId>)> {
         let state = self.state;
         let all = || {
@@ -196,7 +193,7 @@ impl<'a> ProposalJudge<'a> {
         all().skip(skip).chain(all().take(skip)).take(TRIES_PER_PLAN).collect()
     }
 
-    /// Begins the move of a node's replica of a chunk, unless something stands against it now.
+    /// Starts moving a node's replica of a chunk, unless something blocks it.
     fn begin_move(
         &mut self,
         config: &ChunkConfig,

@@ -1,11 +1,11 @@
-//! Which networks are slow or lossy, by what nodes measure of their beats to each other (`node/core/src/quality.rs`).
+//! Finds slow or lossy networks from the nodes' measurements of their beats (`node/core/src/quality.rs`).
 //!
-//! People are told of it; no verdict, election or removal looks at it. Rules:
-//! - two nodes share a path. It is poor if either of them says so, since only the sender notices what is lost;
-//! - if hardly any path is well, the network is named and no node;
-//! - otherwise those nodes are named that explain the poor paths: the one with most of them, then the one with most of
-//!   the rest, and so on;
-//! - a node is named only if most of its paths are poor, and at least two: one alone may be the fault of the other end.
+//! For display only: no verdict, election or removal depends on it. Rules:
+//! - the path between two nodes is poor if either reports it so, since only the sender notices loss;
+//! - if hardly any path is healthy, the network is blamed and no node;
+//! - otherwise the nodes that explain the poor paths are blamed, greedily: the one with the most poor paths, then the
+//!   one with the most of the rest, and so on;
+//! - a node is blamed only if most of its paths are poor, and at least two: a single one may be the other end's fault.
 
 use crate::observe::Observations;
 use crate::state::ZoneState;
@@ -16,9 +16,9 @@ use ashlar_types::message::cluster::{PathState, PoorPath};
 use ashlar_types::message::data::Network;
 use ashlar_types::{NodeId, Time};
 
-/// Poor paths of a node that is named.
+/// Fewest poor paths for a node to be blamed.
 const PATHS_MIN: usize = 2;
-/// Where fewer than one path in so many is well, it is the network.
+/// If fewer than one in this many paths is healthy, the network is blamed.
 const WELL_ONE_IN: usize = 10;
 
 /// A network that is up, but slow or lossy.
@@ -28,14 +28,14 @@ pub struct PoorNetwork {
     pub network: Network,
     /// The node whose paths are poor; `None`: those of all nodes are.
     pub node: Option<NodeId>,
-    /// What its usual poor path is like.
+    /// Its median poor path.
     pub path: PoorPath,
 }
 
 /// All networks that are slow or lossy: the primary one first, and then by node.
 #[must_use]
 pub fn poor_networks(now: Time, state: &ZoneState, seen: &Observations) -> Vec<PoorNetwork> {
-    // A new leader has not heard of all paths yet, and would blame the first node that accuses others.
+    // A new leader does not have reports of all paths yet, and would blame the first node that reports poor ones.
     if state.nodes().any(|record| seen.is_awaited(now, record.node)) || !seen.may_judge(now) {
         return Vec::new();
     }
@@ -74,7 +74,7 @@ impl Paths {
         paths
     }
 
-    /// Both ends may have something to say of a path: the worse counts.
+    /// Both ends may report a path: the worse report counts.
     fn add(&mut self, node: NodeId, peer: NodeId, poor: PoorPath) {
         let known = self.poor.entry(node).or_default().entry(peer).or_insert(poor);
         known.round_trip_millis = known.round_trip_millis.max(poor.round_trip_millis);
@@ -105,7 +105,7 @@ impl Paths {
         named
     }
 
-    /// The node that explains most of the paths that are left, after so many were named.
+    /// The node that explains most of the remaining paths, after `named` nodes were blamed.
     fn worst(&self, named: usize) -> Option<NodeId> {
         let is_named = |node: NodeId, poor: usize| {
             let up = self.up.get(&node).map(|up| up.saturating_sub(named));
@@ -116,7 +116,7 @@ impl Paths {
     }
 }
 
-/// The middle of each number. Of every path one at least is not 0, and so one of the middles is not.
+/// The median of each metric. Every path has at least one non-zero metric, so one of the medians is non-zero.
 fn usual(paths: &[PoorPath]) -> PoorPath {
     let middle = |of: fn(&PoorPath) -> u32| {
         let mut values: Vec<u32> = paths.iter().map(of).collect();

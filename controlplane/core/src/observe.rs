@@ -1,8 +1,8 @@
 //! The leader's observations: heartbeats, evidence about peers, port probes, reports, proposals.
 //!
-//! Volatile and local: a new leader starts without observations and collects them again. They are
-//! committed only as evidence inside a command. Their size is bounded by the state: nodes, replicas
-//! and chunks that it does not have are not kept. `observe/node.rs` has what is seen of one node.
+//! Volatile and local: a new leader starts without observations and collects them again. They are committed only as
+//! evidence inside a command. Their size is bounded by the state: nothing is kept about nodes, replicas or chunks that
+//! it does not contain. Per-node observations are in `observe/node.rs`.
 
 use crate::adoption::Adoption;
 use crate::balance::BALANCE_REST;
@@ -34,88 +34,86 @@ pub use node::{ObservedNode, ProbeResult, is_down};
 
 /// How long a node that was slow counts against the zone's budget of slow nodes (design.md 4.7).
 pub const SLOW_WINDOW: Duration = Duration::from_secs(300);
-/// Most replicas of one node that may be taken out for slowness within that time: each is filled again
-/// as a whole, which makes nobody faster meanwhile.
+/// Most replicas of one node that may be removed as slow within that window: each must be refilled completely, which
+/// speeds nothing up meanwhile.
 pub const SLOW_REPLICAS_MAX: u32 = 64;
 /// Heartbeats that stop for this long make a node suspected (design.md section 6).
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// A new leader, and one that did not run for [`TICK_GAP_MAX`], listens this long before it
-/// judges: two heartbeats.
+/// How long a leader listens before it judges, after its election or after a stall of [`TICK_GAP_MAX`]: two heartbeats.
 pub const LISTEN_FIRST: Duration = Duration::from_millis(600);
-/// A gap between ticks above this means that this process stood still, not the others.
+/// A longer gap between ticks means that this process stalled, not the others.
 pub const TICK_GAP_MAX: Duration = Duration::from_millis(300);
-/// How fast chunks that nobody uses get other primaries. A node that is only restarted keeps the rest, and each election
-/// costs all members and the chunk's nodes some 100 µs.
+/// Rate limit on elections for idle chunks. A node that is merely restarting keeps the remaining primaries, and each
+/// election costs all members and the chunk's nodes some 100 µs.
 const QUIET_ELECTIONS_PER_SECOND: u32 = 1_000;
 pub(crate) const QUIET_ELECTIONS_AT_ONCE: u32 = 1_024;
-/// A volume that nobody has asked for since is not in use, unless it is attached.
+/// A volume that is not attached counts as idle once it has not been looked up for this long.
 const ASKED_LATELY: Duration = Duration::from_secs(60);
-/// A peer that did not answer for this long counts as unreachable when votes about its fate are
-/// taken, as long as a primary waits before it proposes a removal. Half of it would take primaries
-/// from nodes whose host only stalls for a moment.
+/// Silence after which a peer counts as unreachable in votes on its verdict: as long as a primary waits before it
+/// proposes a removal. Half of it would take primaries from nodes whose host only stalls briefly.
 pub const SILENT_VOTE_MILLIS: u32 = 1_000;
-/// The same when votes are taken only on whom to believe. Shorter, because the one that is cut off
-/// may have noticed first: three beats, so that one lost beat accuses nobody.
+/// The same for votes that only decide which side of an accusation to believe. Shorter, because the isolated node may
+/// have noticed first: three beats, so that one lost beat accuses no node.
 pub const SILENT_DOUBT_MILLIS: u32 = 500;
-/// How long a node may count as used what it has erased. A checkpoint frees that, half a second later unless the disk is
-/// busy, and then a heartbeat says so.
+/// How long a node may still report erased replicas as used space. A checkpoint frees it, half a second later unless
+/// the disk is busy, and then a heartbeat reports that.
 const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
-/// How long a node whose primary network has come back is elected only if no other one can be.
+/// How long a node is elected only as a last resort after its primary network has recovered.
 pub const HIDDEN_REST: Duration = Duration::from_secs(5);
-/// How often the ports of a node without a stream are tried.
+/// How often the ports of a node without a stream are probed.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// A proposed change that is neither committed nor refused after this is proposed again.
+/// Timeout after which a change that is neither committed nor rejected is proposed again.
 pub const PROPOSAL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Everything that this leader sees.
+/// All observations of this leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Observations {
-    /// Since when it leads.
+    /// When it became leader.
     leads_since: Time,
     /// Since when it listens without interruption.
     pub listening_since: Time,
     last_tick: Time,
     nodes: BTreeMap<NodeId, ObservedNode>,
-    /// What they say of each other.
+    /// The nodes' votes about each other.
     tally: VoteTally,
-    /// What each node says of its replicas.
+    /// Each node's reports of its replicas.
     reports: Reports,
     /// Which chunks have adopted the generation of their volume, by these reports.
     adoption: Adoption,
     /// Replicas that nodes have erased on order.
     erased: BTreeSet<(ChunkId, ReplicaId)>,
-    /// Chunks whose primary says that it is unfit or still takes over, with that primary and what it says.
+    /// Chunks whose primary reports that it is unfit or still taking over, with that primary and its reported state.
     in_doubt: BTreeMap<ChunkId, (ReplicaId, ReplicaState)>,
     proposals: PendingProposals,
     proposed: BTreeMap<ChunkId, (Epoch, Time)>,
-    /// Elections, kept apart: they wait for no other change.
+    /// Elections in flight, tracked separately because they wait for no other change.
     electing: BTreeMap<ChunkId, (Epoch, Time)>,
     stuck_since: BTreeMap<ChunkId, Time>,
-    /// How far chunks are that lack replicas or are being filled.
+    /// Progress of chunks that are degraded or being filled.
     pub remirrors: RemirrorProgress,
     /// Primaries that agreed to follow, at which epoch.
     agreed: BTreeMap<ChunkId, (Epoch, ReplicaId)>,
-    /// Primaries that were asked to: at which epoch, since when, and when last.
+    /// Primaries that were asked to follow: the epoch, and the times of the first and the last request.
     asked: BTreeMap<ChunkId, (Epoch, Time, Time)>,
-    /// Nodes that lost replicas because all others waited for them, when that began, and how many.
+    /// Nodes that lost replicas for being slow: when that began, and how many.
     slow: BTreeMap<NodeId, (Time, u32)>,
     /// Nodes that were hidden from clients, and when they were seen so last.
     hidden: BTreeMap<NodeId, Time>,
     /// When the next move of a replica may begin.
     move_at: Time,
-    /// When replicas may be looked for again that would stand better elsewhere.
+    /// When the next balancing scan may run.
     balance_at: Time,
-    /// Elections of chunks that nobody uses.
+    /// Rate limiter for elections of idle chunks.
     quiet_elections: Pace,
-    /// How many such looks found none.
+    /// Number of balancing scans that found no move.
     balance_turn: usize,
     /// How many plans were made.
     turn: usize,
-    /// What commands that were handed to Raft place, by their index in the log.
+    /// Placements of commands in flight in Raft, by log index.
     placing: BTreeMap<u64, Vec<PendingPlacements>>,
     /// Clients that have a volume attached: under which generation, and when each called last.
     clients: BTreeMap<VolumeId, (Generation, Time)>,
-    /// When somebody asked last where the chunks of a volume are, as readers do that have no attachment.
+    /// When each volume's chunk map was last looked up, as readers without an attachment do.
     asked_for: BTreeMap<VolumeId, Time>,
     /// What nodes are asked after a rescue.
     pub inquiry: Inquiry,
@@ -159,13 +157,13 @@ impl Observations {
         }
     }
 
-    /// Since when this leader leads, and so hears anybody.
+    /// When this member became leader, and so began to receive messages from nodes.
     #[must_use]
     pub const fn leads_since(&self) -> Time {
         self.leads_since
     }
 
-    /// The client that has a volume attached under this generation has called.
+    /// Records a call from the client attached under this generation.
     pub fn on_client(&mut self, now: Time, volume: VolumeId, generation: Generation) {
         self.clients.insert(volume, (generation, now));
     }
@@ -184,7 +182,7 @@ impl Observations {
         self.asked_for.remove(&volume);
     }
 
-    /// The volume of everything that is kept about volumes or their chunks, for the simulator's checks.
+    /// The volume of every stored observation about volumes or chunks, for the simulator's checks.
     pub fn volumes(&self) -> impl Iterator<Item = VolumeId> {
         let timed = self.proposed.keys().chain(self.electing.keys()).chain(self.asked.keys());
         let chunks = self.in_doubt.keys().chain(self.stuck_since.keys()).chain(self.agreed.keys());
@@ -195,20 +193,20 @@ impl Observations {
         chunks.map(|chunk| chunk.volume).chain(volumes.copied()).chain(self.adoption.volumes())
     }
 
-    /// A command that places replicas was handed to Raft as this entry: what it takes is taken, though
-    /// nothing committed says so yet.
+    /// Records the placements of a command handed to Raft at this index. Their space counts as used before it is
+    /// committed.
     pub fn on_placing(&mut self, index: u64, placing: Vec<PendingPlacements>) {
         if !placing.is_empty() {
             self.placing.insert(index, placing);
         }
     }
 
-    /// An entry is applied: the state says what is placed.
+    /// Drops pending placements once their entry is applied and the state contains them.
     pub fn on_entry_applied(&mut self, index: u64) {
         self.placing.remove(&index);
     }
 
-    /// What is on its way to be placed.
+    /// The pending placements.
     pub fn placing(&self) -> impl Iterator<Item = &PendingPlacements> {
         self.placing.values().flatten()
     }
@@ -229,12 +227,12 @@ impl Observations {
         self.move_at = now + each.saturating_mul(u32::try_from(begun).unwrap_or(u32::MAX));
     }
 
-    /// Somebody asks where the chunks of a volume are.
+    /// Records a lookup of a volume's chunk map.
     pub fn on_asked_for(&mut self, now: Time, volume: VolumeId) {
         self.asked_for.insert(volume, now);
     }
 
-    /// Whether somebody has asked for it lately: a client that finds no primary does so again and again.
+    /// Whether it was looked up recently: a client that finds no primary does so repeatedly.
     #[must_use]
     pub fn is_asked_for(&self, now: Time, volume: VolumeId) -> bool {
         self.asked_for.get(&volume).is_some_and(|at| now.since(*at) <= ASKED_LATELY)
@@ -251,7 +249,7 @@ impl Observations {
         self.quiet_elections.take(now, elected);
     }
 
-    /// Number of the next plan: where there is very much to look at, each looks at another part.
+    /// Number of the next plan, used to rotate through large sets.
     #[must_use]
     pub const fn turn(&self) -> usize {
         self.turn
@@ -262,40 +260,40 @@ impl Observations {
         self.turn = self.turn.wrapping_add(1);
     }
 
-    /// Whether replicas may be looked for now that would stand better elsewhere.
+    /// Whether a balancing scan may run now.
     #[must_use]
     pub fn may_balance(&self, now: Time) -> bool {
         now >= self.balance_at && self.may_judge(now)
     }
 
-    /// How many such looks found nothing: the next one looks further on.
+    /// Number of fruitless balancing scans: the next one starts further on.
     #[must_use]
     pub const fn balance_turn(&self) -> usize {
         self.balance_turn
     }
 
-    /// Replicas were looked for, or not; how long nobody needs to do so again.
+    /// Records whether a balancing scan ran, and the delay until the next.
     pub fn note_balance(&mut self, now: Time, rest: Option<Duration>) {
         let Some(rest) = rest else { return };
         self.balance_at = now + rest;
         self.balance_turn = self.balance_turn.wrapping_add(usize::from(rest == BALANCE_REST));
     }
 
-    /// Nodes that were taken for slow lately.
+    /// Nodes recently treated as slow.
     pub fn slow_nodes(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let recent =
             move |(_, (since, _)): &(&NodeId, &(Time, u32))| now.since(*since) < SLOW_WINDOW;
         self.slow.iter().filter(recent).map(|(node, _)| *node)
     }
 
-    /// Replicas that a node lost lately because all others waited for them.
+    /// Number of replicas that a node recently lost for being slow.
     #[must_use]
     pub fn slow_replicas(&self, now: Time, node: NodeId) -> u32 {
         let lately = self.slow.get(&node).filter(|(since, _)| now.since(*since) < SLOW_WINDOW);
         lately.map_or(0, |(_, replicas)| *replicas)
     }
 
-    /// Replicas are taken from nodes because they are slow: one for each time that a node is named.
+    /// Records replicas removed as slow: one for each occurrence of a node.
     pub fn note_slow(&mut self, now: Time, nodes: &[NodeId]) {
         self.slow.retain(|_, (since, _)| now.since(*since) < SLOW_WINDOW);
         for node in nodes {
@@ -303,7 +301,7 @@ impl Observations {
         }
     }
 
-    /// Nodes are hidden from clients now.
+    /// Records that these nodes are hidden from clients now.
     pub fn note_hidden(&mut self, now: Time, nodes: impl Iterator<Item = NodeId>) {
         self.hidden.retain(|_, seen| now.since(*seen) < HIDDEN_REST);
         self.hidden.extend(nodes.map(|node| (node, now)));
@@ -334,7 +332,7 @@ impl Observations {
         self.tally.forget(node, said.unwrap_or_default());
     }
 
-    /// What nodes say of each other, added up.
+    /// The tally of the nodes' votes about each other.
     pub(crate) const fn tally(&self) -> &VoteTally {
         &self.tally
     }
@@ -345,16 +343,15 @@ impl Observations {
         now.since(self.listening_since) >= LISTEN_FIRST
     }
 
-    /// Whether a node has never come to this leader, and may still: it finds a new leader by trying
-    /// one member after the other. Once that has taken as long as silence that is suspected, it counts
-    /// as silent.
+    /// Whether a node has not connected to this leader yet but still may: it finds a new leader by trying the members
+    /// in turn. After the silence that would make it suspected, it counts as silent.
     #[must_use]
     pub fn is_awaited(&self, now: Time, node: NodeId) -> bool {
         let came = self.nodes.get(&node).is_some_and(|view| view.last_contact.is_some());
         !came && now.since(self.leads_since) < HEARTBEAT_TIMEOUT
     }
 
-    /// What is seen of a node.
+    /// The observations of a node.
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&ObservedNode> {
         self.nodes.get(&node)
@@ -393,8 +390,8 @@ impl Observations {
         view.probe_asked = None;
     }
 
-    /// A node said something over its own stream: it lives, although its next heartbeat may wait behind thousands of
-    /// reports.
+    /// Records any message on a node's own stream. It proves the node alive, although its next heartbeat may be queued
+    /// behind thousands of reports.
     pub fn on_word(&mut self, now: Time, node: NodeId) {
         let view = self.nodes.entry(node).or_default();
         let noticed = Duration::from_millis(SILENT_VOTE_MILLIS.into());
@@ -427,7 +424,7 @@ impl Observations {
         self.nodes.entry(node).or_default().relayed = Some((by, now));
     }
 
-    /// A try to connect has ended.
+    /// Records the result of a port probe.
     pub fn on_probe(&mut self, now: Time, node: NodeId, network: Network, result: ProbeResult) {
         let [primary, replication] = &mut self.nodes.entry(node).or_default().probes;
         let slot = match network {
@@ -437,14 +434,14 @@ impl Observations {
         *slot = Some((now, result));
     }
 
-    /// Tries to connect were asked for.
+    /// Records that port probes were requested.
     pub fn on_probe_asked(&mut self, now: Time, node: NodeId) {
         self.nodes.entry(node).or_default().probe_asked = Some(now);
     }
 
-    /// A node reports its replicas. Reports about unknown chunks are dropped. True if a replica is
-    /// stale or gone, which needs a plan at once. Everything else has time until the next tick, as
-    /// a node reports thousands of replicas.
+    /// Records a node's replica reports, dropping those about unknown chunks. Returns true if a replica is stale or
+    /// gone, which needs an immediate plan. Everything else waits for the next tick, as a node reports thousands of
+    /// replicas.
     #[must_use]
     pub fn on_reports(
         &mut self,
@@ -486,7 +483,7 @@ impl Observations {
         is_urgent
     }
 
-    /// Notes whether the primary of a chunk is in doubt by what it says of itself.
+    /// Records whether a chunk's primary is in doubt by its own report.
     fn note_primary(&mut self, config: &ChunkConfig, says: Option<ReplicaState>) {
         match says.filter(|state| state.is_unfit() || *state == ReplicaState::Opening) {
             Some(state) => {
@@ -511,8 +508,8 @@ impl Observations {
         }
     }
 
-    /// At most so many of the waiting proposals that are due: those first of chunks whose writes wait, or that have a
-    /// single replica.
+    /// A limited number of the due proposals, starting with chunks whose writes are blocked or that have a single
+    /// replica.
     pub(crate) fn proposals(
         &self,
         most: usize,
@@ -561,21 +558,21 @@ impl Observations {
         self.electing.insert(chunk, (epoch, now));
     }
 
-    /// Whether a change of this epoch is on its way.
+    /// Whether a change of this epoch is in flight.
     #[must_use]
     pub fn is_proposed(&self, chunk: ChunkId, epoch: Epoch) -> bool {
         self.proposed.get(&chunk).is_some_and(|(proposed, _)| *proposed == epoch)
             || self.is_electing(chunk, epoch)
     }
 
-    /// Whether an election of this epoch is on its way. Another change of it is no reason to wait:
-    /// whichever is committed first counts, and an election that came too late is made again.
+    /// Whether an election of this epoch is in flight. An election does not wait for another change of the epoch:
+    /// whichever commits first wins, and a losing election is retried.
     #[must_use]
     pub fn is_electing(&self, chunk: ChunkId, epoch: Epoch) -> bool {
         self.electing.get(&chunk).is_some_and(|(electing, _)| *electing == epoch)
     }
 
-    /// The state changed: forgets what refers to what is gone.
+    /// Drops observations about entries that the state no longer has.
     pub fn on_applied(&mut self, state: &ZoneState, chunks: &BTreeSet<ChunkId>) {
         for chunk in chunks {
             self.proposed.remove(chunk);
@@ -618,14 +615,14 @@ impl Observations {
         self.erased.iter().copied()
     }
 
-    /// Whether a node may still have to give back what erased replicas took.
+    /// Whether a node may not yet have freed the space of erased replicas.
     pub(crate) fn has_erased_lately(&self, node: NodeId) -> bool {
         let erased_at = self.nodes.get(&node).and_then(|view| view.erased_at);
         erased_at.is_some_and(|at| self.last_tick.since(at) < GIVEN_BACK_WITHIN)
     }
 
-    /// Chunks whose primary reports, perhaps under an earlier epoch, that it is stale or gone, or that it does
-    /// not serve yet; with what it says.
+    /// Chunks whose primary reports, perhaps under an earlier epoch, that it is stale, gone or not serving yet; with
+    /// the reported state.
     pub(crate) fn primaries_in_doubt(
         &self,
         within: impl RangeBounds<ChunkId>,
@@ -643,7 +640,7 @@ impl Observations {
     #[must_use]
     pub fn says_unfit(&self, chunk: ChunkId, replica: ReplicaId, epoch: Epoch) -> bool {
         self.report(chunk, replica).is_some_and(|report| match report.state {
-            // Whatever epoch it believes in: only another incarnation takes its place.
+            // Regardless of its epoch: only a new incarnation can replace it.
             ReplicaState::Gone | ReplicaState::Suspect => true,
             ReplicaState::Stale => report.adopted >= epoch,
             ReplicaState::Serving
@@ -653,7 +650,7 @@ impl Observations {
         })
     }
 
-    /// Whether a node has said, in its present connection, that its replicas of a chunk have durably adopted this
+    /// Whether a node has reported, on its current connection, that its replicas of a chunk have durably adopted this
     /// configuration or a later one.
     #[must_use]
     pub fn says_adopted(&self, node: NodeId, config: &ChunkConfig) -> bool {
@@ -670,7 +667,7 @@ impl Observations {
         self.report(chunk, replica).is_some_and(|report| report.generation >= generation)
     }
 
-    /// Chunks of a volume of which no in-sync replica has said that it durably adopted a generation.
+    /// Chunks of a volume in which no in-sync replica has reported durably adopting a generation.
     pub(crate) fn without_adoption(
         &self,
         state: &ZoneState,
@@ -680,7 +677,7 @@ impl Observations {
         self.adoption.missing(volume, generation, state.chunk_count(volume))
     }
 
-    /// Remembers since when chunks are stuck. Both lists are in order: none is looked up in the other.
+    /// Records since when chunks are stuck. Both lists are sorted, so they are merged without lookups.
     pub fn note_stuck(&mut self, now: Time, stuck: &BTreeSet<ChunkId>) {
         let mut before = core::mem::take(&mut self.stuck_since).into_iter().peekable();
         let since = |chunk: &ChunkId| {

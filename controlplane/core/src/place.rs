@@ -1,20 +1,19 @@
-//! Where replicas go: distinct nodes, distinct racks where labels allow, few sharing nodes, the stores with
-//! most free space first; the same for the same input. Two stores of one node die together when the node
-//! does, so a chunk has at most one of them.
+//! Replica placement: distinct nodes, distinct racks where labels allow, few sharing nodes, and the stores with the
+//! most free space first. Deterministic. Two stores of one node fail together with the node, so a chunk uses at most
+//! one of them.
 //!
-//! What is preferred, in this order (decisions/0014):
-//! - racks apart: one is shared only if no node of another has room. A node without a label is a rack of
-//!   its own;
+//! Preferences, in order (decisions/0014):
+//! - distinct racks: a rack is shared only if no node of another rack has space. A node without a label is its own
+//!   rack;
 //! - the bound on sharing nodes (`sharing.rs`);
 //! - nodes that are not quarantined (`quarantine.rs`);
-//! - room, counted in chunks of the size to be placed, and of equals the node that shares least with the
-//!   others of the chunk: so the replicas of one node are spread over all of its peers.
+//! - free space, counted in chunks of the size being placed. On a tie, the node that shares least with the chunk's
+//!   other nodes, which spreads a node's replicas over all its peers.
 //!
-//! Space is counted by what is promised, not by what is written: volumes are thin, and a promise
-//! that cannot be kept would surface as a full disk under somebody's file system. Promised is what a
-//! configuration names, learners and stale replicas too, and what this leader has handed to Raft and not
-//! seen applied yet: a replica in a configuration is its own reservation. New volumes cannot have the last
-//! of it (`place/headroom.rs`).
+//! Space is accounted by bytes promised, not bytes written: volumes are thin, and a broken promise would surface as a
+//! full disk under a client's file system. Promised bytes cover every replica that a configuration names, including
+//! learners and stale ones, and placements that this leader has in flight in Raft. A replica in a configuration is thus
+//! its own reservation. New volumes cannot use the headroom (`place/headroom.rs`).
 
 use crate::command::{Placement, StoreLocation};
 use crate::observe::Observations;
@@ -39,8 +38,7 @@ mod reserve;
 use pending::widened;
 pub use pending::{PendingPlacements, placing};
 
-/// Nodes that are tried for one place of a chunk before the choice before it is given up: what does not
-/// fit with the first few rarely fits with the next.
+/// Nodes tried for one replica of a chunk before backtracking: if the first few do not fit, the next rarely do.
 const TRIES_MAX: usize = 4;
 
 /// A node that did not qualify, and why.
@@ -70,16 +68,16 @@ pub struct NoPlacement {
     pub wanted: usize,
     /// Every node that did not qualify.
     pub candidates: Vec<RejectedNode>,
-    /// Free bytes that are kept for lost replicas, if there would be a placement with them; otherwise 0.
+    /// The headroom in bytes, if placement would succeed with it; otherwise 0.
     pub headroom_bytes: u64,
-    /// Nodes that still have to give back what deleted replicas took, if there would be a placement then; otherwise none.
+    /// Nodes that have yet to free the space of deleted replicas, if placement would succeed then; otherwise empty.
     pub giving_back: Vec<NodeId>,
 }
 
-/// One more replica of a chunk.
+/// A request to place one more replica of a chunk.
 #[derive(Clone, Debug, Default)]
 pub struct WantedReplica {
-    /// What it can hold.
+    /// Its size.
     pub bytes: u64,
     /// Nodes that cannot take it.
     pub not: Vec<NodeId>,
@@ -95,30 +93,30 @@ struct StoreSpace {
     store: StoreId,
     capacity: u64,
     free: u64,
-    /// Of what is free, replicas cannot have so much (`headroom.rs`).
+    /// Free bytes reserved as headroom (`headroom.rs`).
     headroom: u64,
-    /// So much more will be free soon (`reclaim.rs`).
+    /// Bytes that will be freed soon (`reclaim.rs`).
     returning: u64,
 }
 
 impl StoreSpace {
-    /// Bytes that replicas can have.
+    /// Bytes available to replicas.
     const fn left(&self) -> u64 {
         self.free.saturating_sub(self.headroom)
     }
 }
 
-/// A node as a home.
+/// A node as a placement target.
 #[derive(Clone, Debug)]
 struct NodeSpace {
     node: NodeId,
-    /// Stands for its label.
+    /// A number that identifies its rack label.
     rack: usize,
     /// Stores that can take replicas.
     stores: Vec<StoreSpace>,
-    /// The one with most left, and how much that is.
+    /// The store with the most available bytes, and their number.
     best: Option<(StoreId, u64)>,
-    /// Replicas that it has or gets, and how many it may have.
+    /// Its replica count, including claimed ones, and its limit.
     replicas: usize,
     replicas_max: usize,
     is_quarantined: bool,
@@ -142,7 +140,7 @@ impl NodeSpace {
         self.best = left.max_by_key(|(id, left)| (*left, Reverse(*id)));
     }
 
-    /// Why a store with so much left cannot take the `next` or the `last` chunk of a volume.
+    /// Why a store with `left` bytes available cannot take the `next` or the `last` chunk of a volume.
     fn no_room(&self, left: u64, bytes: u64, chunk: &str) -> String {
         if left >= bytes {
             return format!("a node takes at most {} replicas; add nodes", self.replicas_max);
@@ -154,7 +152,7 @@ impl NodeSpace {
     }
 }
 
-/// Room on the nodes of a zone, less what was claimed meanwhile.
+/// Free space on the nodes of a zone, less what has been claimed since.
 #[derive(Clone, Debug)]
 pub struct ZoneSpace<'a> {
     state: &'a ZoneState,
@@ -162,7 +160,7 @@ pub struct ZoneSpace<'a> {
     homes: Vec<NodeSpace>,
     unusable: Vec<RejectedNode>,
     peers_max: usize,
-    /// On its way, and not in `sharing` yet.
+    /// Pending placements that are not in `sharing` yet.
     placing: Vec<&'a PendingPlacements>,
     sharing: Option<Sharing>,
 }
@@ -212,14 +210,14 @@ impl<'a> ZoneSpace<'a> {
         Self { peers_max, ..self }
     }
 
-    /// The same where no node gets more than so many replicas.
+    /// The same with a limit on replicas per node.
     #[must_use]
     pub fn with_replicas_max(mut self, replicas_max: usize) -> Self {
         self.homes.iter_mut().for_each(|home| home.replicas_max = replicas_max);
         self
     }
 
-    /// Which nodes share chunks, found out when first needed.
+    /// Which nodes share chunks, computed lazily.
     fn sharing(&mut self) -> Sharing {
         if let Some(sharing) = self.sharing.take() {
             return sharing;
@@ -246,7 +244,7 @@ impl<'a> ZoneSpace<'a> {
         }
     }
 
-    /// Why a store that is there cannot hold so much more.
+    /// Why a present store cannot hold this many more bytes.
     fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<RejectedNode> {
         let home = self.homes.get(self.position(place.node)?)?;
         let left = home.stores.iter().find(|room| room.store == place.store)?.left();
@@ -260,9 +258,9 @@ impl<'a> ZoneSpace<'a> {
         self.homes.iter().any(|home| home.fits(bytes) && !not.contains(&home.node))
     }
 
-    /// Whether replicas of so many bytes in all are sure to find places on other nodes than `not`, whichever goes
-    /// where. None has more than `largest` bytes. Of each chunk at most `others` of the nodes have replicas, perhaps
-    /// those with most room; the rest can take one until less than `largest` is left on every store.
+    /// Whether replicas totalling `bytes`, none larger than `largest`, are sure to fit on nodes outside `not`, in any
+    /// arrangement. For each chunk at most `others` nodes are excluded as holders, in the worst case those with the
+    /// most space. The rest can take a replica until every store has less than `largest` left.
     pub(crate) fn has_plenty(&self, bytes: u64, largest: u64, others: usize, not: NodeId) -> bool {
         let takes = |home: &NodeSpace| -> u64 {
             home.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
@@ -273,12 +271,12 @@ impl<'a> ZoneSpace<'a> {
         rooms.iter().rev().skip(others).sum::<u64>() >= bytes
     }
 
-    /// A place for one more replica, which is claimed. There is one whenever a node has room.
+    /// Claims a place for one more replica. Succeeds whenever any node has space.
     pub fn take_one(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
         self.take(wanted, &RULES)
     }
 
-    /// The same, but in a rack of its own or nowhere.
+    /// The same, but only in a rack without a replica.
     pub fn take_apart(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
         self.take(wanted, RULES.get(..Bound::ALL.len()).unwrap_or_default())
     }
@@ -296,7 +294,7 @@ impl<'a> ZoneSpace<'a> {
         place
     }
 
-    /// What one more replica has to fit to: those that hold the chunk, and the racks of those that stay.
+    /// The constraints on one more replica: the chunk's holders, and the racks of those that stay.
     fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
         let circle = circle_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
@@ -304,7 +302,7 @@ impl<'a> ZoneSpace<'a> {
         ChunkChoice { circle, racks, ..ChunkChoice::default() }
     }
 
-    /// The best node for one more replica, and the first of the rules under which there is one.
+    /// The best node for one more replica, and the strictest rule that yields one.
     fn choose(
         &self,
         wanted: &WantedReplica,
@@ -318,8 +316,7 @@ impl<'a> ZoneSpace<'a> {
         })
     }
 
-    /// A place on that very node for one more replica, which is claimed; none, if it would not keep the
-    /// bound on sharing nodes.
+    /// Claims a place for one more replica on the given node; none if that would break the bound on sharing nodes.
     pub(crate) fn take_there(
         &mut self,
         node: NodeId,
@@ -341,7 +338,7 @@ impl<'a> ZoneSpace<'a> {
         Some(place)
     }
 
-    /// A place on one node that holds the chunk already, which is claimed.
+    /// Claims a place on a node that already holds the chunk.
     pub fn take_on(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
         let at = self.position(node)?;
         let (store, _) = self.homes.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
@@ -386,7 +383,7 @@ impl<'a> ZoneSpace<'a> {
         Some(place)
     }
 
-    /// Chooses the rest of a chunk's homes under a rule; false: what is chosen leads nowhere.
+    /// Chooses a chunk's remaining nodes under a rule; false if the choice so far is a dead end.
     fn complete(
         &self,
         chosen: &mut ChunkChoice,
@@ -435,7 +432,7 @@ impl<'a> ZoneSpace<'a> {
 /// Whether racks are kept apart, and how strictly the bound on sharing nodes is kept.
 type PlacementRule = (bool, Bound);
 
-/// From the strictest on: each is used where the one before it finds nothing.
+/// Strictest first: each is used if the previous one finds nothing.
 const RULES: [PlacementRule; 8] = [
     (true, Bound::Group),
     (true, Bound::Largest),
@@ -447,7 +444,7 @@ const RULES: [PlacementRule; 8] = [
     (false, Bound::None),
 ];
 
-/// What keeps a node that is usable from one more replica.
+/// Why a usable node cannot take one more replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PlacementObstacle {
     /// None of its stores has so much room.
@@ -458,8 +455,8 @@ enum PlacementObstacle {
     Sharing,
 }
 
-/// What keeps a node from one more replica beside what is chosen, under a rule. This alone decides, and is what
-/// `explain.rs` tells.
+/// Why a node cannot take one more replica under a rule, given the nodes chosen so far. This is the only check, and
+/// `explain.rs` reports its result.
 fn obstacle(
     sharing: &Sharing,
     chosen: &ChunkChoice,
@@ -522,7 +519,7 @@ fn why_unusable(
     }
 }
 
-/// What is free on each store of a node. One of which nothing was heard yet has no room.
+/// Free bytes on each store of a node. A store not reported yet has none.
 fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<StoreSpace> {
     let stores = state.node(node).map(|record| record.stores.as_slice()).unwrap_or_default();
     let free = |store: &StoreId| {
@@ -537,14 +534,14 @@ fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<Stor
     stores.iter().map(free).collect()
 }
 
-/// How far the placement of a volume had to give way.
+/// How far the placement rules had to be relaxed for a volume.
 #[derive(Debug)]
 struct Relaxations {
     bytes: u64,
     copies: usize,
     /// The rule in use, of [`RULES`].
     rule: usize,
-    /// Nodes with which no chunk can begin under that rule: what is placed makes it no better.
+    /// Nodes that cannot be a chunk's first choice under that rule. Further placements do not change this.
     barren: Vec<bool>,
 }
 
@@ -603,11 +600,11 @@ pub fn place_volume(
     headroom::place(space, |space| place_chunks(0, geometry, copies, space))
 }
 
-/// The same for the new chunks of a volume that grows. Those who hold its last chunk must have room for
-/// what more it can hold then.
+/// The same for the new chunks of a growing volume. The holders of its last chunk must have space for that chunk's
+/// growth.
 ///
 /// # Errors
-/// If a chunk finds too few nodes, or a holder of the last one lacks room.
+/// If a chunk finds too few nodes, or a holder of the last one lacks space.
 pub fn place_growth(
     volume: &VolumeRecord,
     to: Geometry,
@@ -622,7 +619,7 @@ fn place_more(
     mut space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
     let (places, bytes) = widened(volume, to, space.state);
-    // A holder that is away is no reason: it has its promise, and is made up for elsewhere if it stays so.
+    // An absent holder does not block growth: it keeps its promised space, and is replaced if it stays away.
     let short: Vec<RejectedNode> =
         places.iter().filter_map(|place| space.short_of(*place, bytes)).collect();
     let had = volume.geometry.chunk_count();

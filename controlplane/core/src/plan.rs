@@ -1,8 +1,8 @@
-//! What the leader proposes next, after the elections (`elect.rs`): answers to primaries, volumes
-//! that became ready, stale replicas that are no longer needed, confirmed erasures, ports to probe.
+//! Plans what the leader proposes after the elections (`elect.rs`): answers to primaries, volumes that became ready,
+//! stale replicas that are no longer needed, confirmed erasures, ports to probe.
 //!
-//! Pure: state and observations in, plan out. Planning twice changes nothing, since every change
-//! is a compare-and-set; what is already on its way is left out.
+//! Pure: state and observations in, plan out. Planning is idempotent, since every change is a compare-and-set. Changes
+//! already in flight are left out.
 
 use crate::command::{
     CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence, StoreLocation,
@@ -29,7 +29,7 @@ use core::time::Duration;
 pub struct LeaderPlan {
     /// Changes to commit together.
     pub changes: Vec<ChunkChange>,
-    /// Proposals that are not carried out, and why.
+    /// Rejected proposals, with the reasons.
     pub refused: Vec<(Proposal, String)>,
     /// Chunks whose waiting proposal was judged, either way.
     pub judged: Vec<ChunkId>,
@@ -37,17 +37,17 @@ pub struct LeaderPlan {
     pub ready: Vec<VolumeId>,
     /// Growths whose new chunks all serve, each with the size that was judged.
     pub grown: Vec<(VolumeId, u64)>,
-    /// Of other new volumes and growths, a chunk that does not serve: the next plan begins with it.
+    /// For each other new or growing volume, a chunk that does not serve yet. The next plan starts with it.
     pub unserved: BTreeMap<VolumeId, ChunkIndex>,
-    /// Erasures that their holders confirmed, or that nobody needs any more, as many as one command has.
+    /// Erasures that are confirmed or no longer needed, as many as fit in one command.
     pub erased: Vec<(ChunkId, ReplicaId)>,
-    /// Nodes whose ports should be tried.
+    /// Nodes whose ports should be probed.
     pub probes: Vec<NodeId>,
     /// Nodes that lose replicas because they are slow.
     pub slow: Vec<NodeId>,
     /// Moves that begin with these changes.
     pub moves: usize,
-    /// Replicas were looked for that would stand better elsewhere: how long that need not be done again.
+    /// If a balancing scan ran: the delay until the next.
     pub balance: Option<Duration>,
     /// How many chunks were looked at.
     pub looks: usize,
@@ -56,7 +56,7 @@ pub struct LeaderPlan {
 }
 
 impl LeaderPlan {
-    /// Whether another change of a chunk is planned, or on its way.
+    /// Whether another change of a chunk is planned or in flight.
     pub(crate) fn is_busy(&self, config: &ChunkConfig, seen: &Observations) -> bool {
         self.changed.contains(&config.chunk) || seen.is_proposed(config.chunk, config.epoch)
     }
@@ -68,8 +68,8 @@ impl LeaderPlan {
     }
 }
 
-/// Plans what comes after the elections that are due, once they are noted as on their way. New replicas keep
-/// to `peers_per_node_max` where they can (`sharing.rs`). Spurious calls are harmless; call after input, and at every
+/// Plans everything but elections, which must already be recorded as in flight. New replicas respect
+/// `peers_per_node_max` where possible (`sharing.rs`). Spurious calls are harmless; call after input, and at every
 /// tick.
 #[must_use]
 pub fn plan(
@@ -103,10 +103,9 @@ pub fn plan(
     plan
 }
 
-/// Gives up stale replicas of chunks that are whole again: all that are wanted are in sync under
-/// this epoch, and each has reported that it adopted the epoch durably (design.md section 3). That
-/// holds for those that are away with their store, too: until then they may come back as the best that
-/// is left (decisions/0004). Comes last: it is never urgent.
+/// Retires stale replicas of chunks that are whole again: the wanted number is in sync under this epoch, and each has
+/// reported durably adopting it (design.md section 3). This also applies to replicas on absent stores, which until then
+/// may return as the best one left (decisions/0004). Runs last, as it is never urgent.
 fn retire(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     let chunks = state.at_rest_with_stale().iter();
     let due = in_turn(chunks, seen.turn(), CHANGES_PER_COMMAND_MAX);
@@ -152,8 +151,8 @@ fn find_served(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     }
 }
 
-/// A chunk of a volume, from `first` on, whose primary does not serve. The one that the last plan found is looked at
-/// first, and those before it last: they served then, and most do so still.
+/// A chunk of a volume, from `first` on, whose primary does not serve. The scan starts at the one that the last plan
+/// found and wraps around: earlier chunks served then, and most still do.
 fn unserved(
     volume: VolumeId,
     first: ChunkIndex,
@@ -171,11 +170,11 @@ fn unserved(
     all.find(|config| !serves(config)).map(|config| config.chunk.index)
 }
 
-/// A primary that has not heard a secondary for so long is replaced if others see it fail rather than the secondary.
-/// Half of it may be a network that stalls for a moment.
+/// A primary that has not reached a secondary for this long is replaced if peers blame it rather than the secondary.
+/// Half of it could be a brief network stall.
 const MAKES_WAY_MILLIS: u32 = 2_000;
 
-/// Nodes that do not beat, unless they were tried just now.
+/// Nodes without heartbeats, unless they were just probed.
 fn probes(now: Time, state: &ZoneState, seen: &Observations) -> Vec<NodeId> {
     let due = |node: &NodeId| {
         let asked = seen.node(*node).and_then(|view| view.probe_asked);
@@ -195,7 +194,7 @@ fn slow_node(proposal: &Proposal) -> Option<NodeId> {
     }
 }
 
-/// Whether writes of a chunk wait for another replica, or a disk that fails would take the last one.
+/// Whether a chunk's writes wait for another replica, or one disk failure would take its last replica.
 pub(crate) fn is_urgent(config: &ChunkConfig) -> bool {
     config.in_sync.len() <= 1 || !config.may_acknowledge()
 }
@@ -213,7 +212,7 @@ const fn is_accusation(change: &Change) -> bool {
     }
 }
 
-/// Judges what primaries ask for.
+/// Evaluates the proposals of primaries.
 pub(crate) struct ProposalJudge<'a> {
     pub(crate) now: Time,
     pub(crate) state: &'a ZoneState,
@@ -222,12 +221,13 @@ pub(crate) struct ProposalJudge<'a> {
     pub(crate) search: SearchBudget,
     peers_per_node_max: usize,
     space: Option<ZoneSpace<'a>>,
-    /// Of these pairs, whether the others see the first one fail rather than the second: thousands of chunks may ask.
+    /// Cache, per pair, of whether peers blame the first node rather than the second: thousands of chunks may need the
+    /// same answer.
     worse: BTreeMap<(NodeId, NodeId), bool>,
 }
 
 impl<'a> ProposalJudge<'a> {
-    /// The room that there is, found out when first needed: mostly nothing is to be placed.
+    /// The free space, computed lazily: most plans place nothing.
     pub(crate) fn space(&mut self) -> &mut ZoneSpace<'a> {
         self.space.get_or_insert_with(|| {
             let space = ZoneSpace::of(self.state, self.seen, self.verdicts);
@@ -257,9 +257,9 @@ impl<'a> ProposalJudge<'a> {
         }
     }
 
-    /// One node in ten, one at least, may be taken for slow at a time: when more are, it is not they
-    /// that are slow, and replicas would go without need. Nor does one node lose more of its replicas
-    /// for that than can be filled again in time.
+    /// One node in ten, and at least one, may be treated as slow at a time. If more seem slow, the cause lies
+    /// elsewhere, and replicas would be removed needlessly. A node also loses no more replicas this way than can be
+    /// refilled in time.
     fn may_be_slow(&self, node: NodeId, planned: &[NodeId]) -> Result<(), String> {
         let now = planned.iter().filter(|known| **known == node).count();
         let lost = self.seen.slow_replicas(self.now, node) as usize + now;
@@ -308,7 +308,7 @@ impl<'a> ProposalJudge<'a> {
                             .into(),
                     );
                 }
-                // A node that is drained takes no replica back that has room elsewhere.
+                // A drained node does not get a replica back if there is space for it elsewhere.
                 if self.state.is_draining(replica.node)
                     && let Ok(elsewhere) = self.seek(config, proposer)
                 {
@@ -317,7 +317,7 @@ impl<'a> ProposalJudge<'a> {
                 Ok(ChangeKind::ReadoptStale { proposer, replica: *replica })
             }
             Change::StepDown { .. } => self.succeed(config),
-            // Kept apart, and used when somebody is elected.
+            // Agreements are stored separately, and used by elections.
             Change::Follow => Err("nobody takes over".into()),
             Change::SeekLearner => self.seek(config, proposer),
             Change::RemoveLearner { replica } => {
@@ -330,8 +330,8 @@ impl<'a> ProposalJudge<'a> {
         }
     }
 
-    /// Whether one replica is in sync, and one that was is being written over: until it is in sync again, the
-    /// other stale ones may be all that is left if a disk fails. One without room may never be.
+    /// Whether only one replica is in sync and a former one is being overwritten. Until that one is in sync again, the
+    /// other stale replicas may be all that survives a disk failure. A learner without space may never get in sync.
     fn refills_another(&self, config: &ChunkConfig) -> bool {
         let refilled = self.state.chunks.get(&config.chunk).map(|chunk| &chunk.readopting);
         let has_room = |replica: ReplicaId| {
@@ -363,8 +363,8 @@ impl<'a> ProposalJudge<'a> {
         }
     }
 
-    /// A primary claims that a secondary does not answer. It is wrong if the primary itself is cut
-    /// off, which the secondary and the other peers then report. If that lasts, the primary makes way: it cannot
+    /// Evaluates a primary's claim that a secondary does not answer. The claim is wrong if the primary itself is cut
+    /// off, which the secondary and the other peers then report. If that lasts, the primary is replaced: it cannot
     /// complete a write without the secondary.
     fn judge_removal(
         &mut self,
@@ -383,8 +383,8 @@ impl<'a> ProposalJudge<'a> {
         if self.state.is_store_gone(replica) {
             return removed(RemovalEvidence::StoreAway {});
         }
-        // A process that has just started says by its registration which stores it has. Until that is
-        // known, a replica that is not there may be away, and whole.
+        // A process that has just started lists its stores in its registration. Until that arrives, a missing replica
+        // may be intact on an absent store.
         let is_starting =
             matches!(self.verdicts.get(&replica.node), None | Some(Verdict::Unknown { .. }));
         if reason == RemovalReason::ReportedGone && !is_starting {
@@ -428,7 +428,7 @@ impl<'a> ProposalJudge<'a> {
         let voices = |about, without| {
             votes(self.now, about, Some(without), DOUBT, self.state, self.seen).down
         };
-        // The accused do not vote on each other here: their evidence is in question.
+        // The two parties do not vote on each other here: their evidence is in question.
         let is_worse = accuses && voices(primary, secondary) > voices(secondary, primary);
         self.worse.insert((primary, secondary), is_worse);
         is_worse
@@ -469,9 +469,9 @@ impl<'a> ProposalJudge<'a> {
         config.in_sync.iter().filter(is_reached).count()
     }
 
-    /// Where no other node can take a replica, one that has come without the store of its stale one:
-    /// that is given up for it, those first that are of least use to a salvage. While one replica is in
-    /// sync, and another is being filled, what is away is kept: it may be all there is.
+    /// If no other node can take a replica, picks a node that has returned without the store of its stale replica. That
+    /// replica is dropped, the least useful to a salvage first. While only one replica is in sync and another is being
+    /// filled, absent replicas are kept: they may be all that is left.
     fn place_of_one_away(
         &mut self,
         config: &ChunkConfig,

@@ -1,11 +1,11 @@
-//! Proposals of primaries that wait to be judged, the urgent ones first.
+//! The queue of primaries' proposals, urgent ones first.
 //!
-//! When a node dies there are hundreds of thousands. Which are urgent follows from the configuration under which they
-//! were made: it is noted when they come, and not looked up in each plan.
+//! A node's death causes hundreds of thousands. Urgency follows from the configuration under which a proposal was made,
+//! so it is determined on arrival, not in each plan.
 //!
-//! A primary that is refused proposes the same again a moment later, maybe for hours. So where more wait than a plan
-//! judges, it begins behind those that the one before has judged, and a quarter of its places is for what is not
-//! urgent: every proposal has its turn.
+//! A primary retries a rejected proposal a moment later, maybe for hours. So if more are queued than one plan
+//! evaluates, each plan resumes where the last one stopped, and a quarter of its capacity is for non-urgent proposals.
+//! No proposal starves.
 
 use crate::plan::is_urgent;
 use alloc::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(crate) struct PendingProposals {
     usual: ProposalQueue,
 }
 
-/// Those of one kind.
+/// The proposals of one priority.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct ProposalQueue {
     waiting: BTreeMap<ChunkId, Proposal>,
@@ -33,7 +33,7 @@ impl ProposalQueue {
         Self { waiting: BTreeMap::new(), judged: None }
     }
 
-    /// All that wait. A plan is sure to come to so many of them, and maybe to no more.
+    /// All queued proposals. A plan is guaranteed to reach only the first `sure` of them.
     fn in_turn(&self, sure: usize) -> impl Iterator<Item = &Proposal> {
         let last = self.judged.filter(|_| self.waiting.len() > sure);
         let after = last.map_or(Bound::Unbounded, Bound::Excluded);
@@ -49,19 +49,19 @@ impl PendingProposals {
         Self { urgent: ProposalQueue::new(), usual: ProposalQueue::new() }
     }
 
-    /// One more waits, in the place of an earlier one for its chunk, which has this configuration.
+    /// Queues a proposal, replacing any earlier one for its chunk. `config` is the chunk's configuration.
     pub(crate) fn put(&mut self, proposal: Proposal, config: &ChunkConfig) {
         self.take(proposal.chunk);
         let queue = if is_urgent(config) { &mut self.urgent } else { &mut self.usual };
         queue.waiting.insert(proposal.chunk, proposal);
     }
 
-    /// The one for a chunk, which waits no more.
+    /// Removes and returns a chunk's proposal.
     pub(crate) fn take(&mut self, chunk: ChunkId) -> Option<Proposal> {
         self.urgent.waiting.remove(&chunk).or_else(|| self.usual.waiting.remove(&chunk))
     }
 
-    /// The one for a chunk was judged.
+    /// Records that a chunk's proposal was evaluated.
     pub(crate) fn on_judged(&mut self, chunk: ChunkId) {
         for queue in [&mut self.urgent, &mut self.usual] {
             if queue.waiting.remove(&chunk).is_some() {
@@ -76,7 +76,7 @@ impl PendingProposals {
         self.usual.waiting.retain(|_, proposal| keep(proposal));
     }
 
-    /// Those of them to judge next that are due, at most so many.
+    /// A limited number of due proposals to evaluate next.
     pub(crate) fn next_due(
         &self,
         most: usize,

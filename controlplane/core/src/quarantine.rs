@@ -1,8 +1,8 @@
-//! Quarantine: a node that has failed is not used again before the chunks that it held have all their replicas
-//! (design.md section 7).
+//! Quarantine: a node that has failed is avoided until the chunks that it held have all their replicas (design.md
+//! section 7).
 //!
-//! What it has may be needed, and it may fail again. So it gets its own replicas back, but for new ones other nodes come
-//! first (`place.rs`). Nothing is stored for that: the configurations show it.
+//! Its data may be needed, and it may fail again. So it gets its own replicas back, but other nodes are preferred for
+//! new ones (`place.rs`). Nothing is stored for this: it follows from the configurations.
 
 use crate::index::lacking::held_back_by;
 use crate::state::ZoneState;
@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 20;
 /// Replicas that are looked at to find them.
 const LOOKS_MAX: usize = 1_024;
 
-/// What holds a node back.
+/// What keeps a node in quarantine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Quarantine {
     /// How many chunks.
@@ -24,7 +24,7 @@ pub struct Quarantine {
     pub named: Vec<ChunkId>,
 }
 
-/// The quarantine of a node, if it has one. While it is dead, every chunk holds it back that names it.
+/// The quarantine of a node, if any. While the node is dead, every chunk that names it counts.
 #[must_use]
 pub fn quarantine(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Option<Quarantine> {
     let is_dead = verdicts.get(&node).is_some_and(Verdict::is_dead);

@@ -1,22 +1,22 @@
-//! Which calls a zone takes when it remembers nearly as many as it can.
+//! Admission of calls when the zone's table of client tokens is nearly full.
 //!
-//! Each change is remembered for a day, so that it can be repeated without harm, and the state machine refuses all others
-//! from [`TOKENS_MAX`] on. A script that makes volumes in a loop gets there within minutes, and a host may be lost
-//! then. So the leader, before it proposes a call:
-//! - takes none that makes or grows a volume from [`TOKENS_FOR_VOLUMES_MAX`] on. The rest is for all others;
-//! - has forced attachments, detachments, drains, salvages and limits committed without their client token when even
-//!   that is used up. They are carried out and not remembered: repeating one is another call.
+//! The token of each mutating call is kept for a day to make retries idempotent, and the state machine rejects new
+//! calls at [`TOKENS_MAX`]. A script that creates volumes in a loop gets there within minutes, and a host may fail just
+//! then. So before it proposes a call, the leader:
+//! - rejects calls that create or grow a volume at [`TOKENS_FOR_VOLUMES_MAX`], leaving the rest for other calls;
+//! - commits forced attachments, detachments, drains, salvages and limits without their client token once that is used
+//!   up too. They are executed but not remembered, so a retry counts as a new call.
 //!
-//! That is decided here and not where commands are applied, so that members of every release apply them alike.
+//! This is decided here, not where commands are applied, so that members of every release apply them identically.
 
 use crate::command::{TokenUse, ZoneAction};
 use crate::state::{TOKEN_LIFE_MILLIS, TOKENS_MAX, ZoneState};
 
-/// Remembered calls from which on none makes or grows a volume.
+/// Number of stored tokens at which calls that create or grow a volume are rejected.
 pub const TOKENS_FOR_VOLUMES_MAX: usize = TOKENS_MAX / 5 * 4;
 
 impl ZoneState {
-    /// How many milliseconds after `at_millis` fewer than `most` calls are remembered; none: they are already.
+    /// Milliseconds after `at_millis` until fewer than `most` tokens are stored; none if that is already so.
     #[must_use]
     pub fn throttled_millis(&self, most: usize, at_millis: u64) -> Option<u64> {
         let beyond = self.tokens.len().checked_sub(most)?;
@@ -24,17 +24,17 @@ impl ZoneState {
         expires_millis.checked_sub(at_millis).filter(|wait| *wait > 0)
     }
 
-    /// What the zone's clock showed when the newest call was made that is remembered.
+    /// The zone clock at the newest remembered call.
     pub(crate) fn last_call_millis(&self) -> Option<u64> {
         let (expires_millis, _) = self.token_expiry.last()?;
         Some(expires_millis.saturating_sub(TOKEN_LIFE_MILLIS))
     }
 }
 
-/// A call as it is committed at that time, while others are under way.
+/// Admits a call at that time, counting those in flight, and returns the form to commit.
 ///
 /// # Errors
-/// After how many milliseconds there is room for it.
+/// The milliseconds until it can be admitted.
 pub fn admit(
     mut action: ZoneAction,
     state: &ZoneState,
@@ -55,7 +55,7 @@ pub fn admit(
     Ok(action)
 }
 
-/// Whether somebody may be without their volume, or their data, until it is carried out.
+/// Whether a client may be without its volume or data until the call is executed.
 const fn is_urgent(action: &ZoneAction) -> bool {
     match action {
         ZoneAction::Attach { force, .. } => *force,
@@ -67,7 +67,7 @@ const fn is_urgent(action: &ZoneAction) -> bool {
     }
 }
 
-/// The client token of a call that the state machine may refuse for its number.
+/// The client token of a call that the state machine may reject because there are too many tokens.
 fn token_of(action: &mut ZoneAction) -> Option<&mut Option<TokenUse>> {
     match action {
         ZoneAction::CreateVolume { token, .. }

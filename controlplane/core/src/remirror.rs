@@ -1,8 +1,7 @@
-//! What operators are told of a chunk that lacks replicas, or in which one is being filled: why, whom it waits for,
-//! and what happens next.
+//! Explains to operators why a chunk is degraded or being filled, which nodes it waits for, and what happens next.
 //!
-//! The same words for the same condition: chunks that wait for the same are counted together. Where writes wait, the
-//! words are those of `describe.rs`.
+//! The same condition always yields the same text, so that chunks can be grouped by it. For blocked writes the text
+//! comes from `describe.rs`.
 
 use crate::describe::{ChunkHealth, StuckReason, health};
 use crate::moves;
@@ -22,12 +21,12 @@ mod progress;
 
 pub use progress::RemirrorProgress;
 
-/// How far a chunk is that lacks replicas, or in which one is being filled (design.md section 7).
+/// The recovery state of a chunk that is degraded or being filled (design.md section 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RemirrorState {
     /// The nodes of the missing replicas are expected back. Other nodes get replicas if they stay away.
     Waiting,
-    /// A node with a former replica is back, and gets what that lacks.
+    /// A node with a former replica is back, and that replica catches up.
     Returning,
     /// The primary looks for another node.
     Searching,
@@ -40,7 +39,7 @@ pub enum RemirrorState {
 /// Why replicas of a chunk are missing or filled.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Remirror {
-    /// How far it is.
+    /// Its recovery state.
     pub state: RemirrorState,
     /// In words.
     pub cause: String,
@@ -50,27 +49,27 @@ pub struct Remirror {
     pub next_action: String,
 }
 
-/// What the leader knows when it is asked.
+/// The leader's view at the time of the request.
 #[derive(Clone, Copy, Debug)]
 pub struct RemirrorContext<'a> {
-    /// When it is asked.
+    /// The time of the request.
     pub now: Time,
     /// What is committed.
     pub state: &'a ZoneState,
     /// What it sees.
     pub seen: &'a Observations,
-    /// What it thinks of nodes.
+    /// Its verdicts about nodes.
     pub verdicts: &'a Verdicts,
     /// Room for more replicas.
     pub space: &'a ZoneSpace<'a>,
-    /// What primaries may search for now.
+    /// The current search budget.
     pub search: SearchBudget,
-    /// How long a large interruption still holds back chunks that can wait, unless more nodes are lost.
+    /// How much longer a large interruption delays non-urgent chunks, unless more nodes are lost.
     pub interrupted_for: Option<Duration>,
 }
 
 impl RemirrorContext<'_> {
-    /// What is said of a chunk; none, if it has all replicas and none is being filled.
+    /// The explanation for a chunk; none if it has all replicas and none is being filled.
     #[must_use]
     pub fn remirror(&self, config: &ChunkConfig) -> Option<Remirror> {
         if config.is_whole() && config.learners.is_empty() {
@@ -85,8 +84,8 @@ impl RemirrorContext<'_> {
         Some(Remirror { state, cause: self.cause(config), blocked_on, next_action })
     }
 
-    /// Why the writes of a chunk wait, if they do. If they wait for replicas alone, and no node can take one, that is
-    /// said.
+    /// Why a chunk's writes are blocked, if they are. Also reports if they wait only for replicas and no node can take
+    /// one.
     #[must_use]
     pub fn stuck(&self, config: &ChunkConfig) -> Option<StuckReason> {
         let health = health(config, self.state, self.seen, self.verdicts);
@@ -131,7 +130,8 @@ impl RemirrorContext<'_> {
         }
     }
 
-    /// How long nodes that are away are still waited for, at most. Their primary counts, and each process of it anew.
+    /// Upper bound on the remaining wait for absent nodes. The primary runs this timer, and restarts it with each new
+    /// process.
     fn window_left(&self, config: &ChunkConfig) -> Option<Duration> {
         let primary = self.seen.node(config.primary.node)?;
         let since = self.seen.unrestored_since(config.chunk).max(primary.connection_changed);
@@ -190,7 +190,7 @@ impl RemirrorContext<'_> {
         (RemirrorState::Filling, silent, next)
     }
 
-    /// None is, though one is missing.
+    /// A replica is missing, but none is being filled.
     fn wait(&self, config: &ChunkConfig) -> (RemirrorState, Vec<NodeId>, String) {
         let may_return = config.stale.iter().map(|(replica, _)| *replica);
         let may_return = may_return.filter(|replica| !self.state.is_store_gone(*replica));

@@ -1,18 +1,16 @@
-//! Calls to another zone: their kinds, the limits of each kind, and the order in which that zone's
-//! members are tried.
+//! Calls to another zone: their kinds, the limits of each kind, and the order in which that zone's members are tried.
 //!
-//! A call begins at the member that answered last. It goes on to another one only if repeating it
-//! does no harm and its time lasts; its caller takes a retry from the budget of the bulkhead as
-//! well ([`crate::bulkhead::Bulkhead::take_retry`]). The called member forwards to its zone's
-//! leader by itself, so a call makes one hop here and at most one there.
+//! A call starts at the member that answered last. It fails over to another only if a retry is safe and time remains;
+//! the caller also takes a retry from the bulkhead's budget ([`crate::bulkhead::Bulkhead::take_retry`]). The called
+//! member forwards to its zone's leader, so a call makes one hop here and at most one there.
 
 use crate::bulkhead::BulkheadLimits;
 use ashlar_types::Time;
 use ashlar_types::backoff::BackoffPolicy;
 use core::time::Duration;
 
-/// Times of all breakers: a zone whose leader is elected anew is found within a second, one that
-/// is off is asked every few seconds.
+/// Backoff of all breakers: a zone that elects a new leader is found within a second, and one that is down is probed
+/// every few seconds.
 pub const OPEN: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), max: Duration::from_secs(5) };
 /// How long a probe may take.
@@ -46,7 +44,7 @@ impl CallClass {
         }
     }
 
-    /// Longest deadline of a call: one that waits longer only occupies a place.
+    /// Longest deadline of a call: a longer wait would only occupy a slot.
     #[must_use]
     pub const fn within_max(self) -> Duration {
         match self {
@@ -56,7 +54,7 @@ impl CallClass {
         }
     }
 
-    /// What its calls to one zone may cost.
+    /// The limits on its calls to one zone.
     #[must_use]
     pub const fn limits(self) -> BulkheadLimits {
         let (running_max, patience) = match self {
@@ -76,16 +74,16 @@ impl CallClass {
     }
 }
 
-/// One question to one member.
+/// One attempt at one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempt {
     /// Which of the zone's members, counted from 0.
     pub member: usize,
-    /// Until when it may answer.
+    /// Its deadline.
     pub until: Time,
 }
 
-/// The members that one call is put to.
+/// The sequence of members that one call tries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Attempts {
     first: usize,
@@ -96,7 +94,7 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    /// Of a call to a zone of so many members that begins at the `first`, which answered last.
+    /// For a call to a zone of `members` members, starting at `first`, which answered last.
     #[must_use]
     pub const fn new(first: usize, members: usize, repeatable: bool, deadline: Time) -> Self {
         Self { first, members, tried: 0, repeatable, deadline }
@@ -112,13 +110,13 @@ impl Attempts {
         Attempt { member, until: now + left }
     }
 
-    /// Whether another member may be asked, after one was silent.
+    /// Whether another member may be tried after one did not answer.
     #[must_use]
     pub fn goes_on(&self, now: Time) -> bool {
         self.may_repeat() && now < self.deadline
     }
 
-    /// The member that is asked first the next time, after the last one answered, or was silent.
+    /// The member to try first next time, depending on whether the last one answered.
     #[must_use]
     pub const fn preferred(&self, answered: bool) -> usize {
         self.at(if answered { self.tried.saturating_sub(1) } else { self.tried })
@@ -159,7 +157,7 @@ mod tests {
         let mut tries = Attempts::new(0, 3, false, at(800));
         assert_eq!(tries.next(at(0)), Attempt { member: 0, until: at(800) });
         assert!(!tries.goes_on(at(1)));
-        // A configuration that names no member: there is one to fail at.
+        // With no member configured, there is still one attempt, which fails.
         assert_eq!(Attempts::new(5, 0, true, at(1)).next(at(0)).member, 0);
     }
 }

@@ -1,12 +1,11 @@
-//! Removal of a node that is off for good (decisions/0014).
+//! Removal of a node that is permanently off (decisions/0014).
 //!
-//! The zone forgets a node that is dead and is named by no configuration. What is left on its disks
-//! never counts again:
-//! - its stores are revoked, as those of a fenced node are (`salvage.rs`): nobody who brings one of them
-//!   is admitted, under whatever number. They are noted as of no node, because no write was lost with them;
-//! - so are stores that it came without, if it still had to erase something there. All of its orders to
-//!   erase go with it, as nobody is left to carry them out;
-//! - its number is free: a node with empty stores may have it, and is a new one.
+//! The zone forgets a node that is dead and named by no configuration. The data left on its disks never counts again:
+//! - its stores are revoked, like those of a fenced node (`salvage.rs`): no node is admitted with one of them, under
+//!   any number. They are recorded under no node, because no write was lost with them;
+//! - so are its absent stores, if they still had erase orders. All its erase orders are dropped, as no node is left to
+//!   execute them;
+//! - its number becomes free: a node with empty stores may take it, and counts as a new node.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::command::StoreLocation;
@@ -19,12 +18,12 @@ use alloc::vec::Vec;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, StartNumber, StoreId, VolumeId};
 use thiserror::Error;
 
-/// Most volumes that are named with the replicas of a node.
+/// Most volumes listed when reporting a node's replicas.
 const VOLUMES_NAMED_MAX: usize = 5;
 /// No node has this number. The revoked stores of removed nodes are noted under it.
 pub(crate) const NOBODY: NodeId = NodeId(0);
 
-/// One thing that keeps a node in the zone.
+/// One reason why a node cannot be removed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RemovalObstacle {
     /// Configurations name it.
@@ -32,7 +31,7 @@ pub enum RemovalObstacle {
     Holds {
         /// Replicas of every kind.
         copies: usize,
-        /// The first volumes that they belong to, and that there are more.
+        /// The first volumes they belong to, and a note if there are more.
         volumes: Vec<String>,
     },
     /// It may be named by configurations that only nodes know.
@@ -52,10 +51,10 @@ pub enum RemovalObstacle {
     Returned,
 }
 
-/// Whether a node can be removed, as this leader sees it.
+/// Whether a node can be removed, in this leader's view.
 ///
 /// # Errors
-/// Everything that keeps it.
+/// Everything that blocks the removal.
 pub fn check(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Result<(), CommandRefusal> {
     let verdict = verdicts.get(&node).ok_or(CommandRefusal::UnknownNode(node))?;
     let mut obstacles = state.obstacles(node);
@@ -74,7 +73,7 @@ fn refuse_if_any(node: NodeId, obstacles: Vec<RemovalObstacle>) -> Result<(), Co
 }
 
 impl ZoneState {
-    /// What is committed that keeps a node in the zone.
+    /// Obstacles to a node's removal in the committed state.
     fn obstacles(&self, node: NodeId) -> Vec<RemovalObstacle> {
         let mut obstacles = Vec::new();
         let copies = self.replicas_on(node);

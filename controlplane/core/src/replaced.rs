@@ -1,15 +1,15 @@
-//! Disks that were replaced, and what was to be erased on them.
+//! Replaced disks, and their leftover erase orders.
 //!
-//! An order to erase is kept until the replica's node confirms it, because a store that is away may come back with the
-//! replica. A disk that was replaced never does, and leaves an order for each replica that it held. After some full
-//! nodes there would be so many that no other member takes over a snapshot of the state any more.
+//! An erase order is kept until the replica's node confirms it, because an absent store may return with the replica. A
+//! replaced disk never returns, and leaves an order for each replica that it held. After a few full nodes, the snapshot
+//! of the state would be too large for another member to install.
 //!
-//! So when more than [`ORDERS_KEPT_MAX`] are kept for stores that are away, the leader has the zone give up the stores with
-//! most of them. That is what the removal of a node does with its stores (`removal.rs`): whoever brings one back has to
-//! empty it first. Then nobody needs its orders, and they are forgotten some thousands at a time. The rules:
-//! - no configuration names the store: nothing on it can ever count;
-//! - no node has it now, whatever its number;
-//! - no chunk waits to be settled since a rescue: others may know of replicas there.
+//! So when more than [`ORDERS_KEPT_MAX`] orders are kept for absent stores, the leader gives up the stores with the
+//! most orders. As after the removal of a node (`removal.rs`), such a store must be wiped before it is used again. Its
+//! orders are then dropped, a few thousand at a time. A store is given up only if:
+//! - no configuration names it, so nothing on it can ever count;
+//! - no node has it now, under any number;
+//! - no chunk is unsettled after a rescue, as other nodes may know of replicas there.
 
 use crate::command::StoreLocation;
 use crate::removal::NOBODY;
@@ -23,7 +23,7 @@ use core::cmp::Reverse;
 pub const ORDERS_KEPT_MAX: usize = 250_000;
 
 impl ZoneState {
-    /// Stores that the zone should give up, so that no more orders than these are kept for stores that are away.
+    /// The stores to give up so that at most `kept_max` orders remain for absent stores.
     #[must_use]
     pub fn stores_to_give_up(&self, kept_max: usize) -> Vec<StoreLocation> {
         let mut kept: usize = self.orders_away().map(|(_, orders)| orders).sum();
@@ -41,7 +41,7 @@ impl ZoneState {
         useless.into_iter().take_while(is_one_too_many).map(|(place, _)| place).collect()
     }
 
-    /// Whether nothing on a store can ever count again, and nobody has it.
+    /// Whether nothing on a store can ever count again, and no node has it.
     fn is_useless(&self, place: StoreLocation) -> bool {
         self.node(place.node).is_some()
             && self.nodes().all(|known| !known.stores.contains(&place.store))
@@ -54,7 +54,7 @@ impl ZoneState {
         self.revoked.contains(&StoreLocation { node: NOBODY, store })
     }
 
-    /// Gives up those of these stores of which nobody has any use.
+    /// Gives up those of these stores that are no longer of any use.
     pub(crate) fn give_up_stores(&mut self, stores: &[StoreLocation], changed: &mut BTreeSet<Key>) {
         for place in stores {
             if self.is_useless(*place) {

@@ -1,11 +1,11 @@
-//! What nodes say of their replicas. A leader has millions of reports in memory: what stands in the key of one is not
-//! kept again beside it.
+//! Nodes' reports of their replicas. A leader holds millions in memory, so fields that are in a report's key are not
+//! stored again in its value.
 
 use alloc::collections::BTreeMap;
 use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkId, Epoch, Generation, NodeId, ReplicaId};
 
-/// What a node says of a replica.
+/// A node's report of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportBody {
     /// Epoch that the replica has durably adopted.
@@ -46,7 +46,7 @@ impl Reports {
         self.0.values().flat_map(|of_node| of_node.keys().map(|(chunk, _)| *chunk))
     }
 
-    /// A node says everything anew.
+    /// Drops a node's reports; it will send all of them again.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
         self.0.remove(&node);
     }

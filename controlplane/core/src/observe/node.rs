@@ -1,6 +1,6 @@
-//! What the leader sees of one node: its connection and heartbeats, probes of its ports, what it says of its peers.
+//! The leader's observations of one node: its connection, heartbeats, port probes, and evidence about its peers.
 //!
-//! `observe.rs` keeps it up to date. Whether the node is dead is judged in `verdict.rs`.
+//! `observe.rs` keeps them up to date. `verdict.rs` decides whether the node is dead.
 
 use super::HEARTBEAT_TIMEOUT;
 use alloc::vec::Vec;
@@ -15,34 +15,34 @@ use core::time::Duration;
 pub enum ProbeResult {
     /// Something listens.
     Connected,
-    /// The port refuses: no process listens.
+    /// Connection refused: no process is listening.
     Refused,
     /// No answer in time, or the host cannot be reached.
     NoAnswer,
 }
 
-/// What is seen of one node.
+/// The observations of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedNode {
     /// Its stream is open.
     pub connected: bool,
     /// When the stream opened or closed last.
     pub connection_changed: Time,
-    /// Since when it has opened and closed, without a rest as long as a restart is waited for.
+    /// Since when its stream has been flapping, with no pause as long as the wait for a restart.
     pub(crate) unsteady_since: Option<Time>,
     /// When the last heartbeat came.
     pub last_beat: Option<Time>,
-    /// When it said anything last over its own stream.
+    /// When the last message of any kind arrived on its own stream.
     pub(crate) last_word: Option<Time>,
-    /// When the node was last certain to be alive: its stream opened, or it said something.
+    /// When the node was last known to be alive: its stream opened, or a message arrived.
     pub last_contact: Option<Time>,
-    /// Since when it is heard without a break that its peers noticed too.
+    /// Since when it has been in contact, without a gap that its peers also noticed.
     pub heard_since: Time,
     /// Its stores as of its last heartbeat.
     pub stores: Vec<StoreState>,
     /// When it confirmed last that it has erased a replica.
     pub(super) erased_at: Option<Time>,
-    /// Who relayed a heartbeat of it last, and when.
+    /// The peer that last relayed its heartbeat, and when.
     pub(super) relayed: Option<(NodeId, Time)>,
     /// What it saw of its peers at its last heartbeat, in order of their numbers.
     pub evidence: Vec<PeerEvidence>,
@@ -50,15 +50,15 @@ pub struct ObservedNode {
     pub readopt_window: Duration,
     /// How long its searches for places took.
     pub search_times: Vec<SearchTime>,
-    /// How often it has searched since its process started, also in vain.
+    /// Number of searches since its process started, including failed ones.
     pub searches: u64,
-    /// Bytes that its replicas have received to be filled since then.
+    /// Bytes that its learners have received since then.
     pub copied_bytes: u64,
     /// What it sends over the primary network, and over the replication network.
     pub network_use: [Option<NetworkUse>; 2],
-    /// Own tries to connect, by network.
+    /// The leader's own port probes, by network.
     pub(super) probes: [Option<(Time, ProbeResult)>; 2],
-    /// When the last tries were asked for.
+    /// When probes were last requested.
     pub probe_asked: Option<Time>,
 }
 
@@ -78,7 +78,7 @@ impl ObservedNode {
             .all(|probe| matches!(probe, Some((at, ProbeResult::Refused)) if *at > since))
     }
 
-    /// Who relays its heartbeats, while it has no stream.
+    /// The peer that relays its heartbeats while it has no stream.
     #[must_use]
     pub fn relayed_by(&self, now: Time) -> Option<NodeId> {
         let (by, at) = self.relayed?;
@@ -110,7 +110,7 @@ impl ObservedNode {
         self.evidence.iter().any(|e| e.primary_net == PathState::Up)
     }
 
-    /// Whether it hears no peer at all, on either network.
+    /// Whether it reaches no peer on either network.
     #[must_use]
     pub fn hears_nobody(&self, silent_millis: u32) -> bool {
         let down = |path| is_down(path, silent_millis);
@@ -118,7 +118,7 @@ impl ObservedNode {
             && self.evidence.iter().all(|e| down(e.primary_net) && down(e.replication_net))
     }
 
-    /// What it says of a peer.
+    /// Its evidence about a peer.
     #[must_use]
     pub fn evidence_about(&self, peer: NodeId) -> Option<PeerEvidence> {
         let at = self.evidence.binary_search_by_key(&peer, |evidence| evidence.node).ok()?;
@@ -126,7 +126,7 @@ impl ObservedNode {
     }
 }
 
-/// What a path says in a vote: down if its port refuses, or it was silent for so long.
+/// Whether a path counts as down in a vote: its port refuses connections, or it has been silent this long.
 #[must_use]
 pub const fn is_down(state: PathState, silent_millis: u32) -> bool {
     match state {

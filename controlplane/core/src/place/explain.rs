@@ -1,7 +1,6 @@
-//! Why each node of a zone holds a replica of a chunk, would get the next one, or would not.
+//! Explains for each node of a zone why it holds a replica of a chunk, would get the next one, or would not.
 //!
-//! Nothing is decided here: what is asked is what `place.rs` places by, and its reasons are put into words.
-//! Nothing is claimed either.
+//! It runs the checks of `place.rs` and puts their results into words. It decides nothing and claims no space.
 
 use super::{
     NodeSpace, PlacementObstacle, PlacementRule, RULES, Relaxations, ZoneSpace, obstacle,
@@ -17,13 +16,13 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, ChunkIndex, Geometry, NodeId, ReplicaId};
 
-/// The rule that keeps only from nodes without room.
+/// The rule that excludes only nodes without space.
 const LAST_RULE: PlacementRule = (false, Bound::None);
 
 const QUARANTINED: &str =
     "it is quarantined: others come first until its chunks have all their replicas";
 
-/// What a node is to a chunk.
+/// The placement outcome for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeOutcome {
     /// It holds a replica, in whichever role.
@@ -36,25 +35,25 @@ pub enum NodeOutcome {
     Refused,
 }
 
-/// What is said of one node.
+/// The explanation for one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeExplanation {
     /// The node.
     pub node: NodeId,
-    /// What it is to the chunk.
+    /// Its placement outcome.
     pub outcome: NodeOutcome,
     /// In words.
     pub why: String,
-    /// What new replicas can have on its store with most room; 0 if it is not usable.
+    /// Bytes available to new replicas on its emptiest store; 0 if it is not usable.
     pub free_bytes: u64,
     /// Replicas that it would get of a new volume.
     pub copies: u32,
 }
 
-/// What is said of a chunk, or of a new volume.
+/// The explanation for a chunk or a new volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {
-    /// What one replica can hold.
+    /// Size of one replica.
     pub bytes: u64,
     /// Every node of the zone, in order.
     pub nodes: Vec<NodeExplanation>,
@@ -122,7 +121,7 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
         *taken.entry(place.node).or_default() += 1;
     }
     let problem = placed.err().map(|error| error.to_string()).unwrap_or_default();
-    // Nodes without a replica are judged by what the first chunk was placed by.
+    // Nodes without a replica are checked against the rule that placed the first chunk.
     let mut sharing = space.sharing();
     let mut run = Relaxations::of(&space, bytes, copies);
     let first = run.chunk(&space, &mut sharing);
@@ -153,7 +152,7 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
 }
 
 impl ZoneSpace<'_> {
-    /// Why a node is no home at all now.
+    /// Why a node cannot take any replica now.
     fn why_unusable(&self, node: NodeId) -> Option<&str> {
         let at = self.unusable.binary_search_by_key(&node, |rejected| rejected.node).ok()?;
         self.unusable.get(at).map(|rejected| rejected.why.as_str())
@@ -180,7 +179,7 @@ impl NodeSpace {
     }
 }
 
-/// What a node that a configuration names is in it.
+/// A node's role in a configuration.
 fn role(config: &ChunkConfig, node: NodeId) -> Option<&'static str> {
     let here = |replica: &ReplicaId| replica.node == node;
     if here(&config.primary) {
@@ -202,7 +201,7 @@ fn preferred(best: NodeId) -> String {
     )
 }
 
-/// Why the chosen node is, and what had to give way for that.
+/// Why the node was chosen, and which preference was relaxed for it.
 const fn concession(rule: PlacementRule) -> &'static str {
     match rule {
         (true, Bound::None) => "it has room; no node has that shares chunks with few others",

@@ -1,16 +1,16 @@
-//! Headroom: room that is kept for lost replicas. New volumes, and volumes that grow, cannot have it; replicas that are
-//! made again and replicas that move can.
+//! Headroom: free space reserved for lost replicas. New and growing volumes cannot use it; rebuilt and moved replicas
+//! can.
 //!
-//! Otherwise volumes take the last room of a zone, and the replicas of a node that is lost find none.
+//! Without it, volumes would fill the zone and leave no space for the replicas of a lost node.
 //!
-//! - It is as much as the largest node has. While nodes are away or drained it is what was promised on all of them,
-//!   if that is more: their replicas need a home now.
-//! - Operators limit it to a part of the zone's capacity (`placement.headroom_percent`).
-//! - Each store keeps the same part of its capacity. A lost replica needs a node without another replica of its chunk,
-//!   so room on one node would not do. When volumes have all that they can have, the other nodes are left with exactly
-//!   what the largest one is promised.
-//! - There is none in a zone with no more nodes than most volumes have replicas: a lost replica finds no other home
-//!   there. Racks do not matter: a replica is made in a rack that has another one rather than not at all.
+//! - It equals the capacity of the largest node. While nodes are away or drained, it is the total promised on them if
+//!   that is more, as their replicas need a place now.
+//! - Operators cap it at a share of the zone's capacity (`placement.headroom_percent`).
+//! - Each store reserves the same share of its capacity. A lost replica needs a node without another replica of its
+//!   chunk, so space on a single node would not do. When volumes have taken all they can, the other nodes have exactly
+//!   as much left as is promised on the largest one.
+//! - A zone with no more nodes than the usual replica count has none: a lost replica has no other node to go to. Racks
+//!   do not matter: a replica is rebuilt in a shared rack rather than not at all.
 
 use super::{NoPlacement, NodeSpace, ZoneSpace};
 use crate::command::Placement;
@@ -19,15 +19,15 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use ashlar_types::{ByteSize, NodeId};
 
-/// Largest part of a zone's capacity that is kept, in percent, unless operators choose another.
+/// Default cap on the headroom, in percent of the zone's capacity.
 pub const HEADROOM_PERCENT: u8 = 20;
-/// Most that they can choose. In a zone that keeps any, the largest node seldom has a larger part.
+/// Highest configurable cap. In a zone with headroom, the largest node seldom has a larger share.
 pub const HEADROOM_PERCENT_MAX: u8 = 50;
-/// Replicas of a volume for which nobody asks for another number.
+/// Default number of replicas of a volume.
 const COPIES_USUAL: usize = 3;
 
 impl ZoneSpace<'_> {
-    /// What new volumes, and volumes that grow, can have of it. At most so many percent of the capacity are kept.
+    /// The space available to new and growing volumes. At most `percent` of the capacity is reserved.
     #[must_use]
     pub fn without_headroom(mut self, percent: u8) -> Self {
         let capacity: u64 = self.homes.iter().map(NodeSpace::capacity).sum();
@@ -41,7 +41,7 @@ impl ZoneSpace<'_> {
         self
     }
 
-    /// All of it again.
+    /// Makes the headroom available again.
     fn with_headroom(mut self) -> Self {
         for home in &mut self.homes {
             home.stores.iter_mut().for_each(|room| room.headroom = 0);
@@ -53,7 +53,7 @@ impl ZoneSpace<'_> {
     fn needed_by_lost_replicas(&self) -> u64 {
         let (mut nodes, mut largest, mut away) = (0, 0, 0);
         for home in &self.homes {
-            // Nodes that are no home now have no stores here.
+            // Unusable nodes have no stores here.
             let promised =
                 if home.stores.is_empty() { self.state.promised_on(home.node) } else { 0 };
             let capacity = home.capacity();
@@ -77,7 +77,7 @@ impl NodeSpace {
         self.stores.iter().map(|room| room.capacity).sum()
     }
 
-    /// Bytes that are free and kept.
+    /// Free bytes reserved as headroom.
     pub(super) fn headroom(&self) -> u64 {
         self.stores.iter().map(|room| room.free.min(room.headroom)).sum()
     }
@@ -110,7 +110,7 @@ pub(super) fn place<'a>(
     })
 }
 
-/// What a refusal adds if the headroom would have been enough.
+/// The suffix of a rejection message if the headroom would have been enough.
 pub(super) fn because(headroom_bytes: u64) -> String {
     match headroom_bytes {
         0 => String::new(),

@@ -1,4 +1,4 @@
-//! What commands place that are on their way: that room is taken, though nothing committed says so yet.
+//! Placements of commands in flight: their space counts as used before they are committed.
 
 use crate::command::{ChangeKind, ChunkChange, Placement, StoreLocation, ZoneAction};
 use crate::state::{VolumeRecord, ZoneState};
@@ -6,12 +6,12 @@ use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkId, ChunkIndex, Geometry, NodeId, VolumeId};
 
-/// Replicas that are placed by a command on its way: nothing committed names them yet.
+/// Replicas placed by a command in flight: no committed configuration names them yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingPlacements {
     /// Where, each to hold `bytes`.
     pub places: Vec<StoreLocation>,
-    /// What each of them can hold.
+    /// Size of each replica.
     pub bytes: u64,
     /// Nodes that hold the chunk already.
     pub holders: Vec<NodeId>,
@@ -51,7 +51,7 @@ pub fn placing(action: &ZoneAction, state: &ZoneState) -> Vec<PendingPlacements>
     changes.iter().filter_map(of).collect()
 }
 
-/// The same of a growth: its new chunks, and what more the last one can hold.
+/// The same for a growth: its new chunks, and the growth of the last one.
 fn placing_growth(
     volume: VolumeId,
     size_bytes: u64,

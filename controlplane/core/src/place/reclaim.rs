@@ -1,14 +1,13 @@
-//! Room that deleted replicas still take. Nodes give it back a moment after they have erased them, and say so with a
-//! heartbeat.
+//! Space still occupied by deleted replicas. Nodes free it shortly after erasing them, and report that in a heartbeat.
 //!
-//! Nothing is placed there before. It only tells a lack of room that is over soon from one that stays.
+//! Nothing is placed there until then. It only serves to distinguish a temporary lack of space from a lasting one.
 
 use super::{NodeSpace, ZoneSpace};
 use alloc::vec::Vec;
 use ashlar_types::NodeId;
 
 impl ZoneSpace<'_> {
-    /// Nodes that still have to give back room.
+    /// Nodes that have yet to free space.
     #[must_use]
     pub fn giving_back(&self) -> Vec<NodeId> {
         let gives_back = |home: &&NodeSpace| home.stores.iter().any(|room| room.returning > 0);

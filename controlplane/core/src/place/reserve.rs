@@ -1,15 +1,16 @@
-//! The last room of a zone is for chunks that are down to one replica, or will be after the next loss.
+//! Reserves a zone's last free space for chunks that are down to one replica, or will be after the next loss.
 //!
-//! If there is room for all missing replicas, nothing is kept. Otherwise third replicas would take what is left, and the
-//! writes of chunks that lose another node would wait until somebody adds one. So these are not placed in
-//! - what chunks lack that need a replica now, and
-//! - one and a half times what the loss of another node would add to that: two in so many of the chunks that have two
-//!   replicas. With three nodes or fewer a third replica protects as much as the room that it takes, so this part is
-//!   not kept.
+//! If all missing replicas fit, nothing is reserved. Otherwise third replicas would take the remaining space, and
+//! chunks that lose another node would block writes until an operator adds one. So third replicas cannot use
+//! - the space needed by chunks that need a replica now, and
+//! - one and a half times what the loss of another node would add to that: with n nodes, 2/n of the chunks that have
+//!   two replicas. With three nodes or fewer, a third replica protects as much as the space it takes, so this part is
+//!   not reserved.
 
 use super::{NodeSpace, ZoneSpace};
 
-/// At most one part in so many of the capacity is kept: what is missing may be too large for any node, or have no source.
+/// At most one part in this many of the capacity is reserved: a missing replica may be too large for any node, or have
+/// no source.
 const KEPT_ONE_IN: u64 = 10;
 
 impl ZoneSpace<'_> {

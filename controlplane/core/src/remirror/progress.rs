@@ -1,5 +1,5 @@
-//! How far chunks are that lack replicas or are being filled: since when, how fast their learners are filled, and how
-//! many got all their replicas lately. For people; no decision looks at it.
+//! Progress of chunks that are degraded or being filled: since when, the fill rate of their learners, and how many were
+//! restored recently. For display only.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -7,9 +7,9 @@ use ashlar_types::message::cluster::{ReplicaReport, ReplicaState};
 use ashlar_types::{ChunkConfig, ChunkId, ReplicaId, Time};
 use core::time::Duration;
 
-/// For how long it is remembered that a chunk got all its replicas.
+/// How long a restored chunk is remembered.
 const LATELY: Duration = Duration::from_secs(60);
-/// Those of so long are counted together.
+/// Bucket width for counting restored chunks.
 const TOGETHER: Duration = Duration::from_secs(1);
 
 /// See the module.
@@ -17,14 +17,14 @@ const TOGETHER: Duration = Duration::from_secs(1);
 pub struct RemirrorProgress {
     /// Since when each of these chunks lacks replicas or is being filled.
     since: BTreeMap<ChunkId, Time>,
-    /// Their learners, by the reports of these.
+    /// Fill progress of their learners, from the learners' reports.
     fills: BTreeMap<ChunkId, Vec<(ReplicaId, FillSamples)>>,
-    /// How many chunks got all their replicas from when on, oldest first.
+    /// Start time and number of restored chunks per bucket, oldest first.
     restored: VecDeque<(Time, u32)>,
 }
 
-/// What a learner had received at its first report and at its last one. It has none before it has received anything:
-/// until then it may have waited for its turn.
+/// A learner's progress at its first and its latest report. Sampling starts only once it has received data: until then
+/// it may have been queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FillSamples {
     first: (Time, u32),
@@ -79,7 +79,8 @@ impl RemirrorProgress {
         lately.map(|(_, chunks)| chunks).sum()
     }
 
-    /// How long it takes at that rate until as many more did, for a leader that leads since then. `None`: none did.
+    /// Time to restore this many more chunks at that rate, given when this member became leader. `None` if none was
+    /// restored.
     #[must_use]
     pub fn left_of(&self, now: Time, leads_since: Time, chunks: u32) -> Option<Duration> {
         let each = now.since(leads_since).min(LATELY).checked_div(self.restored_lately(now))?;
@@ -92,13 +93,13 @@ impl RemirrorProgress {
         self.fills.remove(&chunk);
     }
 
-    /// A replica that is not in sync reports how it is.
+    /// Handles the report of a replica that is not in sync.
     pub(crate) fn on_report(&mut self, now: Time, report: &ReplicaReport) {
         let ReplicaState::Filling { blocks_done: blocks @ 1.. } = report.state else { return };
         let fills = self.fills.entry(report.chunk).or_default();
         match fills.iter_mut().find(|(replica, _)| *replica == report.replica) {
             Some((_, fill)) if fill.last.1 <= blocks => fill.last = (now, blocks),
-            // It is filled anew.
+            // The fill has restarted.
             Some((_, fill)) => *fill = FillSamples::begun(now, blocks),
             None => fills.push((report.replica, FillSamples::begun(now, blocks))),
         }
@@ -109,8 +110,8 @@ impl RemirrorProgress {
         self.since.get(&chunk).copied()
     }
 
-    /// How long it takes until all learners of a chunk are in sync: at most, because one that was in sync before gets less
-    /// than the whole chunk. `None`: it is not known of each.
+    /// Time until all learners of a chunk are in sync. An upper bound, because a former in-sync replica needs less than
+    /// the whole chunk. `None` unless it is known for each.
     pub(crate) fn left(&self, now: Time, config: &ChunkConfig) -> Option<Duration> {
         let fills = self.fills.get(&config.chunk)?;
         let left = |learner: &ReplicaId| {
