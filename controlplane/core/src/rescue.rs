@@ -1,16 +1,15 @@
-//! Rescue: after the loss of a majority, a zone goes on with one member of its control plane
-//! (design.md section 9, decisions/0011).
+//! Rescue: after losing its majority, a control plane continues with one member (design.md section 9, decisions/0011).
 //!
-//! The lost members may have committed configurations that the surviving one never received, and
-//! nodes may have acknowledged writes under them. So nothing is decided about a chunk before it is
-//! *settled*:
-//! - every replica in sync or learning under the newest configuration that any node has says which one
-//!   it has; a newer one names others, who are asked too (`inquiry.rs`);
-//! - a replica that says nothing holds the chunk up, unless its store is revoked, because an operator states that it is
-//!   fenced. Then every node has to speak, as others may hold what it knew last; and what too many fenced nodes alone
-//!   may have had is on record as at risk. The volume has to be attached anew, as its client may have read it;
-//! - a settled chunk goes on under an epoch above all that the lost members can have given. New replicas
-//!   have their incarnations from epochs, so none of theirs is used again either.
+//! The lost members may have committed configurations that the survivor never received, and nodes may have acknowledged
+//! writes under them. So nothing is decided about a chunk until it is *settled*:
+//! - every in-sync replica and learner of the newest configuration known to any node reports its own configuration. If
+//!   that is newer, the replicas it names are queried too (`inquiry.rs`);
+//! - a replica that does not answer blocks the chunk, unless an operator states that it is fenced, which revokes its
+//!   store. Then every node has to report, as others may hold what it knew last. If so many nodes are fenced that they
+//!   alone may have held writes, the chunk is recorded as at risk, and the volume must be attached again, as its client
+//!   may have read those writes;
+//! - a settled chunk continues under an epoch above any that the lost members can have issued. Incarnations derive from
+//!   epochs, so none of theirs is reused either.
 
 use crate::apply::CommandRefusal;
 use crate::change;
@@ -25,15 +24,15 @@ use ashlar_types::{
     ChunkConfig, ChunkId, Epoch, Generation, ReplicaId, StaleInfo, StoreId, VolumeId, wire_struct,
 };
 
-/// How far epochs go up: a chunk that changes a hundred times a second needs more than a year for it.
+/// How far epochs jump: a chunk that changes a hundred times a second needs more than a year to get there.
 const EPOCHS_SKIPPED: u64 = 1 << 32;
-/// How far the generation of a volume goes up that may have lost writes: attachments that only fenced nodes
-/// heard of are below it.
+/// How far the generation jumps for a volume that may have lost writes: beyond any attachment known only to fenced
+/// nodes.
 const GENERATIONS_SKIPPED: u64 = 1 << 16;
-/// What the client is called that has a volume under a generation known to nodes alone.
+/// The client name of an attachment whose generation only nodes knew.
 const UNKNOWN_CLIENT: &str = "unknown since the control plane was rescued";
 
-/// What is committed of the latest rescue.
+/// The committed record of the latest rescue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RescueRecord {
     /// Chunks below this epoch are not settled.
@@ -44,7 +43,7 @@ pub struct RescueRecord {
     pub by: String,
 }
 
-/// A chunk of which every replica that matters has said what it has.
+/// A chunk whose relevant replicas have all reported.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettledChunk {
     /// The newest configuration that any node has.
@@ -58,14 +57,14 @@ wire_struct! {
     SettledChunk { config, at_risk }
 }
 
-/// What an operator states when a control plane is rescued.
+/// The operator's statement for a rescue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statement {
-    /// Members that never run again, with their addresses: all but one.
+    /// Members that will never run again, with their addresses: all but one.
     pub lost: Vec<(u64, String)>,
-    /// The member that is left.
+    /// The surviving member.
     pub left: (u64, String),
-    /// Stores that never run again with what they hold.
+    /// Stores that will never run again with their current data.
     pub fenced: BTreeSet<StoreLocation>,
     /// When, milliseconds since 1970.
     pub at_millis: u64,
@@ -80,14 +79,14 @@ impl ZoneState {
         self.rescued.as_ref()
     }
 
-    /// Whether the control plane may decide about a chunk: always, unless it was rescued since.
+    /// Whether the control plane may decide about a chunk: always, unless it is still unsettled after a rescue.
     #[must_use]
     pub fn is_settled(&self, config: &ChunkConfig) -> bool {
         config.epoch >= self.floor()
     }
 
-    /// Nodes with a store that was ever stated to be fenced. Stores of removed nodes are not: those nodes
-    /// held nothing, and can have held nothing since.
+    /// Number of nodes with a store that was ever stated to be fenced. Stores of removed nodes do not count: those
+    /// nodes held nothing, then or since.
     pub(crate) fn fenced_nodes(&self) -> usize {
         let nodes = self.revoked.iter().map(|place| place.node).filter(|node| *node != NOBODY);
         nodes.collect::<BTreeSet<_>>().len()
@@ -103,7 +102,7 @@ impl ZoneState {
         self.rescued.as_ref().map_or(Epoch(1), |record| record.floor)
     }
 
-    /// Stores of a node that anything is known of: those it has, and those that replicas are named on.
+    /// All known stores of a node: those it has, and those that replicas are named on.
     #[must_use]
     pub fn places_of(&self, node: ashlar_types::NodeId) -> BTreeSet<StoreLocation> {
         let known = self.node(node).into_iter().flat_map(|record| record.stores.iter().copied());
@@ -119,8 +118,8 @@ impl ZoneState {
         nodes.flat_map(|node| self.places_of(node)).find(|place| place.store == store)
     }
 
-    /// The state with which the zone goes on without its other members. Not a command: no member is
-    /// left to agree with, and the result begins a new log.
+    /// Turns the state into the one with which the zone continues without its other members. Not a command: there is no
+    /// quorum to commit it, and the result starts a new log.
     pub fn rescue(&mut self, said: &Statement) {
         let before: Vec<(u64, String)> =
             said.lost.iter().chain(core::iter::once(&said.left)).cloned().collect();
@@ -219,8 +218,8 @@ impl ZoneState {
         changed.insert(Key::Chunk(id));
     }
 
-    /// The volume goes on under a later generation. If nodes have heard of it, somebody attached or detached
-    /// it since; which client has it is not known, so taking it needs `--force`.
+    /// Moves the volume to a later generation. If nodes knew that generation, it was attached or detached since. Its
+    /// client is unknown, so taking it over needs `--force`.
     fn take_over_generation(
         &mut self,
         volume: VolumeRecord,

@@ -1,18 +1,18 @@
-//! Salvage: a stale replica takes over by an operator's decision, because no replica in sync is
-//! left (design.md section 3, decisions/0011).
+//! Salvage: an operator makes a stale replica primary because no in-sync replica is left (design.md section 3,
+//! decisions/0011).
 //!
-//! The only way in which a replica that was not in sync becomes primary. What was acknowledged after
-//! it left the in-sync set is lost by it, so:
-//! - every replica that was in sync is out of the way first: its store is revoked (the operator states
-//!   that the node is fenced), gone (its node came without it), or it says itself that it is no use;
-//! - a store that is gone is revoked with it: it may be found again, with a primary that knows nothing
-//!   of what happened and needs nobody's consent;
-//! - a revoked store is never admitted again, whoever brings it, and so never serves;
-//! - the replica that takes over is stale and not suspect: what it holds is what the chunk was;
-//! - the generation goes up in the whole volume: no client goes on writing that may have read what is
-//!   lost; it attaches the volume anew, and starts from what is left;
-//! - what is at risk stays on record until an operator acknowledges it;
-//! - one command salvages all chunks that it names, or none.
+//! This is the only way for a replica that was not in sync to become primary. Writes acknowledged after it left the
+//! in-sync set are lost, so:
+//! - every in-sync replica must first be unable to serve: its store is revoked (the operator states that the node is
+//!   fenced) or gone (its node registered without it), or it reports itself unusable;
+//! - a store that is gone is revoked too: it may turn up again, with a primary that is unaware of the salvage and needs
+//!   no other replica's consent;
+//! - a revoked store is never admitted again on any node, and so never serves;
+//! - the replica that takes over is stale but not suspect: it holds an earlier state of the chunk;
+//! - the generation is raised for the whole volume, so a client that may have read lost data cannot keep writing. It
+//!   must attach again, and starts from what is left;
+//! - the data at risk stays on record until an operator acknowledges it;
+//! - one command salvages all the chunks it names, or none.
 
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::change;
@@ -57,7 +57,7 @@ pub enum SalvageRefusal {
         /// Its node.
         node: NodeId,
     },
-    /// It has lost part of what it held, or is a mixture.
+    /// It has lost part of its data, or holds a mix of old and new data.
     #[error("the replica on {node} is suspect: its store has lost a part of it; name another one")]
     Suspect {
         /// Its node.
@@ -71,15 +71,15 @@ pub enum SalvageRefusal {
     },
 }
 
-/// What the salvage of a chunk may have lost: all of it may miss what was acknowledged from one epoch
-/// on, as no replica that is left knows which blocks were written since.
+/// What the salvage of a chunk may have lost. Any block may lack the writes acknowledged after some epoch, as no
+/// surviving replica knows which blocks were written since.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AtRisk {
-    /// The epoch that the salvage made.
+    /// The epoch created by the salvage.
     pub epoch: Epoch,
     /// The replica that took over.
     pub primary: ReplicaId,
-    /// The last epoch in which it had every acknowledged write. Of several salvages, the first of all.
+    /// The last epoch in which it had every acknowledged write. After several salvages, the earliest such epoch.
     pub complete_to: Epoch,
     /// When, milliseconds since 1970.
     pub at_millis: u64,
@@ -91,14 +91,14 @@ wire_struct! {
     AtRisk { epoch, primary, complete_to, at_millis, by }
 }
 
-/// A stale replica that could take over, or could not.
+/// A stale replica considered for a salvage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The replica.
     pub replica: ReplicaId,
     /// The last epoch in which it had every acknowledged write.
     pub complete_to: Epoch,
-    /// Why it cannot; none: it can.
+    /// Why it cannot take over; none if it can.
     pub unfit: Option<SalvageRefusal>,
 }
 
@@ -109,7 +109,7 @@ impl ZoneState {
         self.revoked.contains(&StoreLocation { node, store })
     }
 
-    /// What salvages of a volume may have lost, and nobody has acknowledged.
+    /// The unacknowledged risks from a volume's salvages.
     pub fn at_risk(&self, volume: VolumeId) -> impl Iterator<Item = (ChunkId, &AtRisk)> {
         let at = |index| ChunkId { volume, index: ChunkIndex(index) };
         self.salvaged.range(at(0)..=at(u32::MAX)).map(|(chunk, risk)| (*chunk, risk))
@@ -131,10 +131,10 @@ impl ZoneState {
         all
     }
 
-    /// A store that is revoked may not come back, whatever node brings it.
+    /// Checks that a node registers with no revoked store, whichever node had it before.
     ///
     /// # Errors
-    /// The first of the node's stores that is.
+    /// The first of its stores that is revoked.
     pub fn check_revoked(&self, node: &NodeRecord) -> Result<(), CommandRefusal> {
         let revoked = self.revoked.iter().find(|place| node.stores.contains(&place.store));
         match revoked.copied() {
@@ -229,11 +229,11 @@ impl ZoneState {
             return Err(SalvageRefusal::NotFenced { node, store });
         }
         let is_left = |replica: &ReplicaId| !self.is_out_of_the_way(*replica, fenced);
-        // Learners were filled from what is no more. A replica that was in sync keeps its data, as any stale
-        // replica; it comes back under another name, from nothing.
+        // Learners were filled from data that is now lost. A formerly in-sync replica keeps its data, like any stale
+        // replica; it returns empty, as a new incarnation.
         let forgotten = old.learners.clone();
         let mut config = change::with_generation(chunk, generation).config;
-        // A stale replica whose store is away stays: it may come back with more than this one has.
+        // A stale replica on an absent store is kept: it may return with newer data than this one has.
         let never = |r: &ReplicaId| {
             fenced.contains(&StoreLocation::of(*r)) || self.is_revoked(r.node, r.store)
         };
@@ -263,7 +263,7 @@ impl ZoneState {
         changed.insert(Key::Chunk(id));
     }
 
-    /// What a chunk may have lost, of several times the most.
+    /// Records what a chunk may have lost. Of several salvages, the largest loss is kept.
     pub(crate) fn note_risk(&mut self, id: ChunkId, risk: AtRisk, changed: &mut BTreeSet<Key>) {
         let before = self.salvaged.get(&id).map_or(risk.complete_to, |former| former.complete_to);
         let complete_to = before.min(risk.complete_to);
@@ -281,7 +281,7 @@ impl ZoneState {
         Ok(CommandResult::Volume { volume })
     }
 
-    /// Nobody needs to know any more what salvages of a volume may have lost.
+    /// Drops the records of what a volume's salvages may have lost.
     pub(crate) fn forget_salvages(&mut self, volume: VolumeId, changed: &mut BTreeSet<Key>) {
         let chunks: Vec<ChunkId> = self.at_risk(volume).map(|(chunk, _)| chunk).collect();
         for chunk in chunks {
@@ -296,7 +296,7 @@ struct SalvagedChunk {
     chunk: Chunk,
     /// Replicas that are no longer named and must be erased by their holders.
     forgotten: Vec<ReplicaId>,
-    /// Where replicas were in sync and never will be again.
+    /// Stores of formerly in-sync replicas that will never be in sync again.
     out_of_the_way: Vec<StoreLocation>,
     complete_to: Epoch,
 }

@@ -1,18 +1,17 @@
-//! What a salvage would do, chunk by chunk: the leader's check before it proposes one.
+//! The leader's check before it proposes a salvage: what it would do, chunk by chunk.
 //!
-//! [`crate::salvage`] holds the rules that every member applies to what is committed. This is what
-//! only a leader can see, and it is stricter:
-//! - a node that is stated to be fenced must be declared dead: one that lives would go on serving,
-//!   whatever an operator believes;
-//! - a chunk with a replica in sync whose node is not declared dead is left alone, as that one serves
-//!   or is elected; unless the replica itself says at this epoch that it is no use;
-//! - the replica that takes over is on a node that can serve now, with that store: otherwise the chunk
-//!   would wait for a node again, and the replicas in sync would be gone for nothing;
-//! - of several, the one that lost least takes over, unless the operator names a node;
-//! - nothing is revoked that no chunk needs.
+//! [`crate::salvage`] holds the rules that every member applies to the committed state. The rules here use the leader's
+//! observations, and are stricter:
+//! - a node stated to be fenced must be declared dead: a live one would keep serving, whatever the operator believes;
+//! - a chunk is left alone if an in-sync replica's node is not declared dead, as that replica serves or will be
+//!   elected, unless it reports itself unusable at this epoch;
+//! - the replica that takes over must be on a node that can serve now, with that store. Otherwise the chunk would wait
+//!   for a node again, and the in-sync replicas would have been dropped for nothing;
+//! - of several candidates, the one that lost least takes over, unless the operator names a node;
+//! - only stores that a chunk needs revoked are revoked.
 //!
-//! Pure: state and observations in, plan out. The committed state may be another one by the time the
-//! command is applied; it is a compare-and-set on every epoch.
+//! Pure: state and observations in, plan out. The state may change before the command is applied, so the command is a
+//! compare-and-set on every epoch.
 
 use crate::command::{ChunkSalvage, StoreLocation};
 use crate::observe::Observations;
@@ -33,9 +32,9 @@ pub struct SalvageRequest {
     pub chunks: BTreeSet<ChunkIndex>,
     /// Nodes that never run again with their present stores.
     pub fenced_nodes: BTreeSet<NodeId>,
-    /// The same of single stores.
+    /// The same for individual stores.
     pub fenced_stores: BTreeSet<StoreId>,
-    /// Whose stale replicas take over; none: in each chunk the one that lost least.
+    /// The node whose stale replicas take over; none: in each chunk the one that lost least.
     pub from: Option<NodeId>,
 }
 
@@ -55,7 +54,7 @@ pub enum SalvageRequestError {
     NodeLives {
         /// The node.
         node: NodeId,
-        /// How it is, in words.
+        /// Its current state, in words.
         cause: String,
     },
     /// A node holds nothing in sync of these chunks.
@@ -101,10 +100,10 @@ pub enum SalvageStep {
         primary: ReplicaId,
         /// The last epoch of which it has every acknowledged write.
         complete_to: Epoch,
-        /// Replicas in sync that said at this epoch that they are no use.
+        /// In-sync replicas that reported themselves unusable at this epoch.
         confirmed: Vec<ReplicaId>,
     },
-    /// It needs no salvage: this replica in sync lives.
+    /// No salvage is needed: this in-sync replica is alive.
     LeftAlone {
         /// The replica.
         lives: ReplicaId,
@@ -136,7 +135,7 @@ pub enum UnusableReason {
     /// Its node does not serve now.
     #[error("its node is not up: {0}")]
     NodeDown(String),
-    /// Its node does, without the store.
+    /// Its node is up, but has not reported the store.
     #[error("its node is up, and has not reported the store yet")]
     StoreUnheard,
 }
@@ -207,7 +206,7 @@ pub fn plan_salvage(
     if needed.is_empty() {
         return Ok(plan);
     }
-    // A store that is fenced without need would be lost without need: it is revoked for ever.
+    // Fencing a store needlessly would lose it for nothing: revocation is permanent.
     let holds = |node: &&NodeId| needed.iter().any(|place| place.node == **node);
     if let Some(node) = request.fenced_nodes.iter().find(|node| !holds(node)) {
         return Err(SalvageRequestError::NodeForNothing { node: *node });
@@ -264,7 +263,7 @@ impl SalvagePlanner<'_> {
         };
         let left: Vec<ReplicaId> = config.in_sync.iter().filter(may_serve).copied().collect();
         let not_dead = left.iter().filter(|replica| !self.is_dead(replica.node));
-        // One that only may live is named if there is no other.
+        // Name a replica that is only possibly alive if none is known to be up.
         let is_up = |node: NodeId| self.verdicts.get(&node).is_some_and(Verdict::is_usable);
         if let Some(lives) = not_dead.min_by_key(|replica| !is_up(replica.node)) {
             return SalvageStep::LeftAlone { lives: *lives };
@@ -296,7 +295,7 @@ impl SalvagePlanner<'_> {
         let report = self.seen.report(chunk, replica);
         match report.map(|report| report.state) {
             Some(ReplicaState::Gone) => return Some(UnusableReason::Erased),
-            // Damaged since it left the in-sync set: what is committed does not know.
+            // Damaged since it left the in-sync set, which the committed state does not show.
             Some(ReplicaState::Suspect) => {
                 return Some(UnusableReason::Refused(SalvageRefusal::Suspect { node }));
             }

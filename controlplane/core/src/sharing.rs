@@ -1,24 +1,22 @@
-//! Which nodes share chunks with which, and how few with each (copysets, decisions/0014).
+//! Tracks which nodes share chunks, and bounds the number of peers per node (copysets, decisions/0014).
 //!
-//! Two nodes share a chunk while its configuration names both, in whichever role: one that is away may
-//! come back as a replica of it. A node that shares with few others beats to few, and fewer sets of three
-//! nodes lose data when all three die. So a node shares with at most `peers_per_node_max` others, as long
-//! as there is any choice.
+//! Two nodes share a chunk while its configuration names both, in any role: an absent replica may return. With few
+//! peers per node, fewer sets of three nodes lose data when all three die. So a node shares with at most
+//! `peers_per_node_max` others, as long as there is a choice.
 //!
-//! Bounds for single nodes alone would lead to a dead end: once all nodes have as many peers as
-//! they may have, hardly any third node shares chunks with both of two others, and a replica that
-//! these two lost finds no place. So nodes form *groups*: all nodes that are connected through
-//! shared chunks. In a group of at most one more node than the bound, every placement keeps the
-//! bound, now and after any loss. Groups are not stored: they follow from the configurations.
+//! Per-node bounds alone would lead to a dead end: once all nodes are at the bound, hardly any third node shares chunks
+//! with both of two others, so a replica that those two lost finds no place. So nodes form *groups*: sets of nodes
+//! connected through shared chunks. In a group no larger than the bound plus one, every placement keeps the bound, now
+//! and after any loss. Groups are not stored: they follow from the configurations.
 //!
 //! ```text
-//! new chunk, or new home   the group does not grow, or up to the usual size          (Bound::Group)
+//! new chunk or replica     the group does not grow, or only to the usual size        (Bound::Group)
 //!   otherwise              it grows up to peers_per_node_max + 1                     (Bound::Largest)
-//!   otherwise              each pair shares already, or both may have one more       (Bound::Pairs)
-//!   otherwise              wherever there is room: a replica comes before the bound  (Bound::None)
+//!   otherwise              each pair shares already, or both may have one more peer  (Bound::Pairs)
+//!   otherwise              any node with space: a replica comes before the bound     (Bound::None)
 //! ```
-//! The usual size is three quarters of the largest at most: what is left is for nodes that come later. A
-//! group below two thirds of it does not stay so while it can grow: its nodes' recovery would be the work of few.
+//! The usual size is at most three quarters of the largest, leaving room for nodes added later. A group below two
+//! thirds of the usual size grows if it can, as too few nodes would otherwise share the recovery work.
 
 use crate::state::ZoneState;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -26,14 +24,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 use ashlar_types::{ChunkConfig, NodeId};
 
-/// Other nodes that a node shares chunks with, unless the members' configuration says otherwise
-/// (`placement.peers_per_node_max`; design.md section 3). Twice as many spread the recovery of a node over
-/// twice as many, and make it twice as likely that three dead nodes have a chunk in common.
+/// Default bound on the number of nodes that a node shares chunks with (`placement.peers_per_node_max`; design.md
+/// section 3). Doubling it spreads a node's recovery over twice as many peers, and doubles the chance that three dead
+/// nodes have a chunk in common.
 pub const PEERS_PER_NODE_MAX: usize = 32;
-/// Fewest that can be configured: a group of them holds a volume with the most replicas, and one more.
+/// Lowest configurable bound: such a group fits a volume with the most replicas, plus one.
 pub const PEERS_PER_NODE_MIN: usize = 5;
 
-/// How strictly a choice keeps the bound; see the module.
+/// How strictly a placement keeps the bound on sharing nodes, strictest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Bound {
     /// Groups stay as they are, or grow to the size of new ones.
@@ -65,7 +63,7 @@ impl SharedChunkCounts {
         }
     }
 
-    /// Without empty entries, so that equal states compare equal however they came about.
+    /// Removes empty entries, so that equal states compare equal whatever their history.
     pub(crate) fn remove(&mut self, config: &ChunkConfig) {
         for (node, peer) in pairs(config) {
             let Some(of_node) = self.0.get_mut(&node) else {
@@ -101,7 +99,8 @@ fn pairs(config: &ChunkConfig) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
     })
 }
 
-/// Which nodes share chunks, with what is placed meanwhile: nodes by their position among all of the zone's.
+/// Which nodes share chunks, including placements made since. Nodes are identified by their index among all nodes of
+/// the zone.
 #[derive(Clone, Debug)]
 pub(crate) struct Sharing {
     nodes: Vec<NodeId>,
@@ -114,15 +113,15 @@ pub(crate) struct Sharing {
     group: Vec<usize>,
     /// Nodes of each group.
     size: Vec<usize>,
-    /// Nodes that a group has if nothing speaks against it.
+    /// The preferred group size.
     usual: usize,
 }
 
-/// What a choice must fit to: those that are chosen or hold the chunk already.
+/// The nodes that are already chosen for a chunk or hold it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ChunkNodes {
     members: Vec<usize>,
-    /// Pairs among them that do not share yet, for each.
+    /// For each of them, the number of the others that it does not share with yet.
     fresh: Vec<usize>,
     groups: BTreeSet<usize>,
     /// Nodes of these groups.
@@ -149,7 +148,7 @@ impl Sharing {
         sharing
     }
 
-    /// Puts a node and all that are reached from it into a group.
+    /// Assigns a node, and all nodes connected to it, to a group.
     fn gather(&mut self, node: usize, state: &ZoneState) {
         if self.group.get(node) != Some(&usize::MAX) {
             return;
@@ -204,7 +203,7 @@ impl Sharing {
         }
     }
 
-    /// One more belongs to a circle.
+    /// Adds a node to a chunk's nodes.
     pub(crate) fn widen(&mut self, circle: &mut ChunkNodes, node: usize, state: &ZoneState) {
         self.load(node, state);
         let row = self.row(node);
@@ -223,7 +222,7 @@ impl Sharing {
         }
     }
 
-    /// Whether a node may hold a chunk together with those of a circle.
+    /// Whether a node may hold a chunk together with the nodes of `circle`.
     pub(crate) fn allows(&self, bound: Bound, circle: &ChunkNodes, node: usize) -> bool {
         if circle.members.is_empty() {
             return true;
@@ -254,13 +253,13 @@ impl Sharing {
         self.peers_of(node) + fresh <= self.peers_max
     }
 
-    /// How many chunks a node shares with those of a circle.
+    /// How many chunks a node shares with the nodes of `circle`.
     pub(crate) fn shared(&self, circle: &ChunkNodes, node: usize) -> u64 {
         let of = |member: &usize| self.row(*member).get(node).copied().unwrap_or(0);
         circle.members.iter().map(|member| u64::from(of(member))).sum()
     }
 
-    /// A chunk is placed on all of a circle.
+    /// Records a chunk placed on all nodes of `circle`.
     pub(crate) fn place(&mut self, circle: &ChunkNodes, state: &ZoneState) {
         for member in &circle.members {
             self.load(*member, state);
@@ -294,7 +293,7 @@ impl Sharing {
     }
 }
 
-/// The zone in equal parts, with room to grow; as a whole, if it is no larger than a group may be.
+/// The group size that divides the zone evenly, with room to grow; the whole zone if it fits in one group.
 fn usual_group(nodes: usize, peers_max: usize) -> usize {
     if nodes <= peers_max.saturating_add(1) {
         return peers_max.saturating_add(1);

@@ -1,9 +1,9 @@
-//! The bytes of a snapshot: all entries of the state in order of key, each key and value behind its length.
+//! Snapshot encoding: all entries of the state in key order, each key and value length-prefixed.
 //!
-//! Those of a large state take a quarter of a second, in which no call would be answered. So the entries of which there may
-//! be many (chunks, tokens, erasures) can be written some thousands at a time, while the state goes on changing. What has
-//! changed since it was written is written again in the end, and takes its place without the state: in another thread,
-//! if there is one.
+//! Encoding a large state takes a quarter of a second, during which no call would be answered. So the numerous entries
+//! (chunks, tokens, erasures) can be written a few thousand at a time while the state keeps changing. Entries that
+//! changed after being written are written again at the end. They are merged in without access to the state, on another
+//! thread if there is one.
 
 use crate::key::Key;
 use crate::state::{SNAPSHOT_VERSION, ZoneState};
@@ -11,10 +11,10 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use ashlar_types::codec::{Reader, Wire};
 
-/// A snapshot of which some entries are written.
+/// A partly written snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct SnapshotDraft {
-    /// Those of which there may be many, in order of key.
+    /// The numerous entries written so far, in key order.
     many: Vec<u8>,
     /// The last of them.
     last: Option<Key>,
@@ -22,20 +22,20 @@ pub struct SnapshotDraft {
     changed: BTreeSet<Key>,
 }
 
-/// A snapshot that lacks nothing, and has some entries twice.
+/// A complete snapshot that still has some entries twice.
 #[derive(Clone, Debug)]
 pub struct SnapshotParts {
-    /// What comes before the entries of which there may be many.
+    /// The entries that sort before the numerous ones.
     head: Vec<u8>,
     many: Vec<u8>,
-    /// Newer ones of these, each with its key. One that is gone has no bytes.
+    /// Newer versions of numerous entries, each with its key. A deleted entry has no bytes.
     newer: Vec<(Vec<u8>, Vec<u8>)>,
     /// What comes after them.
     tail: Vec<u8>,
 }
 
 impl SnapshotDraft {
-    /// Writes so many more entries. True if these were the last of which there may be many.
+    /// Writes the next batch of entries. True once all numerous entries are written.
     pub fn write_more(&mut self, state: &ZoneState, count: usize) -> bool {
         let (last, mut written) = (self.last.clone(), 0);
         for key in state.many_keys_after(last.as_ref()).take(count) {
@@ -46,7 +46,7 @@ impl SnapshotDraft {
         written < count
     }
 
-    /// These entries of the state have changed. Has to be told of all that do.
+    /// Records changed entries. Must be called for every change of the state.
     pub fn on_changed(&mut self, changed: &BTreeSet<Key>) {
         let Some(last) = &self.last else { return };
         let is_written = |key: &&Key| key.is_of_many() && *key <= last;
@@ -75,7 +75,7 @@ impl SnapshotDraft {
 }
 
 impl SnapshotParts {
-    /// All of it, with the newest entry of each key.
+    /// Merges the parts, keeping the newest entry of each key.
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         let Self { head: mut out, many, newer, tail } = self;
@@ -107,7 +107,7 @@ fn put_entry(out: &mut Vec<u8>, state: &ZoneState, key: &Key) {
     }
 }
 
-/// Appends a key or a value behind its length.
+/// Appends a length-prefixed key or value.
 fn put_part(out: &mut Vec<u8>, part: impl FnOnce(&mut Vec<u8>)) {
     let at = out.len();
     0_u32.put(out);

@@ -1,22 +1,22 @@
-//! Spreads primaries over the nodes again. A node that was away is the primary of next to nothing when it is back, and
-//! others serve its share: no election gives it back, as nothing is wrong with them. The same holds for a new node.
+//! Rebalances primaries across nodes. A node that returns leads almost nothing, and others serve its share. No election
+//! corrects that, as those primaries are healthy. The same holds for a new node.
 //!
-//! A client of a chunk waits while it is handed over, until the new primary has opened its term. So there is no
-//! hurry. The rules:
-//! - nothing begins while a replica is missing, filled or moved anywhere, while a primary takes over, or while searches
-//!   are bounded after a large interruption;
-//! - only nodes give and take that have been well, and in sync, for [`REST`]. A node that is dead, cut off, hidden,
-//!   slow, drained or short of space is not well. One that relapses rests for twice as long each time: failing every
-//!   few minutes, it would take primaries and lose them again and again;
-//! - a primary agrees first (`AskToFollow`, decisions/0003), so that it stays in sync, and every replica in sync has
-//!   said under the present epoch that it is: no chunk has fewer replicas for it at any time;
-//! - it begins when one node leads clearly more chunks than another, and goes on until hardly any difference is left.
-//!   Each hand-over brings two nodes closer together: none is taken back, and they come to an end;
-//! - at most [`AT_ONCE`] are handed over at a time, chunks that nobody uses before all others. Those in use go
-//!   together, as their client waits once for all of them, and then has peace for longer.
+//! A chunk's client waits during a hand-over, until the new primary has opened its term, so hand-overs are not rushed.
+//! The rules:
+//! - none starts while any replica is missing, being filled or moving, while a primary is taking over, or while
+//!   searches are limited after a large interruption;
+//! - only nodes that have been healthy and in sync for [`REST`] take part. A node that is dead, cut off, hidden, slow,
+//!   drained or short of space is not healthy. The cooldown doubles with each relapse, as a node that fails every few
+//!   minutes would otherwise keep gaining and losing primaries;
+//! - the primary agrees first (`AskToFollow`, decisions/0003), so that it stays in sync, and every in-sync replica has
+//!   confirmed under the current epoch that it is. A hand-over thus never costs a replica;
+//! - rebalancing starts when one node leads clearly more chunks than another, and continues until hardly any difference
+//!   is left. Each hand-over narrows the gap between two nodes, so none is undone and the process terminates;
+//! - at most [`AT_ONCE`] are handed over at a time, idle chunks first. Chunks in use go in a batch, so that their
+//!   client waits once for all of them and is then left alone for longer.
 //!
-//! While nodes lead about as many, a plan only compares these numbers, which `index.rs` has. Otherwise it looks at some
-//! chunks in each turn. What a leader remembers is volatile: the next one lets all nodes rest first, and goes on.
+//! While the nodes are balanced, a plan only compares the counts from `index.rs`. Otherwise it examines some chunks in
+//! each turn. The state here is volatile: a new leader waits out the cooldown for all nodes, then continues.
 
 use crate::command::{ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::{Elections, Primaries};
@@ -33,18 +33,18 @@ use core::cmp::Reverse;
 use core::ops::Bound;
 use core::time::Duration;
 
-/// How long a node must have been well before it gives or takes primaries.
+/// How long a node must have been healthy before it gives or takes primaries.
 pub const REST: Duration = Duration::from_secs(60);
-/// The longest rest of a node that relapses again and again. After as long without a relapse it counts as any other.
+/// The longest cooldown of a node that keeps relapsing. After this long without a relapse, its cooldown is reset.
 pub const REST_MAX: Duration = Duration::from_secs(60 * 60);
 /// Primaries that are handed over in one turn. There is one turn a second.
 pub const AT_ONCE: u32 = 16;
-/// Turns that pass after one for which clients had to wait, or after all chunks were looked at in vain.
+/// Turns to skip after one that made clients wait, or after a fruitless scan of all chunks.
 const TURNS_OF_PEACE: usize = 30;
 /// Chunks that are looked at in one turn: one millisecond's work.
 const LOOKS: usize = 1_024;
 
-/// Nodes that give and take, each with the number of chunks that it leads.
+/// The participating nodes, each with the number of chunks that it leads.
 type PrimaryCounts = BTreeMap<NodeId, u32>;
 
 /// A primary that was asked to follow another replica.
@@ -55,21 +55,21 @@ struct HandOver {
     since: Time,
 }
 
-/// When a node may give and take again.
+/// A node's cooldown before it may take part again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct NodeRest {
     until: Time,
-    /// How long it rests after it was unwell; zero if it never was.
+    /// Length of the cooldown; zero if the node was never unhealthy.
     length: Duration,
 }
 
 impl NodeRest {
-    /// Of a node that this leader did not know.
+    /// The cooldown of a node that is new to this leader.
     fn new(now: Time) -> Self {
         Self { until: now + REST, length: Duration::ZERO }
     }
 
-    /// The node is not well now.
+    /// Records that the node is unhealthy now.
     fn note_unwell(&mut self, now: Time) {
         if now >= self.until {
             let is_relapse = now.since(self.until) < REST_MAX;
@@ -79,7 +79,7 @@ impl NodeRest {
         self.until = now + self.length.max(REST);
     }
 
-    /// A replica is filled there, or from there: no relapse, but it is not in sync, or busy.
+    /// Records that the node is source or target of a fill: not a relapse, but it is out of sync or busy.
     fn note_filling(&mut self, now: Time) {
         self.until = self.until.max(now + REST);
     }
@@ -90,7 +90,7 @@ impl NodeRest {
 struct Walk {
     /// The last chunk that was looked at; none at the beginning.
     last: Option<ChunkId>,
-    /// Whether chunks in use count too: a whole walk has found no others.
+    /// Whether chunks in use are eligible too, because a full walk found no idle ones.
     disturbs: bool,
     /// Whether anything was found on this walk.
     found: bool,
@@ -107,7 +107,7 @@ impl Walk {
         configs
     }
 
-    /// How it goes on after a turn. None: all chunks were looked at, and nothing can be done.
+    /// The walk after a turn. None if all chunks were examined and nothing can be done.
     fn after_turn(self, has_found: bool) -> Option<Self> {
         let found = self.found || has_found;
         if self.last.is_some() {
@@ -120,12 +120,12 @@ impl Walk {
     }
 }
 
-/// What a leader remembers of hand-overs.
+/// A leader's volatile state for hand-overs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PrimaryBalancer {
     rests: BTreeMap<NodeId, NodeRest>,
     asked: BTreeMap<ChunkId, HandOver>,
-    /// There is one from the beginning until the nodes lead about as many chunks.
+    /// Present from the start of rebalancing until the nodes are balanced.
     walk: Option<Walk>,
     pace: Pace,
 }
@@ -142,8 +142,8 @@ impl Default for PrimaryBalancer {
 }
 
 impl PrimaryBalancer {
-    /// Primaries to ask now, and elections in the place of those that have agreed. To be called at every plan, as this
-    /// is how it learns which nodes were unwell.
+    /// Primaries to ask now, and elections to replace those that have agreed. Call at every plan, so that it can track
+    /// which nodes were unhealthy.
     #[must_use]
     pub fn hand_over(
         &mut self,
@@ -184,7 +184,7 @@ impl PrimaryBalancer {
         elections
     }
 
-    /// Nodes that give and take now.
+    /// The nodes that may take part now.
     fn partners(
         &mut self,
         now: Time,
@@ -193,7 +193,7 @@ impl PrimaryBalancer {
         verdicts: &Verdicts,
     ) -> PrimaryCounts {
         let mut partners = PrimaryCounts::new();
-        // A leader that has not listened yet knows of nobody how they are.
+        // A leader that has not listened long enough knows no node's health.
         if !seen.may_judge(now) {
             return partners;
         }
@@ -212,8 +212,8 @@ impl PrimaryBalancer {
         partners
     }
 
-    /// Elections in the place of primaries that have agreed. Where anything has changed since they were asked, or they
-    /// do not answer, they stay.
+    /// Elections to replace primaries that have agreed. A primary stays if anything has changed since it was asked, or
+    /// if it does not answer.
     fn elect(
         &mut self,
         now: Time,
@@ -240,8 +240,8 @@ impl PrimaryBalancer {
         elections
     }
 
-    /// Whether the nodes differ by too much, and the next turn has come. What has begun goes on for longer than what
-    /// makes it begin: otherwise every new difference of one chunk would be a reason for another hand-over.
+    /// Whether the imbalance is too large and the next turn is due. The threshold to stop is lower than the one to
+    /// start (hysteresis); otherwise every new difference of one chunk would cause another hand-over.
     fn is_due(&mut self, now: Time, leads: &PrimaryCounts) -> bool {
         let enough = if self.walk.is_some() { good_enough(leads) } else { left_alone(leads) };
         if difference(leads) <= enough {
@@ -261,7 +261,7 @@ fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool
         && seen.primaries_in_doubt(..).next().is_none()
 }
 
-/// Whether nothing is wrong with a node that it should lead more chunks.
+/// Whether a node is healthy enough to lead more chunks.
 fn is_well(
     now: Time,
     node: NodeId,
@@ -278,24 +278,24 @@ fn is_well(
         && !is_short
 }
 
-/// Whether each replica in sync says so itself, under the present epoch.
+/// Whether each in-sync replica has confirmed its state under the current epoch.
 fn is_sound(config: &ChunkConfig, seen: &Observations) -> bool {
     config.in_sync.iter().all(|replica| owns(config, *replica, seen))
 }
 
-/// How many more chunks the first node leads than the last one.
+/// The difference between the highest and the lowest primary count.
 fn difference(leads: &PrimaryCounts) -> u32 {
     let (most, fewest) = (leads.values().max(), leads.values().min());
     most.copied().unwrap_or(0).saturating_sub(fewest.copied().unwrap_or(0))
 }
 
-/// What each node would lead if all led as many.
+/// The mean primary count.
 fn share(leads: &PrimaryCounts) -> u32 {
     let nodes = u32::try_from(leads.len()).unwrap_or(u32::MAX);
     leads.values().sum::<u32>().checked_div(nodes).unwrap_or(0)
 }
 
-/// The largest difference for which nothing begins: a quarter of a share, or what one small volume makes.
+/// The largest difference that starts no rebalancing: a quarter of the mean, or what one small volume causes.
 fn left_alone(leads: &PrimaryCounts) -> u32 {
     (share(leads) / 4).max(3)
 }
@@ -305,15 +305,15 @@ fn good_enough(leads: &PrimaryCounts) -> u32 {
     (share(leads) / 10).max(2)
 }
 
-/// By how many chunks two nodes must differ at least for a hand-over between them. Half of the whole difference: so
-/// nodes in the middle are left alone, and yet there is a way over them, as whoever is there is as far from one end.
-/// With less than two, nothing would be gained.
+/// The least difference between two nodes that justifies a hand-over. Half of the total difference, so nodes in the
+/// middle are left alone, yet can serve as an intermediate hop, as each is that far from one end. Below two, nothing
+/// would be gained.
 fn least_gain(leads: &PrimaryCounts) -> u32 {
     (difference(leads) / 2).max(2)
 }
 
-/// Which replica would take over from a primary: the secondary whose node leads the fewest chunks. With it, by how many
-/// these are fewer than those of the primary's node.
+/// The replica that would take over from a primary (the secondary whose node leads the fewest chunks), and how many
+/// fewer that node leads than the primary's.
 fn successor(config: &ChunkConfig, leads: &PrimaryCounts) -> Option<(ReplicaId, u32)> {
     let led = |replica: ReplicaId| Some((*leads.get(&replica.node)?, replica));
     let (fewest, to) = config.secondaries().filter_map(led).min()?;
@@ -321,8 +321,8 @@ fn successor(config: &ChunkConfig, leads: &PrimaryCounts) -> Option<(ReplicaId, 
     Some((to, gain))
 }
 
-/// Which of these chunks are handed over, and to whom. Each time it is the one whose two nodes differ most, so that no
-/// more are handed over than is needed.
+/// Chooses which of these chunks to hand over, and to which replica. It always picks the one whose two nodes differ
+/// most, to avoid needless hand-overs.
 fn choose(mut due: Vec<&ChunkConfig>, mut leads: PrimaryCounts) -> Vec<(&ChunkConfig, ReplicaId)> {
     let mut chosen = Vec::new();
     while chosen.len() < AT_ONCE as usize && difference(&leads) > good_enough(&leads) {
@@ -357,7 +357,7 @@ mod tests {
     /// Nodes with a replica of a chunk, its primary first.
     type Holders = [u32; 3];
 
-    /// So many chunks of which node 4 has a replica each, and is primary of none, as after its restart.
+    /// Chunks that each have a replica on node 4 but their primary elsewhere, as after its restart.
     fn without_fourth(chunks: usize) -> Vec<Holders> {
         (0..chunks).map(|at| [[1, 2, 4], [2, 3, 4], [3, 1, 4]][at % 3]).collect()
     }
@@ -370,7 +370,7 @@ mod tests {
         zone.create_at(geometry, Placement(places))
     }
 
-    /// Every replica in sync says so under the present epoch.
+    /// Every in-sync replica reports under the current epoch.
     fn all_report(zone: &mut Zone) {
         let configs: Vec<ChunkConfig> = zone.state.configs().cloned().collect();
         for config in configs {
@@ -394,7 +394,7 @@ mod tests {
     }
 
     impl SpreadingZone {
-        /// So many nodes that have just rested, with these chunks.
+        /// A zone with these chunks, whose nodes have just finished their cooldown.
         fn of(nodes: u32, holders: &[Holders]) -> Self {
             let mut zone = Zone::of((1..=nodes).map(record));
             create(&mut zone, holders);
@@ -437,7 +437,7 @@ mod tests {
             }
         }
 
-        /// Each primary that is asked agrees, and the elected one takes over within a second. Gives the chunks.
+        /// Each primary that is asked agrees, and the elected one takes over within a second. Returns the chunks.
         fn turn(&mut self) -> Vec<ChunkId> {
             let asks = self.plan().asks;
             self.agree(&asks);
@@ -635,7 +635,7 @@ mod tests {
         };
         let (mut play, asks) = asked();
         assert_eq!(play.plan().changes.len(), 5);
-        // Another change of a chunk is on its way.
+        // Another change of a chunk is in flight.
         let (_, chunk, epoch) = asks[0];
         play.zone.seen.on_proposed(play.zone.now, chunk, epoch);
         assert_eq!(play.plan().changes.len(), 4);
@@ -653,7 +653,7 @@ mod tests {
         assert_eq!(play.plan().changes.len(), 4);
     }
 
-    /// Random numbers of a seed.
+    /// A seeded RNG.
     struct Rng(u64);
 
     impl Rng {
@@ -663,7 +663,7 @@ mod tests {
             u32::try_from((self.0 >> 33) % u64::from(end)).unwrap()
         }
 
-        /// Three of so many nodes. Mostly the first of them is the primary, so that some lead much and some little.
+        /// Three random nodes. Usually the first is the primary, so that the primary counts are skewed.
         fn holders(&mut self, nodes: u32) -> Holders {
             let mut holders = Vec::new();
             while holders.len() < 3 {

@@ -1,9 +1,9 @@
-//! How far the move of a replica is that is to leave its node, and how many replicas of each node are how far.
+//! The stage of each replica's move off its node, and the counts per node and stage.
 //!
-//! A node of a large zone has a quarter of a million replicas, and while it is drained everybody asks how far that is.
-//! The configuration of a chunk tells most of it, and changes seldom: so what it tells is counted then, and nobody
-//! looks at all replicas. The rest depends on what the leader sees: whether the primary can copy, and whether there is
-//! room.
+//! A node of a large zone has a quarter of a million replicas, and the progress of its drain is polled constantly. A
+//! chunk's configuration determines most of the stage and seldom changes, so the counts are updated on change and no
+//! full scan is needed. The rest depends on the leader's observations: whether the primary can copy, and whether there
+//! is space.
 
 use crate::moves::{has_spare, no_home, not_homes};
 use crate::observe::Observations;
@@ -15,7 +15,7 @@ use alloc::format;
 use alloc::string::String;
 use ashlar_types::{ChunkConfig, NodeId};
 
-/// How far the move of one replica is.
+/// The stage of one replica's move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MoveStage {
     /// It can begin, and waits for its turn.
@@ -32,7 +32,7 @@ pub(crate) enum MoveStage {
     NoRoom,
 }
 
-/// How far the move of a node's replica of a chunk is, by the configuration alone.
+/// The move stage of a node's replica of a chunk, from the configuration alone.
 fn by_config(config: &ChunkConfig, node: NodeId) -> MoveStage {
     let is_stale = config.stale.iter().any(|(replica, _)| replica.node == node);
     let is_filled_elsewhere = config.learners.iter().any(|replica| replica.node != node);
@@ -42,7 +42,7 @@ fn by_config(config: &ChunkConfig, node: NodeId) -> MoveStage {
     if config.learners.iter().any(|replica| replica.node == node) {
         return MoveStage::Filled;
     }
-    // A replica that is away is not waited for: the chunk is not whole because of it, and is made whole elsewhere.
+    // An absent replica is not awaited: it is the reason the chunk is degraded, and is rebuilt elsewhere.
     if config.is_whole() || is_stale { MoveStage::Due } else { MoveStage::Needed }
 }
 
@@ -55,7 +55,7 @@ pub(crate) fn no_source(primary: NodeId, verdicts: &Verdicts) -> Option<&str> {
     }
 }
 
-/// How far the move of a node's replica of a chunk is.
+/// The move stage of a node's replica of a chunk.
 pub(crate) fn stage(
     config: &ChunkConfig,
     node: NodeId,
@@ -76,7 +76,7 @@ pub(crate) fn stage(
     if fits { MoveStage::Due } else { MoveStage::NoRoom }
 }
 
-/// Whether a move would take the last room, which missing replicas need.
+/// Whether a move would take space that missing replicas need.
 fn is_kept(bytes: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
     state.lacking().smallest().is_some() && space.is_reserved(bytes)
 }
@@ -112,7 +112,7 @@ pub(crate) fn cause(
     }
 }
 
-/// Replicas of a node by how far their moves are, as configurations tell.
+/// A node's replica counts by move stage, from the configurations alone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StageCounts {
     /// They can begin, if the primary can copy and there is room.
@@ -151,7 +151,7 @@ impl Stages {
         }
     }
 
-    /// Without empty entries, so that equal states compare equal however they came about.
+    /// Removes empty entries, so that equal states compare equal whatever their history.
     pub(crate) fn remove(&mut self, config: &ChunkConfig) {
         for node in config.replicas().map(|replica| replica.node) {
             let pair = (node, config.primary.node);

@@ -1,9 +1,9 @@
-//! What is committed in a zone: volumes, chunk configurations, nodes, tokens, erasures.
+//! The committed state of a zone: volumes, chunk configurations, nodes, tokens, erasures.
 //!
-//! Changed by [`crate::apply`] alone; `index.rs` has what is looked up otherwise than by key. Every entry
-//! has a key and a versioned value, so that a member keeps the state in its metadata store entry by entry,
-//! and a snapshot is the list of all entries in order of key.
-//! Keys stand in `key.rs`; byte 0 of a value is its version, then come the fields (types/src/codec.rs).
+//! Changed only by [`crate::apply`]; the secondary indexes are in `index.rs`. Every entry has a key and a versioned
+//! value, so a member stores the state entry by entry in its metadata store, and a snapshot is the list of all entries
+//! in key order. Keys are defined in `key.rs`. Byte 0 of a value is its version, followed by the fields
+//! (types/src/codec.rs).
 
 use crate::apply::CommandResult;
 use crate::command::{MemberRecord, NodeRecord, StoreLocation};
@@ -26,13 +26,14 @@ use ashlar_types::{
 use core::ops::Bound;
 use thiserror::Error;
 
-/// Version of every value that this build writes, and the newest that it reads.
-/// Version 2: nodes with several stores. Version 3: racks of nodes, patience of volumes. Version 4:
-/// growth of volumes. Version 5, of entry 15 alone: a rescue. Version 6, of entry 15 1 alone: an operator's limit.
+/// The newest value version that this build writes and reads. Version 2: nodes with several stores. Version 3: racks of
+/// nodes, request timeouts of volumes. Version 4: growth of volumes. Version 5, only for entry 15: a rescue. Version 6,
+/// only for entry 15 1: an operator's limit.
 pub const VALUE_VERSION: u8 = 6;
-/// What a rescue has.
+/// The version of the rescue entry.
 const RESCUE_VERSION: u8 = 5;
-/// What all other entries have: a zone that was never rescued, and has no limit, can go back to the release before.
+/// The version of all other entries, so that a zone that was never rescued and has no limit can be downgraded to the
+/// previous release.
 const USUAL_VERSION: u8 = 4;
 /// Version of the list of entries in a snapshot.
 pub const SNAPSHOT_VERSION: u16 = 1;
@@ -40,10 +41,10 @@ pub const SNAPSHOT_VERSION: u16 = 1;
 pub const VOLUMES_MAX: usize = 10_000;
 /// Most chunks of a zone: some 300 bytes each in every member's memory.
 pub const CHUNKS_PER_ZONE_MAX: usize = 1_000_000;
-/// Most replicas that a node gets of new volumes and growths: each takes 4 KB of its memory, and time when it starts.
-/// Replicas that are rebuilt or move may go beyond.
+/// Most replicas that new volumes and growths may put on a node: each takes 4 KB of its memory, and adds to its startup
+/// time. Rebuilt and moved replicas may exceed this.
 pub const REPLICAS_PER_NODE_MAX: usize = 300_000;
-/// Most nodes of a zone. Three times a second each of them says something of all others, and the leader reads that.
+/// Most nodes of a zone. Three times a second each reports on all others, and the leader processes that.
 pub const NODES_MAX: usize = 256;
 /// Most client tokens remembered at a time; more calls than that in 24 hours are throttled.
 pub const TOKENS_MAX: usize = 100_000;
@@ -95,7 +96,7 @@ pub struct AttachmentRecord {
     pub since_millis: u64,
 }
 
-/// What an operator stated about a volume: whoever had it before this attachment never writes again.
+/// An operator's statement about a volume: no client from before this attachment will write again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FenceStatement {
     /// The attachment.
@@ -111,8 +112,8 @@ pub struct FenceStatement {
 pub struct Chunk {
     /// Its configuration.
     pub config: ChunkConfig,
-    /// What was remembered of learners that were in sync once: they turn stale again, with this,
-    /// if their filling is given up. Learners that are not here were never in sync.
+    /// The stale info of learners that were once in sync, restored if their fill is aborted. Learners not listed here
+    /// were never in sync.
     pub readopting: Vec<(ReplicaId, StaleInfo)>,
 }
 
@@ -152,7 +153,7 @@ pub enum ZoneStateError {
     /// Damaged.
     #[error("stored state is damaged: {0}")]
     Codec(#[from] CodecError),
-    /// A configuration that contradicts itself.
+    /// An inconsistent configuration.
     #[error("stored state has a chunk whose configuration contradicts itself: {0}")]
     Config(#[from] ConfigError),
     /// The state of another zone.
@@ -163,7 +164,7 @@ pub enum ZoneStateError {
         /// Zone of the member.
         expected: ZoneId,
     },
-    /// A key that no entry has.
+    /// An unknown key kind.
     #[error("stored state has an entry of unknown kind {0}")]
     Kind(u8),
 }
@@ -191,15 +192,15 @@ pub struct ZoneState {
     pub(crate) salvaged: BTreeMap<ChunkId, AtRisk>,
     /// What operators stated about present attachments.
     pub(crate) fenced: BTreeMap<VolumeId, FenceStatement>,
-    /// Nodes that are to hold nothing.
+    /// Nodes that are draining or drained.
     pub(crate) draining: BTreeMap<NodeId, DrainRecord>,
-    /// How long requests of volumes wait, in milliseconds: of those where it is not for ever.
+    /// Request timeouts in milliseconds, for the volumes that have one.
     pub(crate) error_after: BTreeMap<VolumeId, u64>,
     /// Growths whose chunks do not all serve yet.
     pub(crate) growing: BTreeMap<VolumeId, GrowthRecord>,
     /// The latest rescue of the control plane.
     pub(crate) rescued: Option<RescueRecord>,
-    /// What an operator allows, if that limits anything.
+    /// The operator's re-mirroring limit, if any.
     pub(crate) limit: Option<RemirrorLimit>,
     /// Volumes that are not ready yet.
     pub(crate) creating: BTreeSet<VolumeId>,
@@ -269,20 +270,20 @@ impl ZoneState {
         by_id.or_else(|| self.names.get(id_or_name).and_then(|id| self.volumes.get(id)))
     }
 
-    /// Secret half of the key by which tokens are signed; the first leader sets it.
+    /// Private half of the key that signs tokens; the first leader sets it.
     #[must_use]
     pub const fn zone_key(&self) -> Option<&[u8; 32]> {
         self.zone_key.as_ref()
     }
 
-    /// What an operator stated about the volume's present attachment, and no former one.
+    /// The operator's fencing statement for the volume's current attachment, if any.
     #[must_use]
     pub fn fenced(&self, volume: VolumeId) -> Option<&FenceStatement> {
         let present = self.volumes.get(&volume)?.generation;
         self.fenced.get(&volume).filter(|said| said.generation == present)
     }
 
-    /// How long a request of the volume that cannot be carried out waits, in milliseconds; 0: for ever.
+    /// The volume's timeout for blocked requests, in milliseconds; 0: wait forever.
     #[must_use]
     pub fn error_after_millis(&self, volume: VolumeId) -> u64 {
         self.error_after.get(&volume).copied().unwrap_or(0)
@@ -328,14 +329,13 @@ impl ZoneState {
         self.is_gone(replica.node, replica.store)
     }
 
-    /// The same of a store.
+    /// The same for a store.
     pub(crate) fn is_gone(&self, node: NodeId, store: StoreId) -> bool {
         let record = self.nodes.get(&node);
         self.is_revoked(node, store) || record.is_some_and(|known| !known.stores.contains(&store))
     }
 
-    /// Whether the store of any replica is gone that the node should hold, but for stores that an operator stated to be
-    /// fenced.
+    /// Whether the node should hold a replica whose store is gone and has not been stated to be fenced.
     pub(crate) fn lacks_a_store_unfenced(&self, node: NodeId) -> bool {
         let mut stores = self.stores_in_use(node);
         stores.any(|store| self.is_gone(node, store) && !self.is_revoked(node, store))
@@ -364,7 +364,7 @@ impl ZoneState {
         self.members.get(&member)
     }
 
-    /// Whether a member was removed: for ever, as numbers are not given twice.
+    /// Whether a member was removed. Permanent, as numbers are not reused.
     #[must_use]
     pub fn is_removed(&self, member: u64) -> bool {
         self.members.get(&member).is_some_and(|record| record.removed)
@@ -377,14 +377,14 @@ impl ZoneState {
         geometry.size_bytes().saturating_sub(start).min(geometry.chunk_bytes())
     }
 
-    /// What a volume is, or will be when it has grown.
+    /// A volume's geometry, including a growth in progress.
     pub(crate) fn largest_geometry(&self, id: VolumeId) -> Option<Geometry> {
         let now = self.volumes.get(&id)?.geometry;
         let larger = self.grows_to(id).and_then(|to| Geometry::new(to, now.chunk_bytes()).ok());
         Some(larger.unwrap_or(now))
     }
 
-    /// A chunk counts at the bytes that its volume can put into it, or will when it has grown.
+    /// A chunk's accounted size: the bytes that its volume can put into it, including a growth in progress.
     #[must_use]
     pub fn bytes_of(&self, id: ChunkId) -> u64 {
         let geometry = self.largest_geometry(id.volume);
@@ -403,7 +403,7 @@ impl ZoneState {
         self.chunks.len()
     }
 
-    /// How many entries it has of the kinds of which there are many.
+    /// The number of entries of the numerous kinds.
     #[must_use]
     pub fn entry_count(&self) -> usize {
         self.chunks.len() + self.volumes.len() + self.tokens.len() + self.erasures.len()
@@ -422,7 +422,7 @@ impl ZoneState {
         self.put_value(key, &mut out).then_some(out)
     }
 
-    /// Appends it. False: it is gone, and nothing is appended.
+    /// Appends an entry's value. Returns false, and appends nothing, if the entry does not exist.
     pub(crate) fn put_value(&self, key: &Key, out: &mut Vec<u8>) -> bool {
         fn of_version(version: u8, value: Option<&impl Wire>, out: &mut Vec<u8>) -> bool {
             let Some(value) = value else { return false };
@@ -462,15 +462,15 @@ impl ZoneState {
         }
     }
 
-    /// Keys of entries, in order; it may not have each of them. Then come [`Self::many_keys_after`].
+    /// The first keys, in order; their entries need not exist. [`Self::many_keys_after`] follows.
     pub(crate) fn first_keys(&self) -> impl Iterator<Item = Key> {
         core::iter::once(Key::Clock).chain(self.volumes.keys().map(|id| Key::Volume(*id)))
     }
 
-    /// Keys of the entries of which there may be many, behind one of them, or all of them. In order: chunks, nodes,
-    /// tokens, erasures. Then come [`Self::last_keys`].
+    /// Keys of the numerous entries after `last`, or all of them, in order: chunks, nodes, tokens, erasures.
+    /// [`Self::last_keys`] follows.
     pub(crate) fn many_keys_after(&self, last: Option<&Key>) -> impl Iterator<Item = Key> {
-        // Where each kind goes on; none: it is over.
+        // Where each kind resumes; none if it is finished.
         let chunks = match last {
             None => Some(Bound::Unbounded),
             Some(Key::Chunk(id)) => Some(Bound::Excluded(*id)),
@@ -505,7 +505,7 @@ impl ZoneState {
         self.chunks.range(range).map(|(id, _)| *id)
     }
 
-    /// The same as [`Self::first_keys`].
+    /// The last keys; otherwise like [`Self::first_keys`].
     pub(crate) fn last_keys(&self) -> impl Iterator<Item = Key> {
         let members = self.members.keys().map(|id| Key::Member(*id));
         members
@@ -623,7 +623,7 @@ impl ZoneState {
         self.tokens.insert(token, record);
     }
 
-    /// All of it as bytes.
+    /// Encodes the whole state.
     #[must_use]
     pub fn to_snapshot(&self) -> Vec<u8> {
         SnapshotDraft::default().finish(self).into_bytes()

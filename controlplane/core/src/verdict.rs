@@ -1,33 +1,31 @@
 //! Verdicts about nodes, on evidence (design.md section 6).
 //!
-//! - Heartbeats over an open stream: up. So is a node that says anything else there: after a change of leaders its
-//!   heartbeats wait behind the reports of all its replicas.
-//! - Ports that refuse on both networks, seen by the control plane or by two peers after the last
-//!   contact: dead at once. A port that refuses says that the process is gone, not slow.
-//! - Heartbeats stopped for 1.5 s: the peers vote; each that is itself fresh has a voice, the
-//!   control plane is one more that does not see the node. A tie keeps the node.
-//!   Peers that have only just come to this leader, or have not come yet and may still, are heard
-//!   first: after a change of leaders the first to come would otherwise outlive all others. So are
-//!   those that say something else for now.
-//! - A leader that hears none of several nodes with open streams does not come to listen: none of them is dead for that.
-//! - Heartbeats that a peer relays, while the node's own stream is gone: it lives, keeps what it has,
-//!   and is chosen for something new only where there is nobody else. Unless most peers do not reach it:
-//!   then that one peer does not help it.
-//! - A leader judges no node until it has listened for two heartbeats: neither silent nodes, nor
-//!   those whose heartbeats arrive, as the first peers to connect may accuse them.
+//! - Heartbeats over an open stream: up. Any other message on the stream counts too: after a leader change, heartbeats
+//!   are queued behind the node's replica reports.
+//! - Ports that refuse connections on both networks, seen by the control plane or by two peers after the last contact:
+//!   dead at once. A refused connection shows that the process is gone, not slow.
+//! - No heartbeats for 1.5 s: the peers vote. Each fresh peer has a vote, and the control plane casts one against the
+//!   node. A tie keeps the node. The leader first waits for peers that have only just connected or may still connect;
+//!   otherwise, after a leader change, the first to connect would outlive all others. It also waits for peers that are
+//!   sending only other messages for now.
+//! - A leader that receives nothing from any of several nodes with open streams is itself stalled, and declares none of
+//!   them dead for that.
+//! - Heartbeats relayed by a peer while the node's own stream is gone: the node is alive, keeps its replicas, and gets
+//!   new roles only as a last resort. Relaying does not save a node that most peers cannot reach.
+//! - A leader judges no node until it has listened for two heartbeats. That includes nodes whose heartbeats arrive, as
+//!   the first peers to connect may accuse them.
 //!
-//! A node that lives is hidden if clients cannot reach it: they come by the primary network only, so
-//! that peers reach it by the replication network is no voice for it here. It loses its primaries and
-//! may follow as a secondary. The rule:
-//! - a voter is a fresh peer; it speaks against the node if the primary network between them has been
-//!   down for as long as in every other vote (1 s), and for it if that network is up;
-//! - a voter that reaches nobody else by the primary network accuses nobody: it may be the one that
-//!   has lost it. When all nodes have lost it, nobody is hidden;
-//! - the control plane, to which streams go by the primary network, is one more voice: for the node
-//!   while its heartbeats arrive, against it once they have stopped for 1.5 s;
-//! - at least two peers must accuse, whatever the control plane sees; a tie keeps the node;
-//! - what has been hidden is not elected again for 5 s after it was seen so, while another can be: a
-//!   network that flaps moves primaries away once, not to and fro.
+//! A live node is *hidden* if clients cannot reach it. Clients use only the primary network, so reachability over the
+//! replication network does not count here. A hidden node loses its primaries and may follow as a secondary. The rule:
+//! - every fresh peer votes: against the node if the primary network between them has been down as long as in every
+//!   other vote (1 s), and for it if that network is up;
+//! - a voter that reaches no other node over the primary network accuses none, as the fault may be its own. If all
+//!   nodes have lost that network, none is hidden;
+//! - the control plane, whose streams use the primary network, has one more vote: for the node while its heartbeats
+//!   arrive, against it once they have stopped for 1.5 s;
+//! - at least two peers must accuse the node, whatever the control plane sees; a tie keeps the node;
+//! - for 5 s after it was last seen hidden, a node is elected only if no other can be, so a flapping network moves
+//!   primaries away once, not back and forth.
 
 use crate::observe::{HEARTBEAT_TIMEOUT, Observations, is_down};
 use crate::state::ZoneState;
@@ -39,10 +37,10 @@ use ashlar_types::message::cluster::PathState;
 use ashlar_types::{NodeId, Time};
 use core::time::Duration;
 
-/// Peers that must agree at least on who is hidden from clients: one alone may be what is broken.
+/// Fewest peers that must agree that a node is hidden from clients: a single one may itself be at fault.
 pub const ACCUSERS_MIN: u32 = 2;
 
-/// What the control plane thinks of a node.
+/// The control plane's verdict about a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// Heartbeats arrive.
@@ -50,12 +48,12 @@ pub enum Verdict {
         /// Most of its peers do not reach it, on either network.
         cut: bool,
     },
-    /// It lives, but most voters cannot reach it over the primary network, which clients use.
+    /// It is alive, but most voters cannot reach it over the primary network, which clients use.
     Hidden {
         /// Heartbeats arrive, its own or relayed: it can be asked.
         fresh: bool,
     },
-    /// It lives: a peer relays its heartbeats. Its own stream is gone.
+    /// It is alive: a peer relays its heartbeats. Its own stream is gone.
     Relayed {
         /// The peer.
         by: NodeId,
@@ -73,7 +71,7 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Whether it can take over or be a new home.
+    /// Whether it can take over as primary or get new replicas.
     #[must_use]
     pub const fn is_usable(&self) -> bool {
         matches!(self, Self::Up { cut: false })
@@ -129,7 +127,7 @@ pub fn is_fresh(now: Time, node: NodeId, seen: &Observations) -> bool {
     })
 }
 
-/// Whether a node has a vote: what it says of its peers came lately, over the present stream.
+/// Whether a node has a vote: its evidence about its peers is recent, and came over the current stream.
 #[must_use]
 pub fn has_vote(now: Time, node: NodeId, seen: &Observations) -> bool {
     seen.node(node).is_some_and(|view| {
@@ -139,12 +137,12 @@ pub fn has_vote(now: Time, node: NodeId, seen: &Observations) -> bool {
     })
 }
 
-/// How long it may take until it is clear how a node is: a process that ended starts again, a node finds a new leader,
-/// and its peers find one that has come back.
+/// How long a node's state may take to become clear: a process restarts, a node finds a new leader, and its peers find
+/// a node that has returned.
 const SETTLES_WITHIN: Duration = Duration::from_secs(10);
 
-/// Whether a node cannot be counted on now, though that may pass by itself in a moment: a call that needs it should be
-/// tried again. One that has long been heard, and that its peers do not reach, is none of them: that may last for days.
+/// Whether a node is unusable now but may recover in a moment, so that a call that needs it should be retried. Not so
+/// for a node that has long been connected but is unreachable for its peers: that may last for days.
 #[must_use]
 pub fn is_settling(now: Time, node: NodeId, seen: &Observations, verdicts: &Verdicts) -> bool {
     let view = seen.node(node);
@@ -159,17 +157,17 @@ pub fn is_settling(now: Time, node: NodeId, seen: &Observations, verdicts: &Verd
     now.since(since) < SETTLES_WITHIN
 }
 
-/// Whether it is not clear yet if a node lives: nobody should be told for good that it does.
+/// Whether it is still unclear if a node is alive, so that no caller should get a final answer that it is.
 #[must_use]
 pub fn is_undecided(now: Time, node: NodeId, seen: &Observations, verdicts: &Verdicts) -> bool {
     !verdicts.get(&node).is_some_and(Verdict::is_dead) && is_settling(now, node, seen, verdicts)
 }
 
-/// Silence on the replication network from which on operators are told of it. Nothing else follows from it: peers
-/// reach each other by the other network meanwhile.
+/// Silence on the replication network after which it is reported to operators. It has no other effect: peers use the
+/// other network meanwhile.
 const REPLICATION_CUT_MILLIS: u32 = 3_000;
 
-/// Nodes that most of their peers, of those that are heard, cannot reach by the replication network.
+/// Nodes that most of their reporting peers cannot reach over the replication network.
 #[must_use]
 pub fn without_replication(now: Time, state: &ZoneState, seen: &Observations) -> BTreeSet<NodeId> {
     let mut votes: BTreeMap<NodeId, (u32, u32)> = BTreeMap::new();
@@ -183,7 +181,7 @@ pub fn without_replication(now: Time, state: &ZoneState, seen: &Observations) ->
     votes.into_iter().filter(|(_, (up, down))| down > up).map(|(node, _)| node).collect()
 }
 
-/// Whether clients cannot reach a node that lives. See the module.
+/// Whether clients cannot reach a live node, by the voting rule in the module docs.
 fn is_hidden(votes: Votes, fresh: bool) -> bool {
     let (for_it, against) = if fresh { (1, 0) } else { (0, 1) };
     votes.hidden >= ACCUSERS_MIN && votes.hidden + against > votes.served + votes.unheard + for_it
@@ -197,7 +195,7 @@ fn judge(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> V
         return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
     }
     if fresh {
-        // The control plane itself is one voice that hears it.
+        // The control plane, which receives its heartbeats, is one vote for it.
         let cut = votes.down > votes.up + votes.unheard + 1;
         if !cut && is_hidden(votes, true) {
             return Verdict::Hidden { fresh: true };

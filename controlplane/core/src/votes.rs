@@ -1,8 +1,7 @@
-//! What nodes say of each other, counted by the node that it is about (design.md section 6).
+//! Tallies the nodes' evidence about each other, by the node it concerns (design.md section 6).
 //!
-//! Each node says something of every other one three times a second, and a leader judges all of them twenty times a
-//! second. So what they say is added up when it comes, and only if it is not the same as before. A verdict needs no look
-//! at what each of them says.
+//! Each node reports on every other three times a second, and a leader judges all of them twenty times a second. So
+//! evidence is tallied on arrival, and only if it has changed. A verdict then needs no scan of individual reports.
 
 use crate::index::look;
 use crate::observe::{Observations, ObservedNode, SILENT_VOTE_MILLIS, is_down};
@@ -13,7 +12,7 @@ use alloc::vec::Vec;
 use ashlar_types::message::cluster::{PathState, PeerEvidence};
 use ashlar_types::{NodeId, Time};
 
-/// Voices about a node.
+/// The votes about a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Votes {
     /// Peers that reach it on some network.
@@ -32,7 +31,7 @@ pub(crate) struct Votes {
 }
 
 impl Votes {
-    /// The voice of one peer; silence counts from `silent_millis` on.
+    /// The vote of one peer; silence counts from `silent_millis` on.
     fn of(said: &PeerEvidence, has_network: bool, silent_millis: u32) -> Self {
         let paths = [said.primary_net, said.replication_net];
         let is_hidden = has_network && is_down(said.primary_net, silent_millis);
@@ -66,18 +65,18 @@ impl Votes {
     }
 }
 
-/// The voices of a node about all others.
+/// A node's votes about all others.
 fn voices(voter: NodeId, said: &[PeerEvidence]) -> impl Iterator<Item = (NodeId, Votes)> {
     let has_network = said.iter().any(|one| one.primary_net == PathState::Up);
     let of_others = said.iter().filter(move |one| one.node != voter);
     of_others.map(move |one| (one.node, Votes::of(one, has_network, SILENT_VOTE_MILLIS)))
 }
 
-/// Sums of what nodes say.
+/// Running totals of all votes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct VoteTally {
     about: BTreeMap<NodeId, Votes>,
-    /// Whose votes are in the sums: everybody with a vote, and some that had one at the last tick.
+    /// The voters in the totals: all nodes with a vote, and some that had one at the last tick.
     counted: BTreeSet<NodeId>,
 }
 
@@ -86,7 +85,7 @@ impl VoteTally {
         Self { about: BTreeMap::new(), counted: BTreeSet::new() }
     }
 
-    /// Counts what a node says now, in the place of what it said before.
+    /// Replaces a voter's previous evidence with its new evidence.
     pub(crate) fn count(&mut self, voter: NodeId, before: &[PeerEvidence], said: &[PeerEvidence]) {
         let before: &[PeerEvidence] = if self.counted.insert(voter) { &[] } else { before };
         if voices(voter, before).eq(voices(voter, said)) {
@@ -96,7 +95,7 @@ impl VoteTally {
         self.add_up(voices(voter, said), Votes::and);
     }
 
-    /// The votes of a node count no more.
+    /// Removes a node's votes from the totals.
     pub(crate) fn forget(&mut self, voter: NodeId, said: &[PeerEvidence]) {
         if self.counted.remove(&voter) {
             self.add_up(voices(voter, said), Votes::without);
@@ -118,7 +117,7 @@ impl VoteTally {
         }
     }
 
-    /// Whose votes are in the sums.
+    /// The voters in the totals.
     pub(crate) fn counted(&self) -> impl Iterator<Item = NodeId> {
         self.counted.iter().copied()
     }
@@ -128,11 +127,11 @@ impl VoteTally {
 #[derive(Debug)]
 pub(crate) struct Ballot<'a> {
     tally: &'a VoteTally,
-    /// Whose vote is awaited.
+    /// Nodes whose vote is awaited.
     unheard: BTreeSet<NodeId>,
-    /// Whose votes are in the sums and count no more.
+    /// Nodes whose votes are in the totals but no longer count.
     void: Vec<(NodeId, &'a ObservedNode)>,
-    /// This leader hears none of several nodes whose streams are open: it does not come to listen.
+    /// This leader receives nothing from any of several nodes with open streams, so it is itself stalled.
     pub(crate) is_deaf: bool,
 }
 
@@ -156,7 +155,7 @@ impl<'a> Ballot<'a> {
         }
     }
 
-    /// The voices about a node.
+    /// The votes about a node.
     pub(crate) fn about(&self, node: NodeId) -> Votes {
         let mut votes = self.tally.about.get(&node).copied().unwrap_or_default();
         for (_, view) in self.void.iter().filter(|(voter, _)| *voter != node) {
@@ -171,7 +170,7 @@ impl<'a> Ballot<'a> {
     }
 }
 
-/// The voices about one node without that of another one; silence counts from `silent_millis` on. Asks all of them.
+/// The votes about one node, excluding that of another; silence counts from `silent_millis` on. Scans all voters.
 pub(crate) fn votes(
     now: Time,
     about: NodeId,

@@ -1,4 +1,4 @@
-//! Balance: what moves from full nodes to empty ones, what stands against it, and that it ends.
+//! Balancing: what moves from full nodes to empty ones, what blocks it, and that it terminates.
 
 use super::drain::{mark, round, spares};
 use super::*;
@@ -16,7 +16,7 @@ fn in_rack(node: u32, rack: &str) -> NodeRecord {
     NodeRecord { rack: rack.into(), ..record(node) }
 }
 
-/// A volume of so many chunks of a size, three replicas, placed as volumes are, or so.
+/// Creates a volume with this number and size of chunks and three replicas, with normal or given placement.
 pub(super) fn fill(zone: &mut Zone, chunks: u64, chunk_bytes: u64, so: Option<&[u32]>) {
     let geometry = Geometry::new(chunks * chunk_bytes, chunk_bytes).unwrap();
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
@@ -64,7 +64,7 @@ fn shares(zone: &Zone) -> BTreeMap<NodeId, NodeBalance> {
     balance::shares(zone.now, &zone.state, &zone.seen, &verdicts)
 }
 
-/// In how many racks the replicas in sync of each chunk are, as far as three replicas can be.
+/// The number of racks spanned by each chunk's in-sync replicas, up to three.
 fn racks_of(zone: &Zone) -> Vec<usize> {
     let rack = |replica: &ReplicaId| match zone.state.node(replica.node).unwrap().rack.as_str() {
         "" => format!("{}", replica.node),
@@ -87,8 +87,8 @@ fn under_way(zone: &Zone) -> (usize, usize) {
     (zone.state.configs_in_motion().count(), busy.values().copied().max().unwrap_or(0))
 }
 
-/// Lets everything move until nothing does for long; gives how many moves began. On the way no chunk lacks a
-/// replica, none loses a rack, and the pace is kept.
+/// Runs until nothing has moved for a long time; returns how many moves began. Checks that no chunk loses a replica or
+/// a rack meanwhile, and that the rate limit holds.
 fn settle(zone: &mut Zone) -> usize {
     let (mut begun, mut quiet) = (0, 0);
     for _ in 0..600 {
@@ -214,7 +214,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     let mut zone = with_fifth();
     zone.search = SearchBudget::of_all(64);
     assert_eq!(spares(&zone.plan()), 0);
-    // A move is on its way through Raft.
+    // A move is in flight in Raft.
     let mut zone = with_fifth();
     let action = ZoneAction::Change { changes: zone.plan().changes };
     zone.seen.on_placing(7, crate::place::placing(&action, &zone.state));
@@ -225,7 +225,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
 
 #[test]
 fn only_nodes_that_are_well_give_or_take() {
-    // Who would take is silent, slow, or drained.
+    // The target is silent, slow, or drained.
     let mut zone = with_fifth();
     zone.stop(5);
     zone.run(3_000);
@@ -302,7 +302,7 @@ fn looks_are_paced_and_rest_longer_after_one_that_finds_nothing() {
     let mut zone = with_fifth();
     zone.carry_out();
     assert_eq!(zone.plan().balance, None, "not twice in one moment");
-    // Two racks; everything of the fullest stands beside what the emptiest could take.
+    // Two racks; every chunk of the fullest node already has a replica in the rack of the emptiest.
     let mut zone = Zone::of([in_rack(1, "x"), in_rack(2, "y"), in_rack(3, "z")]);
     fill(&mut zone, 60, CHUNK, None);
     join(&mut zone, in_rack(4, "x"));

@@ -1,10 +1,10 @@
-//! What is said of a chunk that takes no writes.
+//! The explanation for a chunk that takes no writes.
 
 use super::scenes::REFUSED;
 use super::*;
 use crate::describe::{ChunkHealth, StuckReason, health};
 
-/// What is said of a chunk whose primary alone is in sync, with no other replica begun.
+/// The explanation for a chunk with only its primary in sync and no learner.
 fn alone(zone: &Zone) -> StuckReason {
     let config = zone.config(0);
     let config = ChunkConfig { in_sync: [config.primary].into(), ..config };

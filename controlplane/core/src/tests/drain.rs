@@ -1,4 +1,4 @@
-//! Draining a node: what moves, in which order, what stands against it.
+//! Draining a node: what moves, in which order, and what blocks it.
 
 use super::*;
 use crate::drain::{self, DrainRefusal};
@@ -22,7 +22,7 @@ fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
     let space = ZoneSpace::of(state, &zone.seen, &verdicts);
     let homes = drain::find_homes(node, state, space.clone());
     let found = drain::check(node, state, space);
-    // What is found without a look at the replicas is what a look at each finds.
+    // The fast path agrees with checking each replica.
     assert!(homes.is_ok() || found.is_err(), "{homes:?}");
     if let Ok(expected) = found {
         let stays = |replica: &ReplicaId| replica.node != node && !state.is_draining(replica.node);
@@ -41,7 +41,7 @@ pub(super) fn progress(zone: &Zone, node: u32) -> drain::DrainProgress {
     drain::progress(NodeId(node), &zone.state, &zone.seen, &verdicts)
 }
 
-/// What is counted of a node's replicas is what a look at each of them finds.
+/// Checks a node's counters against a scan of its replicas.
 fn counts_are_right(zone: &Zone, node: NodeId) {
     let (state, seen) = (&zone.state, &zone.seen);
     let verdicts = judge_all(zone.now, state, seen);
@@ -66,12 +66,12 @@ pub(super) fn spares(plan: &LeaderPlan) -> usize {
     kinds(plan).iter().filter(|kind| matches!(kind, ChangeKind::AddSpare { .. })).count()
 }
 
-/// That a learner has everything, as far as anybody but its primary can tell.
+/// The LSN of a learner that has caught up, as far as the control plane can verify.
 fn filled(config: &ChunkConfig) -> Lsn {
     Lsn { term: Term { elected: config.elected, ..FILLED.term }, ..FILLED }
 }
 
-/// Every replica in sync says under the present epoch that it is.
+/// Every in-sync replica reports under the current epoch.
 fn all_report(zone: &mut Zone) {
     let configs: Vec<ChunkConfig> = zone.state.configs().cloned().collect();
     for config in configs {
@@ -139,7 +139,7 @@ fn two_drains_do_not_count_on_the_same_copy() {
     mark(&mut zone, 1, false).unwrap();
     let mut rounds = 0;
     while zone.state.replicas_on(NodeId(1)) > 0 {
-        // Also while a chunk has one more in sync than it wants: that is in the place of node 1's.
+        // Also while a chunk has a surplus in-sync replica: that one replaces node 1's.
         let refused = check(&zone, 2);
         assert!(matches!(refused, Err(DrainRefusal::NoHome { .. })), "{rounds}: {refused:?}");
         round(&mut zone);
@@ -157,7 +157,7 @@ fn the_last_home_of_what_is_drained_is_not_drained() {
         zone.state.replicas_on(NodeId(4)) == 0
     });
     assert!(empty, "{:?}", progress(&zone, 4));
-    // It is empty, and the only home for what the next one holds.
+    // It is empty, and the only target for the next node's replicas.
     mark(&mut zone, 4, true).unwrap();
     mark(&mut zone, 1, false).unwrap();
     assert!(matches!(check(&zone, 4), Err(DrainRefusal::NoHome { .. })));
@@ -174,7 +174,7 @@ fn the_last_home_of_a_copy_that_is_missing_is_not_drained() {
     zone.report(0, lost, ReplicaState::Suspect);
     zone.propose(0, change);
     zone.carry_out();
-    // Under another name, which is forgotten when its filling fails.
+    // As a new incarnation, which is dropped when its fill fails.
     zone.change(0, ChangeKind::ReadoptStale { proposer, replica: lost }).unwrap();
     let anew = zone.config(0).learners[0];
     zone.change(0, ChangeKind::RemoveLearner { proposer, replica: anew }).unwrap();
@@ -226,7 +226,7 @@ fn one_leaves_only_when_the_others_have_said_that_they_are_in_sync() {
     assert!(!released(&zone), "they have not reported under this epoch");
     all_report(&mut zone);
     assert!(released(&zone));
-    // One of those that would stay says nothing of itself any more.
+    // One of the replicas that would stay no longer reports.
     let stays = config.secondaries().find(|r| r.node != NodeId(1)).unwrap();
     zone.report(config.chunk.index.0, stays, ReplicaState::Stale);
     let plan = zone.plan();
@@ -307,7 +307,7 @@ fn a_drain_that_leaves_too_few_or_finds_no_room_is_refused_by_name() {
         panic!("{:?}", check(&zone, other.0));
     };
     assert_eq!((node, of, in_sync), (other, chunk(0), 2));
-    // With one node of four away nobody has room for a third replica elsewhere.
+    // With one node of four away, no other node can take a third replica.
     let mut zone = Zone::with_volume();
     zone.stop(4);
     zone.run(3_000);
@@ -384,7 +384,7 @@ fn copies_that_are_missing_come_first_and_a_drained_node_takes_none_back() {
     let blocked = progress(&zone, drained.node.0);
     assert_eq!((blocked.blocked, blocked.named[0].chunk), (1, chunk(0)));
     assert!(blocked.named[0].cause.contains("2 of 3"), "{blocked:?}");
-    // The one that is away is drained as well: what takes its place goes elsewhere.
+    // The absent node is drained as well, so the replacement goes elsewhere.
     mark(&mut zone, drained.node.0, true).unwrap();
     mark(&mut zone, away.node.0, false).unwrap();
     let before = zone.config(0).epoch;
@@ -395,7 +395,7 @@ fn copies_that_are_missing_come_first_and_a_drained_node_takes_none_back() {
         crate::command::StoreLocation { node: NodeId(outsider), store: StoreId(outsider.into()) };
     let proposer = zone.config(0).primary;
     assert_eq!(change.kind, ChangeKind::AddLearnerOn { proposer, place });
-    // Nobody proposes anything: it is not waited for either.
+    // Even without a proposal, the absent replica is not awaited.
     zone.seen.forget_proposals(&[chunk(0)]);
     let plan = zone.carry_out();
     assert_eq!(spares(&plan), plan.moves);

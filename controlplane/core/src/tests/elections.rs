@@ -32,7 +32,7 @@ fn attached_volumes_come_first_then_what_has_waited_for_longest() {
     without_node_1(&mut zone);
     let usual = order(&zone);
     assert_eq!(usual.iter().map(|(volume, _)| *volume).collect::<Vec<_>>(), [3, 1, 2]);
-    // A chunk of the second volume was found stuck before the node was heard of last.
+    // A chunk of the second volume was found stuck before the node's last contact.
     let stuck = ChunkId { volume: volume_id(2), index: ChunkIndex(usual[2].1) };
     zone.seen.note_stuck(Time::from_millis(10_000), &[stuck].into());
     assert_eq!(order(&zone), [usual[0], usual[2], usual[1]]);

@@ -1,4 +1,4 @@
-//! Orders to erase: what follows when nodes confirm them.
+//! Erase orders, and what happens when nodes confirm them.
 
 use super::*;
 use crate::command::{CHANGES_PER_COMMAND_MAX, StoreLocation};

@@ -1,9 +1,9 @@
-//! What people are told of a zone that loses a node and gets it back.
+//! The events of a zone that loses a node and gets it back.
 
 use super::*;
 use crate::events::{EventDetector, EventKind, LeaderView};
 
-/// What the leader tells now.
+/// The events that the leader reports now.
 fn look(
     zone: &mut Zone,
     told: &mut EventDetector,

@@ -1,4 +1,4 @@
-//! What is said of the places of replicas is what is done.
+//! Placement explanations match the actual placement.
 
 use super::*;
 use crate::command::RemovalEvidence;

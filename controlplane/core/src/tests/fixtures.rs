@@ -1,4 +1,4 @@
-//! Commands as each version writes them: what is in a log is read by every later release.
+//! Commands as each version encodes them: every later release must read an existing log.
 
 use super::*;
 use crate::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
@@ -52,7 +52,7 @@ fn a_node_is_written_as_version_9_has_it_and_read_as_version_8_had_it() {
     holds(NODE_OF_VERSION_8, 8, ZoneAction::RegisterNode { node });
 }
 
-/// Version 9: how long requests of a volume wait. Before, its places were the last that was said.
+/// Version 9: the request timeout of a volume. Before, the command ended with its placement.
 const CREATION_OF_VERSION_9: &str = "\
     09000900000000000000010061000000000000000100000000000000000000000000000001000000\
     76000000040000000000000004000000000201010000000200000001000000020000000100000002\
@@ -162,7 +162,7 @@ fn replicas_that_are_away_are_written_as_version_6_has_them() {
     holds(VERSION_6, 6, ZoneAction::Change { changes });
 }
 
-/// Whether the bytes are read as this command, and, while their version is the newest, written so.
+/// Checks that the bytes decode to this command and, if their version is the newest, that it encodes to them.
 fn holds(fixture: &str, version: u16, action: ZoneAction) {
     let command = ZoneCommand { at_millis: 9, action };
     let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();

@@ -1,4 +1,4 @@
-//! Growth: what it adds, what it leaves alone, when clients are told, and what is refused.
+//! Growth: what it adds, what it leaves alone, when clients see it, and what is rejected.
 
 use super::*;
 use crate::command::{Placement, StoreLocation};
@@ -65,7 +65,7 @@ fn a_volume_has_its_new_size_once_every_new_chunk_serves() {
     assert_eq!((zone.size(), zone.state.grows_to(volume_id(1))), (256 * MIB, Some(384 * MIB)));
     assert_eq!(zone.state.volume_configs(volume_id(1)).count(), 6);
     assert_eq!(zone.state.told_configs(&zone.volume()).count(), 4);
-    // Those that were there serve, which says nothing of the new ones.
+    // The existing chunks serve, which implies nothing about the new ones.
     zone.serve(0..4);
     assert!(zone.plan().grown.is_empty());
     zone.serve(4..5);

@@ -1,4 +1,4 @@
-//! Headroom: what volumes leave to lost replicas, and that these get it. And room that deleted replicas still take.
+//! Headroom: volumes leave it free, and lost replicas get it. Also space still occupied by deleted replicas.
 
 use super::*;
 use crate::place::explain::{NodeOutcome, explain_volume};
@@ -15,7 +15,7 @@ fn nodes(count: u32) -> Zone {
     Zone::of((1..=count).map(record))
 }
 
-/// All room that there is while these nodes are dead.
+/// All free space while these nodes are dead.
 fn space<'a>(zone: &'a Zone, dead: &[u32]) -> ZoneSpace<'a> {
     let mut verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     for node in dead {
@@ -24,7 +24,7 @@ fn space<'a>(zone: &'a Zone, dead: &[u32]) -> ZoneSpace<'a> {
     ZoneSpace::of(&zone.state, &zone.seen, &verdicts)
 }
 
-/// What is kept on node 1 while these nodes are dead.
+/// The headroom on node 1 while these nodes are dead.
 fn kept(zone: &Zone, dead: &[u32], percent: u8) -> u64 {
     let space = space(zone, dead).without_headroom(percent);
     space.headroom_on(NodeId(1))
@@ -126,7 +126,7 @@ fn a_refusal_names_the_headroom_only_if_that_would_be_enough() {
     assert_eq!(refused.headroom_bytes, 0);
     assert!(refused.to_string().ends_with("of the 3 nodes it needs"), "{refused}");
     create(&mut zone, 16 * CHUNK, 20).unwrap();
-    // The same is said to those who ask where a volume would go.
+    // The placement explanation gives the same reason.
     let one = Geometry::new(CHUNK, CHUNK).unwrap();
     let explanation = explain_volume(one, 3, space(&zone, &[]).without_headroom(20));
     assert!(explanation.problem.contains("kept free for lost replicas"), "{explanation:?}");
@@ -177,7 +177,7 @@ fn a_refusal_names_the_nodes_that_still_have_to_give_back_the_room_of_deleted_vo
     assert_eq!(giving_back(&zone, NODE), [1, 2, 3].map(NodeId));
     assert_eq!(giving_back(&zone, 2 * NODE), [], "it would not be enough");
 
-    // Nodes confirm what they have erased before their heartbeats say that its room is free.
+    // Nodes confirm erasures before their heartbeats report the freed space.
     let replicas: Vec<_> = zone.state.erasures().collect();
     for (chunk, replica) in &replicas {
         zone.report(chunk.index.0, *replica, ReplicaState::Gone);

@@ -1,4 +1,4 @@
-//! Primaries that clients cannot reach, and primaries that hear nobody.
+//! Primaries that clients cannot reach, and primaries that reach no peer.
 
 use super::*;
 use crate::command::RemovalEvidence;
@@ -44,7 +44,7 @@ fn a_node_without_its_primary_network_loses_its_primaries_and_can_be_filled_agai
                 && matches!(change.kind, ChangeKind::Elect { evidence: e, .. } if e == evidence)
         }));
         assert!(zone.config(index).is_stale(old.primary));
-        // Over the replication network it follows, and is no new home meanwhile.
+        // It follows over the replication network, but gets no new replicas meanwhile.
         zone.propose(index, Change::ReadoptStale { replica: old.primary });
         zone.carry_out();
         assert_eq!(zone.config(index).learners.len(), 1);
@@ -78,7 +78,7 @@ fn the_view_of_one_voter_and_a_tie_hide_nobody() {
     zone.stop(1);
     zone.run(3_000);
     assert!(!is_hidden(&zone, 1));
-    // Two voices against one, but one of them is the control plane's.
+    // Two votes against one, but one of them is the control plane's.
     zone.stop(3);
     zone.run(3_000);
     assert!(!is_hidden(&zone, 1));
@@ -90,14 +90,14 @@ fn halves_that_lose_each_other_hide_nobody() {
     part(&mut zone, 1, &[3, 4]);
     part(&mut zone, 2, &[3, 4]);
     zone.run(600);
-    // Two voices against each, and for each its other half and the control plane.
+    // Two votes against each node; its partner and the control plane vote for it.
     assert!((1..=4).all(|node| !is_hidden(&zone, node)));
 }
 
 #[test]
 fn who_has_lost_the_primary_network_itself_accuses_nobody() {
     let mut zone = Zone::with_volume();
-    // All have lost it, as in April 2011: nobody can tell who could serve.
+    // All have lost it, as in April 2011: there is no telling which node could serve.
     for node in 1..=4 {
         let others: Vec<u32> = (node + 1..=4).collect();
         part(&mut zone, node, &others);
@@ -141,7 +141,7 @@ fn a_primary_that_hears_nobody_is_replaced_by_the_votes_of_its_secondaries_alone
         panic!("{config:?}")
     };
     let elected = |zone: &Zone| zone.elections().iter().any(|change| change.chunk == chunk(0));
-    // Everybody but the first secondary is gone: one voice against it, no majority.
+    // All but the first secondary are gone: one vote against it, no majority.
     for node in (1..=4).filter(|node| ![primary, first].contains(node)) {
         zone.stop(node);
         zone.down.push((primary, node, SILENT));
@@ -152,7 +152,7 @@ fn a_primary_that_hears_nobody_is_replaced_by_the_votes_of_its_secondaries_alone
     zone.down.push((first, primary, SILENT));
     zone.run(600);
     assert!(elected(&zone));
-    // It hears somebody after all.
+    // It reaches one peer after all.
     zone.down.retain(|(by, of, _)| (*by, *of) != (primary, second));
     zone.run(600);
     assert!(!elected(&zone));
@@ -177,7 +177,7 @@ fn a_living_primary_whose_copy_is_needed_is_replaced_only_if_it_agrees_to_follow
     assert!(!asks(&zone), "not twice at once");
     zone.run(5_000);
     assert!(asks(&zone) && !is_due(&zone), "without its word the replica would be lost");
-    // A word about another epoch is none.
+    // An agreement for another epoch does not count.
     let old = Proposal { chunk: chunk(0), epoch: config.epoch, proposer, change: Change::Follow };
     zone.seen.on_proposals(&zone.state, proposer.node, [old].into());
     assert!(!is_due(&zone));
@@ -209,7 +209,7 @@ fn only_the_primary_agrees_for_itself() {
         },
     )
     .unwrap();
-    // Agreement is no word about who leaves.
+    // An agreement is no evidence for a removal.
     let evidence = RemovalEvidence::Agreed { by: proposer };
     let kind = ChangeKind::RemoveSecondary { proposer, replica: primary, evidence };
     assert!(zone.change(0, kind).unwrap_err().contains("would remain"));

@@ -1,4 +1,4 @@
-//! Who counts as lost, and what is planned while many are.
+//! Which nodes count as lost, and what is planned while many are.
 
 use super::*;
 use crate::command::RemovalEvidence;
@@ -22,7 +22,7 @@ fn the_dead_and_those_that_half_of_their_peers_miss_are_lost_others_are_not() {
     assert_eq!(lost(&zone), [], "only the control plane has lost it");
     zone.probe(1, [ProbeResult::Refused; 2]);
     assert_eq!(lost(&zone), [1]);
-    // 2 and 3 lose 4 and it loses them: two voices of three about 4, one about each of them.
+    // 2 and 3 lose 4 and it loses them: two of three votes against 4, one against each of them.
     zone.down.extend([(2, 4, SILENT), (3, 4, SILENT), (4, 2, SILENT), (4, 3, SILENT)]);
     zone.run(600);
     assert_eq!(lost(&zone), [1, 4]);

@@ -1,4 +1,4 @@
-//! What a zone may have (docs/limits.md): the largest allowed number works, and one more is refused.
+//! Zone limits (docs/limits.md): the largest allowed number works, and one more is rejected.
 
 use super::*;
 use crate::grow::GrowthRefusal;
@@ -30,7 +30,7 @@ fn volume(number: u128, chunks: u64) -> VolumeRecord {
     }
 }
 
-/// Commits without what [`Zone::apply`] checks on the way, which takes long in a large zone.
+/// Commits without the checks of [`Zone::apply`], which are slow in a large zone.
 fn commit(
     zone: &mut Zone,
     at_millis: u64,
@@ -75,7 +75,7 @@ fn nodes_take_no_more_replicas_of_new_volumes_than_they_may_have() {
     assert_eq!(named.count(), 4, "{refused:?}");
 }
 
-/// Plans are made twenty times a second, and what each of 256 nodes says of all others comes three times a second.
+/// Plans run twenty times a second, and each of 256 nodes reports on all others three times a second.
 #[test]
 fn what_256_nodes_say_of_each_other_costs_as_much_as_it_changes() {
     let nodes = u32::try_from(NODES_MAX).unwrap();
@@ -85,7 +85,7 @@ fn what_256_nodes_say_of_each_other_costs_as_much_as_it_changes() {
         commit(&mut zone, 0, ZoneAction::RegisterNode { node: record(number) }).unwrap();
         zone.seen.on_connected(zone.now, NodeId(number));
     }
-    // Everybody reaches everybody else but the last one, which was silent for so long.
+    // All nodes reach each other, except the last one, which has been silent for `millis`.
     let mut beat = |millis: u32| {
         looks(|| {
             for number in 1..nodes {
@@ -150,7 +150,7 @@ fn a_zone_takes_100_000_changing_calls_in_24_hours_and_others_after_them() {
     call(&mut zone, expires_millis, "another").unwrap();
 }
 
-/// Has the zone remember so many calls, the first of which is forgotten in 5 ms, and each next one a millisecond later.
+/// Stores this many tokens. The first expires in 5 ms, and each next one a millisecond later.
 fn remember(zone: &mut Zone, calls: u64) {
     let now = zone.state.clock_millis();
     for number in 0..calls {
@@ -192,7 +192,7 @@ fn what_cannot_wait_is_taken_when_no_more_calls_can_be_remembered() {
         commit(&mut zone, now, admitted).unwrap();
     }
     assert_eq!(zone.state.volume(volume).unwrap().generation, Generation(2));
-    // As long as there is room, they are remembered. Each of those under way takes some.
+    // They keep their tokens while there is room. Each call in flight takes some of it.
     let admitted = |under_way| admit(attach(true), &zone.state, now + 5, under_way);
     assert_eq!([0, 1].map(|calls| admitted(calls) == Ok(attach(true))), [true, false]);
 }

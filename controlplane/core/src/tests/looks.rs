@@ -1,4 +1,4 @@
-//! What a leader looks at when it plans.
+//! How much of the state a leader examines when it plans.
 
 use super::balance::fill;
 use super::drain::{mark, progress};
@@ -11,7 +11,7 @@ use crate::index::counted::looks;
 use crate::place::ZoneSpace;
 use crate::sharing::PEERS_PER_NODE_MAX;
 
-/// What is planned costs as much as there is to do, however much else there is.
+/// The cost of a plan depends on the work to do, not on the size of the state.
 #[test]
 fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
     let mut zone = Zone::with_volume();
@@ -36,7 +36,7 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
         })
     };
     let few = cost(&zone);
-    // Chunks that are whole on the other nodes, and orders to erase that nobody confirms.
+    // Chunks that are whole on the other nodes, and erase orders that are never confirmed.
     let nodes = zone.state.nodes().map(|record| record.node.0);
     let others: Vec<u32> = nodes.filter(|node| *node != away.node.0).collect();
     fill(&mut zone, 1_000, 64 * MIB, Some(&others[..]));
@@ -48,7 +48,7 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
     assert!(few < 100, "{few}");
 }
 
-/// A node that is only restarted keeps the primaries that nobody uses; whoever asks for a volume waits for no turn.
+/// A node that merely restarts keeps its idle primaries; a volume that is looked up skips the queue.
 #[test]
 fn chunks_that_nobody_uses_get_another_primary_in_their_turn() {
     let mut zone = Zone::with_volume();
@@ -151,7 +151,7 @@ fn elections_that_nobody_waits_for_are_not_looked_at_beyond_the_quota_and_all_ha
     zone.seen.on_asked_for(zone.now, volume_id(2));
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 1_024 + 10));
     assert!(cost < 1_100, "{cost}");
-    // None of them is committed, for whatever reason: that holds up no other one.
+    // None of them is committed, for whatever reason; that does not block the others.
     let mut chunks = BTreeSet::new();
     for _ in 0..5 {
         chunks.extend(elected(&zone).changes.into_iter().map(|change| change.chunk));
@@ -401,7 +401,7 @@ fn a_deletion_costs_one_look_at_each_chunk_of_the_volume() {
     let command = ZoneCommand { at_millis: 0, action: action.clone() };
     let mut state = zone.state.clone();
     assert_eq!(looks(|| state.apply(&command).answer.map(drop).unwrap()), 1_000);
-    // This compares all that is looked up with what a member has that loads the state.
+    // This compares all indexes with those of a member that loads the state.
     zone.apply(action).answer.unwrap();
     assert_eq!((zone.state.configs().count(), zone.state.erasures().len()), (10, 3_001));
     assert_eq!(zone.state.replicas_on(NodeId(3)), 10);
@@ -433,7 +433,7 @@ fn chunks_of_a_new_volume_that_serve_are_looked_at_again_only_when_all_may() {
     assert_eq!(zone.carry_out().ready, []);
     let cost = looks(|| assert_eq!(planned(&zone).ready, []));
     assert!(cost < 10, "{cost}");
-    // One that has served does so no more.
+    // A chunk that was serving stops serving.
     say(&mut zone, 0, ReplicaState::Opening);
     say(&mut zone, 999, ReplicaState::Serving);
     assert_eq!(planned(&zone).ready, []);

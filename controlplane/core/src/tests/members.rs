@@ -45,7 +45,7 @@ fn a_member_starts_with_one_store_only_and_the_first_ones_with_none() {
     assert_eq!(start(&mut zone, 107, 5), Err(CommandRefusal::UnknownMember(107)));
     add(&mut zone, 107).unwrap();
     start(&mut zone, 107, 5).unwrap();
-    // A lost answer is asked for again.
+    // A retry after a lost response.
     start(&mut zone, 107, 5).unwrap();
     assert_eq!(
         start(&mut zone, 107, 6),

@@ -1,4 +1,4 @@
-//! A zone to play with: state and observations driven by hand.
+//! The test zone: state and observations driven by hand.
 
 mod balance;
 mod describe;
@@ -59,7 +59,7 @@ use ashlar_types::{
 
 pub(super) const MIB: u64 = 1 << 20;
 
-/// What a learner has that was filled under the first election.
+/// The LSN of a learner filled under the first election.
 pub(super) const FILLED: Lsn =
     Lsn { term: Term { elected: Epoch(1), start: StartNumber(1) }, counter: 7 };
 
@@ -67,9 +67,9 @@ pub(super) struct Zone {
     pub(super) now: Time,
     pub(super) state: ZoneState,
     pub(super) seen: Observations,
-    /// What each living node says of others; everybody else is up.
+    /// The paths that live nodes report as down; all others are up.
     pub(super) down: Vec<(u32, u32, PathState)>,
-    /// The same of the primary network alone.
+    /// The same for the primary network alone.
     pub(super) off: Vec<(u32, u32, PathState)>,
     pub(super) beating: BTreeSet<u32>,
     pub(super) search: SearchBudget,
@@ -103,7 +103,7 @@ pub(super) fn store_state(store: StoreId, used_bytes: u64) -> StoreState {
     StoreState { store, capacity_bytes: 1 << 30, used_bytes, scrub: ScrubState::default() }
 }
 
-/// What a node says of a peer whose networks are neither slow nor lossy.
+/// A node's evidence about a peer whose networks are neither slow nor lossy.
 pub(super) const fn evidence(
     node: NodeId,
     primary_net: PathState,
@@ -159,7 +159,7 @@ impl Zone {
         assert_eq!(ZoneCommand::decode(&command.encode()).as_ref(), Ok(&command));
         let before = self.state.clone();
         let applied = self.state.apply(&command);
-        // What is reported as changed is exactly what is different.
+        // The keys reported as changed are exactly those that differ.
         let differing: BTreeSet<Vec<u8>> = {
             let old: BTreeSet<_> = before.entries().collect();
             let new: BTreeSet<_> = self.state.entries().collect();
@@ -167,7 +167,7 @@ impl Zone {
         };
         let reported: BTreeSet<_> = applied.changed.iter().map(Key::encode).collect();
         assert!(differing.is_subset(&reported), "{:?}", applied.changed);
-        // The bytes lead back to the same state.
+        // The snapshot decodes to the same state.
         let bytes = self.state.to_snapshot();
         assert_eq!(ZoneState::from_snapshot(zone_id(), &bytes).as_ref(), Ok(&self.state));
         let of_chunk = |key: &Key| if let Key::Chunk(chunk) = key { Some(*chunk) } else { None };
@@ -256,7 +256,7 @@ impl Zone {
         self.state.config(chunk(index)).unwrap().clone()
     }
 
-    /// Lets time pass in ticks of 100 ms; beating nodes beat.
+    /// Advances time in ticks of 100 ms; running nodes send heartbeats.
     pub(super) fn run(&mut self, millis: u64) {
         for _ in 0..millis / 100 {
             self.now = self.now + core::time::Duration::from_millis(100);
@@ -269,7 +269,7 @@ impl Zone {
 
     pub(super) fn beat(&mut self) {
         for node in self.beating.clone() {
-            // As many as any test has a say about; in a large zone, that all are well.
+            // As many peers as any test configures; in a large zone, all are reported healthy.
             let peers = (1..=6)
                 .filter(|peer| *peer != node && self.state.node(NodeId(*peer)).is_some())
                 .map(|peer| {
@@ -308,9 +308,9 @@ impl Zone {
 
     pub(super) fn elections_and_asks(&self) -> Elections {
         let verdicts = judge_all(self.now, &self.state, &self.seen);
-        // Who is passed over without a look needs nothing.
+        // Chunks that the plan skips need no action.
         let (state, seen) = (&self.state, &self.seen);
-        // What is added up is what all of them say.
+        // The tally matches the individual votes.
         let ballot = Ballot::new(self.now, state, seen);
         for node in state.nodes().map(|record| record.node) {
             let counted = votes(self.now, node, None, SILENT_VOTE_MILLIS, state, seen);
@@ -321,7 +321,7 @@ impl Zone {
         for config in state.configs().filter(|config| !in_question.contains_key(&config.chunk)) {
             assert!(primaries.step(config).is_none(), "{config:?}");
         }
-        // The same of chunks that are stuck.
+        // The same for stuck chunks.
         let stuck = stuck_chunks(state, seen, &verdicts);
         for volume in state.volumes().map(|volume| volume.id) {
             let counted = self.looked_at(volume);
@@ -331,7 +331,7 @@ impl Zone {
         elections(self.now, state, seen, &verdicts)
     }
 
-    /// How a volume's chunks are, each of them looked at.
+    /// A volume's health counts, by examining each chunk.
     fn looked_at(&self, volume: VolumeId) -> HealthCounts {
         let verdicts = judge_all(self.now, &self.state, &self.seen);
         let mut counts = HealthCounts::default();
@@ -346,7 +346,7 @@ impl Zone {
         counts
     }
 
-    /// Asks primaries to follow that should be; gives how many.
+    /// Sends the due requests to follow; returns their number.
     pub(super) fn ask(&mut self) -> usize {
         let asks = self.elections_and_asks().asks;
         for (_, chunk, epoch) in &asks {

@@ -1,4 +1,4 @@
-//! Who is named for paths that are slow or lossy.
+//! Which nodes are blamed for slow or lossy paths.
 
 use super::*;
 use crate::networks::{PoorNetwork, poor_networks};
@@ -8,7 +8,7 @@ use ashlar_types::message::cluster::PoorPath;
 const SLOW: PoorPath = PoorPath { round_trip_millis: 500, lost_permille: 0, since_millis: 40_000 };
 const LOSSY: PoorPath = PoorPath { round_trip_millis: 0, lost_permille: 30, since_millis: 20_000 };
 
-/// What is said of a zone of so many nodes, in which these find the primary network to these peers poor.
+/// The findings for a zone in which the given nodes report a poor primary network to the given peers.
 fn said(nodes: u32, poor: &[(u32, u32, PoorPath)]) -> Vec<PoorNetwork> {
     let poor: BTreeMap<_, _> = poor.iter().map(|(by, of, path)| ((*by, *of), *path)).collect();
     let zone = heard(nodes, |by, of| PeerEvidence {
@@ -18,7 +18,7 @@ fn said(nodes: u32, poor: &[(u32, u32, PoorPath)]) -> Vec<PoorNetwork> {
     poor_networks(zone.now, &zone.state, &zone.seen)
 }
 
-/// A zone of so many nodes, each of which has said this of all others.
+/// A zone in which each node has reported the given evidence about all others.
 fn heard(nodes: u32, says: impl Fn(u32, u32) -> PeerEvidence) -> Zone {
     let mut zone = Zone::of((1..=nodes).map(record));
     for by in 1..=nodes {
@@ -28,7 +28,7 @@ fn heard(nodes: u32, says: impl Fn(u32, u32) -> PeerEvidence) -> Zone {
     zone
 }
 
-/// The nodes that are named; 0: the network itself.
+/// The nodes that are blamed; 0: the network itself.
 fn named(nodes: u32, poor: &[(u32, u32)]) -> Vec<u32> {
     let poor: Vec<_> = poor.iter().map(|(by, of)| (*by, *of, SLOW)).collect();
     said(nodes, &poor).iter().map(|one| one.node.map_or(0, |node| node.0)).collect()

@@ -42,7 +42,7 @@ fn creation(zone: &Zone, chunks: u64, copies: u8) -> ZoneAction {
     zone.creation_at(&format!("v{number}"), geometry, placement)
 }
 
-/// Commits without what [`Zone::apply`] checks on the way, which takes long in a large zone.
+/// Commits without the checks of [`Zone::apply`], which are slow in a large zone.
 fn commit(zone: &mut Zone, action: ZoneAction) {
     zone.state.apply(&ZoneCommand { at_millis: 1, action }).answer.unwrap();
 }
@@ -83,7 +83,7 @@ fn a_rack_is_shared_where_no_other_has_room_and_nodes_without_label_are_racks_of
     let action = creation(&zone, 4, 3);
     zone.apply(action).answer.unwrap();
     assert!(zone.state.configs().all(|config| racks_of(&zone, config).len() == 2));
-    // Two in rack x, and one that says nothing: the latter is in every chunk.
+    // Two nodes in rack x, and one without a label: the latter is in every chunk.
     let mut zone = Zone::of([in_rack(1, "x"), in_rack(2, "x"), record(3), record(4)]);
     let action = creation(&zone, 8, 3);
     zone.apply(action).answer.unwrap();
@@ -163,7 +163,7 @@ fn a_node_that_comes_alone_into_full_groups_takes_nothing_until_others_come_with
     heard(&mut zone, 1 << 40);
     let action = creation(&zone, 1_024, 3);
     commit(&mut zone, action);
-    // All share with all: nobody may share with one more.
+    // All nodes share with each other, and all are at the bound.
     assert_eq!(most_peers(&zone), PEERS_PER_NODE_MAX);
     come(&mut zone, 34);
     let action = creation(&zone, 128, 3);
@@ -250,7 +250,7 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
         let place = space.take_one(&wanted).unwrap();
         let peers = zone.state.peers_of(config.primary.node);
         groups.insert(peers);
-        // The fourth of the group; or, where there is none, whoever has room.
+        // The fourth node of the group or, if there is none, any node with space.
         let mut nodes = zone.state.configs_of_node(place.node);
         let shares = nodes.any(|other| other.replicas().any(|r| r.node == config.primary.node));
         assert_eq!(shares, peers == 3, "{place:?} for {config:?}");
@@ -260,7 +260,7 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
 
 #[test]
 fn what_is_on_its_way_to_be_committed_is_taken() {
-    // Room for three chunks on each of three nodes, and a volume of three is on its way.
+    // Space for three chunks on each of three nodes, and a volume of three chunks is in flight.
     let mut zone = Zone::of((1..=3).map(record));
     for node in 1..=3 {
         zone.seen.on_heartbeat(zone.now, NodeId(node), beat_of(node, (1 << 30) - 3 * 64 * MIB));

@@ -1,4 +1,4 @@
-//! What is said of replicas that are missing: from the loss to the last block.
+//! The explanations for missing replicas, from the loss to the last block.
 
 use super::*;
 use crate::command::{RemovalEvidence, StoreLocation};
@@ -7,7 +7,7 @@ use crate::remirror::{Remirror, RemirrorContext, RemirrorState};
 use core::ops::Bound;
 use core::time::Duration;
 
-/// What is said of the first chunk, and what its learners have received.
+/// The explanation for the first chunk, and the bytes that its learners have received.
 fn told(zone: &Zone) -> (Option<Remirror>, u64) {
     let (remirror, copied, _left) = told_with_estimate(zone);
     (remirror, copied)

@@ -1,4 +1,4 @@
-//! Removal of a node: what keeps it, and what becomes of what it still has.
+//! Removal of a node: what blocks it, and what happens to its remaining data.
 
 use super::drain::{mark, round};
 use super::*;
@@ -78,7 +78,7 @@ fn what_a_removed_node_still_has_never_counts_again() {
         let refused = CommandRefusal::NodeRemoved { node: NodeId(by), store: StoreId(store) };
         assert_eq!(register(&mut zone, by, store), Err(refused));
     }
-    // With an empty store it is a new node. What the former one had is refused all the same.
+    // With an empty store it is a new node. The former node's stores are still rejected.
     register(&mut zone, 1, 78).unwrap();
     let refused = CommandRefusal::NodeRemoved { node: NodeId(1), store: StoreId(1) };
     assert_eq!(register(&mut zone, 1, 1), Err(refused));

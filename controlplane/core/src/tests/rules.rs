@@ -323,7 +323,7 @@ fn a_stale_replica_is_retired_only_while_as_many_as_wanted_are_in_sync() {
     assert!(zone.state.is_erasure(chunk(0), member), "its holder is told to erase it");
 }
 
-/// A node comes with other stores than before.
+/// A node registers with different stores.
 fn come_with(zone: &mut Zone, node: u32, stores: &[u128]) {
     let stores = stores.iter().map(|store| StoreId(*store)).collect();
     let node = NodeRecord { stores, ..record(node) };
@@ -340,7 +340,7 @@ fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     let (member, other) = (config.secondaries().next().unwrap(), config.secondaries().nth(1));
     let elect = ChangeKind::Elect { primary: member, evidence: RemovalEvidence::StoreAway {} };
     assert_eq!(zone.change(0, elect.clone()), refused);
-    // Below the minimum it is enough, and what is away may be whole.
+    // That suffices to go below the minimum, and the absent replica may be intact.
     come_with(&mut zone, member.node.0, &[77]);
     zone.change(0, away).unwrap();
     assert_eq!(zone.config(0).stale, [(member, stale_since(1))]);
@@ -352,7 +352,7 @@ fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     assert_eq!(zone.config(0).stale[1], (config.primary, stale_since(2)));
 }
 
-/// A leader plans by what it hears; what the node registers meanwhile is committed first.
+/// A leader plans from reports, but a registration by the node meanwhile is committed first.
 #[test]
 fn who_is_gone_with_its_store_is_neither_elected_nor_promoted_nor_counted() {
     let gone = || Err("the node does not have the replica's store any more".into());
@@ -377,7 +377,7 @@ fn who_is_gone_with_its_store_is_neither_elected_nor_promoted_nor_counted() {
     assert_eq!(zone.change(0, promote.clone()), gone());
     come_with(&mut zone, spare.0, &[u128::from(spare.0)]);
     zone.change(0, promote).unwrap();
-    // Three are in sync, and one of them is not there: nobody is given up.
+    // Three are in sync, but one of them is absent: no replica is dropped.
     come_with(&mut zone, spare.0, &[78]);
     let not_whole = Err("fewer than 3 replicas are in sync".into());
     assert_eq!(zone.change(0, ChangeKind::Retire { replica: member }), not_whole);
@@ -479,7 +479,7 @@ fn damaged_bytes_are_refused_or_read_never_a_panic() {
     for at in 0..snapshot.len() {
         let mut damaged = snapshot.clone();
         damaged[at] ^= 0x41;
-        // A changed number may still be a state; what is read holds its own rules.
+        // A corrupted snapshot may still decode; the result must then satisfy the invariants.
         if let Ok(state) = ZoneState::from_snapshot(zone_id(), &damaged) {
             assert!(state.configs().all(|config| config.check().is_ok()));
         }
@@ -551,7 +551,7 @@ fn how_long_requests_of_a_volume_wait_is_kept_with_it_and_goes_with_it() {
 const MINUTE: u64 = 60 * 1_000;
 const HOUR: u64 = 60 * MINUTE;
 
-/// A command that is made when so much time has passed, and the leader's wall clock shows this.
+/// A command issued after this much elapsed time, with the leader's wall clock at this value.
 fn command_at(
     zone: &mut Zone,
     clock: &mut CommandClock,
@@ -564,7 +564,7 @@ fn command_at(
     zone.state.apply(&ZoneCommand { at_millis, action }).answer
 }
 
-/// The same of a call.
+/// The same for a call.
 fn call_at(
     zone: &mut Zone,
     clock: &mut CommandClock,
@@ -577,12 +577,12 @@ fn call_at(
     command_at(zone, clock, passed, wall_millis, action)
 }
 
-/// What a leader commits now and then, whatever happens.
+/// A command without effect, as a leader commits periodically.
 fn nothing() -> ZoneAction {
     ZoneAction::MarkReady { volumes: Vec::new() }
 }
 
-/// Somebody whose answer was lost repeats the call.
+/// A client whose response was lost retries the call.
 #[test]
 fn a_clock_that_is_years_ahead_for_a_moment_makes_no_call_forgotten() {
     let (mut zone, mut clock) = (Zone::new(), CommandClock::default());
@@ -594,7 +594,7 @@ fn a_clock_that_is_years_ahead_for_a_moment_makes_no_call_forgotten() {
     }
     let known = |zone: &Zone| zone.state.replay(Some(&token_use("before", "before"))) != Ok(None);
     assert!(known(&zone));
-    // The zone was off for half a day, and then for a week: what the clock says counts at once, or in two steps.
+    // The zone was off for half a day, then for a week: the wall clock is trusted at once, or in two steps.
     let mut clock = CommandClock::default();
     let off = |hours: u64| began + hours * HOUR;
     call_at(&mut zone, &mut clock, 0, off(12), "half a day").unwrap();
@@ -654,7 +654,7 @@ fn a_clock_that_steps_back_a_little_is_waited_for() {
     };
     assert_eq!(millis(at(1), 10_000_000, 0), 10_000_000);
     assert_eq!(millis(at(2), 9_990_000, 10_000_000), 9_990_000);
-    // Years ahead: it goes on from there, however often it is asked, and also after another leader.
+    // Years ahead: the clock advances from there, however often it is read, and also after a leader change.
     let far = 1 << 40;
     let told = [3, 4, 4, 1_004].map(|passed| millis(at(passed), 10_000_000, far));
     assert_eq!(told, [far, far + 1, far + 1, far + 1_001]);

@@ -51,7 +51,7 @@ impl Lost {
         let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
         let answer = self.zone.apply(action).answer;
         if answer.is_err() {
-            // What is refused changes nothing; no store is revoked by it.
+            // A rejected salvage changes nothing, and revokes no store.
             assert!(before.entries().eq(self.zone.state.entries()));
         }
         answer
@@ -81,7 +81,7 @@ fn a_stale_replica_takes_over_once_all_that_were_in_sync_are_fenced() {
         after.stale.is_empty() && after.learners.is_empty(),
         "who was in sync is named no more"
     );
-    // Whoever had the volume has it no more, in any of its chunks.
+    // The previous client has lost the volume, in all its chunks.
     assert_eq!(volume.attachment, None);
     assert_eq!(after.generation, before.generation.next());
     assert_eq!(lost.zone.config(1).generation, others.generation.next());
@@ -101,12 +101,12 @@ fn every_replica_in_sync_must_be_out_of_the_way_first() {
         let refused = SalvageRefusal::NotFenced { node, store };
         assert_eq!(Lost::cause(lost.salvage(wanted, fenced)), refused);
     }
-    // One whose node came without the store, and one that says itself that it is no use, do no harm.
+    // A replica whose node registered without the store, and one that reports itself unusable, do not block it.
     let node = NodeRecord { stores: alloc::vec![StoreId(77)], ..record(first.node.0) };
     lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     let wanted = ChunkSalvage { confirmed: alloc::vec![second], ..lost.wanted() };
     lost.salvage(wanted, &[]).unwrap();
-    // It keeps its data, as a suspect: it is filled from nothing under another name, or not at all.
+    // It keeps its data, as a suspect: it is refilled from scratch as a new incarnation, or not at all.
     let after = lost.zone.config(0);
     assert_eq!(after.stale.iter().map(|(r, _)| *r).collect::<Vec<_>>(), [second]);
     assert!(after.stale[0].1.suspect);
@@ -125,7 +125,7 @@ fn only_a_stale_replica_that_is_whole_and_there_takes_over() {
     assert_eq!(Lost::cause(lost.salvage(wanted, &all)), gone);
     let candidates = lost.zone.state.salvage_candidates(&lost.zone.config(0));
     assert_eq!((candidates.len(), candidates[0].unfit), (1, None));
-    // A filling that is given up leaves a mixture.
+    // An aborted fill leaves a mix of old and new data.
     let (proposer, replica) = (in_sync[0], lost.stale);
     lost.zone.change(0, ChangeKind::ReadoptStale { proposer, replica }).unwrap();
     let wanted = lost.wanted();
@@ -174,11 +174,10 @@ fn a_revoked_store_is_never_admitted_again_and_counts_as_gone_everywhere() {
     // Nor under another number.
     let moved = NodeRecord { stores: alloc::vec![StoreId(88), store], ..record(9) };
     assert_eq!(lost.zone.state.check_registration(&moved), refused);
-    // With an empty store in its place the node is welcome.
+    // With an empty store in its place, the node is admitted.
     let anew = NodeRecord { stores: alloc::vec![StoreId(88)], ..record(node.0) };
     lost.zone.apply(ZoneAction::RegisterNode { node: anew }).answer.unwrap();
-    // What it held of other chunks is gone as well: others are elected, and what is stale
-    // gives way.
+    // Its replicas of other chunks are gone too: others are elected, and stale ones are replaced.
     let other = (1..4).find(|at| lost.zone.config(*at).in_sync.contains(&in_sync[1])).unwrap();
     assert!(lost.zone.state.is_store_gone(in_sync[1]));
     let config = lost.zone.config(other);

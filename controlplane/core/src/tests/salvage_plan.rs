@@ -106,7 +106,7 @@ fn a_node_that_lives_is_not_fenced_whatever_is_stated() {
     let by_store =
         SalvageRequest { fenced_stores, fenced_nodes: BTreeSet::new(), ..lost.request() };
     assert_eq!(lost.ask(&by_store), refused);
-    // Nor is one that is only not heard for a moment.
+    // Nor is a node that is only briefly silent.
     lost.zone.stop(node.0);
     lost.zone.run(300);
     assert!(matches!(lost.ask(&lost.request()), Err(SalvageRequestError::NodeLives { .. })));
@@ -121,7 +121,7 @@ fn a_chunk_with_a_living_replica_in_sync_is_left_alone() {
     lost.returns(second.node);
     let request = SalvageRequest { fenced_nodes: [first.node].into(), ..lost.request() };
     assert_eq!(lost.step(&request), SalvageStep::LeftAlone { lives: second });
-    // Unless that one says itself that it is no use: then it keeps its store.
+    // Unless that replica reports itself unusable: then it keeps its store.
     lost.zone.report(0, second, ReplicaState::Stale);
     let plan = lost.ask(&request).unwrap();
     let (primary, confirmed) = (lost.stale, alloc::vec![second]);
@@ -168,7 +168,7 @@ fn only_a_replica_that_can_serve_now_takes_over() {
         lost.step(&SalvageRequest { from, ..request.clone() }),
         SalvageStep::TakesOver { .. }
     ));
-    // Its store has failed, and the registration without it is on its way.
+    // Its store has failed, and the registration without it is in flight.
     lost.zone.seen.on_heartbeat(lost.zone.now, stale.node, Heartbeat::default());
     assert_eq!(unfit(&lost, &request), UnusableReason::StoreUnheard);
     lost.zone.beat();
@@ -203,7 +203,7 @@ fn of_several_the_replica_that_lost_least_takes_over() {
         }
         other => panic!("{other:?}"),
     }
-    // It is the operator who may know better.
+    // The operator may override the choice.
     let named = SalvageRequest { from: Some(lost.stale.node), ..request };
     let stale = lost.stale;
     assert!(
@@ -222,7 +222,7 @@ fn a_store_that_was_gone_when_its_chunk_was_salvaged_never_comes_back() {
     let request = SalvageRequest { fenced_nodes: [second.node].into(), ..lost.request() };
     let plan = lost.ask(&request).unwrap();
     assert_eq!(plan.revoked, lost.in_sync.iter().map(|r| StoreLocation::of(*r)).collect());
-    // The rule stands where it is applied, whatever the leader has written into the command.
+    // The rule is enforced on apply, whatever the leader has written into the command.
     let chunks: Vec<ChunkSalvage> = plan.salvages();
     let (token, volume, by) = (None, volume_id(1), "an operator".into());
     let fenced = alloc::vec![StoreLocation::of(second)];
@@ -242,7 +242,7 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
     let config = zone.config(0);
     let last = config.primary;
     let others: Vec<ReplicaId> = config.secondaries().collect();
-    // Both others are away; what the last one has alone is nothing: writes wait for two replicas.
+    // Both others are away. The last one has no acknowledged write of its own: writes wait for two replicas.
     for replica in &others {
         zone.stop(replica.node.0);
         zone.probe(replica.node.0, [ProbeResult::Refused; 2]);

@@ -42,7 +42,7 @@ fn lose(zone: &mut Zone, node: u32) {
     zone.apply(ZoneAction::Change { changes });
 }
 
-/// Every chunk that lacks a replica searches once. Gives how many found a place.
+/// Every degraded chunk searches once. Returns how many found a place.
 fn search(zone: &mut Zone) -> usize {
     let short: Vec<u32> = zone.state.configs_short().map(|config| config.chunk.index.0).collect();
     short.into_iter().for_each(|index| zone.propose(index, Change::SeekLearner));

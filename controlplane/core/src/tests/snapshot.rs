@@ -5,7 +5,7 @@ use crate::snapshot::SnapshotDraft;
 use crate::state::SNAPSHOT_VERSION;
 use core::time::Duration;
 
-/// All entries, each key and value behind its length: what every release reads.
+/// All entries, each key and value length-prefixed: the format that every release reads.
 fn bytes_of(state: &ZoneState) -> Vec<u8> {
     let mut bytes = SNAPSHOT_VERSION.to_le_bytes().to_vec();
     for part in state.entries().flat_map(|(key, value)| [key, value]) {
@@ -17,7 +17,7 @@ fn bytes_of(state: &ZoneState) -> Vec<u8> {
 
 #[test]
 fn a_snapshot_that_is_made_while_the_state_changes_is_one_of_its_end() {
-    // However far it is when something changes, is deleted, or is added.
+    // Try every point of progress at which an entry can be changed, deleted or added.
     for at_once in 1..=24 {
         let mut zone = Zone::new();
         for name in ["a", "b", "c"] {

@@ -63,7 +63,7 @@ fn a_store_without_room_takes_nothing_while_the_other_one_does() {
     zone.create(None, "v").unwrap();
     let on_second = |replica: &ReplicaId| replica.store.0 > 100;
     assert!(zone.state.configs().all(|config| config.in_sync.iter().all(on_second)));
-    // A store that no heartbeat has told of has no room either.
+    // A store that no heartbeat has reported has no space either.
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let mut unheard = Zone::new();
     unheard.apply(ZoneAction::RegisterNode { node: two_stores(1) }).answer.unwrap();
@@ -94,7 +94,7 @@ fn a_store_that_fails_loses_its_replicas_and_its_node_holds_them_on_the_other_on
     assert_ne!(zone.config(0).primary, lost);
     let still = |replica: &ReplicaId| zone.state.configs().any(|c| c.is_in_sync(*replica));
     assert!(others.iter().all(still));
-    // What it held may come back; the node may hold the chunk in its place, on what it has left.
+    // Its replicas may return; the node may replace them on its remaining store.
     zone.carry_out();
     assert!(zone.config(0).is_stale(lost));
     let (proposer, node) = (zone.config(0).primary, lost.node);
