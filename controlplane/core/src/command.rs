@@ -355,8 +355,8 @@ impl Wire for Placement {
         stores.put(out);
     }
 
-    /// The last field of its command up to version 8: up to version 3 it named nodes alone, which had one
-    /// store each. Store 0 stands for that.
+    /// The last field of its command up to version 8. Up to version 3 it named only nodes, which had one store each;
+    /// these decode as store 0.
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         let nodes = Vec::<Vec<NodeId>>::get(from)?;
         let stores = if from.left() > 0 { Vec::<Vec<StoreId>>::get(from)? } else { Vec::new() };
@@ -390,7 +390,7 @@ impl Wire for ErrorAfter {
         self.millis.put(out);
     }
 
-    /// The last field of its command: up to version 8 all waited for ever.
+    /// The last field of its command. Up to version 8 it was absent, and requests waited forever.
     fn get(from: &mut Reader<'_>) -> Result<Self, CodecError> {
         let millis = if from.left() > 0 { Wire::get(from)? } else { 0 };
         Ok(Self { millis })

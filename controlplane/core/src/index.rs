@@ -343,7 +343,7 @@ impl ZoneState {
         self.erasures_where(|place| self.is_revoked(place.node, place.store))
     }
 
-    /// The same of stores that were given up because they were replaced (`replaced.rs`).
+    /// The same for stores that were given up because they were replaced (`replaced.rs`).
     pub(crate) fn erasures_given_up(&self) -> impl Iterator<Item = EraseOrder> {
         self.erasures_where(|place| self.is_given_up(place.store))
     }

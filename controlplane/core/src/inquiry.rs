@@ -242,7 +242,7 @@ impl Inquiry {
         is_sure.then(|| SettledChunk { config: newest.clone(), at_risk: at_risk || is_outdated })
     }
 
-    /// Whether there may be a later configuration that none of those asked has heard of.
+    /// Whether a later configuration may exist that none of the queried nodes knows.
     fn is_in_doubt(&self, chunk: ChunkId, fenced: &[ReplicaId]) -> bool {
         !fenced.is_empty() || self.erased.contains_key(&chunk)
     }

@@ -318,7 +318,7 @@ impl<'a> ProposalJudge<'a> {
             }
             Change::StepDown { .. } => self.succeed(config),
             // Agreements are stored separately, and used by elections.
-            Change::Follow => Err("nobody takes over".into()),
+            Change::Follow => Err("no successor".into()),
             Change::SeekLearner => self.seek(config, proposer),
             Change::RemoveLearner { replica } => {
                 Ok(ChangeKind::RemoveLearner { proposer, replica: *replica })

@@ -12,7 +12,7 @@ use ashlar_types::{ChunkId, NodeId};
 
 /// Most chunks that are named.
 const NAMED_MAX: usize = 20;
-/// Replicas that are looked at to find them.
+/// Most replicas examined to find them.
 const LOOKS_MAX: usize = 1_024;
 
 /// What keeps a node in quarantine.

@@ -186,7 +186,7 @@ impl RemirrorContext<'_> {
             let next = format!("{primary} fills {names}, which is in sync then");
             return (RemirrorState::Filling, silent, next);
         }
-        let next = format!("{primary} goes on to fill {names}, or gives it up for another node");
+        let next = format!("{primary} continues filling {names}, or picks another node instead");
         (RemirrorState::Filling, silent, next)
     }
 

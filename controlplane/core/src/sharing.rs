@@ -129,7 +129,7 @@ pub(crate) struct ChunkNodes {
 }
 
 impl Sharing {
-    /// What the state says of these nodes: all of the zone's, in order.
+    /// Builds it from the state. `nodes` must be all nodes of the zone, in order.
     pub(crate) fn of(state: &ZoneState, nodes: Vec<NodeId>, peers_max: usize) -> Self {
         let count = nodes.len();
         let peers = nodes.iter().map(|node| state.index.shared.count_of(*node)).collect();

@@ -51,13 +51,13 @@ pub const TOKENS_MAX: usize = 100_000;
 /// How long a token is remembered (design.md section 9).
 pub const TOKEN_LIFE_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 
-/// Whether a zone may have so many volumes and chunks.
+/// Whether these numbers of volumes and chunks are within a zone's limits.
 pub(crate) const fn may_have(volumes: usize, chunks: usize) -> bool {
     volumes <= VOLUMES_MAX && chunks <= CHUNKS_PER_ZONE_MAX
 }
 
 impl ZoneState {
-    /// Whether it may have so many more volumes and chunks.
+    /// Whether adding these numbers of volumes and chunks stays within the limits.
     #[must_use]
     pub fn may_add(&self, volumes: usize, chunks: usize) -> bool {
         may_have(self.volumes.len() + volumes, self.chunks.len() + chunks)

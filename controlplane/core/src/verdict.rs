@@ -229,11 +229,11 @@ fn judge(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> V
         return Verdict::Unknown { cause };
     }
     if votes.up + votes.unheard > votes.down {
-        let cause = format!("no heartbeat for {millis} ms; {} peers are not heard", votes.unheard);
+        let cause = format!("no heartbeat for {millis} ms; {} peer votes pending", votes.unheard);
         return Verdict::Unknown { cause };
     }
     if connected && ballot.is_deaf {
-        let cause = format!("no heartbeat for {millis} ms, nor any of another node");
+        let cause = format!("no heartbeat for {millis} ms, nor from other nodes");
         return Verdict::Unknown { cause };
     }
     Verdict::Dead { cause: format!("no heartbeat for {millis} ms, and most peers agree") }

@@ -80,7 +80,7 @@ pub fn explain_chunk(
         let node = home.node;
         let unusable = space.why_unusable(node);
         if let Some(role) = role(config, node) {
-            let away = unusable.map(|why| format!("; the node is no home now: {why}"));
+            let away = unusable.map(|why| format!("; the node is unusable: {why}"));
             return home
                 .explained(NodeOutcome::Holds, format!("{role}{}", away.unwrap_or_default()));
         }
@@ -173,7 +173,7 @@ impl NodeSpace {
             PlacementObstacle::Room => self.no_room(self.free(), bytes, "next"),
             PlacementObstacle::Rack => "its rack has a replica, and another rack has room".into(),
             PlacementObstacle::Sharing => {
-                "it would share chunks with more nodes than it should, and others need not".into()
+                "it would share chunks with too many nodes, and other candidates would not".into()
             }
         }
     }
@@ -204,8 +204,8 @@ fn preferred(best: NodeId) -> String {
 /// Why the node was chosen, and which preference was relaxed for it.
 const fn concession(rule: PlacementRule) -> &'static str {
     match rule {
-        (true, Bound::None) => "it has room; no node has that shares chunks with few others",
+        (true, Bound::None) => "it has room; no node within the sharing limit has any",
         (true, _) => "it has most room of those that could take a replica",
-        (false, _) => "it has room; no node in a rack without a replica has",
+        (false, _) => "it has room; racks without a replica have none",
     }
 }

@@ -14,7 +14,7 @@ use super::{NodeSpace, ZoneSpace};
 const KEPT_ONE_IN: u64 = 10;
 
 impl ZoneSpace<'_> {
-    /// Whether a replica of so many bytes would take room that is kept for more urgent ones.
+    /// Whether a replica of this size would take space reserved for more urgent ones.
     #[must_use]
     pub fn is_reserved(&self, bytes: u64) -> bool {
         let homes = || self.homes.iter().filter(|home| !home.stores.is_empty());

@@ -302,7 +302,7 @@ fn looks_are_paced_and_rest_longer_after_one_that_finds_nothing() {
     let mut zone = with_fifth();
     zone.carry_out();
     assert_eq!(zone.plan().balance, None, "not twice in one moment");
-    // Two racks; every chunk of the fullest node already has a replica in the rack of the emptiest.
+    // The only empty node is drained, so it takes no part in balancing.
     let mut zone = Zone::of([in_rack(1, "x"), in_rack(2, "y"), in_rack(3, "z")]);
     fill(&mut zone, 60, CHUNK, None);
     join(&mut zone, in_rack(4, "x"));

@@ -197,7 +197,7 @@ fn what_cannot_wait_is_taken_when_no_more_calls_can_be_remembered() {
     assert_eq!([0, 1].map(|calls| admitted(calls) == Ok(attach(true))), [true, false]);
 }
 
-/// Whether a replica is taken from a node for slowness, in a zone of so many nodes, after these were slow.
+/// Whether a replica is removed as slow in a zone of this size, after the given nodes were slow.
 fn leaves_as_slow(nodes: u32, slow: impl FnOnce(&ChunkConfig, NodeId) -> Vec<NodeId>) -> bool {
     let mut zone = Zone::of((1..=nodes).map(record));
     zone.create(None, "v").unwrap();

@@ -89,7 +89,7 @@ fn who_is_away_and_not_stated_to_be_fenced_may_come_back() {
         assert!(plan.salvages().is_empty() && plan.blocked().is_some());
         assert!(plan.revoked.is_empty(), "a plan that does nothing revokes nothing");
     }
-    // Single stores are stated as well as whole nodes.
+    // Individual stores can be fenced, like whole nodes.
     let fenced_stores = lost.in_sync.iter().map(|replica| replica.store).collect();
     let request = SalvageRequest { fenced_nodes: BTreeSet::new(), fenced_stores, ..lost.request() };
     assert!(matches!(lost.step(&request), SalvageStep::TakesOver { .. }));
