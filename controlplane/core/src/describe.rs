@@ -115,7 +115,7 @@ pub fn health(
         return ChunkHealth::Stuck(StuckReason {
             cause: "the primary is taking over".into(),
             blocked_on: config.secondaries().map(|replica| replica.node).collect(),
-            next_action: "the primary reaches every in-sync replica, or removes silent ones"
+            next_action: "the primary reaches all in-sync replicas, or removes the silent ones"
                 .into(),
         });
     }
