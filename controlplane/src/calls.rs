@@ -1,8 +1,7 @@
 //! Calls for this zone: answered by this member, or forwarded to the leader.
 //!
-//! Any member answers any call of its zone; `region.rs` has those of other zones. A follower
-//! forwards a call once, under the caller's deadline. While there is no leader, the call waits for
-//! one as long as its deadline allows.
+//! Any member accepts any call for its zone; `region.rs` handles other zones. A follower forwards a call once, under
+//! the caller's deadline. Without a leader, the call waits for one until its deadline.
 
 use crate::errors::api_error;
 use crate::hop::Hop;
@@ -24,14 +23,14 @@ use tonic::{Code, Status};
 
 mod compatibility;
 
-/// How long to wait for news of a leader before the call is tried again.
+/// How long to wait for a leader change before retrying a call.
 pub const LEADER_POLL: Duration = Duration::from_millis(100);
-/// Calls of all clients under way at a time; more are answered THROTTLED.
+/// Maximum calls in flight across all clients; further calls get THROTTLED.
 const CALLS_MAX: usize = 1_024;
-/// Connections to members that are kept open: twice as many as there can be members.
+/// Maximum cached connections to members: twice the maximum number of members.
 const WAYS_MAX: usize = 16;
 
-/// Answers calls for the own zone.
+/// Answers calls for the local zone.
 #[derive(Clone, Debug)]
 pub(crate) struct LocalCalls {
     member: MemberHandle,
@@ -94,13 +93,12 @@ impl LocalCalls {
             if Instant::now() + LEADER_POLL >= until {
                 return Err(last);
             }
-            // Tries again on news of a leader, and after a while in any case.
+            // Retry on a leader change, or after the poll interval.
             timeout(LEADER_POLL, leadership.changed()).await.ok();
         }
     }
 
-    /// Serves a watch if this member is the leader, else passes on the leader's. The watch must be
-    /// open by `until`.
+    /// Serves a watch if this member is the leader, otherwise proxies the leader's. The watch must be open by `until`.
     pub(crate) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
@@ -134,7 +132,7 @@ impl LocalCalls {
         }
     }
 
-    /// The connection to a member, kept for the next call.
+    /// The cached connection to a member.
     fn way_to(&self, address: &str) -> Option<Channel> {
         let mut others = self.others.lock().ok()?;
         if let Some(channel) = others.get(address) {
@@ -161,34 +159,34 @@ impl LocalCalls {
     }
 }
 
-/// Why a forwarded call is to be made again: what the leader said is more than that this member is none.
+/// The reason for retrying a forwarded call. The leader's error is more informative than this member's "not leader".
 fn leaders_word(said: Status, not_leader: ApiError) -> Status {
     if ApiError::from_status(&said).is_some() { said } else { not_leader.into() }
 }
 
-/// The typed error of a call that the leader did not answer in the time that it `had`.
+/// The typed error for a call that the leader did not answer within `had`.
 fn named(status: Status, request: &Request, had: Duration) -> Status {
     let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
     match ApiError::from_status(&status) {
         None if is_silence(&status) && request.client_token().is_some() => {
             api_error::deadline().into()
         }
-        // A call with little time learns nothing about the leader from that.
+        // A short timeout is no evidence about the leader.
         None if is_late && had < api_error::ELECTION_WAIT => api_error::no_time().into(),
         None if is_silence(&status) => api_error::silent_leader().into(),
         Some(_) | None => status,
     }
 }
 
-/// Whether another member, or the same one later, may answer what this one did not.
+/// Whether a retry, at another member or later at this one, may succeed.
 pub(crate) fn may_answer_elsewhere(status: &Status) -> bool {
     ApiError::from_status(status).is_none_or(|error| error.reason.is_transient())
 }
 
-/// Whether a call that failed this way may be made again without harm.
+/// Checks that a call that failed this way is safe to retry.
 ///
 /// # Errors
-/// It may not: the error that it failed with.
+/// The original error, if it is not.
 pub fn may_ask_again(status: &Status, request: &Request) -> Result<(), Status> {
     let typed = ApiError::from_status(status);
     let again = match &typed {
@@ -243,7 +241,7 @@ mod tests {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let watch =
             || watch::serve(v1::WatchNodesRequest::default(), &calls.member, &calls.watchers);
-        // No task runs meanwhile, so none of them is told yet that this member does not lead.
+        // No task runs meanwhile, so no watch has failed with "not leader" yet.
         let watchers: Vec<_> = (0..256).map(|_| watch().unwrap()).collect();
         let Err(refused) = watch() else { panic!("one more is served") };
         assert_eq!((watchers.len(), reason(&refused)), (256, Reason::Throttled));

@@ -1,4 +1,4 @@
-//! Configuration of a member, as its TOML file has it, and what is checked before anything starts.
+//! A member's TOML configuration, and its validation at startup.
 
 use crate::member::{MemberOptions, TICK_MILLIS};
 use ashlar_controlplane_core::place::headroom::{HEADROOM_PERCENT, HEADROOM_PERCENT_MAX};
@@ -17,11 +17,11 @@ mod settings;
 
 pub use settings::SETTINGS;
 
-/// Most sharing nodes that can be configured: it bounds beats.
+/// Upper limit for the configured peers per node, which bounds beat traffic.
 const PEERS_CONFIGURED_MAX: usize = 1_024;
-/// Zones of a region. Each costs connections to its members and three bulkheads.
+/// Maximum zones in a region. Each costs connections to its members and three bulkheads.
 const ZONES_MAX: usize = 16;
-/// Addresses of one zone: as many as it can have members, twice.
+/// Maximum addresses per zone: twice the number of members it can have.
 const ZONE_MEMBERS_MAX: usize = 10;
 
 /// A member's configuration.
@@ -32,33 +32,32 @@ pub struct MemberSettings {
     pub zone: String,
     /// Number of this member, from 1.
     pub member: u64,
-    /// Folder of this member alone.
+    /// Data directory, exclusive to this member.
     pub data_dir: PathBuf,
     /// `ip:port` that its services listen on.
     pub listen: String,
-    /// Number and `ip:port` of every member that the zone began with, this one too. One, three or
-    /// five. Once members have changed, the committed state counts instead. Absent with `join`.
+    /// Number and `ip:port` of each initial member of the zone, including this one: one, three or five. After a
+    /// membership change, the committed state takes precedence. Absent with `join`.
     #[serde(default)]
     pub peers: BTreeMap<String, String>,
-    /// `ip:port` of members of the zone that this one was added to, under the number that
-    /// `ashlar controlplane add` gave it. In place of `peers`.
+    /// `ip:port` of existing members of the zone that this member joins, under the number assigned by `ashlar
+    /// controlplane add`. Replaces `peers`.
     #[serde(default)]
     pub join: Vec<String>,
-    /// The zone is new, so that an empty folder is no loss. Without it a member whose folder is
-    /// empty refuses to start: it may have voted before, and must not vote again.
+    /// The zone is new, so an empty data directory is expected. Without this, a member with an empty directory refuses
+    /// to start: it may have voted before, and must not vote again.
     #[serde(default)]
     pub bootstrap: bool,
     /// Listen on any address, not only on loopback and private ones, although nothing is
     /// encrypted or authenticated yet.
     #[serde(default)]
     pub insecure: bool,
-    /// A test zone: volumes may have chunks below 64 MiB, down to 64 KiB. Each chunk costs memory
-    /// and elections, so zones with real data have none that small. The same on all members.
+    /// For test zones: allows chunks below 64 MiB, down to 64 KiB. Each chunk costs memory and elections, so production
+    /// zones do not use chunks that small. Must be the same on all members.
     #[serde(default)]
     pub small_chunks: bool,
-    /// The zones of the region and `ip:port` of some members of each: calls that are for another
-    /// zone are forwarded there. May name this zone too, so that all zones can share the table.
-    /// Empty: this zone is alone.
+    /// The zones of the region, each with the `ip:port` of some members, for forwarding calls. May include this zone,
+    /// so that all zones can share the table. Empty for a single zone.
     #[serde(default)]
     pub zones: BTreeMap<String, Vec<String>>,
     /// Times and sizes.
@@ -69,14 +68,13 @@ pub struct MemberSettings {
     pub placement: PlacementRules,
 }
 
-/// Where replicas go. The same on all members; a change applies to replicas that are placed from
-/// then on.
+/// Replica placement rules. Must be the same on all members; a change affects only later placements.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PlacementRules {
-    /// Other nodes that a node shares chunks with, as long as there is any choice: 5 to 1024.
+    /// Soft limit on the other nodes that a node shares chunks with: 5 to 1024.
     pub peers_per_node_max: usize,
-    /// Largest part of the zone's capacity that is kept for lost replicas, in percent: 0 to 50.
+    /// Maximum share of the zone's capacity reserved for rebuilding lost replicas, in percent: 0 to 50.
     pub headroom_percent: u8,
 }
 
@@ -86,13 +84,13 @@ impl Default for PlacementRules {
     }
 }
 
-/// Times and sizes, each with a default that fits.
+/// Timing and size settings, all with suitable defaults.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MemberTiming {
     /// How often a leader sends a heartbeat, in milliseconds.
     pub raft_heartbeat_millis: u64,
-    /// Least time without a leader before an election, in milliseconds; the most is twice as long.
+    /// Minimum election timeout, in milliseconds; the maximum is twice this.
     pub raft_election_millis: u64,
     /// Log entries after which a snapshot is taken and the log is compacted.
     pub compact_after_entries: u32,
@@ -102,8 +100,8 @@ impl Default for MemberTiming {
     fn default() -> Self {
         Self {
             raft_heartbeat_millis: 100,
-            // Twice as long would bring the pause after a lost leader near its 4 s (design 6);
-            // half as long elects whenever a loaded host stalls for a moment.
+            // Doubling this would bring the pause after a leader failure near its 4 s limit (design 6); halving it
+            // would trigger an election whenever a loaded host stalls briefly.
             raft_election_millis: 600,
             compact_after_entries: 8_192,
         }
@@ -118,13 +116,13 @@ pub enum MemberConfigError {
     Unreadable {
         /// The file.
         path: String,
-        /// What the system says.
+        /// The operating system's error.
         cause: String,
     },
-    /// Not TOML, or a value has another type.
+    /// Invalid TOML, or a value of the wrong type.
     #[error(transparent)]
     Text(#[from] toml::de::Error),
-    /// All keys that are missing or not known.
+    /// All missing or unknown keys.
     #[error("{0}")]
     Keys(String),
     /// The zone's name.
@@ -147,7 +145,7 @@ pub enum MemberConfigError {
     /// How many there are.
     #[error("peers: a control plane has 1, 3 or 5 members, not {0}")]
     Count(usize),
-    /// This member is not among them.
+    /// This member is not among the peers.
     #[error("peers: member {0} itself is missing")]
     Missing(u64),
     /// `join` together with `peers` or `bootstrap`.
@@ -171,27 +169,27 @@ pub enum MemberConfigError {
     /// A zone without addresses.
     #[error("zones.{0}: it names no address; give ip:port of at least one of its members")]
     ZoneEmpty(String),
-    /// More zones, or members of one, than a member keeps connections to.
+    /// Too many zones, or too many members in one, to keep connections to.
     #[error("zones: at most {ZONES_MAX} zones with at most {ZONE_MEMBERS_MAX} addresses each")]
     ZoneCount,
-    /// A bound that no volume fits under, or that bounds nothing.
+    /// A limit too low for any volume, or too high to have an effect.
     #[error(
         "placement.peers_per_node_max: {0} is not between {PEERS_PER_NODE_MIN} and \
          {PEERS_CONFIGURED_MAX}; leave it out for {PEERS_PER_NODE_MAX}"
     )]
     Peers(usize),
-    /// More than a lost node can need.
+    /// More headroom than the loss of a node can require.
     #[error(
         "placement.headroom_percent: {0} is not between 0 and {HEADROOM_PERCENT_MAX}; leave it out for \
          {HEADROOM_PERCENT}, or say 0 to keep no room for lost replicas"
     )]
     Headroom(u8),
-    /// Times that make no sense.
+    /// Invalid timing values.
     #[error("timing: the election time must be at least three heartbeats, and both at least 50 ms")]
     Timing,
 }
 
-/// A configuration that was checked.
+/// A validated configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct CheckedConfig {
     pub(crate) listen: SocketAddr,
@@ -202,10 +200,10 @@ pub(crate) struct CheckedConfig {
 }
 
 impl MemberSettings {
-    /// Reads and checks a configuration file.
+    /// Reads and validates a configuration file.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first problem found.
     pub fn load(path: &Path) -> Result<Self, MemberConfigError> {
         let text = ashlar_env::text::read(path).map_err(|error| MemberConfigError::Unreadable {
             path: path.display().to_string(),
@@ -216,7 +214,7 @@ impl MemberSettings {
         Ok(config)
     }
 
-    /// The content of a file; names all keys that are wrong, where the TOML reader names one.
+    /// Parses a file's content. Reports all wrong keys, whereas the TOML parser reports only one.
     fn read(text: &str) -> Result<Self, MemberConfigError> {
         let table: toml::Table = toml::from_str(text)?;
         match wrong_keys(&keys(&table), SETTINGS) {
@@ -225,10 +223,10 @@ impl MemberSettings {
         }
     }
 
-    /// Whether a member can start with it.
+    /// Checks that a member can start with this configuration.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first problem found.
     pub fn check(&self) -> Result<(), MemberConfigError> {
         self.checked().map(|_| ())
     }
@@ -330,7 +328,7 @@ impl MemberSettings {
     }
 }
 
-/// The keys of a file, those in a table with its name in front.
+/// The keys of a file; keys in a table are prefixed with its name.
 fn keys(table: &toml::Table) -> Vec<String> {
     let mut keys = Vec::new();
     for (key, value) in table {

@@ -1,9 +1,8 @@
-//! What every call from outside needs, checked once by the member that receives it.
+//! Requirements for every external call, checked once by the receiving member.
 //!
-//! A call that changes something needs a client token, so that it can be repeated without harm, and
-//! a deadline, so that it does not occupy a place for ever. A member that forwards a call has
-//! checked it: forwarded calls are not checked again. Read masks are applied here as well, after
-//! replies were forwarded and merged.
+//! A mutating call needs a client token, which makes retries idempotent, and a deadline, so that it cannot hold a slot
+//! forever. Forwarded calls are not checked again. Read masks are also applied here, after replies are forwarded and
+//! merged.
 
 use crate::errors::api_error;
 use crate::methods::{Reply, Request, api_of};
@@ -16,18 +15,18 @@ use ashlar_types::limit::CLIENT_TOKEN_BYTES_MAX;
 use std::time::Duration;
 use tonic::metadata::MetadataMap;
 
-/// Deadline of a caller that names none.
+/// Deadline for callers that set none.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// How long before the caller's deadline its answer leaves: a round trip on a busy host.
+/// How long before the caller's deadline the reply is sent: a round trip on a busy host.
 const ANSWER_AHEAD: Duration = Duration::from_millis(150);
-/// With less time left no answer would arrive in time: the call is refused.
+/// A call with less time left is rejected, as no reply would arrive in time.
 const WORTH_BEGINNING: Duration = Duration::from_millis(1);
 
-/// How long an admitted call may take. A little less than its deadline: an error that says what the
-/// call waited for must arrive before the caller gives up.
+/// Admits a call and returns its timeout. That is slightly less than its deadline, so that an error naming what the
+/// call waited for arrives before the caller gives up.
 ///
 /// # Errors
-/// A change without token or deadline; no time left.
+/// A mutating call without token or deadline; no time left.
 pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duration, ApiError> {
     let given = given(metadata);
     if let Some(token) = request.client_token() {
@@ -98,12 +97,12 @@ impl ReadMask {
     }
 }
 
-/// How long a forwarded call may take.
+/// The timeout of a forwarded call.
 pub(crate) fn forwarded(metadata: &MetadataMap, request: &Request) -> Duration {
     within(given(metadata), request)
 }
 
-/// How long a stream may take to open.
+/// The timeout for opening a stream.
 pub(crate) fn opening(metadata: &MetadataMap) -> Duration {
     cut(given(metadata), CallClass::Describe)
 }

@@ -1,4 +1,4 @@
-//! Turns refusals of the core into errors of the API. One place, so that every refusal is typed.
+//! Maps the core's rejections to API errors, in one place so that every rejection is typed.
 
 use ashlar_controlplane_core::apply::CommandRefusal;
 use ashlar_controlplane_core::bulkhead;
@@ -22,7 +22,7 @@ pub(crate) mod api_error {
 
     /// How long a caller should wait for an election.
     pub(crate) const ELECTION_WAIT: Duration = Duration::from_millis(500);
-    /// The same for nodes that give back room: they do so twice a second.
+    /// How long a caller should wait for nodes to reclaim space, which they do twice a second.
     const ROOM_WAIT: Duration = Duration::from_secs(1);
 
     /// No member leads.
@@ -39,12 +39,12 @@ pub(crate) mod api_error {
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
-    /// There may be room in a moment on nodes that cannot be counted on now.
+    /// Nodes that are not eligible now may have free space shortly.
     pub(crate) fn homes_settling(nodes: &[NodeId]) -> ApiError {
         settling(nodes, "too few others have room")
     }
 
-    /// There will be room in a moment: these nodes still have to give back what deleted replicas took.
+    /// Space will be free shortly: these nodes have yet to reclaim that of deleted replicas.
     pub(crate) fn room_returning(nodes: &[NodeId]) -> ApiError {
         let nodes = names(nodes);
         let text = format!(
@@ -56,13 +56,13 @@ pub(crate) mod api_error {
             .retry_after(ROOM_WAIT)
     }
 
-    /// A node, or a store of it, was chosen for a volume, and is another one now: there may be as much room as before.
+    /// A node or store chosen for a volume was replaced meanwhile. There may be as much free space as before.
     pub(crate) fn nodes_changed() -> ApiError {
         let text = "the nodes chosen for the volume have changed meanwhile; try again";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
-    /// What is asked for depends on whether these nodes live, which will soon be clear.
+    /// The request depends on whether these nodes are alive, which will soon be decided.
     pub(crate) fn nodes_undecided(nodes: &[NodeId]) -> ApiError {
         settling(nodes, "what is asked for depends on whether they live")
     }
@@ -80,13 +80,13 @@ pub(crate) mod api_error {
         ApiError::new(Reason::NoQuorum, text).with("nodes", names).retry_after(ELECTION_WAIT)
     }
 
-    /// The caller's deadline came before an answer that changes nothing.
+    /// The caller's deadline passed before a reply that changes nothing.
     pub(crate) fn no_time() -> ApiError {
         let text = "the caller's deadline came before the answer; repeat the call with more time";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
-    /// The leader could not confirm that it still leads.
+    /// The leader could not confirm its leadership.
     pub(crate) fn lead_in_doubt() -> ApiError {
         let text = "the leader could not confirm in time that it still leads: fewer than half of \
                     the other members answer it; try again, or ask for a stale answer";
@@ -113,7 +113,7 @@ pub(crate) mod api_error {
         ApiError::new(Reason::Throttled, text).retry_after(ELECTION_WAIT)
     }
 
-    /// A watcher goes on from a revision that is too old.
+    /// A watcher resumes from a revision that is too old.
     pub(crate) fn compacted(from: u64, oldest: u64) -> ApiError {
         let text = format!(
             "deletions since revision {from} are no longer known, only those since {oldest}; watch \
@@ -123,20 +123,20 @@ pub(crate) mod api_error {
             .with("oldest", oldest.to_string())
     }
 
-    /// A watcher goes on from a revision that the zone has not reached.
+    /// A watcher resumes from a revision that the zone has not reached.
     pub(crate) fn not_reached(from: u64) -> ApiError {
         let text =
             format!("the zone has not got to revision {from} yet; is it one of another zone?");
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
-    /// Too many calls wait.
+    /// Too many calls are pending.
     pub(crate) fn throttled(what: &str) -> ApiError {
         ApiError::new(Reason::Throttled, format!("{what}; try again later"))
             .retry_after(ELECTION_WAIT)
     }
 
-    /// The zone remembers too many calls to take this one.
+    /// The zone retains too many client tokens to accept this call.
     pub(crate) fn too_many_calls(wait_millis: u64) -> ApiError {
         let minutes = wait_millis.div_ceil(60_000);
         let text = format!(
@@ -147,14 +147,14 @@ pub(crate) mod api_error {
             .retry_after(Duration::from_secs(wait_millis.div_ceil(1_000)))
     }
 
-    /// The caller's time is up.
+    /// The caller's deadline has passed.
     pub(crate) fn deadline() -> ApiError {
         let text = "the change was not committed in time; it may still happen: repeat the call \
                     with the same client token";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
-    /// The caller's deadline came before the call was begun.
+    /// The caller's deadline passed before the call started.
     pub(crate) fn too_late() -> ApiError {
         let text = "the caller's deadline came before the call was begun; repeat it with more time, a \
                     change with the same client token";
@@ -199,7 +199,7 @@ pub(crate) mod api_error {
         error.with("api", api).retry_after(refusal.retry_after)
     }
 
-    /// Too many calls to a zone run and wait.
+    /// Too many calls to a zone are in flight and queued.
     pub(crate) fn zone_full(zone: ZoneId, api: &str, retry_after: Duration) -> ApiError {
         let text =
             format!("too many calls of kind {api} to zone {zone} are under way; try again later");
@@ -253,7 +253,7 @@ pub(crate) mod api_error {
         missing.iter().map(|missing| missing.zone.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// With jitter, so that many callers do not come back together.
+    /// Adds jitter, so that many callers do not retry at the same time.
     fn spread(least: Duration) -> Duration {
         bulkhead::spread(least, SeededRng::system().next_u64())
     }
@@ -264,7 +264,7 @@ pub(crate) mod api_error {
     }
 }
 
-/// A refusal by apply.
+/// A command that the state machine rejected.
 pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> ApiError {
     let text = refusal.to_string();
     let error = match refusal {
@@ -437,7 +437,7 @@ pub(crate) fn not_drained(refusal: &DrainRefusal) -> ApiError {
     }
 }
 
-/// A node that cannot be removed: everything that keeps it, each with what helps.
+/// A node that cannot be removed: every obstacle, each with its remedy.
 fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiError {
     let with_remedy = |obstacle: &RemovalObstacle| match obstacle {
         RemovalObstacle::Holds { .. } => {
@@ -494,7 +494,7 @@ fn not_grown(refusal: &GrowthRefusal) -> ApiError {
     }
 }
 
-/// No place for a new volume, with the reason for each candidate.
+/// No placement for a new volume, with the reason for each candidate.
 pub(crate) fn no_placement(error: &NoPlacement, zone: &str) -> ApiError {
     let mut text = format!("zone {zone} cannot hold the volume: {error}");
     let nodes = error.candidates.len() + error.found;
@@ -558,7 +558,7 @@ mod tests {
 
     #[test]
     fn nodes_that_change_meanwhile_are_chosen_anew() {
-        // Members repeat calls that are refused for this reason.
+        // Members retry calls that are rejected for this reason.
         assert_eq!(refusal(&CommandRefusal::Placement, None).reason, Reason::NoQuorum);
     }
 

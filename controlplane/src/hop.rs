@@ -4,13 +4,13 @@ use std::time::Duration;
 use tonic::Request;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
-/// On whose behalf a member calls another one. A call makes at most one hop of each kind, so that
-/// no mistake in a configuration sends it in circles.
+/// The kind of forwarding between members. A call makes at most one hop of each kind, so that no misconfiguration can
+/// cause a loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hop {
-    /// A member of another zone forwards: this zone answers, or none.
+    /// Forwarded from another zone: must not leave this zone.
     Zone,
-    /// A follower of the same zone forwards: this member answers, or none.
+    /// Forwarded by a follower of this zone: must not be forwarded again.
     Leader,
 }
 
@@ -36,7 +36,7 @@ impl Hop {
         request
     }
 
-    /// The same with a deadline.
+    /// Like `mark`, with a deadline.
     pub(crate) fn mark_within<T>(self, message: T, left: Duration) -> Request<T> {
         let mut request = self.mark(message);
         request.set_timeout(left);

@@ -1,13 +1,12 @@
-//! The first start of a member that was added: it asks the zone whether it may start with an empty
-//! store.
+//! The first start of an added member: it asks the zone for permission to start with an empty store.
 //!
-//! A member that lost its store must not vote again under its old number: it may have voted. So
-//! each store draws a random id, kept in its folder, and the zone lets a member start with one
-//! store only. The order makes every crash harmless: the id is durable before it is sent, sent
-//! before the log is created, and marked as used once the log is durable.
+//! A member that lost its store may have voted, so it must not vote again under its old number. Each store therefore
+//! has a random id, kept in its directory, and the zone accepts only one store per member. The order of steps is
+//! crash-safe: the id is durable before it is sent, sent before the log is created, and marked as used once the log is
+//! durable.
 //!
-//! Conversely, a member that finds its store damaged or empty reports that to the zone before it
-//! stops, so that operators see it.
+//! Conversely, a member that finds its store damaged or empty reports that to the zone before it stops, so that
+//! operators see it.
 
 use crate::calls::may_answer_elsewhere;
 use crate::config::CheckedConfig;
@@ -31,17 +30,17 @@ use std::time::Duration;
 
 /// Name of the file in the member's folder.
 const NAME: &str = "join";
-/// How long one member may take to accept a connection.
+/// Connect timeout per member.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-/// How long one member may take to answer.
+/// Reply timeout per member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// The state of the first start, as the folder has it.
+/// The state of the join, as stored in the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum JoinState {
-    /// It has not happened, or was interrupted. With the id of the store.
+    /// The join has not started, or was interrupted. Holds the store id.
     Pending(u128),
-    /// It has happened: from now on an empty log is a loss.
+    /// The join is complete: from now on, an empty log means data loss.
     Done,
 }
 
@@ -69,11 +68,11 @@ fn save(folder: &Path, text: &str) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-/// How a member with `join` in its configuration starts: the first time by joining, once the zone
-/// allows it, and later as any other member.
+/// The start mode of a member with `join` in its configuration: it joins the first time, once the zone allows it, and
+/// later starts like any other member.
 ///
 /// # Errors
-/// The zone refuses the member, or the folder cannot be used.
+/// The zone rejects the member, or the directory is unusable.
 pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, ServerError> {
     let failed =
         |cause| ServerError::Folder { folder: checked.data_dir.display().to_string(), cause };
@@ -138,7 +137,7 @@ fn client(addresses: &[String]) -> Result<ControlPlaneClient, ServerError> {
     Ok(ControlPlaneClient::new(members, || SeededRng::system().next_u64()))
 }
 
-/// The zone refused the member for good.
+/// The zone rejected the member permanently.
 fn refused(error: CallError) -> ServerError {
     match error {
         CallError::Refused(status) => match ApiError::from_status(&status) {
@@ -175,7 +174,7 @@ pub(crate) async fn report_lost(checked: &CheckedConfig, error: &ServerError) {
     }
 }
 
-/// What a member has lost for good; `None`: it may start another time.
+/// What a member has lost permanently; `None` if a later start may succeed.
 fn cause_of_loss(error: &MemberError) -> Option<String> {
     let lost = match error {
         MemberError::StateLost { .. } => true,

@@ -1,31 +1,32 @@
-//! Tells the other members that this one lives, while Raft waits for the disk.
+//! Sends keep-alives to the other members while Raft is blocked on the disk.
 //!
-//! A sync of the log takes a millisecond, and seconds when another program writes much. An election would not help, and
-//! has all nodes report all their replicas again. So a thread that never touches the disk sends keep-alives when Raft has
-//! not been served for a moment. It has a budget for that: a leader whose disk hangs, or is always slow, is replaced.
+//! A log sync takes a millisecond, but seconds when another program writes heavily. An election would not help, and
+//! makes all nodes report all their replicas again. So a thread that never touches the disk sends keep-alives when Raft
+//! has briefly not been served. A budget limits this, so that a leader whose disk hangs or is always slow is still
+//! replaced.
 
 use ashlar_zone_raft::EncodedMessage;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Between two looks: two of Raft's ticks.
+/// Poll interval: two Raft ticks.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Looks without Raft being served after which keep-alives are sent. Shorter waits start no election.
+/// Polls without Raft being served before keep-alives are sent. Shorter stalls trigger no election.
 const LOOKS_FIRST: u32 = 2;
-/// Sending them takes so much of the budget; a look that finds Raft served gives 1 back.
+/// Budget cost of one round of keep-alives. A poll that finds Raft served refunds 1.
 const ROUND_COST: u32 = 10;
 /// Enough for 3 s.
 const BUDGET: u32 = 30 * ROUND_COST;
 
-/// What Raft leaves for that thread. Its lock is never held while anything waits.
+/// The messages that Raft prepares for the keep-alive thread. The lock is never held while blocking.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KeepAlives(Arc<Mutex<PreparedHeartbeat>>);
 
 #[derive(Debug, Default)]
 struct PreparedHeartbeat {
     messages: Vec<(u64, EncodedMessage)>,
-    /// Looks since Raft was served last.
+    /// Polls since Raft was last served.
     looks: u32,
     /// Of the [`BUDGET`].
     spent: u32,
@@ -33,18 +34,18 @@ struct PreparedHeartbeat {
 
 impl KeepAlives {
     fn prepared(&self) -> MutexGuard<'_, PreparedHeartbeat> {
-        // Plain data that is whole after each statement.
+        // Plain data, consistent after each statement.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Raft is served, and may wait for the disk now. What was prepared before is not sent any more: the member may be
-    /// about to vote for another leader.
+    /// Called when Raft is served and may next block on the disk. Replaces the messages prepared earlier, since the
+    /// member may be about to vote for another leader.
     pub(crate) fn prepare(&self, messages: Vec<(u64, EncodedMessage)>) {
         let mut prepared = self.prepared();
         (prepared.messages, prepared.looks) = (messages, 0);
     }
 
-    /// Sends them, if Raft has not been served for a moment.
+    /// Sends the keep-alives if Raft has not been served recently.
     pub(crate) fn look(&self, send: impl Fn(u64, EncodedMessage)) {
         let mut prepared = self.prepared();
         if prepared.looks == 0 {
@@ -56,7 +57,7 @@ impl KeepAlives {
         prepared.looks = prepared.looks.saturating_add(1);
     }
 
-    /// Looks again and again, until the sender of `stop` is dropped.
+    /// Polls until the sender of `stop` is dropped.
     pub(crate) fn run(&self, stop: &Receiver<()>, send: impl Fn(u64, EncodedMessage)) {
         while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
             self.look(&send);
@@ -69,7 +70,7 @@ mod tests {
     use super::*;
     use std::cell::Cell;
 
-    /// How many are sent during one wait of so many looks.
+    /// The number of keep-alives sent during a stall of this many polls.
     fn sent_in(keep_alives: &KeepAlives, looks: u32) -> u32 {
         let sent = Cell::new(0);
         keep_alives.prepare(vec![(2, EncodedMessage::default())]);

@@ -1,26 +1,26 @@
 //! A zone's control plane: Raft group, gRPC services and the thread that drives its core.
 //!
-//! [`member`] decides, without clock or thread; the rest carries bytes to and from it:
+//! [`member`] makes the decisions, without clock or thread; the rest does its I/O:
 //!
-//! | file | does |
+//! | file | purpose |
 //! |---|---|
-//! | [`config`] | reads and checks the configuration |
-//! | [`mod@server`] | starts everything, listens, stops in order |
-//! | `machine.rs` | one thread that owns the member and its disks |
-//! | `methods.rs` | the calls of the API, one row each |
+//! | [`config`] | reads and validates the configuration |
+//! | [`mod@server`] | startup, listener, graceful shutdown |
+//! | `machine.rs` | the thread that owns the member and its disks |
+//! | `methods.rs` | the table of API calls |
 //! | `hop.rs` | marks calls that members forward |
-//! | `region.rs` | the region gateway: which zone a call is for |
-//! | `calls.rs` | calls for the own zone: forwards to the leader, honours deadlines |
-//! | `conventions.rs` | what every call has to bring: client token, deadline |
-//! | `watch.rs` | streams that tell of changes |
+//! | `region.rs` | the region gateway: routes calls to zones |
+//! | `calls.rs` | calls for the local zone: forwards to the leader, honours deadlines |
+//! | `conventions.rs` | requirements for every call: client token, deadline |
+//! | `watch.rs` | change streams |
 //! | `nodes.rs` | streams of storage nodes |
-//! | `peers.rs` | Raft's messages between members |
-//! | `raft_thread.rs` | a thread that serves Raft beside it |
-//! | `notice.rs` | tells the member that Raft has something for it |
-//! | `probe.rs` | tries to connect to nodes that fell silent |
-//! | `rescue.rs` | has a zone go on that lost the majority of its members |
+//! | `peers.rs` | Raft transport between members |
+//! | `raft_thread.rs` | the separate thread that serves Raft |
+//! | `notice.rs` | wakes the member when Raft has output for it |
+//! | `probe.rs` | connection probes to silent nodes |
+//! | `rescue.rs` | recovers a zone that lost its quorum |
 //! | `routes.rs` | several services behind one listener |
-//! | `errors.rs` | refusals of the core as errors of the API |
+//! | `errors.rs` | maps the core's rejections to API errors |
 
 mod calls;
 pub mod config;
@@ -50,7 +50,7 @@ pub use machine::Drive;
 pub use rescue::rescue;
 pub use server::{MemberEnvironment, ServerError, run, run_blocking, serve};
 
-/// What decides about calls, without sockets or clock: the simulation drives it as the gateway does.
+/// The gateway's routing logic, without sockets or clock, so that the simulation can drive it too.
 pub mod gateway {
     pub use crate::calls::{LEADER_POLL, may_ask_again};
     pub use tonic::Status;

@@ -1,12 +1,10 @@
-//! The one thread that owns the member: waits for input, lets the member handle all of it, carries
-//! out the outputs.
+//! The thread that owns the member: waits for inputs, passes them to the member, executes its outputs.
 //!
-//! Raft has another one ([`RaftThread`]), so that no work of the member delays a heartbeat.
+//! Raft has its own thread ([`RaftThread`]), so that the member's work never delays a heartbeat.
 //!
-//! It is a thread because the member writes to disk and waits for it. Where the disks are in
-//! memory, a task is enough ([`Drive`]). All queues to and from the member are bounded. If one is
-//! full, calls are refused, Raft messages are dropped (they may be lost) and nodes wait; the stream of a node that
-//! does not read ends (it then starts anew).
+//! This is a thread because the member blocks on disk writes. With in-memory disks, a task is enough ([`Drive`]). All
+//! queues to and from the member are bounded. When one is full, calls are rejected, Raft messages are dropped (Raft
+//! tolerates loss) and nodes wait; the stream of a node that does not read is closed (the node then reconnects).
 
 use crate::errors::api_error;
 use crate::member::{
@@ -33,22 +31,21 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 use tonic::Status;
 
-/// Inputs that may wait for the member: about a second of its work. With more, calls would only
-/// wait longer.
+/// Capacity of the member's input queue: about a second of work. More would only add latency.
 const INPUTS_MAX: usize = 4_096;
-/// Inputs that the member handles together.
+/// Maximum inputs per batch.
 const BATCH_MAX: usize = 512;
-/// Messages of nodes that may wait for the member. Few, because each may say something of a thousand chunks, and the
-/// heartbeats of other nodes wait behind them. The streams wait in turn for room.
+/// Capacity of the queue for node messages. Small, because each message may cover a thousand chunks, and other nodes'
+/// heartbeats queue behind it. When it is full, streams wait in turn.
 const OF_NODES_MAX: usize = 32;
-/// Chunks of which nodes say something that the member handles together: some ten milliseconds' work. So however much
-/// nodes have to say, calls are answered meanwhile.
+/// Maximum chunks in node messages per batch: some ten milliseconds of work. So calls are still answered, however much
+/// nodes report.
 const OF_NODES_AT_ONCE: usize = 2_048;
 
-/// After so many looks without a turn of the member it counts as standing still: its disk hangs, say. Raft counts the
-/// same turns, and has another member lead after that time.
+/// Polls without a turn of the member after which it counts as stalled, for example on a hung disk. Raft counts the
+/// same turns, and gives up leadership after that time.
 const STILL_LOOKS: u32 = 10;
-/// How often that is looked at.
+/// Poll interval of the stall check.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// What runs the member.
@@ -56,14 +53,14 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 pub enum Drive {
     /// A thread of its own.
     Thread,
-    /// A task among others: nothing that the member does may block.
+    /// An async task: the member must never block.
     Task,
 }
 
-/// Takes the messages for one node. Its stream converts them for the wire: the member has more to do.
+/// The queue to one node. The node's stream task converts messages to the wire format, to offload the member.
 pub(crate) type NodeSender = mpsc::Sender<Result<Order, Status>>;
 
-/// Takes the answer to a call. The task that waits for it converts it for the wire, as far as that takes long.
+/// The reply channel of a call. The waiting task does the expensive part of the conversion to the wire format.
 type ReplySender = oneshot::Sender<Result<MemberReply, ApiError>>;
 
 /// What the thread receives.
@@ -71,13 +68,13 @@ enum MemberEvent {
     Input(MemberInput),
     Call(Request, Time, ReplySender),
     NodeOpened(SessionKey, Registration, NodeSender),
-    /// The thread that serves Raft has something for the member.
+    /// The Raft thread has output for the member.
     Raft,
     Stop,
 }
 
 impl MemberEvent {
-    /// How many chunks a node says something of, for itself or for a peer without a stream.
+    /// How many chunks a node's message covers, its own or relayed for a peer without a stream.
     fn chunks(&self) -> usize {
         let Self::Input(MemberInput::NodeSaid { message, .. }) = self else { return 1 };
         let said = match message {
@@ -93,7 +90,7 @@ impl MemberEvent {
     }
 }
 
-/// Who leads, as this member knows it.
+/// The leader, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Leadership {
     pub(crate) leader: Option<u64>,
@@ -120,7 +117,7 @@ pub(crate) struct OutputChannels {
 #[derive(Clone, Debug)]
 pub(crate) struct MemberHandle {
     events: mpsc::Sender<MemberEvent>,
-    /// What comes from nodes has its own queue: there may be very much of it, and nothing else waits behind it.
+    /// Node messages have their own queue, so that a flood of them delays no other input.
     of_nodes: mpsc::Sender<MemberEvent>,
     /// To the thread that serves Raft, if there is one.
     raft: Option<SyncSender<RaftInput>>,
@@ -138,7 +135,7 @@ impl MemberHandle {
         self.events.try_send(MemberEvent::Input(input)).is_ok()
     }
 
-    /// Hands over what comes from a node, once there is room for it. False if the member has stopped.
+    /// Queues a node's input, waiting while the queue is full. False if the member has stopped.
     pub(crate) async fn of_node(&self, input: MemberInput) -> bool {
         self.of_nodes.send(MemberEvent::Input(input)).await.is_ok()
     }
@@ -155,7 +152,7 @@ impl MemberHandle {
 
     /// The connection to another member is interrupted.
     pub(crate) fn peer_unreachable(&self, peer: u64) {
-        // If this does not fit, there is enough to do without it.
+        // Safe to drop if the queue is full: there is enough other work.
         match &self.raft {
             Some(raft) => drop(raft.try_send(RaftInput::Unreachable { peer })),
             None => drop(self.input(MemberInput::PeerUnreachable { peer })),
@@ -190,7 +187,7 @@ impl MemberHandle {
         })
     }
 
-    /// Who leads, and notice of changes.
+    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
@@ -200,16 +197,15 @@ impl MemberHandle {
         self.members.borrow().clone()
     }
 
-    /// The published state for watchers, as long as [`MemberInput::Watched`] comes, and notice of
-    /// changes.
+    /// Subscribes to the state for watchers, which is published while [`MemberInput::Watched`] keeps arriving.
     pub(crate) fn published_zones(&self) -> watch::Receiver<Option<Arc<PublishedZone>>> {
         self.published_zones.clone()
     }
 
-    /// Returns once the member stands still.
+    /// Returns once the member is stalled.
     pub(crate) async fn stands_still(&self) {
         let (mut last, mut looks) = (self.turns.load(Ordering::Relaxed), 0);
-        // If this whole process has stood still, that is one look.
+        // A pause of the whole process counts as one poll.
         while looks <= STILL_LOOKS {
             tokio::time::sleep(LOOK_EVERY).await;
             let turns = self.turns.load(Ordering::Relaxed);
@@ -218,7 +214,7 @@ impl MemberHandle {
         }
     }
 
-    /// Tells the thread to stop. It handles what waits first.
+    /// Stops the thread after it has handled the queued events.
     pub(crate) async fn stop(&self) {
         // A full queue drains within milliseconds.
         if self.events.send(MemberEvent::Stop).await.is_err() {
@@ -236,7 +232,7 @@ fn now() -> Now {
     Now { time: Time::from_nanos(clock.now_nanos()), wall_millis: clock.wall_millis() }
 }
 
-/// Starts the member. The receiver gets the result when it stops: an error if it had to.
+/// Starts the member. The receiver gets the result when it stops: an error if it failed.
 pub(crate) fn start(
     member: Member,
     ways: OutputChannels,
@@ -274,7 +270,7 @@ pub(crate) fn start(
         next_call: 0,
     };
     if raft_thread.is_some() {
-        // Before the member has applied again what its log has: Raft takes part meanwhile.
+        // Done before the member replays its log, so that Raft participates meanwhile.
         machine.find_members(&machine.member.members());
     }
     let life = async move {
@@ -309,25 +305,24 @@ pub(crate) fn start(
     Ok((handle, end))
 }
 
-/// Has the member come for what Raft has for it, unless it is about to.
+/// Wakes the member to collect Raft's output, unless a wake-up is pending.
 fn wake(events: mpsc::WeakSender<MemberEvent>, notice: Arc<Notice>) -> impl Fn() {
     move || {
-        // If its queue is full, it comes at its next tick at the latest.
+        // If its queue is full, the member collects the output on its next tick at the latest.
         notice.give(|| {
             events.upgrade().is_some_and(|queue| queue.try_send(MemberEvent::Raft).is_ok())
         });
     }
 }
 
-/// What waits for the member.
+/// The member's input queues.
 struct Inbox {
     events: mpsc::Receiver<MemberEvent>,
     of_nodes: mpsc::Receiver<MemberEvent>,
 }
 
 impl Inbox {
-    /// Waits for events and takes those that the member handles together, what comes from nodes last. False if no
-    /// sender is left.
+    /// Waits for events and takes one batch, node messages last. False if no sender is left.
     async fn next(&mut self, within: Duration, batch: &mut Vec<MemberEvent>) -> bool {
         let first = async {
             tokio::select! {
@@ -384,8 +379,7 @@ impl MemberLoop {
                 };
                 inputs.extend(self.nodes.iter().map(room));
                 inputs.push(MemberInput::Tick);
-                // One tick after a stall, not many: while this process stood still, silence of
-                // others means nothing.
+                // Only one tick after a stall: while this process was paused, the silence of others meant nothing.
                 next_tick = now.time + tick;
             }
             self.member.handle_all(now, inputs.drain(..), &mut outputs)?;
@@ -455,7 +449,7 @@ impl MemberLoop {
             }
             MemberOutput::CloseNode { session, error } => {
                 if let Some(node) = self.nodes.remove(&session) {
-                    // If the queue is full, the end of the stream has to suffice.
+                    // If the queue is full, the node only sees the stream end.
                     node.try_send(Err(error.to_status())).ok();
                 }
             }

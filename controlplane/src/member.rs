@@ -1,9 +1,9 @@
-//! One member of a zone's control plane as a value: Raft, state, observations and planner.
+//! One member of a zone's control plane as a state machine: Raft, state, observations and planner.
 //!
-//! Synchronous, without clock, threads or random numbers of its own: [`Member::handle`] takes an
-//! input and fills an outbox. Outputs may be carried out at once: what they rest on is already in
-//! the Raft log and in the metadata store. The process drives the member from one thread with real
-//! disks, the simulator with disks in memory; the same seed and inputs give the same outputs.
+//! Synchronous, without clock, threads or RNG of its own: [`Member::handle`] takes an input and fills an outbox.
+//! Outputs may be executed at once: what they depend on is already in the Raft log and in the metadata store. The
+//! process drives the member from one thread with real disks, the simulator with in-memory disks; the same seed and
+//! inputs give the same outputs.
 //!
 //! ```text
 //! input ─► accept ─► raft.settle ─► apply ─► plan (leader) ─► propose ─┐
@@ -79,8 +79,8 @@ pub const TICK_MILLIS: u64 = 50;
 /// Rounds of apply and propose in one step; more work waits for the next input. Bounds the time
 /// that one step takes.
 const ROUNDS_MAX: usize = 8;
-/// Most changes of one entry, and refused proposals of one plan, that have a line in the log each. After the death of a
-/// node there are hundreds of thousands, and a line takes as long as the change.
+/// Maximum changes per entry, and rejected proposals per plan, that are logged individually. A node failure causes
+/// hundreds of thousands, and logging one costs as much as the change itself.
 const CHANGES_LOGGED_MAX: usize = 64;
 
 /// Number of a call, chosen by the shell; never reused.
@@ -91,10 +91,10 @@ pub struct CallId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionKey(pub u64);
 
-/// The two clocks of one moment.
+/// Both clocks, read at the same moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
-    /// Monotonic: everything is judged by it.
+    /// Monotonic time, used for all decisions.
     pub time: Time,
     /// Milliseconds since 1970: for display, and for the expiry of client tokens.
     pub wall_millis: u64,
@@ -103,14 +103,14 @@ pub struct Now {
 /// Everything that can happen to a member.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MemberInput {
-    /// [`TICK_MILLIS`] have passed. Due regularly: after a gap a leader listens before it declares
+    /// [`TICK_MILLIS`] have passed. Must be regular: after a gap, a leader waits for heartbeats before it declares
     /// nodes dead.
     Tick,
     /// Bytes from another member.
     Raft {
         /// The member.
         peer: u64,
-        /// As its [`MemberOutput::Raft`] gave them.
+        /// The bytes of the peer's [`MemberOutput::Raft`].
         bytes: Bytes,
     },
     /// Another member reports its address.
@@ -133,10 +133,10 @@ pub enum MemberInput {
         call: CallId,
         /// What it asks for.
         request: Request,
-        /// When it stops waiting.
+        /// When the caller stops waiting.
         deadline: Time,
     },
-    /// A client watches the zone. Due every few seconds while one does.
+    /// A client is watching the zone. Must be repeated every few seconds while it does.
     Watched,
     /// A node opened its stream and registered.
     NodeOpened {
@@ -145,14 +145,14 @@ pub enum MemberInput {
         /// The node's words.
         registration: Registration,
     },
-    /// A node said something.
+    /// A message from a node.
     NodeSaid {
         /// The stream.
         session: SessionKey,
         /// What.
         message: ControlUp,
     },
-    /// How many messages the queue to a node takes at present.
+    /// The free capacity of the queue to a node, in messages.
     NodeRoom {
         /// The stream.
         session: SessionKey,
@@ -164,7 +164,7 @@ pub enum MemberInput {
         /// The stream.
         session: SessionKey,
     },
-    /// A try to connect ended.
+    /// A connection probe finished.
     Probed {
         /// The node.
         node: NodeId,
@@ -175,7 +175,7 @@ pub enum MemberInput {
     },
 }
 
-/// Everything that a member does to the world.
+/// Everything that a member outputs.
 #[derive(Clone, Debug, PartialEq)]
 pub enum MemberOutput {
     /// Bytes for another member; may be lost, must not be reordered.
@@ -185,7 +185,7 @@ pub enum MemberOutput {
         /// What.
         bytes: Bytes,
     },
-    /// A call has its answer.
+    /// The reply to a call.
     Answer {
         /// The call.
         call: CallId,
@@ -221,7 +221,7 @@ pub enum MemberOutput {
     Members(MemberAddresses),
     /// The state that watchers get now; `None`: nobody watches, or this member is not the leader.
     Published(Option<Arc<PublishedZone>>),
-    /// Who leads has changed.
+    /// The leader has changed.
     Leader {
         /// The leader, as far as known.
         leader: Option<u64>,
@@ -256,7 +256,7 @@ pub enum MemberError {
         /// What is wrong with it.
         cause: CommandError,
     },
-    /// It is a member no more.
+    /// This member was removed from the zone.
     #[error(
         "member {member} was removed from zone {zone}: its number is not used again; delete its \
          folder; `ashlar controlplane add` gives a new member its number"
@@ -280,18 +280,18 @@ pub enum MemberError {
 pub struct MemberOptions {
     /// Its zone.
     pub zone: ZoneId,
-    /// Its part in Raft.
+    /// Its Raft options.
     pub raft: RaftOptions,
-    /// `ip:port` of each member's services, this one's too; until the committed state has members.
+    /// `ip:port` of each member's services, including this one's. Used until the committed state lists members.
     pub addresses: BTreeMap<u64, String>,
-    /// Secret half of the zone's key, used if this member is the zone's first leader. Drawn by the
-    /// operating system: whoever guesses it can sign tokens.
+    /// The zone's private key, used if this member is the zone's first leader. Generated by the operating system's RNG,
+    /// since anyone who guesses it can sign tokens.
     pub zone_secret: [u8; 32],
     /// A test zone: chunks below 64 MiB are allowed.
     pub small_chunks: bool,
-    /// Most other nodes that a node shares chunks with, as long as there is any choice.
+    /// Soft limit on the other nodes that a node shares chunks with.
     pub peers_per_node_max: usize,
-    /// Largest part of the zone's capacity that is kept for lost replicas, in percent.
+    /// Maximum share of the zone's capacity reserved for rebuilding lost replicas, in percent.
     pub headroom_percent: u8,
     /// Entries after which a snapshot is taken and the log is compacted.
     pub compact_after: usize,
@@ -305,9 +305,9 @@ pub struct Member {
     options: MemberOptions,
     /// Raft; another thread may serve it.
     raft: SharedRaft,
-    /// How this member stands in it.
+    /// This member's Raft role.
     role: RaftRole,
-    /// Length of its log.
+    /// Size of the Raft log.
     log: LogSize,
     meta: Arc<dyn MetaStore>,
     state: ZoneState,
@@ -315,13 +315,13 @@ pub struct Member {
     applied: (u64, u64),
     /// Index that the metadata store had when it was opened: no batch has a lower one.
     meta_floor: u64,
-    /// The metadata store has all of the state. If not, the next start begins with a snapshot.
+    /// Whether the metadata store holds the whole state. If not, the next start loads a snapshot.
     is_stored: bool,
-    /// Changes given to the store since the start.
+    /// Changes written to the store since startup.
     stored: usize,
-    /// What has changed since the last snapshot, in entries of the state.
+    /// Changes to state entries since the last snapshot.
     changes: usize,
-    /// The next snapshot, while it is made.
+    /// The snapshot in progress.
     draft: Option<SnapshotDraft>,
     /// Draws volume ids.
     rng: Box<dyn Rng>,
@@ -329,17 +329,17 @@ pub struct Member {
     lead: Option<LeaderState>,
     /// Addresses of members that are known only from their own messages.
     heard: BTreeMap<u64, String>,
-    /// The time that its commands carry.
+    /// The clock that timestamps commands.
     clock: CommandClock,
-    /// How old its state may be.
+    /// Bounds the staleness of the state.
     known: reads::KnownCommitted,
-    /// What watchers are told.
+    /// The states published to watchers.
     watched: published::PublishedStates,
     /// The addresses of members have to be announced.
     members_due: bool,
     /// Searches for new replicas are limited in a large interruption.
     limits_searches: bool,
-    /// This member was removed, as a peer or the log says.
+    /// This member was removed, according to a peer or the log.
     removed: bool,
     told: Option<(Option<u64>, bool)>,
 }
@@ -358,8 +358,7 @@ impl Member {
         self.handle_all(now, [input], out)
     }
 
-    /// Handles all inputs that wait, then persists, applies, plans and answers once for all of
-    /// them.
+    /// Handles all queued inputs, then persists, applies, plans and replies once for the batch.
     ///
     /// # Errors
     /// The member must stop; the outbox may still be sent.
@@ -369,7 +368,7 @@ impl Member {
         inputs: impl IntoIterator<Item = MemberInput>,
         out: &mut Vec<MemberOutput>,
     ) -> Result<(), MemberError> {
-        // A tick judges silence, so all other inputs are handled first.
+        // A tick evaluates timeouts, so handle all other inputs first.
         let mut ticks = 0_u32;
         for input in inputs {
             if input == MemberInput::Tick {
@@ -387,7 +386,7 @@ impl Member {
     fn accept(&mut self, now: Now, input: MemberInput, out: &mut Vec<MemberOutput>) {
         match input {
             MemberInput::Tick => {}
-            // Its votes and messages no longer count, however late they arrive.
+            // Ignore a removed member's votes and messages, however late they arrive.
             MemberInput::Raft { peer, .. } if self.state.is_removed(peer) => {
                 tracing::debug!(peer, "ignored a Raft message from a removed member");
             }
@@ -509,7 +508,7 @@ impl Member {
         Ok(Some(self.state.apply(&command)))
     }
 
-    /// Reports the outcome of an entry to the call that waits for it and to nodes. Gives what it changed.
+    /// Reports the outcome of an entry to the waiting call and to nodes. Returns what it changed.
     fn on_applied(
         &mut self,
         now: Now,
@@ -547,7 +546,7 @@ impl Member {
         changed
     }
 
-    /// Follows Raft when this member becomes the leader or stops being it.
+    /// Tracks Raft when this member gains or loses leadership.
     fn follow_role(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let RaftRole { leader, term, leads } = self.role;
         if let Some(lead) = self.lead.take_if(|lead| !leads || lead.term != term) {
@@ -596,7 +595,7 @@ impl Member {
         self.lead.as_ref().is_some_and(|lead| lead.term == self.applied.1)
     }
 
-    /// The error that refers a caller to the leader.
+    /// The error that redirects a caller to the leader.
     fn not_leader(&self) -> ApiError {
         let leader = self.role.leader.filter(|leader| *leader != self.options.raft.id);
         match leader {
@@ -625,13 +624,13 @@ impl Member {
         self.options.raft.id
     }
 
-    /// What it has seen since it leads, if it does.
+    /// The leader's observations, if this member leads.
     #[must_use]
     pub fn observations(&self) -> Option<&Observations> {
         self.lead.as_ref().map(|lead| &lead.seen)
     }
 
-    /// Entries of Raft's log that it holds.
+    /// The number of entries in its Raft log.
     #[must_use]
     pub const fn log_entries(&self) -> usize {
         self.log.entries
@@ -642,14 +641,12 @@ impl Member {
         self.raft.clone()
     }
 
-    /// Limits searches no more in a large interruption. For the simulator alone, which shows what
-    /// the limits are worth.
+    /// Disables the search limits of a large interruption. Only for the simulator, which measures their benefit.
     pub const fn lift_search_limits(&mut self) {
         self.limits_searches = false;
     }
 
-    /// Keeps another part of the capacity for lost replicas. For tests and the simulator, which fill
-    /// a zone first.
+    /// Changes the headroom percentage. For tests and the simulator, which fill a zone first.
     pub const fn keep_headroom(&mut self, percent: u8) {
         self.options.headroom_percent = percent;
     }
@@ -660,7 +657,7 @@ impl Member {
         &self.state
     }
 
-    /// How it stands in Raft.
+    /// This member's Raft status.
     #[must_use]
     pub fn raft_status(&self) -> ashlar_zone_raft::RaftStatus {
         self.raft.status()
@@ -673,7 +670,7 @@ impl Member {
     }
 }
 
-/// All of both. One entry may have changed more than all others of a turn.
+/// The union of two sets. One entry may have changed more than all others in a turn.
 fn union<T: Ord>(one: BTreeSet<T>, other: BTreeSet<T>) -> BTreeSet<T> {
     let (mut more, fewer) = if one.len() < other.len() { (other, one) } else { (one, other) };
     more.extend(fewer);

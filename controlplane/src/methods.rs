@@ -1,13 +1,13 @@
-//! The calls of the API: one row each, in the table at the end of this file.
+//! The API calls: one row each, in the table at the end of this file.
 //!
-//! A row says everything that is to know about a call besides its logic. The enums [`Request`] and
-//! [`Reply`], the gRPC services and the forwarding of calls to other members follow from the rows.
+//! A row defines everything about a call except its logic. The enums [`Request`] and [`Reply`], the gRPC services and
+//! the forwarding to other members are generated from the rows.
 //!
 //! To add a call:
 //! 1. its messages and its method in `proto/ashlar/v1/*.proto`;
 //! 2. a row here;
-//! 3. its logic in `member/`: a function of [`Member`] with the name of the gRPC method. It checks the
-//!    request, and returns the reply or what has to be committed before.
+//! 3. its logic in `member/`: a function of [`Member`] with the name of the gRPC method. It validates the request, and
+//!    returns the reply or what must be committed first.
 
 use crate::hop::Hop;
 use crate::member::{CallStep, Member, Now};
@@ -28,19 +28,19 @@ use tonic::{Response, Status};
 pub(crate) struct CallProperties<'a> {
     pub(crate) kind: CallKind<'a>,
     pub(crate) target: TargetZone<'a>,
-    /// The bulkhead that it takes a place in when it goes to another zone.
+    /// The bulkhead that the call uses when it goes to another zone.
     pub(crate) bulkhead: CallClass,
 }
 
-/// What a call does, and what it has to bring for that.
+/// What a call does, and what it must supply for that.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum CallKind<'a> {
-    /// Changes something. The client token makes repetitions one call. It is empty only if a member of an
-    /// earlier release forwards the call.
+    /// A mutation. The client token makes retries idempotent. It is empty only if a member of an earlier release
+    /// forwards the call.
     Change(&'a str),
-    /// Reads. The consistency says how new the answer has to be.
+    /// A read, with the required consistency.
     Read(v1::Consistency),
-    /// A member reports about itself: repeating it changes nothing.
+    /// A member's report about itself. Idempotent.
     Report,
 }
 
@@ -51,16 +51,16 @@ pub(crate) enum TargetZone<'a> {
     Volume {
         /// Id or name.
         name: &'a str,
-        /// The call deletes the volume, gives up some of its writes, cuts its client off or grows it for
-        /// good. If the name may be ambiguous, such a call needs the id.
+        /// The call deletes the volume, discards some of its writes, fences its client or grows it permanently. If the
+        /// name may be ambiguous, such a call needs the id.
         irreversible: bool,
     },
-    /// This zone; empty: that of the member asked.
+    /// The named zone; if empty, that of the called member.
     ZoneOrOwn(&'a str),
-    /// This zone; empty: all zones, and their answers are merged (`region/lists.rs`).
+    /// The named zone; if empty, all zones, with their replies merged (`region/lists.rs`).
     ZoneOrAll(&'a str),
-    /// This zone. May be empty only if there is no other: repeated at a member of another zone, the call
-    /// would change something there as well.
+    /// The named zone. May be empty only if there is no other zone, since a retry at another zone's member would make
+    /// the change there too.
     NamedZone(&'a str),
     /// The zone of the member asked.
     Own,
@@ -77,8 +77,8 @@ impl<'a> TargetZone<'a> {
 }
 
 impl Request {
-    /// The client token of a change, empty if the caller gave none; `None`: the call changes nothing, or
-    /// changes the same however often it is made.
+    /// The client token of a mutation, empty if the caller gave none. `None` if the call is read-only or idempotent by
+    /// itself.
     #[must_use]
     pub fn client_token(&self) -> Option<&str> {
         match self.properties().kind {
@@ -87,7 +87,7 @@ impl Request {
         }
     }
 
-    /// How new the answer of a read has to be; `None`: the call is no read.
+    /// The consistency that a read requires; `None` if the call is not a read.
     #[must_use]
     pub fn consistency(&self) -> Option<v1::Consistency> {
         match self.properties().kind {
@@ -96,14 +96,13 @@ impl Request {
         }
     }
 
-    /// Whether any member answers from the state that it has.
+    /// Whether any member may answer from its local state.
     #[must_use]
     pub fn may_be_stale(&self) -> bool {
         self.consistency() == Some(v1::Consistency::Stale)
     }
 
-    /// Whether carrying it out twice does no harm. Only calls that members of earlier releases forward
-    /// may lack their token.
+    /// Whether the call is idempotent. Only calls forwarded by members of earlier releases may lack their token.
     #[must_use]
     pub fn is_repeatable(&self) -> bool {
         self.client_token().is_none_or(|token| !token.is_empty())
@@ -116,7 +115,7 @@ pub fn api_of(request: &Request) -> CallClass {
     request.properties().bulkhead
 }
 
-/// Where a reply names the revision that it rests on: once, or once for each zone.
+/// The field in which a reply names its revision: once, or once per zone.
 trait RevisionField {
     fn set(&mut self, revision: v1::Revision);
 }
@@ -133,7 +132,7 @@ impl RevisionField for Vec<v1::Revision> {
     }
 }
 
-/// A reply that belongs to another call: a defect of this program, reported as such.
+/// A reply of the wrong type for its call: a bug, reported as such.
 pub(crate) fn wrong_reply(reply: &Reply) -> Status {
     tracing::error!(?reply, "a call got the reply of another call");
     ApiError::new(Reason::StorageFailed, "the member gave the answer of another call").into()
@@ -149,7 +148,7 @@ impl v1::region_service_server::RegionService for Gateway {
     }
 }
 
-/// Makes everything that follows from the rows. `$request` is the name by which a row reads its request.
+/// Generates all code derived from the rows. `$request` is the name by which a row reads its request.
 macro_rules! calls {
     ($(service $service:ident($server:ident, $client:ident) {
         watches {
@@ -173,8 +172,8 @@ macro_rules! calls {
         #[allow(missing_docs, reason = "each is the response message of the call with that name")]
         pub enum Reply { $($($call(v1::$out),)*)* }
 
-        /// The number of a change in the hash that binds a client token to its request. The hashes are in
-        /// the zone's log: a number is never changed and never given to another call.
+        /// Identifies a mutation in the hash that binds a client token to its request. The hashes are in the zone's
+        /// log, so a number must never be changed or reused.
         #[derive(Clone, Copy, Debug)]
         #[repr(u8)]
         pub(crate) enum TokenNumber { $($($($call = $token_number,)?)*)* }
@@ -192,7 +191,7 @@ macro_rules! calls {
         }
 
         impl Reply {
-            /// Names the revision that the reply rests on.
+            /// Sets the revision that the reply is based on.
             pub(crate) fn at_revision(mut self, revision: v1::Revision) -> Self {
                 match &mut self {
                     $($(Self::$call(reply) => reply.$revision.set(revision),)*)*

@@ -44,8 +44,8 @@ impl v1::node_service_server::NodeService for NodeReceiver {
         let (sender, messages) = mpsc::channel(NODE_QUEUE);
         let session = self.member.node_opened(registration, sender).await?;
         let (member, stop) = (self.member.clone(), self.stop.clone());
-        // Neither a member that is stalled nor one that writes its state before it ends closes the stream itself, and the
-        // node has to find the next leader.
+        // A member that is stalled, or is writing its state before exit, does not close the stream itself, but the node
+        // must find the next leader.
         let left = self.stop.child_token();
         let (told_left, stopped) = (left.clone().cancelled_owned(), self.stop.clone());
         let task = spawn_named("node-stream", async move {
@@ -101,15 +101,16 @@ async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member:
                 return;
             }
         };
-        // No single report may be lost. While the member is busy the node waits: if its stream ended, it would
-        // report everything again.
+        // No report may be lost, so block while the member is busy. Closing the stream would make the node report
+        // everything again.
         if !member.of_node(MemberInput::NodeSaid { session, message }).await {
             return;
         }
     }
 }
 
-/// A node whose host stood still comes again; one with an invalid registration would end.
+/// A retryable error, since the node's host may only have stalled. An "invalid registration" error would make the node
+/// exit.
 fn silent() -> Status {
     let text = format!("no registration within {} s", REGISTER_WITHIN.as_secs());
     ApiError::new(Reason::DeadlineExceeded, text).into()

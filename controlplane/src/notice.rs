@@ -1,11 +1,11 @@
-//! A notice to the member that Raft has something for it: at most one waits in the member's queue.
+//! A wake-up for the member when Raft has output for it. At most one is in the member's queue.
 
 use crate::seam::{AtomicBool, Ordering};
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Notice {
-    /// One waits, or is about to.
+    /// A wake-up is queued, or about to be.
     waits: AtomicBool,
 }
 
@@ -14,15 +14,16 @@ impl Notice {
         Self { waits: AtomicBool::new(false) }
     }
 
-    /// Gives notice by `send`, unless one waits. If `send` fails, the next call tries again.
+    /// Sends a wake-up through `send`, unless one is pending. If `send` fails, the next call retries.
     pub(crate) fn give(&self, send: impl FnOnce() -> bool) {
-        // Once it is sent the member may take it at any time: after that, nothing here may say that it waits.
+        // Set the flag before sending: afterwards, the member may consume the wake-up at any time.
         if !self.waits.swap(true, Ordering::SeqCst) && !send() {
             self.waits.store(false, Ordering::SeqCst);
         }
     }
 
-    /// It was taken. To be called before the member looks, so that what comes later is told anew.
+    /// Marks the wake-up as consumed. Call before the member collects the output, so that later output triggers a new
+    /// one.
     pub(crate) fn taken(&self) {
         self.waits.store(false, Ordering::SeqCst);
     }

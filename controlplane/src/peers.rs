@@ -23,23 +23,23 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status, Streaming};
 
-/// Messages that may wait for one peer.
+/// Capacity of the queue to one peer.
 pub(crate) const PEER_QUEUE: usize = 512;
-/// Envelopes that wait for one connection.
+/// Envelopes queued per connection.
 const ENVELOPES_IN_FLIGHT: usize = 32;
 /// Longer messages are sent in pieces of this size.
 const PART_BYTES: usize = 512 << 10;
-/// Messages that travel in one envelope together, by count and by bytes.
+/// Limits of one envelope, in messages and in bytes.
 const ENVELOPE_MESSAGES_MAX: usize = 64;
-/// Longest message that is sent in pieces: a snapshot of all that a zone may have. A million chunks of five replicas
-/// take some 300 MB, and orders to erase as many that were deleted 600 MB.
+/// Maximum size of a split message: a snapshot of the largest possible zone. A million chunks of five replicas take
+/// about 300 MB, and the erase orders for as many deleted chunks 600 MB.
 const MESSAGE_BYTES_MAX: u64 = 1 << 30;
 /// How often a peer is sent the address of this member; the first time at once.
 const HELLO_EVERY: Duration = Duration::from_secs(2);
-/// How long a connection may take.
+/// Timeout for connecting to a peer.
 const CONNECT_WITHIN: Duration = Duration::from_millis(500);
-/// Waits between tries. The longest is below an election time-out: a member that comes back must be
-/// heard from before others start an election.
+/// Reconnect backoff. The maximum is below an election timeout: a returning member must be heard from before others
+/// start an election.
 const RECONNECT: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(50), max: Duration::from_millis(500) };
 
@@ -87,21 +87,21 @@ pub(crate) async fn send(
                 }
                 ConnectionEnd::Broken => {}
             }
-            // After a connection that lasted, the next try follows quickly.
+            // Reset the backoff after a long-lived connection.
             if started.elapsed() > RECONNECT.max {
                 backoff.reset();
             }
         }
         member.peer_unreachable(pair.peer);
         tokio::time::sleep(backoff.next_wait(rng.next_u64())).await;
-        // Messages that waited meanwhile are outdated; Raft sends again what is needed.
+        // Messages queued meanwhile are outdated; Raft retransmits what is needed.
         while messages.try_recv().is_ok() {}
     }
 }
 
 /// How a connection ended.
 enum ConnectionEnd {
-    /// There is nothing more to send, ever.
+    /// The queue is closed.
     NothingToSend,
     /// The peer says that this member was removed.
     Removed,
@@ -138,7 +138,7 @@ async fn stream(
             }
             _ = idle.tick() => {
                 let address = pair.address.clone();
-                // If this does not fit, others are on their way.
+                // If the queue is full, other envelopes are already in flight.
                 sender.try_send(RaftEnvelope { address, ..pair.envelope() }).ok();
             }
             count = messages.recv_many(&mut batch, ENVELOPE_MESSAGES_MAX) => {
@@ -188,7 +188,7 @@ fn pack(pair: &MemberPair, messages: impl Iterator<Item = EncodedMessage>) -> Ve
         }
         let total = len as u64;
         if total > MESSAGE_BYTES_MAX {
-            // Raft makes it again and again, and the peer stays behind.
+            // Raft keeps regenerating this message, and the peer never catches up.
             tracing::error!(
                 peer = pair.peer,
                 bytes = total,
@@ -291,7 +291,7 @@ impl RaftReceiver {
             let put_together =
                 envelope.part.as_ref().map(|part| assembly.take(part)).transpose()?;
             for bytes in envelope.messages.into_iter().chain(put_together.flatten()) {
-                // Dropped when the member's queue is full: Raft sends again.
+                // Dropped if the member's queue is full: Raft retransmits.
                 accepted += u64::from(self.member.raft(peer, bytes));
             }
         }

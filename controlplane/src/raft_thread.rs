@@ -1,7 +1,7 @@
-//! The thread that serves Raft: ticks, messages of other members, and what is sent to them.
+//! The Raft thread: ticks, and messages from and to other members.
 //!
-//! It shares the driver with the member (`member/raft.rs`) and does nothing else, so that no work of the member
-//! delays a heartbeat or a vote. While it waits for the disk, another one stands in (`keep_alive.rs`).
+//! It shares the driver with the member (`member/raft.rs`) and does nothing else, so that the member's work never
+//! delays a heartbeat or a vote. While it is blocked on the disk, another thread sends keep-alives (`keep_alive.rs`).
 
 use crate::member::{MemberAddresses, RaftInput, RaftOutput, SharedRaft, TICK_MILLIS};
 use crate::peers::PEER_QUEUE;
@@ -16,9 +16,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Messages that may wait for the thread; more are lost, and sent again.
+/// Capacity of the thread's input queue. Excess messages are dropped, and Raft retransmits them.
 const INPUTS_MAX: usize = 1_024;
-/// Messages that are handled before what they lead to is persisted and sent.
+/// Maximum messages handled before their results are persisted and sent.
 const BATCH_MAX: usize = 64;
 
 /// By member: its address, and the queue to it.
@@ -30,18 +30,19 @@ pub(crate) struct PeerQueues(Arc<Mutex<Queues>>);
 
 impl PeerQueues {
     fn queues(&self) -> MutexGuard<'_, Queues> {
-        // Plain data that is whole after each statement.
+        // Plain data, consistent after each statement.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends to a member. Dropped if its queue is full: Raft sends again.
+    /// Sends to a member. Dropped if its queue is full: Raft retransmits.
     pub(crate) fn send(&self, to: u64, message: EncodedMessage) {
         if let Some((_, queue)) = self.queues().get(&to) {
             queue.try_send(message).ok();
         }
     }
 
-    /// Closes the queues to former members, and opens those to new ones by `dial`, which is false if it cannot.
+    /// Closes the queues to former members, and opens queues to new ones through `dial`, which returns false on
+    /// failure.
     pub(crate) fn follow(
         &self,
         me: u64,
@@ -70,7 +71,7 @@ pub(crate) struct RaftThread {
 }
 
 impl RaftThread {
-    /// Starts it. `wake` is called when the member has something to come for.
+    /// Starts the thread. `wake` is called when there is output for the member.
     pub(crate) fn start(
         raft: SharedRaft,
         queues: PeerQueues,
@@ -89,7 +90,7 @@ impl RaftThread {
         Ok((Self { raft, thread }, inputs))
     }
 
-    /// Ends it; on return it holds the member's storage no more.
+    /// Stops the thread. On return, it no longer holds the member's storage.
     pub(crate) fn stop(self) {
         self.raft.stop();
         if self.thread.join().is_err() {

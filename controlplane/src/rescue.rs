@@ -1,5 +1,5 @@
-//! `ashlar controlplane rescue`: opens the folder of the surviving member, checks that no other
-//! member runs, and lets the zone go on with this one alone (`member/rescue.rs`).
+//! `ashlar controlplane rescue`: opens the surviving member's data directory, checks that no other member is running,
+//! and makes this member the zone's only one (`member/rescue.rs`).
 
 use crate::config::MemberSettings;
 use crate::member::{self, RescueError, RescueRequest, RescueResult};
@@ -17,10 +17,10 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
 const ASK_EVERY: Duration = Duration::from_millis(50);
 
-/// Lets the zone of a member go on without its other members. With `dry_run` nothing changes.
+/// Makes a member its zone's only one. With `dry_run`, nothing changes.
 ///
 /// # Errors
-/// The member runs, a lost one answers, or another [`RescueError`].
+/// The member is running, a lost member answers, or another [`RescueError`].
 pub fn rescue(
     config: &MemberSettings,
     request: &RescueRequest,
@@ -47,8 +47,8 @@ pub fn rescue(
     Ok(member::rescue(&checked.member, disks, request, false)?)
 }
 
-/// A lost member whose address accepts connections, and goes on to do so: that of a killed process does until the kernel
-/// has cleaned it up.
+/// A lost member whose address keeps accepting connections. A killed process's address accepts them only until the
+/// kernel has cleaned it up.
 async fn answering(members: &BTreeMap<u64, String>) -> Option<(u64, String)> {
     let deadline = Instant::now() + ENDS_WITHIN;
     for (member, address) in members {

@@ -1,6 +1,6 @@
-//! Several gRPC services behind one listener: the first part of the path names the service.
+//! Several gRPC services behind one listener, routed by the first path segment.
 //!
-//! tonic's own router brings axum along; a map does the same.
+//! tonic's own router pulls in axum; a map is enough.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -63,12 +63,12 @@ impl Service<http::Request<Body>> for Routes {
     }
 }
 
-/// tonic writes the blanks of an error as `%20`, which gRPC does not ask for. Python's client was seen to show them so
-/// when the error came together with its own deadline.
+/// tonic encodes spaces in an error message as `%20`, which gRPC does not require. Python's client was seen to show
+/// them undecoded when the error coincided with its own deadline.
 fn with_plain_blanks(mut response: http::Response<Body>) -> http::Response<Body> {
     if let Some(text) = response.headers_mut().get_mut(Status::GRPC_MESSAGE)
         && let Ok(plain) = text.to_str().map(|text| text.replace("%20", " "))
-        // No header may begin or end with a blank.
+        // A header value must not begin or end with a space.
         && plain.trim() == plain
         && let Ok(plain) = plain.try_into()
     {

@@ -1,7 +1,7 @@
-//! Starts a member (disks, thread, transport, services) and stops it in order.
+//! Starts a member (disks, thread, transport, services) and shuts it down gracefully.
 //!
-//! Order of the stop: no new connections; streams of nodes and peers end with an error; calls under
-//! way are answered; the thread makes its state durable.
+//! Shutdown order: stop accepting connections; end node and peer streams with an error; answer calls in flight; flush
+//! the member's state.
 
 use crate::config::{CheckedConfig, MemberConfigError, MemberSettings};
 use crate::join;
@@ -44,21 +44,21 @@ use tonic::transport::{Endpoint, Server};
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 
-/// Most probes that wait.
+/// Capacity of the probe queue.
 const PROBE_QUEUE: usize = 256;
-/// Most peers that wait to be connected to: more than there can be.
+/// Capacity of the dial queue: more than the number of possible peers.
 const DIAL_QUEUE: usize = 64;
 /// A connection that was silent for this long is pinged, and closed after as long again without an
 /// answer.
 const KEEPALIVE: Duration = Duration::from_secs(2);
 /// Most streams on one connection: a member forwards many calls over one.
 const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
-/// Bytes of a stream that may be under way without this member having read them: two or three messages of a node with a
-/// thousand reports each, behind which its next heartbeat waits. A snapshot for another member still fills a fast network.
+/// Receive window of a stream: two or three node messages of a thousand reports each, behind which the node's next
+/// heartbeat queues. Still enough for a snapshot to saturate a fast network.
 const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// Threads for connections: while one encodes a large answer, the other one passes on Raft's messages.
 const WORKERS: usize = 2;
-/// How long calls under way may take when the member ends.
+/// Grace period for calls in flight at shutdown.
 const DRAIN_WITHIN: Duration = Duration::from_secs(3);
 
 /// Why a member did not start, or stopped.
@@ -75,7 +75,7 @@ pub enum ServerError {
     Folder {
         /// The folder.
         folder: String,
-        /// What the system says.
+        /// The operating system's error.
         #[source]
         cause: io::Error,
     },
@@ -90,14 +90,14 @@ pub enum ServerError {
     Listen {
         /// The address.
         address: SocketAddr,
-        /// What the system says.
+        /// The operating system's error.
         #[source]
         cause: io::Error,
     },
     /// The zone refuses to let the member start.
     #[error("the zone refuses this member: {} [{}]", .0.message, .0.reason.text())]
     Refused(ApiError),
-    /// The control plane is not rescued.
+    /// The rescue failed.
     #[error(transparent)]
     Rescue(#[from] RescueError),
     /// The services failed.
@@ -114,7 +114,7 @@ pub enum ServerError {
 /// What a member's services need beside its disks.
 #[derive(Clone, Debug)]
 pub struct MemberEnvironment {
-    /// Other members, other zones and nodes are reached over it.
+    /// Connects to other members, other zones and nodes.
     pub reach: Arc<dyn Connector>,
     /// What runs the member itself.
     pub drive: Drive,
@@ -187,9 +187,8 @@ pub async fn run(config: MemberSettings, shutdown: CancellationToken) -> Result<
     serve(member, ground, accepted(listener), shutdown).await
 }
 
-/// Connections as they come, each without Nagle's delay: an answer that is written in several parts would
-/// wait for the caller's delayed acknowledgement, some 40 ms. (The server's own option does nothing for
-/// connections that it is given.)
+/// Incoming connections, with Nagle's algorithm disabled: otherwise a reply written in several parts would wait about
+/// 40 ms for the caller's delayed ACK. (The server's own option does not apply to connections passed to it.)
 fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> {
     TcpListenerStream::new(listener).map(|accepted| {
         let connection = accepted?;
@@ -344,7 +343,8 @@ where
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX);
     let (mut leadership, stop) = (handle.leadership(), stop.clone());
     Ok(async move {
-        // Before anybody can ask: by itself the health service says that the whole member serves, and knows no services.
+        // Set before serving: by default, the health service reports the whole member as serving, and knows no
+        // services.
         begin_health(&reporter, &mut leadership).await;
         drop(spawn_named("health", keep_health(reporter, leadership, stop.clone())));
         let incoming = accept_until(stop.clone(), incoming);
@@ -352,7 +352,7 @@ where
     })
 }
 
-/// Closes the listener at `stop`. tonic would keep it open and answer nobody, while a large state is written.
+/// Closes the listener at `stop`. tonic would keep it open without answering while a large state is written.
 fn accept_until<C: Send + 'static>(
     stop: CancellationToken,
     incoming: impl Stream<Item = C> + Send + 'static,
@@ -376,11 +376,11 @@ const NEED_A_LEADER: [&str; 4] = [
     cluster_service_server::SERVICE_NAME,
     node_service_server::SERVICE_NAME,
 ];
-/// Services that need none.
+/// Services that need no leader.
 const NEED_NO_LEADER: [&str; 2] =
     [region_service_server::SERVICE_NAME, raft_service_server::SERVICE_NAME];
 
-/// Tells the health service of each service whether it serves.
+/// Sets the initial health status of each service.
 async fn begin_health(reporter: &HealthReporter, leadership: &mut watch::Receiver<Leadership>) {
     for service in NEED_NO_LEADER {
         reporter.set_service_status(service, ServingStatus::Serving).await;
@@ -396,7 +396,7 @@ async fn tell_leadership(reporter: &HealthReporter, leadership: &mut watch::Rece
     }
 }
 
-/// Tells it of each change, and of the end.
+/// Updates the health status on each leadership change and at shutdown.
 async fn keep_health(
     reporter: HealthReporter,
     mut leadership: watch::Receiver<Leadership>,

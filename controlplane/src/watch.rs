@@ -28,15 +28,15 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// Watchers that one member serves; more are answered THROTTLED.
+/// Maximum watchers per member; further watches get THROTTLED.
 pub(crate) const WATCHERS_MAX: usize = 256;
-/// Messages that may wait for one watcher.
+/// Capacity of one watcher's buffer, in messages.
 const BUFFER: usize = 16;
 /// A watcher that reads nothing for so long is disconnected.
 const SLOW_AFTER: Duration = Duration::from_secs(10);
 /// A watcher gets its position (a bookmark) at least this often.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(2);
-/// How long a leader may take to reach the revision from which a watcher goes on.
+/// How long a leader may take to reach the revision from which a watcher resumes.
 const CAUGHT_UP_WITHIN: Duration = Duration::from_secs(5);
 /// Volumes in one message.
 const PER_MESSAGE: usize = 500;
@@ -44,10 +44,10 @@ const PER_MESSAGE: usize = 500;
 /// What a watcher is sent.
 pub(crate) type WatchMessage<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Up to where a watcher has got everything.
+/// The position up to which a watcher has received everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WatchPosition {
-    /// Number of the last published state; 0: none of this leader.
+    /// Number of the last published state; 0 if none from this leader.
     published: u64,
     /// The log entry.
     revision: u64,
@@ -62,10 +62,10 @@ pub(crate) trait WatchRequest: Clone + Send + Sync + 'static {
     /// The zone; empty: that of the member asked.
     fn zone(&self) -> &str;
 
-    /// The revision to go on from; 0: begin with the whole state.
+    /// The revision to resume from; 0 starts with the whole state.
     fn begins_at(&self) -> u64;
 
-    /// The member has forgotten something that a watcher who goes on from before this revision would have to be told.
+    /// A watcher cannot resume from before this revision, because the member has dropped changes that it would need.
     fn forgotten(&self, published: &PublishedZone) -> u64 {
         published.deleted_after
     }
@@ -171,7 +171,7 @@ impl WatchRequest for v1::WatchNodesRequest {
         due: bool,
     ) -> Vec<Self::WatchMessage> {
         let nodes = changed(published.nodes.values(), told);
-        // Another one may have the number by now.
+        // Another node may have reused the number.
         let is_gone = |(index, id): &&(u64, NodeId)| {
             *index > told.revision && !published.nodes.contains_key(&id.0)
         };
@@ -207,7 +207,7 @@ impl WatchRequest for v1::WatchEventsRequest {
         self.from_revision
     }
 
-    /// Nobody can tell what was forgotten, so the others are worth having.
+    /// Dropped events cannot be recovered, so the remaining ones are still worth sending.
     fn forgotten(&self, _published: &PublishedZone) -> u64 {
         0
     }
@@ -238,7 +238,7 @@ impl WatchRequest for v1::WatchEventsRequest {
     }
 }
 
-/// Passes on the messages of another member. If that one is gone, the watcher gets a typed error.
+/// Proxies another member's stream. If that member is gone, the watcher gets a typed error.
 pub(crate) fn passed_on<T: Send + 'static>(news: Streaming<T>) -> WatchMessage<T> {
     Box::pin(news.map(|message| {
         message.map_err(|status| match ApiError::from_status(&status) {
@@ -287,7 +287,7 @@ pub(crate) fn serve<W: WatchRequest>(
 enum WatchEnd {
     /// It has gone.
     Gone,
-    /// It is told why.
+    /// The watcher is sent this error.
     Told(ApiError),
 }
 
@@ -329,7 +329,7 @@ async fn follow<W: WatchRequest>(
                     let forgotten = watch.forgotten(&published);
                     return Err(WatchEnd::Told(api_error::compacted(from, forgotten)));
                 }
-                // A watcher that begins does not know of earlier deletions.
+                // A new watcher needs no earlier deletions.
                 None if from == 0 => WatchPosition { published: 0, revision: published.revision },
                 None => WatchPosition { published: 0, revision: from },
             };

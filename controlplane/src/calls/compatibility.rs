@@ -1,7 +1,7 @@
-//! Changes that members of an earlier release cannot carry out.
+//! Guards changes that members of an earlier release cannot apply.
 //!
-//! Such a member ends when it finds the command in its log, and again whenever it starts. So every other
-//! member is asked first whether it knows the call. Their versions do not tell: they may be the same.
+//! Such a member exits when it finds the command in its log, and again on every restart. So every other member is first
+//! probed for support of the call. Version numbers cannot decide this: they may be equal.
 
 use super::{LEADER_POLL, LocalCalls};
 use crate::hop::Hop;
@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
-/// How long a member may take to say whether it knows a call, of the time that its caller has left: the rest is for the
-/// removal itself. A disk alone can keep a member for a second or two. All are asked at once.
+/// Timeout for probing a member, as a share of the caller's remaining time; the rest is for the removal itself. A slow
+/// disk alone can stall a member for a second or two. All members are probed concurrently.
 fn member_within(left: Duration) -> Duration {
     left / 2
 }
 
 impl LocalCalls {
-    /// Has the own member carry out a request, if all others know what follows from it.
+    /// Executes a request on the local member, if all other members support the resulting command.
     pub(super) async fn carry_out(
         &self,
         request: &Request,
@@ -30,7 +30,7 @@ impl LocalCalls {
         if let Request::RemoveNode(removal) = request {
             let dry_run = v1::RemoveNodeRequest { dry_run: true, ..removal.clone() };
             let checked = self.member.call(Request::RemoveNode(dry_run), left()).await?;
-            // Otherwise it was carried out before, under the same client token.
+            // Otherwise it was already executed under the same client token.
             if matches!(&checked, Reply::RemoveNode(reply) if reply.dry_run) {
                 self.check_all_know_removal(until).await?;
             } else {
@@ -60,8 +60,8 @@ impl LocalCalls {
         Err(ApiError::new(Reason::UnsupportedVersion, text))
     }
 
-    /// Asks a member to remove a node that there cannot be. If it knows the call, it refuses. One that is starting again
-    /// takes no connections until it has: it is asked as long as it may take to answer.
+    /// Probes a member by asking it to remove an impossible node, which it rejects if it supports the call. A
+    /// restarting member accepts no connections yet, so the probe is retried until its timeout.
     async fn knows_removal(&self, address: &str, until: Instant) -> Result<(), Status> {
         let silence = || Status::deadline_exceeded("no answer in time");
         let channel = self.way_to(address).ok_or_else(silence)?;
@@ -81,12 +81,12 @@ impl LocalCalls {
     }
 }
 
-/// Whether a member did not answer the question. One that does not know the call says so.
+/// Whether the probe got no answer. A member without support for the call does answer.
 fn tells_nothing(status: &Status) -> bool {
     status.code() != Code::Unimplemented && ApiError::from_status(status).is_none()
 }
 
-/// Why a member that answered this way to the question keeps a node in the zone, and what helps.
+/// Why this probe result blocks the removal of a node, and the remedy.
 fn obstacle(member: u64, answer: &Result<(), Status>) -> Option<String> {
     match answer {
         Err(status) if status.code() == Code::Unimplemented => {
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn a_member_that_stands_still_for_a_moment_is_waited_for() {
-        // What a command has whose first member of three is asked.
+        // The time left to a command that calls the first of three members.
         assert!(member_within(Duration::from_millis(4_850)) > Duration::from_secs(2));
     }
 

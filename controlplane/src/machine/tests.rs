@@ -1,4 +1,4 @@
-//! The thread of a member that does not come to its work.
+//! Tests of a stalled member thread.
 
 use super::*;
 use crate::member::{MemberDisks, MemberOptions};
@@ -38,7 +38,7 @@ fn member() -> Member {
     Member::open(options, disks, rng(), rng()).unwrap()
 }
 
-/// One that runs and reaches no other, so that it has no leader.
+/// A running member that reaches no other, and so has no leader.
 pub(crate) fn lone_member() -> MemberHandle {
     let ways = OutputChannels { me: 1, dials: mpsc::channel(8).0, probes: mpsc::channel(8).0 };
     start(member(), ways, Drive::Task).unwrap().0
@@ -71,7 +71,7 @@ async fn other_members_hear_of_one_whose_raft_waits_for_the_disk() {
         (raft.keep_alives(), EncodedMessage::from(Bytes::from_static(b"alive")));
     let (go_on, stalled) = std::sync::mpsc::channel::<RaftInput>();
     let prepared = vec![(peer, alive.clone())];
-    // Inputs that do not come keep the lock, as a sync does.
+    // A blocking input iterator holds the lock, as a sync does.
     let stall = std::iter::once_with(move || keep_alives.prepare(prepared));
     let stall = stall.filter_map(move |()| stalled.recv().ok());
     let holder = spawn_thread("stalled", move || raft.serve(stall, false)).unwrap();
@@ -84,7 +84,7 @@ async fn other_members_hear_of_one_whose_raft_waits_for_the_disk() {
     ended.await.unwrap().unwrap();
 }
 
-/// What a node says of as many replicas as fit into a message.
+/// A node message with as many replica reports as fit.
 fn reports() -> ControlUp {
     let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
     let report = |index| ReplicaReport {
@@ -97,7 +97,7 @@ fn reports() -> ControlUp {
     ControlUp::Replicas((0..1_024).map(report).collect())
 }
 
-/// The same of a node that has no stream itself.
+/// The same reports, relayed for a node without a stream.
 fn relayed_reports() -> ControlUp {
     let message = Box::new(reports());
     ControlUp::Relayed(Relayed { node: NodeId(2), store: StoreId(2), start: None, message })

@@ -1,7 +1,6 @@
-//! Attachments: who may write to a volume, and who may read beside them.
+//! Attachments: a volume's writer, and concurrent readers.
 //!
-//! An attach call is answered when nodes have adopted the new generation: from then on no earlier
-//! client can write.
+//! An attach call is answered once nodes have adopted the new generation: from then on, no earlier client can write.
 
 use super::calls::{AfterCommit, CallStep, refuse, token, volume_of};
 use super::leader::{CommitWaiter, PendingAttach, leading};
@@ -31,8 +30,8 @@ impl Member {
             return self.attach_reader(now, request).map(CallStep::DoneWithMap);
         }
         let name = &request.client_name;
-        // A client that died before it got the answer repeats the call from another process,
-        // perhaps with `force`: it is the same attachment.
+        // A client that died before the reply retries from another process, perhaps with `force`. That is the same
+        // attachment.
         let token =
             token(&request.client_token, TokenNumber::AttachVolume, &[request.volume.as_bytes()])?;
         let stated = stated(request)?;
@@ -60,8 +59,7 @@ impl Member {
         Ok(CallStep::Commit(ZoneAction::Attach { token, volume, client_name, force }, after))
     }
 
-    /// A reader beside the attachment (docs/decisions/0021) gets the map and a token to read.
-    /// Nothing is committed.
+    /// A reader (docs/decisions/0021) gets the map and a read-only token. Nothing is committed.
     fn attach_reader(
         &self,
         now: Now,
@@ -213,9 +211,8 @@ impl Member {
         Some(Ok(self.with_map(now, volume, reply).at_revision(self.revision(None))))
     }
 
-    /// A new token in exchange for one of a reader or of the present attachment, however old. It
-    /// has the same rights, as otherwise a client that may only read could renew its token until it
-    /// may write.
+    /// Renews a token of a reader or of the current attachment, however old. The rights stay the same, or a read-only
+    /// client could gain write access by renewing.
     pub(super) fn renewed(&self, now: Now, volume: &VolumeRecord, token: &[u8]) -> Option<Vec<u8>> {
         let public = self.key.signs(&self.state)?.public();
         let grant = TokenVerifier::from_public(&public)?.read(token).ok()?;
@@ -233,8 +230,8 @@ impl Member {
         (generation, rights): (Generation, Rights),
     ) -> Option<Vec<u8>> {
         let signs = self.key.signs(&self.state)?;
-        // By a wall clock that is set back, it would have expired already. That it lasts too long where the zone's
-        // clock is ahead does less harm (docs/limits.md).
+        // If the wall clock was set back, the token would already be expired. A token that lasts too long because the
+        // zone's clock is ahead does less harm (docs/limits.md).
         let millis = now.wall_millis.max(self.state.clock_millis());
         Some(signs.sign(&Grant {
             volume: volume.id,
@@ -275,7 +272,7 @@ impl Member {
     }
 }
 
-/// The operator who states that the previous client never writes again, if one does.
+/// The operator who states that the previous client is fenced, if any.
 fn stated(request: &v1::AttachVolumeRequest) -> Result<Option<String>, ApiError> {
     if !request.old_client_fenced {
         return Ok(None);
@@ -289,7 +286,7 @@ fn stated(request: &v1::AttachVolumeRequest) -> Result<Option<String>, ApiError>
     Ok(Some(by.clone()))
 }
 
-/// The action that commits the statement. It is logged too, for later inquiries.
+/// The action that commits the fencing statement. It is also logged, for auditing.
 fn fenced(volume: &VolumeRecord, by: String) -> ZoneAction {
     let (volume, generation) = (volume.id, volume.generation);
     tracing::warn!(

@@ -1,8 +1,7 @@
-//! The life of a call: checked, answered from the state, or committed and then answered.
+//! The lifecycle of a call: validated, then either answered from the state, or committed and then answered.
 //!
-//! Every call gets exactly one answer: at once, when its entry is applied, when its attachment is
-//! adopted, when its deadline comes, or when this member stops leading. What the single calls do is in
-//! the other files, in functions that `methods.rs` names.
+//! Every call gets exactly one reply: at once, when its entry is applied, when its attachment is adopted, at its
+//! deadline, or when this member steps down. The handlers, which `methods.rs` names, are in the other files.
 
 use super::leader::{CommitWaiter, leading};
 use super::members::PlannedMemberChange;
@@ -18,24 +17,24 @@ use ashlar_types::limit::CLIENT_TOKEN_BYTES_MAX;
 use ashlar_types::{NodeId, Time, VolumeId};
 use std::fmt;
 
-/// What a request leads to.
+/// The next step for a request.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "one at a time, for the length of a call")]
 pub(crate) enum CallStep {
-    /// This is the reply.
+    /// Send this reply.
     Done(Reply),
-    /// The same, with the map of a volume.
+    /// Send this reply, which includes a volume map.
     DoneWithMap(MemberReply),
-    /// This is committed first.
+    /// Commit this action first.
     Commit(ZoneAction, AfterCommit),
-    /// This change of members is committed first.
+    /// Commit this membership change first.
     ChangeMembers(PlannedMemberChange, AfterCommit),
     /// The attachment was committed before; nodes may still have to adopt it.
     AwaitAdoption(VolumeRecord),
 }
 
 impl CallStep {
-    /// Commits the action, then replies with what `reply` makes of the answer.
+    /// Commits the action, then builds the reply from its result with `reply`.
     pub(super) fn commit(
         action: ZoneAction,
         reply: impl FnOnce(&Member, Now, CommandResult) -> Reply + Send + 'static,
@@ -43,7 +42,7 @@ impl CallStep {
         Self::Commit(action, AfterCommit::Reply(Box::new(reply)))
     }
 
-    /// The same for a change of members.
+    /// Like `commit`, for a membership change.
     pub(super) fn change_members(
         planned: PlannedMemberChange,
         reply: impl FnOnce(&Member, Now, CommandResult) -> Reply + Send + 'static,
@@ -54,13 +53,13 @@ impl CallStep {
 
 type MakeReply = Box<dyn FnOnce(&Member, Now, CommandResult) -> Reply + Send>;
 
-/// What follows for a call when its entry is applied.
+/// What a call does once its entry is applied.
 pub(crate) enum AfterCommit {
     /// The reply, made from the answer of the state machine.
     Reply(MakeReply),
-    /// Nodes adopt the new generation of the attached volume.
+    /// Wait for nodes to adopt the new generation of the attached volume.
     Adoption,
-    /// The statement of this operator that the previous client is fenced is committed, then as above.
+    /// Commit this operator's statement that the previous client is fenced, then wait for adoption.
     FenceStatement(String),
 }
 
@@ -82,8 +81,7 @@ impl Member {
         request: Request,
         out: &mut Vec<MemberOutput>,
     ) {
-        // The call waited too long in the queue: its caller has given up, and would not expect a
-        // change.
+        // The call expired in the queue: its caller has given up, and would not expect a change.
         if deadline <= now.time {
             return refuse(call, api_error::too_late(), out);
         }
@@ -111,7 +109,7 @@ impl Member {
         }
     }
 
-    /// Carries out a call that may be answered from the present state.
+    /// Executes a call that may be answered from the current state.
     pub(super) fn carry_out_call(
         &mut self,
         now: Now,
@@ -163,14 +161,14 @@ impl Member {
         }
     }
 
-    /// A call as it is committed, if the zone can take it: see [`quota`].
+    /// The form in which a call is committed, if the zone's quota allows it: see [`quota`].
     fn admit_call(&mut self, now: Now, action: ZoneAction) -> Result<ZoneAction, ApiError> {
         let at_millis = self.command_millis(now);
         let under_way = self.lead.as_ref().map_or(0, |lead| lead.pending.len());
         quota::admit(action, &self.state, at_millis, under_way).map_err(api_error::too_many_calls)
     }
 
-    /// Whether a call may make or grow a volume now, before anybody looks for a place.
+    /// Checks the quota for creating or growing a volume, before placement.
     pub(super) fn check_quota_of_volumes(&mut self, now: Now) -> Result<(), ApiError> {
         let at_millis = self.command_millis(now);
         let wait_millis = self.state.throttled_millis(quota::TOKENS_FOR_VOLUMES_MAX, at_millis);
@@ -236,8 +234,7 @@ impl Member {
                     Err(error) => refuse(call, error, out),
                 }
             }
-            // An entry of another leader has this index: leadership has changed, which answers all
-            // calls.
+            // Another leader's entry has this index. Leadership has changed, and stepping down answers all calls.
             CommitWaiter::Node { .. } => {}
             CommitWaiter::Call { call, .. } => {
                 let result = Box::new(Err(self.not_leader()));
@@ -246,7 +243,7 @@ impl Member {
         }
     }
 
-    /// Answers calls whose deadline has come.
+    /// Answers calls whose deadline has passed.
     pub(super) fn expire(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         for pending in lead.pending.values_mut() {
@@ -268,7 +265,7 @@ impl Member {
         }
     }
 
-    /// The reply to a call. `stale`: it may rest on a state that is behind.
+    /// The reply to a call. `stale`: it may be based on a stale state.
     fn answered(&self, call: CallId, reply: MemberReply, stale: Option<Now>) -> MemberOutput {
         let reply = reply.at_revision(self.revision(stale));
         MemberOutput::Answer { call, result: Box::new(Ok(reply)) }
@@ -279,7 +276,7 @@ impl Member {
     }
 }
 
-/// The volume that a committed change of it was answered with.
+/// The volume in the result of a committed volume change.
 pub(super) fn volume_of(answer: CommandResult) -> VolumeRecord {
     match answer {
         CommandResult::Volume { volume } => volume,

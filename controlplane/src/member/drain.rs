@@ -1,8 +1,7 @@
-//! `DrainNode`: moves all replicas away from a node, or cancels that (decisions/0014).
+//! `DrainNode`: moves all replicas off a node, or cancels that (decisions/0014).
 //!
-//! `controlplane/core/src/drain.rs` decides whether a node can be drained. What is committed is
-//! only a mark; the leader's plans move the replicas. This file reads the request and makes the
-//! reply: the node with the progress of its drain.
+//! `controlplane/core/src/drain.rs` decides whether a node can be drained. Only a flag is committed; the leader's plans
+//! move the replicas. This file parses the request and builds the reply: the node with the progress of its drain.
 
 use super::calls::{self, CallStep};
 use super::leader::CommitWaiter;
@@ -17,7 +16,7 @@ use ashlar_proto::v1;
 use ashlar_types::{ChunkId, NodeId};
 use std::time::Duration;
 
-/// When to ask again for a drain that waits for a replica: one that missed a moment has it in a second or two.
+/// Retry delay for a drain that waits for a replica. One that was briefly away catches up in a second or two.
 const REPLICA_WAIT: Duration = Duration::from_secs(1);
 
 impl Member {
@@ -62,7 +61,7 @@ impl Member {
         if !lead.seen.may_judge(now.time) {
             return Err(api_error::just_elected());
         }
-        // Two drains that are decided at once might count on the same space.
+        // Two concurrent drains might count on the same free space.
         if lead
             .pending
             .values()
@@ -88,7 +87,7 @@ impl Member {
             if !giving_back.is_empty() && has_homes_soon() {
                 return api_error::room_returning(&giving_back);
             }
-            // Nodes may have room in a moment, unless they have a replica of the chunk already.
+            // Nodes may have space shortly, unless they already hold a replica of the chunk.
             let mut settling = self.settling_homes(now, lead, &verdicts);
             let config = self.state.config(*chunk);
             let has_replica =
@@ -102,7 +101,7 @@ impl Member {
         })
     }
 
-    /// Whether a chunk lacks no replica, only what some of them have missed, and no node of these is away.
+    /// Whether a chunk has all its replicas, some of which only need to catch up, and none of their nodes is away.
     fn is_being_restored(&self, chunk: ChunkId, verdicts: &Verdicts) -> bool {
         let follows = |node: NodeId| verdicts.get(&node).is_some_and(Verdict::can_follow);
         self.state.config(chunk).is_some_and(|config| {

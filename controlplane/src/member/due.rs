@@ -1,9 +1,9 @@
-//! What is still to be sent to a node: the newest state of each chunk once, however slowly the node reads.
+//! Pending orders for a node: each chunk's newest state is sent once, however slowly the node reads.
 //!
-//! Few messages are on the way at a time. Everything else waits here, as ids, of which a node that has just come needs
-//! none: it is told of all its chunks in their order, a quarter of a million in a large zone, and then of all that it is to
-//! erase. What changes meanwhile goes first, as the node may have been elected. A node that was only restarted knows nearly
-//! everything, and reports its replicas in the same order. If they are many, it is told only as far as it has reported.
+//! Few messages are in flight at a time; the rest is queued here as ids. A newly connected node needs no ids: it is
+//! sent all its chunks in order (a quarter of a million in a large zone), then all its erase orders. Chunks that change
+//! meanwhile go first, since the node may have been elected. A node that merely restarted knows nearly everything, and
+//! reports its replicas in the same order. If it has many, sending advances only as far as its reports.
 
 use ashlar_controlplane_core::observe::HEARTBEAT_TIMEOUT;
 use ashlar_controlplane_core::state::ZoneState;
@@ -16,7 +16,7 @@ use std::ops::Bound;
 const CONFIGS_PER_MESSAGE_MAX: usize = 256;
 /// Most erasures in one message.
 const ERASURES_PER_MESSAGE_MAX: usize = 1_024;
-/// A node with so few replicas is told of all at once: that takes less than to wait for its reports.
+/// A node with at most this many replicas is sent all at once, which is faster than waiting for its reports.
 const TOLD_UNASKED_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
 
 /// A replica that is to be erased.
@@ -27,19 +27,19 @@ type DueErasure = (ChunkId, ReplicaId);
 pub(super) struct DueOrders {
     /// Chunks that have changed.
     pub(super) configs: BTreeSet<ChunkId>,
-    /// Where the node's other chunks go on of which it is to be told; none: there are no more.
+    /// Cursor into the node's remaining chunks to send; `None` when done.
     rest: Option<Bound<ChunkId>>,
-    /// While these wait for the node's reports: the last chunk that it has reported, and since when it has not come further.
+    /// While the cursor waits for the node's reports: the last chunk reported, and when the reports last advanced.
     reported: Option<(Option<ChunkId>, Time)>,
-    /// Replicas that are to be erased since.
+    /// Erase orders issued since the scan began.
     pub(super) erase: BTreeSet<DueErasure>,
-    /// The same of the others that it is to erase.
+    /// Cursor into the node's remaining erase orders.
     rest_to_erase: Option<Bound<DueErasure>>,
 }
 
 impl DueOrders {
-    /// Everything that the state has for a node. Orders to erase on a store that is away are sent
-    /// when the node registers with that store.
+    /// Everything in the state for a node. Erase orders for an absent store are sent when the node registers with that
+    /// store.
     pub(super) const fn everything() -> Self {
         Self {
             configs: BTreeSet::new(),
@@ -50,7 +50,7 @@ impl DueOrders {
         }
     }
 
-    /// The same for a node that has just opened its stream.
+    /// Like `everything`, for a node that has just opened its stream.
     pub(super) fn for_new_stream(now: Time, state: &ZoneState, node: NodeId) -> Self {
         let has_many = state.replicas_on(node) > TOLD_UNASKED_MAX;
         Self { reported: has_many.then_some((None, now)), ..Self::everything() }
@@ -65,7 +65,7 @@ impl DueOrders {
         }
     }
 
-    /// Time passes. A node whose reports come no further may not know the chunks that follow.
+    /// Checks for stalled reports: a node whose reports stop advancing may not know the remaining chunks.
     pub(super) fn on_time(&mut self, now: Time) {
         self.reported.take_if(|(_, since)| now.since(*since) >= HEARTBEAT_TIMEOUT);
     }
@@ -77,9 +77,9 @@ impl DueOrders {
             && self.rest_to_erase.is_none()
     }
 
-    /// Sends what is due to a node in messages of bounded size, and no more of them than there is room for. Returns how
-    /// many messages there were. Configurations that are not settled after a rescue are left out: nodes may have newer
-    /// ones. So are those that the node says to have adopted (`has_adopted`), unless they have changed since it came.
+    /// Sends a node its pending orders in messages of bounded size, up to the free queue capacity. Returns the number
+    /// of messages. Skips configurations that are unsettled after a rescue, since nodes may have newer ones. Also skips
+    /// those that the node reports as adopted (`has_adopted`), unless they have changed since it connected.
     pub(super) fn tell(
         &mut self,
         state: &ZoneState,
@@ -112,7 +112,7 @@ impl DueOrders {
         told
     }
 
-    /// Takes chunks out of which the node is to be told, after a look at so many.
+    /// Dequeues chunks to send to the node, scanning a bounded number.
     pub(super) fn take_configs(
         &mut self,
         state: &ZoneState,
@@ -139,7 +139,7 @@ impl DueOrders {
         chunks
     }
 
-    /// Takes out so much of what the node is to erase.
+    /// Dequeues a bounded number of the node's erase orders.
     pub(super) fn take_erasures(
         &mut self,
         state: &ZoneState,
@@ -157,7 +157,7 @@ impl DueOrders {
     }
 }
 
-/// Takes out as many as one message has.
+/// Dequeues enough items for one message.
 fn first_of<T: Ord>(due: &mut BTreeSet<T>, count: usize) -> Vec<T> {
     std::iter::from_fn(|| due.pop_first()).take(count).collect()
 }

@@ -1,19 +1,19 @@
-//! For how long nodes have erased nothing of what they should.
+//! Tracks how long pending erasures have made no progress.
 
 use ashlar_types::{ChunkId, ReplicaId, Time};
 use std::collections::BTreeSet;
 
-/// Most replicas that are watched at a time. Others have their turn when these are erased.
+/// Maximum replicas tracked at a time. The others follow once these are erased.
 const WATCHED_MAX: usize = 1_000;
 
 /// A replica that is to be erased.
 type PendingErasure = (ChunkId, ReplicaId);
 
-/// Replicas that were to be erased at some moment, and still are.
+/// A sample of pending erasures.
 #[derive(Debug)]
 pub(super) struct ErasureWatch {
     waiting: BTreeSet<PendingErasure>,
-    /// When they became fewer.
+    /// When the sample last shrank.
     since: Time,
 }
 
@@ -22,8 +22,8 @@ impl ErasureWatch {
         Self { waiting: BTreeSet::new(), since: now }
     }
 
-    /// Looks which of them are erased since. New ones are watched only then, so that a volume that is
-    /// deleted meanwhile hides nothing.
+    /// Checks which tracked replicas have been erased. Only then are new ones added, so that a volume deleted meanwhile
+    /// cannot hide a stall.
     pub(super) fn look(
         &mut self,
         now: Time,
@@ -40,7 +40,7 @@ impl ErasureWatch {
         }
     }
 
-    /// For how long none of them was erased; 0 if there is nothing to erase.
+    /// Time since the last progress; 0 if there is nothing to erase.
     pub(super) fn stalled_millis(&self, now: Time) -> u64 {
         if self.waiting.is_empty() {
             return 0;
@@ -65,7 +65,7 @@ mod tests {
         let mut watch = ErasureWatch::new(Time::from_millis(0));
         assert_eq!(watch.stalled_millis(Time::from_millis(9)), 0);
         for second in 0..10 {
-            // The first is stuck; each second has one more that is erased in the next.
+            // The first erasure is stuck; every second adds one that completes in the next.
             let awaited: BTreeSet<PendingErasure> = [erasure(0), erasure(second + 1)].into();
             let now = Time::from_millis(u64::from(second) * 1_000);
             watch.look(now, |one| awaited.contains(one), awaited.iter().copied());

@@ -38,7 +38,7 @@ impl Member {
         })?;
         let placement = match to {
             Some(to) => self.place_growth(now, volume, to)?,
-            // Committed all the same, so that its token is remembered.
+            // Committed anyway, so that its token is recorded.
             None => Placement::default(),
         };
         if request.dry_run {

@@ -1,4 +1,4 @@
-//! The zone's signing key, expanded once: that takes longer than signing.
+//! The zone's signing key, cached because expanding it takes longer than signing.
 
 use ashlar_controlplane_core::state::ZoneState;
 use ashlar_proto::token::TokenSigner;
@@ -16,7 +16,7 @@ impl ZoneKey {
         Some(self.0.get_or_init(|| TokenSigner::from_secret(secret)))
     }
 
-    /// The half that nodes know.
+    /// The public key, as sent to nodes.
     pub(super) fn told(&self, state: &ZoneState) -> Option<ControlDown> {
         Some(ControlDown::ZoneKey(self.signs(state)?.public()))
     }

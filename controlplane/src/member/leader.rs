@@ -1,7 +1,6 @@
-//! What a leader holds while it leads, and how it carries out its plans.
+//! The leader's volatile state, and the execution of its plans.
 //!
-//! All of it is volatile: a new leader starts without it and learns it again from nodes and
-//! members.
+//! A new leader starts without this state and rebuilds it from nodes and members.
 
 use super::calls::AfterCommit;
 use super::due::DueOrders;
@@ -37,26 +36,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Most changes that wait to be committed; more are answered THROTTLED.
+/// Maximum changes awaiting commit; further calls get THROTTLED.
 const PENDING_MAX: usize = 1_024;
-/// How long a process that was refused, and comes again, is the same one. It does so every second.
+/// How long a rejected process that reconnects counts as the same one. It retries every second.
 const DOUBTED_FOR: Duration = Duration::from_secs(10);
 /// How often all chunks of the zone are checked for being stuck.
 const LOOK_FOR_STUCK_EVERY: Duration = Duration::from_secs(1);
-/// Several times as long as a plan takes for each chunk that it looks at: the rest of the time is for calls, and for what
-/// nodes say.
+/// Pause per chunk that a plan examined, several times the planning cost. This leaves time for calls and node messages.
 const REST_PER_LOOK: Duration = Duration::from_micros(10);
 const PLAN_REST_MAX: Duration = Duration::from_millis(150);
-/// So much rest may be owed: nothing wakes the member for a plan before its next tick, and a search would wait for that.
+/// Maximum accumulated pause that does not delay planning. Nothing wakes the member to plan before its next tick, and a
+/// search would have to wait for that.
 const PLAN_REST_OWED_MAX: Duration = Duration::from_millis(2);
-/// How far the zone's clock may be behind before it is committed by itself: tokens expire by it, and the next leader goes by
-/// what it shows.
+/// How far the zone's clock may lag before an entry is committed just to advance it. Token expiry depends on it, and
+/// the next leader continues from it.
 const CLOCK_BEHIND_MAX_MILLIS: u64 = 60 * 60 * 1_000;
-/// See [`replaced::ORDERS_KEPT_MAX`]. In tests few.
+/// See [`replaced::ORDERS_KEPT_MAX`]. Small in tests.
 const ORDERS_KEPT_MAX: usize = if cfg!(test) { 20 } else { replaced::ORDERS_KEPT_MAX };
-/// How often orders to erase are repeated to nodes that have not confirmed them.
+/// How often unconfirmed erase orders are resent.
 const REPEAT_ERASE_EVERY: Duration = Duration::from_secs(5);
-/// Most orders to erase that are repeated to a node at a time.
+/// Maximum erase orders resent to a node at a time.
 const ERASURES_REPEATED_MAX: usize = 4_096;
 
 /// What waits for an entry to be committed.
@@ -83,7 +82,7 @@ impl CommitWaiter {
         }
     }
 
-    /// The node that is drained, or drained no more, by the call.
+    /// The node whose drain the call starts or cancels.
     pub(super) const fn drains(&self) -> Option<NodeId> {
         match self {
             Self::Call { drains, .. } => *drains,
@@ -107,7 +106,7 @@ pub(super) struct LeaderState {
     pub(super) term: u64,
     pub(super) seen: Observations,
     pub(super) sessions: BTreeMap<SessionKey, NodeSession>,
-    /// Nodes of which another process has come while the one before it still seemed to speak, and when.
+    /// Nodes for which a new process connected while the previous one still seemed alive, and when.
     pub(super) doubted: BTreeMap<NodeId, Time>,
     /// Nodes whose stream is gone, and the peers that relay for them.
     pub(super) relays: BTreeMap<NodeId, Relay>,
@@ -116,11 +115,11 @@ pub(super) struct LeaderState {
     /// By log index.
     pub(super) pending: BTreeMap<u64, Option<CommitWaiter>>,
     pub(super) attachments: Vec<PendingAttach>,
-    /// Calls that wait until a majority confirms that this member is still the leader.
+    /// Calls waiting for a quorum to confirm this member's leadership.
     pub(super) unsure: UnconfirmedCalls,
     /// Something happened that may change the plan.
     pub(super) plan_due: bool,
-    /// The last plan took long: no other one is made before.
+    /// After an expensive plan: the earliest time for the next.
     plan_rests_until: Time,
     /// Something happened that may end an attachment's wait.
     pub(super) attachments_due: bool,
@@ -136,9 +135,9 @@ pub(super) struct LeaderState {
     pub(super) revoked_due: bool,
     /// Whether many nodes are lost at once.
     pub(super) interruption: Interruption,
-    /// Whether there is room to search for.
+    /// Whether there is free space to search for.
     pub(super) gate: SearchGate,
-    /// Gives nodes their share of primaries again.
+    /// Rebalances primaries across nodes.
     spreading: PrimaryBalancer,
     /// Members that lost their store, with the time at which this leader learned of it.
     pub(super) lost_since: BTreeMap<u64, Time>,
@@ -147,9 +146,9 @@ pub(super) struct LeaderState {
     forgetting: BTreeSet<(ChunkId, ReplicaId)>,
     stuck_looked: Time,
     erase_repeated: Time,
-    /// Whether nodes erase what they should.
+    /// Tracks the progress of erasures.
     pub(super) erasing: ErasureWatch,
-    /// What people were told.
+    /// Tracks which events were already reported.
     told: events::EventDetector,
 }
 
@@ -186,7 +185,7 @@ impl LeaderState {
         }
     }
 
-    /// What nodes are told: they do not search for room that is not there.
+    /// The search budget sent to nodes, so that they do not search when there is no free space.
     pub(super) fn search_budget(&self, now: Time, state: &ZoneState) -> SearchBudget {
         state.within_limit(self.gate.narrow(now, self.interruption.budget(now)))
     }
@@ -201,7 +200,7 @@ impl LeaderState {
         ZoneSpace::of(state, &self.seen, verdicts).with_peers_max(peers_per_node_max)
     }
 
-    /// What new volumes, and volumes that grow, can have of it.
+    /// The free space available to new and growing volumes.
     pub(super) fn space_for_volumes<'a>(
         &'a self,
         state: &'a ZoneState,
@@ -212,11 +211,11 @@ impl LeaderState {
         space.without_headroom(options.headroom_percent).with_replicas_max(REPLICAS_PER_NODE_MAX)
     }
 
-    /// Whether the process that a node had before still speaks. One that has just ended may not be known to have, so it
-    /// must have spoken since the next one came.
+    /// Whether a node's previous process is still alive. A recent exit may not have been noticed yet, so only a message
+    /// since the new process connected counts.
     ///
     /// # Errors
-    /// That is not clear yet.
+    /// It is not known yet.
     pub(super) fn still_speaks(&mut self, now: Time, node: NodeId) -> Result<bool, ApiError> {
         if !verdict::is_fresh(now, node, &self.seen) {
             self.doubted.remove(&node);
@@ -233,21 +232,20 @@ impl LeaderState {
         Err(crate::errors::api_error::nodes_undecided(&[node]))
     }
 
-    /// What is due to a node, on every way to it: a stream may be dead without this member knowing
-    /// it.
+    /// A node's pending orders on every route to it, since a stream may be dead without this member noticing.
     fn due_of(&mut self, node: NodeId) -> impl Iterator<Item = &mut DueOrders> {
         let streams = self.sessions.values_mut().filter(move |s| s.active && s.node() == node);
         let relay = self.relays.get_mut(&node).map(|relay| &mut relay.due);
         streams.map(|session| &mut session.due).chain(relay)
     }
 
-    /// Nodes that can be told something.
+    /// Nodes reachable by a stream or a relay.
     fn reached(&self) -> impl Iterator<Item = NodeId> {
         let streams = self.sessions.values().filter(|session| session.active);
         streams.map(NodeSession::node).chain(self.relays.keys().copied())
     }
 
-    /// Whether a node's queue has room for a message that may as well be left out. If so, that room is taken.
+    /// Reserves a slot in a node's queue for a droppable message. False if none is free.
     fn takes_more(&mut self, node: NodeId) -> bool {
         let relay = self.relays.get(&node).map(Relay::by);
         let leads_to = |session: &&mut NodeSession| {
@@ -267,7 +265,7 @@ impl LeaderState {
         Some(MemberOutput::Node { session: session.key, term, message })
     }
 
-    /// Tells primaries why nothing follows from what they proposed, as far as there is room: they propose it again.
+    /// Sends primaries the reasons for rejecting their proposals. Best effort: they retry anyway.
     fn refuse(&mut self, refused: Vec<(Proposal, String)>, out: &mut Vec<MemberOutput>) {
         let is_logged = refused.len() <= CHANGES_LOGGED_MAX;
         if !is_logged {
@@ -302,11 +300,11 @@ impl LeaderState {
         }
     }
 
-    /// Notes which nodes and tasks changed entries concern.
+    /// Marks the nodes and tasks affected by changed entries.
     pub(super) fn note_changed(&mut self, state: &ZoneState, changed: &BTreeSet<Key>) {
         self.plan_due = true;
         self.attachments_due = true;
-        // By node: its stream is looked for once, and one command may concern hundreds of thousands of replicas.
+        // Group by node, to look up each stream once: one command may affect hundreds of thousands of replicas.
         let mut configs: BTreeMap<NodeId, Vec<ChunkId>> = BTreeMap::new();
         let mut erase: BTreeMap<NodeId, Vec<(ChunkId, ReplicaId)>> = BTreeMap::new();
         for key in changed {
@@ -359,7 +357,7 @@ impl LeaderState {
     }
 }
 
-/// The lead of a member that leads: for what only a leader does.
+/// The leader state, for code that only a leader runs.
 #[track_caller]
 pub(super) fn leading(lead: &mut Option<LeaderState>) -> &mut LeaderState {
     match lead {
@@ -427,8 +425,7 @@ impl Member {
         self.carry_out(now, plan) || found || settled
     }
 
-    /// Proposes elections before anything else and in an entry of their own, and asks living
-    /// primaries to become secondaries.
+    /// Proposes elections first, in an entry of their own, and asks live primaries to become secondaries.
     fn elect(&mut self, now: Now, elections: Elections, out: &mut Vec<MemberOutput>) -> bool {
         let Elections { changes, asks, .. } = elections;
         let lead = leading(&mut self.lead);
@@ -540,11 +537,11 @@ impl Member {
         }
         if now.time.since(lead.erase_repeated) >= REPEAT_ERASE_EVERY {
             lead.erase_repeated = now.time;
-            // A proposal that Raft dropped is made again.
+            // Retry any proposal that Raft dropped.
             lead.readying.clear();
             lead.key_proposed = false;
             lead.forgetting.clear();
-            // To those who are there, and the first ones: the next follow once these are confirmed.
+            // Only to reachable nodes, and only the first orders: the next follow once these are confirmed.
             let there: BTreeSet<NodeId> = lead.reached().collect();
             for node in there {
                 let orders = self.state.awaited_erasures_on(node, Bound::Unbounded);
@@ -552,15 +549,15 @@ impl Member {
                 lead.due_of(node).for_each(|due| due.erase.extend(&orders));
             }
             if is_behind {
-                // Changes nothing but the clock. If it is not taken now, it is due again soon.
+                // Only advances the clock. If the proposal is dropped, it is retried soon.
                 self.propose(now, ZoneAction::MarkReady { volumes: Vec::new() }).ok();
             }
             self.give_up_replaced(now);
         }
     }
 
-    /// Has the zone give up disks that were replaced, if too much was to be erased there. A member of an earlier release
-    /// would end when it finds that in its log: it is upgraded first.
+    /// Abandons replaced disks that have too many pending erase orders. A member of an earlier release would exit on
+    /// finding this command in its log, so it must be upgraded first.
     fn give_up_replaced(&mut self, now: Now) {
         let stores = self.state.stores_to_give_up(ORDERS_KEPT_MAX);
         if stores.is_empty() || !self.raft.all_read(GIVING_UP_VERSION.into()) {
@@ -572,17 +569,17 @@ impl Member {
         self.propose(now, ZoneAction::GiveUpStores { stores }).ok();
     }
 
-    /// A command of this moment.
+    /// A command stamped with the current time.
     pub(super) fn command(&mut self, now: Now, action: ZoneAction) -> ZoneCommand {
         ZoneCommand { at_millis: self.command_millis(now), action }
     }
 
-    /// The time that it carries.
+    /// The timestamp for a command.
     pub(super) fn command_millis(&mut self, now: Now) -> u64 {
         self.clock.millis(now.time, now.wall_millis, &self.state)
     }
 
-    /// Proposes a command to Raft. Returns the index that it has if it is committed.
+    /// Proposes a command to Raft. Returns the index that it will have if it commits.
     pub(super) fn propose(&mut self, now: Now, action: ZoneAction) -> Result<u64, ApiError> {
         let command = self.command(now, action);
         let index = self.raft.propose(command.encode()).map_err(|error| {
@@ -600,10 +597,10 @@ impl Member {
         Ok(index)
     }
 
-    /// Checks that another call may wait for an entry.
+    /// Checks the limit on calls awaiting commit.
     ///
     /// # Errors
-    /// If too many wait.
+    /// Too many are pending.
     pub(super) fn check_pending(&self) -> Result<(), ApiError> {
         let waits =
             |lead: &LeaderState| lead.pending.len() + lead.attachments.len() + lead.unsure.len();
@@ -615,7 +612,8 @@ impl Member {
     }
 }
 
-/// What was planned and not taken is planned again. What is too long is so each time: without this nobody would know.
+/// A dropped proposal is planned again. An oversized one fails every time, which would go unnoticed without this log
+/// line.
 fn note_not_taken(error: ProposeError) {
     match error {
         ProposeError::TooLong(_) => tracing::error!(%error, "a change can never be committed"),

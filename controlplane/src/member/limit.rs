@@ -1,6 +1,6 @@
-//! `LimitRemirrors`: an operator limits how a zone makes missing replicas again.
+//! `LimitRemirrors`: an operator limits a zone's rebuilding of missing replicas.
 //!
-//! `controlplane/core/src/limit.rs` has what follows from a limit. This file reads the request and makes the reply.
+//! `controlplane/core/src/limit.rs` defines the effect of a limit. This file parses the request and builds the reply.
 
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};

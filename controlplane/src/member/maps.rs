@@ -1,22 +1,22 @@
-//! Replies with the map of a volume, which has up to 65,536 chunks.
+//! Replies with a volume map, which has up to 65,536 chunks.
 //!
-//! The member copies their configurations as they are. The task that waits for the reply converts them for the wire,
-//! which takes much longer: the member has more to do.
+//! The member only copies the configurations. To offload it, the task that awaits the reply does the much slower
+//! conversion to the wire format.
 
 use super::Reply;
 use ashlar_proto::v1;
 use ashlar_types::ChunkConfig;
 
-/// A reply as it leaves the member.
+/// A reply before conversion to the wire format.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MemberReply {
     pub(super) reply: Reply,
-    /// The chunks of the map in it, which has none itself.
+    /// The chunks of the reply's map, which does not contain them yet.
     pub(super) chunks: Vec<ChunkConfig>,
 }
 
 impl MemberReply {
-    /// Names the revision that the reply rests on.
+    /// Sets the revision that the reply is based on.
     pub(super) fn at_revision(self, revision: v1::Revision) -> Self {
         Self { reply: self.reply.at_revision(revision), ..self }
     }

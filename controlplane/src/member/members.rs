@@ -1,12 +1,11 @@
-//! The members of the control plane: added, removed, started, lost; and their addresses.
+//! Control-plane membership: adding, removing, joining and losing members, and their addresses.
 //!
-//! A change of members is one log entry that changes Raft's membership and the committed state
-//! together, so the two never disagree. A new member is a learner until it has caught up; the Raft
-//! driver then promotes it to voter. A leader that is to be removed transfers leadership first.
+//! A membership change is one log entry that updates both Raft's configuration and the committed state, so the two
+//! never disagree. A new member is a learner until it has caught up; the Raft driver then promotes it to voter. A
+//! leader that is to be removed transfers leadership first.
 //!
-//! The addresses of members are in the committed state, once it has members; before that, in the
-//! configuration. A member that was away while others were added learns their addresses from their
-//! own messages, until it has caught up.
+//! Member addresses come from the committed state once it lists members, and from the configuration before that. A
+//! member that was down while others were added learns their addresses from their messages until it has caught up.
 
 use super::calls::{self, CallStep};
 use super::leader::leading;
@@ -23,17 +22,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Most members, learners included: five that vote, and one or two being exchanged.
+/// Maximum members, including learners: five voters, and one or two being replaced.
 const MEMBERS_MAX: usize = 7;
 /// Most members that are known only from their own messages.
 const HEARD_MAX: usize = 16;
-/// How long after its loss a member must be heard from to count as found: several election
-/// time-outs.
+/// How long after its reported loss a member must be heard from to count as recovered: several election timeouts.
 const FOUND_AFTER: Duration = Duration::from_secs(5);
-/// How long a member that falls silent is expected back, and one that has not spoken to a new leader: its host may stand
-/// still for some seconds.
+/// Grace period for a member that falls silent or has not yet contacted a new leader: its host may stall for some
+/// seconds.
 const EXPECTED_BACK: Duration = Duration::from_secs(5);
-/// How long a change of members takes, roughly: an entry, or an election.
+/// Approximate duration of a membership change: one entry, or an election.
 const CHANGE_WAIT: Duration = Duration::from_millis(500);
 
 /// The addresses of the members.
@@ -57,7 +55,7 @@ impl MemberAddresses {
     }
 }
 
-/// A change of members that was checked.
+/// A validated membership change.
 #[derive(Debug)]
 pub(crate) enum PlannedMemberChange {
     Add { token: Option<TokenUse>, address: String },
@@ -120,7 +118,7 @@ impl Member {
         }
     }
 
-    /// The addresses that nodes are sent; none as long as their configuration is right.
+    /// The member addresses to send to nodes; `None` while their configured ones are still valid.
     pub(super) fn changed_addresses(&self) -> Option<Vec<String>> {
         let known = self.state.members().next().is_some();
         known.then(|| self.members().addresses.into_values().collect())
@@ -153,7 +151,7 @@ impl Member {
     pub(super) fn member_views(&self) -> Vec<v1::Member> {
         let raft = self.raft.status();
         let view = |(id, address): (u64, String)| {
-            // Only a leader hears the others; any member is there itself.
+            // Only a leader tracks the other members; a member always counts itself as present.
             let unheard = if id == raft.id { (raft.last, true) } else { (0, false) };
             let (matched_index, reachable) = raft.members.get(&id).copied().unwrap_or(unheard);
             let role = if raft.voters.contains(&id) {
@@ -221,8 +219,7 @@ impl Member {
             );
             return Err(ApiError::new(Reason::MemberLimitExceeded, text));
         }
-        // With other members, this one could not be rescued a second time, to name further lost
-        // nodes.
+        // Once it has other members, this one could not be rescued again to name more lost nodes.
         if self.state.unsettled().len() > 0 {
             let text = "the control plane was rescued, and chunks wait for nodes; `ashlar status` names them";
             return Err(ApiError::new(Reason::RescuePending, text).retry_after(CHANGE_WAIT));
@@ -261,7 +258,7 @@ impl Member {
         Ok(CallStep::change_members(planned, |_member, _now, answer| removed(&answer, false)))
     }
 
-    /// Proposes a change of members to Raft. Returns the index that it has if it is committed.
+    /// Proposes a membership change to Raft. Returns the index that it will have if it commits.
     pub(super) fn propose_members(
         &mut self,
         now: Now,
@@ -316,7 +313,7 @@ impl Member {
         }
     }
 
-    /// Whether a voter that is not heard now may be in a moment.
+    /// Whether a currently silent voter may be back shortly.
     fn expects_voters(&self, now: Now) -> bool {
         let Some(lead) = &self.lead else { return false };
         let members = self.raft.status().members;
@@ -388,7 +385,7 @@ impl Member {
             |(id, since): &(&u64, &mut Time)| now.time.since(**since) >= FOUND_AFTER && heard(id);
         let Some((member, since)) = lead.lost_since.iter_mut().find(again) else { return false };
         let member = *member;
-        // If the proposal is dropped, it is repeated after as long again.
+        // If the proposal is dropped, it is retried after the same delay.
         *since = now.time;
         let action = ZoneAction::NoteLost { member, cause: String::new(), before: Vec::new() };
         self.propose(now, action).is_ok()

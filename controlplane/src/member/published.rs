@@ -1,15 +1,14 @@
-//! What watchers get: the zone as the leader sees it, published as numbered states.
+//! The leader's view of the zone, published to watchers as numbered states.
 //!
-//! While a client watches, the leader makes a [`PublishedZone`] whenever something was applied, and
-//! every second for what only the leader sees. It holds each volume and node with the number of the
-//! published state in which it last changed. A watcher that has state 7 gets from the newest one
-//! whatever changed later, however many states lie between. So there is no backlog, and a slow
+//! While a client watches, the leader builds a [`PublishedZone`] after entries are applied, and every second for its
+//! own observations. Each volume and node carries the number of the state in which it last changed. A watcher at state
+//! 7 gets every later change from the newest state, however many states lie between. So there is no backlog, and a slow
 //! watcher costs no more than a fast one.
 //!
-//! A published state has neither deleted volumes nor removed nodes, so every member remembers the last ones
-//! with the log entries that deleted them: a watcher that comes from another leader learns of them here.
+//! A published state contains neither deleted volumes nor removed nodes. Every member therefore keeps the most recent
+//! ones, with the log indexes of their deletion, for watchers that resume from another leader.
 //!
-//! Events are in the same states: those of the times when this member led (`controlplane/core/src/events.rs`).
+//! The states also carry the events from this member's terms as leader (`controlplane/core/src/events.rs`).
 
 use super::view::View;
 use super::{Member, MemberOutput, Now};
@@ -23,7 +22,7 @@ use std::time::Duration;
 
 /// How long states are published after the last sign of a watcher.
 const WATCHED_FOR: Duration = Duration::from_secs(10);
-/// Least time between two published states: nobody can follow more.
+/// Minimum interval between published states: no watcher could follow more.
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 /// How often a state is published although nothing was applied: space, health and heartbeats change
 /// without log entries.
@@ -61,14 +60,14 @@ pub struct PublishedZone {
     pub deleted: VecDeque<(u64, VolumeId)>,
     /// Entries that removed a node, and which, in order.
     pub removed: VecDeque<(u64, NodeId)>,
-    /// What this member noticed while it led, in order.
+    /// Events that this member detected as leader, in order.
     pub events: VecDeque<Arc<Revisioned<v1::Event>>>,
 }
 
 /// What a member keeps for watchers.
 #[derive(Debug, Default)]
 pub(super) struct PublishedStates {
-    /// Somebody watches until then.
+    /// States are published until this time.
     until: Option<Time>,
     /// Number of the last published state.
     number: u64,
@@ -83,7 +82,7 @@ pub(super) struct PublishedStates {
 }
 
 impl PublishedStates {
-    /// The leader has noticed something: when, and after which log entry.
+    /// Records events that the leader detected, with their time and the preceding log entry.
     pub(super) fn note_events(
         &mut self,
         (at_unix_millis, revision): (u64, u64),
@@ -131,7 +130,7 @@ const fn wire_kind(kind: EventKind) -> v1::EventKind {
     }
 }
 
-/// Remembers a deletion. Gives the entry of one that is forgotten for it.
+/// Records a deletion. Returns the log index of the one that it evicts.
 fn remember<T>(deleted: &mut VecDeque<(u64, T)>, index: u64, id: T) -> Option<u64> {
     deleted.push_back((index, id));
     let forgotten = if deleted.len() > DELETED_MAX { deleted.pop_front() } else { None };
@@ -139,7 +138,7 @@ fn remember<T>(deleted: &mut VecDeque<(u64, T)>, index: u64, id: T) -> Option<u6
 }
 
 impl Member {
-    /// A client watches, and will say so again.
+    /// A client is watching. This signal is repeated periodically.
     pub(super) fn on_watched(&mut self, now: Now) {
         self.watched.until = Some(now.time + WATCHED_FOR);
     }
@@ -194,14 +193,14 @@ impl Member {
         let is_unchanged = |id| self.watched.changed.as_ref().is_some_and(|ids| !ids.contains(&id));
         let volumes = self.state.volumes().map(|volume| {
             let known = before.and_then(|published| published.volumes.get(&volume.id));
-            // Without a log entry a volume changes only in what waits.
+            // Without a log entry, only a volume's stuck chunks and attachment wait can change.
             if let Some(known) = known.filter(|known| !shows_waiting(&known.value))
                 && is_unchanged(volume.id)
                 && !view.is_waiting(volume)
             {
                 return (volume.id, Arc::clone(known));
             }
-            // For how long its client has been silent always differs.
+            // Ignore the client's silence, which always differs.
             let still = |volume: &mut v1::Volume| {
                 if let Some(attachment) = &mut volume.attachment {
                     (attachment.heard_millis_ago, attachment.unheard_millis) = (None, 0);
@@ -210,7 +209,7 @@ impl Member {
             (volume.id, shown(number, known, view.whole_volume(volume), still))
         });
         let nodes = view.nodes().into_iter().map(|node| {
-            // The age of its heartbeat always differs, and so does what it sends.
+            // Ignore the heartbeat age and the outgoing traffic, which always differ.
             let still = |node: &mut v1::Node| {
                 node.heartbeat_millis_ago = 0;
                 (node.primary_use, node.replication_use) = (None, None);
@@ -238,7 +237,7 @@ fn shows_waiting(volume: &v1::Volume) -> bool {
         || volume.attachment.as_ref().is_some_and(|attachment| attachment.waits.is_some())
 }
 
-/// Least time between two published states of a zone with so many volumes: each has an entry for all of them.
+/// Minimum publishing interval for this many volumes: every state has an entry for each.
 fn publish_every(volumes: usize) -> Duration {
     PUBLISH_EVERY * u32::try_from(1 + volumes / 2_000).unwrap_or(u32::MAX)
 }

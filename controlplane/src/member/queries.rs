@@ -1,4 +1,4 @@
-//! Calls that read volumes and nodes. `view.rs` has how these are shown, `reads.rs` when the answer may leave.
+//! Calls that read volumes and nodes. `view.rs` renders them; `reads.rs` decides when the reply may be sent.
 
 use super::view::View;
 use super::{CallStep, Member, MemberReply, Now, Reply};
@@ -8,7 +8,7 @@ use ashlar_controlplane_core::state::VolumeRecord;
 use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 
-/// Volumes in a page when the caller names no number.
+/// Default page size, in volumes.
 const PAGE_DEFAULT: usize = 100;
 /// Most volumes in a page.
 const PAGE_MAX: u32 = 1_000;
@@ -38,7 +38,7 @@ impl Member {
         let volume = self.find(&request.volume)?;
         let (map, chunks) = self.view(now).map(volume);
         let id = volume.id;
-        // A right is renewed only where it is sure that the attachment is the present one.
+        // Renew a token only if the attachment is known to be the current one.
         let stale = request.consistency() == v1::Consistency::Stale;
         let token = if stale { None } else { self.renewed(now, volume, &request.token) };
         let token = token.unwrap_or_default();

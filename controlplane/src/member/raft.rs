@@ -1,12 +1,12 @@
-//! Raft as the member and the thread that serves it share it: behind a lock that is held for one step at a time.
+//! Raft, shared by the member and the Raft thread behind a lock that is held for one step at a time.
 //!
-//! Heartbeats and votes must wait for nothing that the member does: no look at the whole state, no large answer, no
-//! snapshot, no command over thousands of chunks. So a thread of its own (`raft_thread.rs`) ticks, takes messages
-//! and sends them, by [`SharedRaft::serve`]. What the member has to know waits here until it comes for it.
-//! Without that thread (simulation, tests) the member does all of it, in [`SharedRaft::settle`].
+//! Heartbeats and votes must not wait for the member's work: full state scans, large replies, snapshots, commands over
+//! thousands of chunks. So a dedicated thread (`raft_thread.rs`) ticks, receives and sends, through
+//! [`SharedRaft::serve`]. Output for the member is buffered here until the member collects it. Without that thread
+//! (simulation, tests), the member does all this itself in [`SharedRaft::settle`].
 //!
-//! The member sees its role as of its last [`RaftBatch`], together with the entries of that turn. What it proposes is
-//! taken only if it still leads in that very term.
+//! The member sees its role as of its last [`RaftBatch`], together with that turn's entries. Its proposals are accepted
+//! only if it still leads in the same term.
 
 use super::MemberError;
 use crate::keep_alive::KeepAlives;
@@ -25,16 +25,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 
-/// Ticks after which a leader leads no more whose member does not come for its entries: nothing is decided by it.
-/// With ticks of 50 ms, 10 s.
+/// Ticks after which a leader steps down if its member has stopped collecting entries, and so decides nothing. With 50
+/// ms ticks, 10 s.
 const STANDS_STILL: u32 = 200;
 
-/// What comes from other members.
+/// Input from other members.
 #[derive(Debug)]
 pub(crate) enum RaftInput {
-    /// Bytes of one of them, and when they came: they may wait for seconds while the disk is slow.
+    /// A message, and its arrival time: it may be queued for seconds while the disk is slow.
     Message { peer: u64, bytes: Bytes, came: Time },
-    /// The connection to one is interrupted.
+    /// The connection to a member is interrupted.
     Unreachable { peer: u64 },
 }
 
@@ -43,13 +43,13 @@ pub(crate) enum RaftInput {
 pub(crate) enum RaftOutput {
     /// Wait for the next input.
     Quiet,
-    /// The same, and the member has something to come for.
+    /// Wake the member, then wait for the next input.
     News,
-    /// End: the member has.
+    /// Exit: the member has stopped.
     Stop,
 }
 
-/// How this member stood at its last turn.
+/// This member's role as of its last turn.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RaftRole {
     pub(super) leader: Option<u64>,
@@ -57,7 +57,7 @@ pub(super) struct RaftRole {
     pub(super) leads: bool,
 }
 
-/// What has come since the last turn.
+/// Raft's output since the last turn.
 #[derive(Debug)]
 pub(super) struct RaftBatch {
     pub(super) role: RaftRole,
@@ -85,19 +85,20 @@ type Send = Box<dyn Fn(u64, EncodedMessage) + std::marker::Send>;
 /// What the lock guards.
 struct LockedRaft {
     driver: Driver,
-    /// What the member has not come for. Its entries are in the log too, which is cut only behind the member.
+    /// Output that the member has not collected. Its entries are also in the log, which is compacted only behind the
+    /// member.
     out: RaftOutbox,
     /// Where messages go, if another thread serves Raft.
     send: Option<Send>,
     keep_alives: KeepAlives,
     /// The role that the member knows.
     known: RaftRole,
-    /// Ticks since it came last.
+    /// Ticks since the member's last turn.
     awaited: u32,
     /// By member, when it was last heard from.
     heard: BTreeMap<u64, Time>,
     told: Option<(Time, u64)>,
-    /// Their messages no longer count, however late they arrive.
+    /// Removed members. Their messages are ignored, however late they arrive.
     removed: BTreeSet<u64>,
     /// Why this member has to stop.
     failed: Option<DriverError>,
@@ -141,7 +142,7 @@ impl LockedRaft {
         Ok(())
     }
 
-    /// Time passes. A member that does not do its part votes, so that another one can be elected, and does not lead.
+    /// One Raft tick. A stalled member still votes, so that another can be elected, but does not lead.
     fn tick(&mut self) {
         self.awaited = self.awaited.saturating_add(1);
         if self.awaited < STANDS_STILL {
@@ -179,13 +180,13 @@ impl LockedRaft {
 #[derive(Clone)]
 pub(crate) struct SharedRaft(Arc<FairLock>);
 
-/// A lock that is passed on to whoever waits for it.
+/// A fair lock: a waiting thread gets it next.
 struct FairLock {
-    /// Held by whoever is next, while the other one has the lock: a member with much to do would otherwise take it
-    /// again and again before the waiting thread runs.
+    /// Held by the next thread in line. Otherwise a busy member could keep reacquiring the lock before the waiting
+    /// thread runs.
     next: Mutex<()>,
     raft: Mutex<LockedRaft>,
-    /// How many turns the member has taken. Beside the lock, which somebody holds while a disk hangs.
+    /// The member's turn count. Kept outside the lock, which stays held while a disk hangs.
     taken: Arc<AtomicU64>,
 }
 
@@ -220,12 +221,12 @@ impl SharedRaft {
         self.0.raft.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How many turns the member has taken, for whoever waits for it.
+    /// The member's turn count, for stall detection.
     pub(crate) fn turns(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.0.taken)
     }
 
-    /// From now on another thread calls [`Self::serve`], and messages go this way.
+    /// From now on, another thread calls [`Self::serve`], and messages are sent through the given callback.
     pub(crate) fn serve_apart(
         &self,
         send: impl Fn(u64, EncodedMessage) + std::marker::Send + 'static,
@@ -233,12 +234,12 @@ impl SharedRaft {
         self.lock().send = Some(Box::new(send));
     }
 
-    /// What is to be sent then while somebody holds the lock and waits for the disk.
+    /// The keep-alives to send while the lock holder is blocked on the disk.
     pub(crate) fn keep_alives(&self) -> KeepAlives {
         self.lock().keep_alives.clone()
     }
 
-    /// Takes what has come from other members, and lets a tick pass.
+    /// Steps the messages from other members, and ticks.
     pub(crate) fn serve(
         &self,
         inputs: impl IntoIterator<Item = RaftInput>,
@@ -268,7 +269,7 @@ impl SharedRaft {
         if raft.has_news() { RaftOutput::News } else { RaftOutput::Quiet }
     }
 
-    /// The member has ended: so does [`Self::serve`]. Waits for a snapshot that is being written.
+    /// Makes [`Self::serve`] stop, since the member has stopped. Waits for a snapshot that is being written.
     pub(crate) fn stop(&self) {
         let writer = {
             let mut raft = self.lock();
@@ -280,12 +281,12 @@ impl SharedRaft {
         }
     }
 
-    /// The same for a member that drives Raft itself.
+    /// Steps one message, for a member that drives Raft itself.
     pub(super) fn step(&self, now: Time, peer: u64, bytes: Bytes) -> Result<(), MessageError> {
         self.lock().step(now, peer, bytes)
     }
 
-    /// A tick, unless another thread sees to that.
+    /// Ticks, unless another thread serves Raft.
     pub(super) fn tick(&self) {
         let mut raft = self.lock();
         if raft.send.is_none() {
@@ -297,7 +298,7 @@ impl SharedRaft {
         self.lock().driver.report_unreachable(peer);
     }
 
-    /// Persists what was proposed, and gives what has come since the last turn.
+    /// Persists proposals, and returns Raft's output since the last turn.
     pub(super) fn settle(&self) -> Result<RaftBatch, DriverError> {
         let mut raft = self.lock();
         raft.settle()?;
@@ -314,13 +315,13 @@ impl SharedRaft {
         Ok(RaftBatch { role, messages, snapshot, committed, confirmed, told, log })
     }
 
-    /// Messages of these members no longer count.
+    /// Ignores messages from these members from now on.
     pub(super) fn refuse(&self, removed: BTreeSet<u64>) {
         self.lock().removed = removed;
     }
 
-    /// By voter, when it was last heard from; of this member itself nothing. None of them, if it no longer leads as the
-    /// member believes: what is heard then may come from its successor.
+    /// When each voter was last heard from; no time for this member itself. Returns no voters if the member's view of
+    /// its leadership is outdated, since the messages may then be from its successor.
     pub(super) fn voters_heard(&self) -> Vec<(u64, Option<Time>)> {
         let mut raft = self.lock();
         if raft.leading().is_err() {
@@ -339,7 +340,7 @@ impl SharedRaft {
         self.lock().driver.all_read(version)
     }
 
-    /// See [`Driver::confirm_lead`]. None, if it leads no more.
+    /// See [`Driver::confirm_lead`]. `None` if no longer the leader.
     pub(super) fn confirm_lead(&self) -> Option<u64> {
         self.lock().leading().ok().map(Driver::confirm_lead)
     }
@@ -372,7 +373,7 @@ impl SharedRaft {
         self.lock().driver.check_remove(member, force)
     }
 
-    /// See [`Driver::hand_over`]. The successor is told at once: a member that ends takes its thread with it.
+    /// See [`Driver::hand_over`]. Notifies the successor at once, because the Raft thread exits with the member.
     pub(super) fn hand_over(&self) -> bool {
         let mut raft = self.lock();
         let has_successor = raft.driver.hand_over();
@@ -387,8 +388,8 @@ impl SharedRaft {
         self.lock().begin_compaction(index, keep).is_some()
     }
 
-    /// Keeps a snapshot of the member's state at `index` and drops older log entries but for the last `keep`. The
-    /// state is encoded and written without the lock; with another thread that serves Raft, written by a third.
+    /// Stores a snapshot of the member's state at `index` and drops older log entries except the last `keep`. The state
+    /// is encoded and written without the lock; if another thread serves Raft, a third thread writes it.
     pub(super) fn compact(
         &self,
         index: u64,
@@ -416,7 +417,7 @@ impl SharedRaft {
 
     fn write(&self, compaction: Compaction, state: SnapshotParts) -> Result<(), DriverError> {
         match compaction.write(state.into_bytes()) {
-            // All members would end at about the same entry, and again after each start.
+            // Not fatal: all members would exit at about the same entry, and again after each restart.
             Err(error @ StorageError::Disk(DiskError::NoSpace { .. })) => {
                 tracing::warn!(%error, "no space for a snapshot: the log grows until there is some");
                 self.lock().driver.postpone_compaction();

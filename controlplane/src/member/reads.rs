@@ -1,10 +1,9 @@
-//! When a reply that rests on this member's present state may be sent.
+//! Read consistency: when a reply based on this member's current state may be sent.
 //!
-//! A leader that was replaced may not know it yet, and would send outdated replies. So every reply
-//! without a log entry of its own (reads, dry runs, refusals) waits until a majority has confirmed,
-//! in a round that began after the call, that this member is still the leader. One round serves all
-//! calls that wait. A read that may be stale is answered at once, with the greatest age that the
-//! state can have.
+//! A deposed leader may not know it yet, and would send stale replies. So every reply without its own log entry (reads,
+//! dry runs, rejections) waits until a quorum confirms this member's leadership, in a round that began after the call.
+//! One round serves all waiting calls. A read that allows staleness is answered at once, with an upper bound on the
+//! state's age.
 
 use super::{CallId, Member, MemberOutput, Now, Request};
 use crate::errors::api_error;
@@ -22,12 +21,12 @@ pub(super) struct WaitingCall {
     deadline: Time,
 }
 
-/// Calls that wait until the lead is confirmed.
+/// Calls waiting for leadership to be confirmed.
 #[derive(Debug, Default)]
 pub(super) struct UnconfirmedCalls {
-    /// The running round, and the calls that came before it.
+    /// The round in flight, and the calls that arrived before it.
     asked: Option<(u64, Vec<WaitingCall>)>,
-    /// Calls that came after it: the next round is for them.
+    /// Later calls, waiting for the next round.
     next: Vec<WaitingCall>,
     /// The last round that a majority has answered.
     confirmed: Option<ReadIndex>,
@@ -66,7 +65,7 @@ impl UnconfirmedCalls {
 pub(super) struct KnownCommitted {
     /// When the leader was last heard from, and the commit index that it had then.
     pub(super) told: Option<(Time, u64)>,
-    /// The same time, once everything up to that index is applied here.
+    /// The time in `told`, once everything up to its index is applied here.
     whole: Option<Time>,
 }
 
@@ -80,9 +79,9 @@ impl Member {
         }
     }
 
-    /// The greatest age that the state can have: entries committed within this time may be missing.
+    /// Upper bound on the state's age: entries committed within this time may be missing.
     fn behind(&self, now: Now) -> Duration {
-        // A leader that is cut off still leads, and is believed, for two election time-outs.
+        // A partitioned leader keeps leading, and is followed, for two election timeouts.
         let believed = Duration::from_millis(super::TICK_MILLIS) * 2 * self.election_ticks();
         let known = if self.role.leads {
             // When a majority was last heard from, there was no other leader.
@@ -90,8 +89,8 @@ impl Member {
         } else {
             self.known.whole.map(|at| now.time.since(at) + believed)
         };
-        // Every entry carries the time of its leader: missing entries were committed after the last
-        // applied one. If that time is still to come, it says nothing.
+        // Every entry carries its leader's timestamp, and missing entries were committed after the last applied one. A
+        // timestamp in the future gives no bound.
         let entries = now.wall_millis.checked_sub(self.state.clock_millis());
         let entries = Duration::from_millis(entries.unwrap_or(now.wall_millis));
         known.map_or(entries, |known| known.min(entries))
@@ -111,7 +110,7 @@ impl Member {
         u32::try_from(self.options.raft.election_ticks).unwrap_or(u32::MAX)
     }
 
-    /// What an answer rests on.
+    /// The revision that a reply is based on.
     pub(super) fn revision(&self, stale: Option<Now>) -> v1::Revision {
         let millis = |behind: Duration| u64::try_from(behind.as_millis()).unwrap_or(u64::MAX);
         v1::Revision {
@@ -121,7 +120,7 @@ impl Member {
         }
     }
 
-    /// Keeps a call until a majority confirms that this member is still the leader.
+    /// Holds a call until a quorum confirms this member's leadership.
     pub(super) fn wait_for_lead(
         &mut self,
         call: CallId,
@@ -148,7 +147,7 @@ impl Member {
         }
     }
 
-    /// Answers the calls for which a round has confirmed the lead. True if there were any.
+    /// Answers the calls for which a round has confirmed leadership. True if there were any.
     pub(super) fn answer_sure(
         &mut self,
         now: Now,
@@ -165,14 +164,14 @@ impl Member {
         any
     }
 
-    /// Answers calls whose deadline comes before the lead is confirmed.
+    /// Answers calls whose deadline passes before leadership is confirmed.
     pub(super) fn expire_unsure(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         let late = lead.unsure.late(now.time);
         if late.is_empty() {
             return;
         }
-        // A call with little time learns nothing about the members from that.
+        // A short timeout is no evidence about the members.
         let election = Duration::from_millis(super::TICK_MILLIS) * self.election_ticks();
         let is_sure = self.majority_heard(now).is_some_and(|ago| ago < election);
         for waiting in late {

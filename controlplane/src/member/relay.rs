@@ -1,12 +1,12 @@
 //! Messages from and to nodes without a stream, relayed by a peer (design.md section 5).
 //!
-//! Relayed messages can be lost without notice. So configurations that the node has not adopted are
-//! sent again after each of its reports. A relay ends when nothing came through it for a while,
-//! when the peer's stream ends, or when the node has a stream again. Addresses are repeated now and
-//! then, as all members that the node knows may have been replaced.
+//! Relayed messages can be lost silently, so unadopted configurations are resent after each of the node's reports. A
+//! relay ends when it has been idle for a while, when the peer's stream ends, or when the node has a stream again.
+//! Addresses are resent periodically, since all members that the node knows may have been replaced.
 //!
-//! Where the peer reaches the node by the replication network alone, that may be small, and carries acknowledgements of
-//! writes. So the node is told a little at a time then, of chunks in use first, and nothing that it says to have adopted.
+//! If the peer reaches the node only over the replication network, that link may be slow, and it carries write
+//! acknowledgements. Orders are then rate-limited: chunks in use go first, and those that the node reports as adopted
+//! are skipped.
 
 use super::due::DueOrders;
 use super::sessions::peers;
@@ -21,16 +21,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const GREETED_EVERY: Duration = Duration::from_secs(5);
-/// Most nodes that get them at a time, as few streams carry them all.
+/// Maximum nodes that are sent the addresses at a time, since a few streams carry them all.
 const GREETED_MAX: usize = 8;
 /// Number of addresses that always fits into a frame between nodes.
 const PEERS_MAX: usize = 1_000;
-/// Configurations, or orders to erase, that a node is told in a second through the replication network: some 240 bytes
-/// each, a tenth of 10 Mbit/s.
+/// Rate limit per node over the replication network, in configurations or erase orders per second. At about 240 bytes
+/// each, this is a tenth of 10 Mbit/s.
 const TOLD_PER_SECOND: u32 = 512;
-/// The same at once: what follows waits for 25 ms.
+/// Burst size of that limit: it delays later traffic by 25 ms.
 const TOLD_AT_ONCE: u32 = 128;
-/// Chunks that are looked at for that at a time.
+/// Maximum chunks scanned per burst.
 const LOOKED_AT_ONCE: usize = 4_096;
 
 /// The relay to one node.
@@ -42,15 +42,15 @@ pub(super) struct Relay {
     peer: NodeId,
     /// When the last message came through it.
     heard: Time,
-    /// When the node last got what a stream begins with. Not at once: most nodes soon have a stream
-    /// again.
+    /// When the node was last sent a stream's initial messages. They are not sent at once: most nodes soon have a
+    /// stream again.
     greeted: Time,
     pub(super) due: DueOrders,
-    /// How fast it is told what follows, over the replication network.
+    /// Rate limit for orders over the replication network.
     pace: Pace,
-    /// What has changed of volumes that somebody reads or writes.
+    /// Changed chunks of volumes that are being read or written.
     urgent: BTreeSet<ChunkId>,
-    /// The same of others.
+    /// Changed chunks of other volumes.
     later: BTreeSet<ChunkId>,
 }
 
@@ -92,7 +92,7 @@ impl Relay {
         MemberOutput::Node { session: self.by, term, message }
     }
 
-    /// Tells the node what is due, as far as there is room. Returns how many messages that took.
+    /// Sends the node its pending orders, up to the free queue capacity. Returns the number of messages.
     pub(super) fn flush(
         &mut self,
         now: Now,
@@ -120,7 +120,7 @@ impl Relay {
         told
     }
 
-    /// The next message where only few may be sent.
+    /// The next message under the rate limit.
     fn next_of_few(
         &mut self,
         now: Now,
@@ -145,7 +145,7 @@ impl Relay {
             }
             let next = self.urgent.pop_first().or_else(|| self.later.pop_first());
             let Some(chunk) = next else { break };
-            // It may have said so since.
+            // The node may have reported it as adopted meanwhile.
             let is_due = |config: &&ChunkConfig| state.is_settled(config) && !has_adopted(config);
             configs.extend(state.config(chunk).filter(is_due).cloned());
         }
@@ -163,7 +163,7 @@ impl Relay {
 }
 
 impl Member {
-    /// Sends to relayed nodes what a stream begins with.
+    /// Sends relayed nodes a stream's initial messages.
     pub(super) fn greet_relayed(
         &mut self,
         now: Now,
@@ -188,9 +188,9 @@ impl Member {
         }
     }
 
-    /// Handles a message of a node that the peer with the stream `key` relayed. It is ignored while
-    /// the node's own stream works, and if the node is not registered with this store or has a
-    /// store that was revoked since. So is what an earlier process said, which may have waited at another peer.
+    /// Handles a node's message relayed by the peer with stream `key`. It is ignored while the node's own stream works,
+    /// if the node is not registered with this store, or if it has a store that was since revoked. Messages from an
+    /// earlier process, which may have been queued at another peer, are ignored too.
     pub(super) fn on_relayed(&mut self, now: Now, key: SessionKey, by: NodeId, said: Relayed) {
         let Relayed { node, store, start, message } = said;
         let Some(lead) = &mut self.lead else { return };
@@ -238,7 +238,7 @@ impl Member {
                 lead.seen.inquiry.on_told(&self.state, node, held, false);
                 lead.plan_due = true;
             }
-            // The wire does not bring it.
+            // Nested relaying cannot arrive over the wire.
             ControlUp::Relayed(_) => {}
         }
     }

@@ -1,7 +1,7 @@
-//! `ListRemirrors`: chunks that lack replicas, or in which one is being filled, and how fast the zone goes on with all.
+//! `ListRemirrors`: chunks with missing or filling replicas, and the zone's overall rebuild progress.
 //!
-//! `controlplane/core/src/remirror.rs` has the words. A page costs the same however many chunks there are: this is
-//! asked when thousands of them wait.
+//! `controlplane/core/src/remirror.rs` defines the terms. The cost of a page does not depend on the number of chunks,
+//! since this is called when thousands are waiting.
 
 use super::{CallStep, Member, Now, Reply};
 use crate::errors::api_error;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Most chunks that a page tells of.
+/// Maximum chunks per page.
 const PAGE_MAX: u32 = 1_000;
 
 impl Member {
@@ -63,7 +63,7 @@ impl Member {
             let group = groups
                 .entry((volume, alone, remirror))
                 .or_insert_with_key(|(_, _, remirror)| self.remirror(config, remirror));
-            // Known of the group if it is of each chunk.
+            // Known for the group only if it is known for every chunk.
             let is_known = left > 0 && (group.chunks == 0 || group.left_millis > 0);
             group.left_millis = if is_known { group.left_millis.max(left) } else { 0 };
             group.chunks += 1;
@@ -80,7 +80,7 @@ impl Member {
         Ok(CallStep::Done(Reply::ListRemirrors(reply)))
     }
 
-    /// How fast missing replicas are made again. Only a leader knows.
+    /// How fast missing replicas are rebuilt. Only the leader knows.
     pub(super) fn remirror_budget(&self, now: Now) -> Option<v1::RemirrorBudget> {
         let lead = self.lead.as_ref()?;
         let (now, seen, search) = (now.time, &lead.seen, lead.search_budget(now.time, &self.state));
@@ -101,7 +101,7 @@ impl Member {
         })
     }
 
-    /// A group that begins with this chunk, and counts none yet.
+    /// A group that starts at this chunk, with a count of zero.
     fn remirror(&self, config: &ChunkConfig, remirror: &Remirror) -> v1::Remirror {
         let ChunkId { volume, index } = config.chunk;
         v1::Remirror {

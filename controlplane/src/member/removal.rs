@@ -1,7 +1,7 @@
-//! `RemoveNode`: the zone forgets a node that is off for good (decisions/0014).
+//! `RemoveNode`: removes a permanently stopped node from the zone (decisions/0014).
 //!
-//! `controlplane/core/src/removal.rs` decides whether it can be removed, and what that revokes. This file
-//! reads the request and makes the reply.
+//! `controlplane/core/src/removal.rs` decides whether it can be removed, and what that revokes. This file parses the
+//! request and builds the reply.
 
 use super::calls::{self, CallStep};
 use super::{Member, Now, Reply};

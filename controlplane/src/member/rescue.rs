@@ -1,9 +1,8 @@
-//! A control plane that has lost its majority for good goes on with one member (decisions/0011).
+//! Recovers a control plane from permanent loss of quorum, using one surviving member (decisions/0011).
 //!
-//! First, while its process is down: all entries known to be committed are applied, the other
-//! members are removed, and a new log begins from that state with this member alone ([`rescue`]).
-//! Then, as the leader, it asks the nodes what they hold and commits that chunk by chunk
-//! (`controlplane/core/src/rescue.rs`).
+//! First, offline: all entries known to be committed are applied, the other members are removed, and a new log starts
+//! from that state with this member alone ([`rescue`]). Then, as the leader, it asks the nodes what they hold and
+//! commits that chunk by chunk (`controlplane/core/src/rescue.rs`).
 
 use super::storage::{RecoveredMember, open_state, replace_all};
 use super::{Member, MemberDisks, MemberError, MemberOptions, MemberOutput, Now};
@@ -20,11 +19,11 @@ use thiserror::Error;
 /// What an operator states.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RescueRequest {
-    /// Members that never run again: these must be all others.
+    /// Members that will never run again. Must list all other members.
     pub lost: BTreeSet<u64>,
     /// Nodes that never run again with their present stores.
     pub fenced_nodes: BTreeSet<NodeId>,
-    /// The same of single stores.
+    /// Individual stores that will never be used again.
     pub fenced_stores: BTreeSet<StoreId>,
     /// Who says so.
     pub by: String,
@@ -55,27 +54,27 @@ pub struct RescueResult {
     pub revoked: BTreeSet<StoreLocation>,
 }
 
-/// Why a control plane is not rescued.
+/// Why a rescue failed.
 #[derive(Debug, Error)]
 pub enum RescueError {
-    /// What is left cannot be read.
+    /// The surviving member's data is unreadable.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// Its process is up.
+    /// The member's process is running.
     #[error("member {0} runs: stop it first")]
     Runs(u64),
-    /// Another member is there.
+    /// A member named as lost is reachable.
     #[error(
         "member {0} is not lost: something answers at {1}. Two control planes of one zone would each \
          elect primaries; stop it for good, or start it with what it has"
     )]
     Lives(u64, String),
-    /// It does not vote.
+    /// The member is not a voter.
     #[error(
         "member {0} does not vote: it may lack what was committed long ago; rescue one that does"
     )]
     NoVoter(u64),
-    /// Somebody else is left.
+    /// Some members were not named as lost.
     #[error(
         "members {} were not named as lost: if one of them is intact, start it instead; otherwise \
          give `--lost` for each", list(.0)
@@ -102,10 +101,10 @@ fn list(members: &[u64]) -> String {
     members.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Makes the zone go on with this member alone. Its process must be down. With `dry_run` nothing changes.
+/// Makes this member the zone's only one. Its process must be down. With `dry_run`, nothing changes.
 ///
 /// # Errors
-/// See [`RescueError`]; nothing has changed, but for a failed disk.
+/// See [`RescueError`]. Nothing has changed, unless a disk failed.
 pub fn rescue(
     options: &MemberOptions,
     disks: MemberDisks,
@@ -113,7 +112,7 @@ pub fn rescue(
     dry_run: bool,
 ) -> Result<RescueResult, RescueError> {
     let id = options.raft.id;
-    // An empty log is a loss here, even if the configuration has `bootstrap` or `join`.
+    // An empty log means data loss here, even if the configuration has `bootstrap` or `join`.
     let raft = RaftOptions { start: StartMode::Again, ..options.raft.clone() };
     let open = PersistentState::open(&raft, disks.log, disks.snapshots);
     let mut persistent = open.map_err(MemberError::from)?;
@@ -151,12 +150,11 @@ pub fn rescue(
     Ok(rescued)
 }
 
-/// The state after all entries that are known to be committed, and the number of later entries that
-/// are left out.
+/// The state after all entries known to be committed, and the number of later entries that are dropped.
 ///
-/// Of the entries that may never have been committed, those that create something new are applied:
-/// the last call before the loss may have been answered. Entries that change something existing are
-/// not: the lost members may have decided otherwise, and the nodes know what holds.
+/// Of the possibly uncommitted entries, those that create something are applied, since the last call before the loss
+/// may have been acknowledged. Those that modify something are not: the lost members may have decided otherwise, and
+/// the nodes know the actual state.
 fn known(
     zone: ZoneId,
     persistent: &PersistentState,

@@ -1,8 +1,8 @@
-//! `SalvageVolume` and `AcknowledgeRisk`: an operator gives up lost writes (decisions/0011).
+//! `SalvageVolume` and `AcknowledgeRisk`: an operator accepts the loss of writes (decisions/0011).
 //!
-//! `controlplane/core` decides what is allowed: `salvage_plan.rs` from this leader's observations,
-//! `salvage.rs` from the committed state. This file reads the request and makes the reply. A call
-//! that is repeated with its token gets what is on record, not the plan of the first call.
+//! `controlplane/core` decides what is allowed: `salvage_plan.rs` from this leader's observations, `salvage.rs` from
+//! the committed state. This file parses the request and builds the reply. A retry with the same token gets the
+//! recorded result, not the plan of the first call.
 
 use super::calls::{self, CallStep, volume_of};
 use super::leader::LeaderState;
@@ -157,18 +157,18 @@ impl Member {
         Reply::AcknowledgeRisk(reply)
     }
 
-    /// The volume of an answer, as it is now; as it was then if it is deleted since.
+    /// The current record of a result's volume, or the record in the result if the volume has since been deleted.
     fn newest(&self, answer: CommandResult) -> VolumeRecord {
         let then = volume_of(answer);
         self.state.volume(then.id).cloned().unwrap_or(then)
     }
 }
 
-/// Checks that it is clear whether the nodes live for which these chunks are not salvaged. Others do not matter: one that
-/// starts again and again must not keep a chunk lost.
+/// Checks that liveness is decided for the nodes that block the salvage of these chunks. Other nodes are ignored: a
+/// crash-looping node must not keep a chunk lost.
 ///
 /// # Errors
-/// It is not clear yet.
+/// It is not decided yet.
 fn check_decided<'a>(
     now: Now,
     lead: &LeaderState,

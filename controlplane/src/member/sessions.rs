@@ -1,9 +1,9 @@
-//! Streams of nodes: registration, messages from nodes, messages to nodes.
+//! Node streams: registration, and messages in both directions.
 //!
-//! Only the leader serves streams. A stream becomes active when its registration is committed;
-//! earlier messages of the node wait in a bounded queue. On an active stream the node first gets
-//! the addresses of all nodes, its configurations (except those that it says to have adopted) and its
-//! orders to erase, then every change. A newer stream of a node ends the older one.
+//! Only the leader serves streams. A stream becomes active when its registration is committed; until then, the node's
+//! messages wait in a bounded queue. On an active stream, the node first gets the addresses of all nodes, its
+//! configurations (except those it reports as adopted) and its erase orders, then every change. A node's new stream
+//! closes its old one.
 
 use super::due::DueOrders;
 use super::leader::{CommitWaiter, LeaderState, leading};
@@ -23,15 +23,15 @@ use std::net::SocketAddr;
 /// Most messages that wait for a registration to be committed. A node sends few before that.
 const WAITING_MAX: usize = 64;
 
-/// Room in a node's queue that configurations and orders to erase leave for everything else.
+/// Slots in a node's queue reserved for messages other than configurations and erase orders.
 const ROOM_KEPT: usize = 256;
-/// The part of it that messages may take which may as well be left out.
+/// The share of the reserved slots that droppable messages may use.
 const ROOM_SPARE: usize = ROOM_KEPT / 2;
-/// Messages that may wait for one node. A few with configurations keep it busy until there is room again, and take 80 KB
-/// each.
+/// Capacity of a node's queue. A few configuration messages, of 80 KB each, keep the node busy until the queue is
+/// refilled.
 pub(crate) const NODE_QUEUE: usize = ROOM_KEPT + 32;
-/// Messages with configurations or orders to erase that all nodes together are sent at a time. When a leader is new all
-/// come at once, and calls wait meanwhile.
+/// Maximum configuration or erase messages sent at a time, across all nodes. After a leader change all nodes connect at
+/// once, and calls wait meanwhile.
 const TOLD_AT_ONCE: usize = 128;
 
 /// One stream.
@@ -45,10 +45,10 @@ pub(super) struct NodeSession {
     pub(super) due: DueOrders,
     /// The search budget that the node was sent last.
     search_told: Option<SearchBudget>,
-    /// How many messages with configurations or orders to erase its queue takes.
+    /// Free queue slots for configuration or erase messages.
     room: usize,
-    /// The same of messages that may as well be left out. They have a room of their own: where thousands of proposals
-    /// are refused again and again, the node would hear of no configuration.
+    /// Free slots for droppable messages. Counted separately, or thousands of repeatedly rejected proposals would
+    /// starve the node of configurations.
     spare: usize,
 }
 
@@ -135,8 +135,8 @@ impl Member {
         Ok(false)
     }
 
-    /// Decided here and not where registrations are applied, so that members of every release apply them alike. Nodes that
-    /// are known stay, however many there are.
+    /// Checked here rather than on apply, so that members of every release apply registrations identically. Known nodes
+    /// are always accepted, however many there are.
     fn check_number_of_nodes(&self, record: &NodeRecord) -> Result<(), ApiError> {
         if self.state.node(record.node).is_some() || self.state.nodes().count() < NODES_MAX {
             return Ok(());
@@ -175,10 +175,9 @@ impl Member {
         Ok(())
     }
 
-    /// A store is open in one process, so a later process comes after the end of the one before it. If that one still
-    /// speaks, and the two do not share an address, the stores were copied: the copy is refused, because it has what the
-    /// original had at some time. (The start number says nothing: two copies of one stopped node count on from the
-    /// same one.)
+    /// A store is open in only one process, so a new process implies that the previous one has exited. If that one is
+    /// still alive at a different address, the stores were copied. The copy is rejected, because it holds an old state
+    /// of the original. (The start number does not help: two copies of a stopped node count up from the same value.)
     fn check_copy(&mut self, now: Now, record: &NodeRecord) -> Result<(), ApiError> {
         let Some(known) = self.state.node(record.node) else { return Ok(()) };
         let lead = leading(&mut self.lead);
@@ -422,7 +421,7 @@ impl Member {
 }
 
 impl LeaderState {
-    /// How many messages each node gets at a time of what is due to it.
+    /// How many messages of pending orders each node gets at a time.
     fn told_to_each(&self) -> usize {
         let streams = self.sessions.values().map(|session| &session.due);
         let all = streams.chain(self.relays.values().map(|relay| &relay.due));
@@ -432,13 +431,13 @@ impl LeaderState {
 }
 
 impl NodeSession {
-    /// Its queue takes so many messages.
+    /// Sets the free capacity of the node's queue.
     fn share_room(&mut self, messages: usize) {
         self.room = messages.saturating_sub(ROOM_KEPT);
         self.spare = messages.saturating_sub(ROOM_KEPT - ROOM_SPARE).min(ROOM_SPARE);
     }
 
-    /// For a message that may as well be left out.
+    /// Reserves a slot for a droppable message.
     pub(super) const fn take_room(&mut self) -> bool {
         let has_room = self.spare > 0;
         if has_room {

@@ -1,9 +1,9 @@
-//! A member's state on disk: opened, rebuilt, kept, compacted.
+//! A member's on-disk state: opening, rebuilding, persisting and compacting.
 //!
-//! The metadata store is a cache: if it is damaged, it is rebuilt from the newest snapshot and the
-//! log. It is made durable before the log is compacted. It keeps small states only, and until they have changed much:
-//! it grows with every change, and keeps each in memory until the process ends. Everything else is in the snapshots and
-//! in the log alone.
+//! The metadata store is a cache: if it is damaged, it is rebuilt from the newest snapshot and the log. It is flushed
+//! before the log is compacted. It holds only small states, and only up to a limited number of changes, because it
+//! grows with every change and keeps each in memory until the process exits. Any other state is only in the snapshots
+//! and the log.
 
 use super::key::ZoneKey;
 use super::published::PublishedStates;
@@ -22,24 +22,23 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Index of the last entry whose effects are in the store, 8 bytes little-endian; written with
-/// them. The store's own index cannot go back, which this one must when a damaged store is
-/// rebuilt from an older snapshot. No kind of entry ([`Key::KINDS`]) begins like it.
+/// Key for the index of the last entry applied to the store: 8 bytes little-endian, written with that entry's effects.
+/// The store's own index cannot decrease, but this one must when a damaged store is rebuilt from an older snapshot. No
+/// entry kind ([`Key::KINDS`]) has this prefix.
 const APPLIED: [u8; 1] = [0x10];
 const _: () = assert!(APPLIED[0] > *Key::KINDS.end(), "the applied index is no entry");
 
-/// Entries of the largest state that the metadata store keeps. In tests few, so that they see both kinds.
+/// Maximum entries of a state that the metadata store holds. Small in tests, so that they cover both cases.
 const STORED_ENTRIES_MAX: usize = if cfg!(test) { 60 } else { 10_000 };
-/// Changes that the store takes between two starts. Each costs 1.5 KB of memory.
+/// Maximum changes written to the store between restarts. Each costs 1.5 KB of memory.
 const STORED_CHANGES_MAX: usize = if cfg!(test) { 2_000 } else { 20_000 };
-/// Bytes of log entries after which a snapshot is taken, however few they are: they are in memory, and the next
-/// start applies them again.
+/// Log size in bytes that triggers a snapshot, however few the entries: they are held in memory and replayed on
+/// restart.
 const LOG_BYTES_MAX: usize = 64 << 20;
-/// A state that is in snapshots alone gets a new one when so many times as much has changed since the last: the next
-/// start applies that again.
+/// A state kept only in snapshots gets a new one after this many changes per entry, since a restart replays them.
 const CHANGES_PER_ENTRY: usize = 4;
 
-/// Entries that are written into a snapshot at a time: some milliseconds, between which calls are answered.
+/// Entries written to a snapshot per step: a few milliseconds of work. Calls are answered between steps.
 const ENTRIES_WRITTEN_AT_ONCE: usize = if cfg!(test) { 20 } else { 20_000 };
 
 /// The disks of a member, each a folder of its own.
@@ -54,10 +53,10 @@ pub struct MemberDisks {
 }
 
 impl Member {
-    /// Opens a member; `election_rng` and `id_rng` are streams of their own.
+    /// Opens a member. `election_rng` and `id_rng` are independent RNG streams.
     ///
     /// # Errors
-    /// Damage, a newer version, a lost store ([`ashlar_zone_raft::StorageError::Empty`]).
+    /// Corruption, a newer version, a lost store ([`ashlar_zone_raft::StorageError::Empty`]).
     pub fn open(
         options: MemberOptions,
         disks: MemberDisks,
@@ -145,11 +144,11 @@ impl Member {
     }
 
     fn is_compaction_due(&self) -> bool {
-        // A large state is written more seldom: it costs as much as many entries.
+        // Snapshot a large state less often: it costs as much as many entries.
         let (least, entries) = (self.options.compact_after, self.state.entry_count());
         let most = if self.is_stored { least } else { least.max(entries / 8) };
         let long = most + usize::try_from(self.options.keep_entries).unwrap_or(0);
-        // Few log entries can change much: each of them thousands of chunks.
+        // A few log entries can change a lot: thousands of chunks each.
         let much = CHANGES_PER_ENTRY * least.max(entries);
         let changed = !self.is_stored && self.changes > much;
         let log = self.log;
@@ -170,7 +169,7 @@ impl Member {
         Ok(())
     }
 
-    /// Makes everything durable, for an orderly end: the next start has nothing to apply again.
+    /// Flushes everything for a clean shutdown, so that the next start has nothing to replay.
     ///
     /// # Errors
     /// A disk failed; the state will be rebuilt at the next start.
@@ -179,7 +178,7 @@ impl Member {
         if self.is_stored || self.changes == 0 {
             return Ok(());
         }
-        // A large state takes a while, in which Raft would go on to lead with nobody who decides.
+        // Writing a large state takes a while, during which Raft would keep leading with no member to make decisions.
         if self.role.leads && !self.raft.hand_over() {
             tracing::info!("no other member can lead now");
         }
@@ -190,9 +189,9 @@ impl Member {
 /// A member's state at its start.
 pub(super) struct RecoveredMember {
     pub(super) state: ZoneState,
-    /// Last entry that is in it.
+    /// Last entry applied to the state.
     pub(super) applied: u64,
-    /// The metadata store has all of it.
+    /// Whether the metadata store holds the whole state.
     is_stored: bool,
 }
 
@@ -217,7 +216,7 @@ pub(super) fn open_state(
     }
     let (state, applied) = match newest {
         Some((index, data)) if index >= base => (ZoneState::from_snapshot(zone, &data)?, index),
-        // Nothing was ever cut: the log alone leads to the state.
+        // The log was never compacted, so replaying it rebuilds the state.
         Some(_) | None if base <= 1 => (ZoneState::new(zone), base),
         Some(_) | None => return Err(MemberError::StateLost { base }),
     };
@@ -229,7 +228,7 @@ fn may_be_stored(state: &ZoneState) -> bool {
     state.entry_count() <= STORED_ENTRIES_MAX
 }
 
-/// Whether a batch was taken; a store that is full is no reason to end.
+/// Whether a batch was committed. A full store is not fatal.
 fn unless_full(committed: Result<(), MetaError>) -> Result<bool, MetaError> {
     match committed {
         Err(error @ MetaError::Full { .. }) => {
@@ -251,8 +250,8 @@ fn read_state(zone: ZoneId, meta: &dyn MetaStore) -> Result<(ZoneState, u64), Me
     Ok((ZoneState::from_entries(zone, entries)?, applied))
 }
 
-/// Replaces the whole content of the store by a state that a durable snapshot or the log has too. False if the store
-/// does not keep it: it is empty then.
+/// Replaces the store's content with a state that is also in a durable snapshot or the log. False if the store cannot
+/// hold it, and is left empty.
 pub(super) fn replace_all(
     state: &ZoneState,
     applied: u64,

@@ -1,5 +1,5 @@
-//! Three members driven by hand over disks in memory: the same inputs give the same bytes, crashes
-//! lose nothing that was answered, and calls get exactly one answer.
+//! Three hand-driven members on in-memory disks: the same inputs give the same bytes, crashes lose nothing that was
+//! acknowledged, and calls get exactly one reply.
 
 mod attachments;
 mod calls;
@@ -52,7 +52,7 @@ struct Host {
     sent: Arc<Mutex<Vec<(u64, Bytes)>>>,
 }
 
-/// A node that adopts whatever it is told.
+/// A node that adopts every configuration it receives.
 #[derive(Default)]
 struct Node {
     session: Option<(u64, SessionKey)>,
@@ -62,11 +62,11 @@ struct Node {
     dead: bool,
     /// Its stream is gone; this peer relays for it.
     relay: Option<u32>,
-    /// The last report of each replica: told whole now and then while a peer relays.
+    /// The last report of each replica. All are resent periodically while a peer relays.
     all: BTreeMap<ChunkId, ReplicaReport>,
     /// Where the members are, once they have changed.
     members: Vec<String>,
-    /// The newest configurations that it was told.
+    /// The newest configurations received.
     configs: BTreeMap<ChunkId, ChunkConfig>,
     /// What it was asked of them.
     asked: Option<Vec<ChunkId>>,
@@ -75,7 +75,7 @@ struct Node {
 struct World {
     seed: u64,
     millis: u64,
-    /// All wall clocks are so far ahead.
+    /// Offset added to all wall clocks.
     wall_ahead: u64,
     hosts: BTreeMap<u64, Host>,
     nodes: BTreeMap<u32, Node>,
@@ -86,23 +86,23 @@ struct World {
     answers: BTreeMap<CallId, Result<Reply, ApiError>>,
     trace: Vec<String>,
     compact_after: usize,
-    /// Members that ended as they were told that they are none.
+    /// Members that exited on learning of their removal.
     removed: Vec<u64>,
-    /// So many messages that are to be relayed are lost.
+    /// The number of relayed messages to drop.
     lost_relays: u32,
-    /// Members that hear nothing.
+    /// Members that receive no messages.
     deaf: Vec<u64>,
-    /// What each node says that its replicas take.
+    /// The used space that each node reports.
     used_bytes: u64,
-    /// A node that nobody reaches by its primary network; the control plane hears it.
+    /// A node unreachable over its primary network, but still connected to the control plane.
     cut_off: Option<u32>,
-    /// Whom each member can send to, by its own word.
+    /// The peer addresses that each member announced.
     ways: BTreeMap<u64, MemberAddresses>,
-    /// What watchers were told.
+    /// The states published to watchers.
     published_zones: Vec<Option<Arc<PublishedZone>>>,
-    /// The metadata stores of members that start take nothing any more.
+    /// Members that start get a full metadata store.
     full: bool,
-    /// Raft is served apart from the members, which come when they come.
+    /// Raft is served separately, and members collect its output at their own pace.
     apart: bool,
 }
 
@@ -300,7 +300,7 @@ impl World {
         }
     }
 
-    /// Messages arrive, and what they lead to at once.
+    /// Delivers messages, and those that they trigger immediately.
     fn deliver(&mut self) {
         for _ in 0..500 {
             let Some((peer, to, bytes)) = self.wire.pop_front() else { break };
@@ -308,7 +308,7 @@ impl World {
         }
     }
 
-    /// As the shell does it: a removed member is refused by name, an added one says where it is.
+    /// Like the shell: a removed member is rejected explicitly, and an added one announces its address.
     fn arrives(&mut self, peer: u64, to: u64, bytes: Bytes) {
         if self.deaf.contains(&to) {
             return;
@@ -367,7 +367,7 @@ impl World {
         }
     }
 
-    /// A node without a stream speaks through a peer, and tells everything every 3 s.
+    /// A node without a stream is relayed by a peer, and sends a full report every 3 s.
     fn node_acts_through(&mut self, number: u32, by: u32) {
         let Some((member, session)) = self.nodes[&by].session else { return };
         let node = self.nodes.get_mut(&number).unwrap();
@@ -402,7 +402,7 @@ impl World {
         }
     }
 
-    /// Why a member refuses the stream of a node that introduces itself so; none: it does not.
+    /// Why a member rejects a node's stream with this registration; `None` if it accepts.
     fn refusal_of(&mut self, member: u64, registration: Registration) -> Option<ApiError> {
         let (now, session) = (self.now(), SessionKey(9_999));
         let member = self.hosts.get_mut(&member).unwrap().member.as_mut().unwrap();
@@ -446,7 +446,7 @@ impl World {
         });
     }
 
-    /// Asks whoever leads, once; `None` if there is no answer at once.
+    /// Calls the leader once; `None` if there is no immediate reply.
     fn try_ask(&mut self, request: Request) -> Option<Result<Reply, ApiError>> {
         let leader = self.serving()?;
         let call = self.call(leader, request, 5_000);
@@ -471,7 +471,7 @@ impl World {
         self.answers.remove(&call).unwrap().unwrap_err()
     }
 
-    /// Asks until there is an answer that is not about who leads.
+    /// Retries until the reply is not a leadership error.
     fn ask(&mut self, request: &Request) -> Result<Reply, ApiError> {
         for _ in 0..200 {
             self.until("a leader", |world| world.serving().is_some());
@@ -565,7 +565,7 @@ impl Node {
     }
 }
 
-/// What a node says of its peers, one of which has lost its primary network, or has itself.
+/// A node's evidence about its peers, when it or one of them has lost the primary network.
 fn evidence(by: u32, cut_off: u32) -> Vec<PeerEvidence> {
     let of = |peer: u32| {
         let is_cut = [by, peer].contains(&cut_off);
@@ -699,7 +699,7 @@ fn a_member_that_starts_again_has_every_kind_of_entry() {
     for id in 1..=3 {
         world.until("all applied", |world| (1..=3).all(|m| applied(world, m) == applied(world, 1)));
         assert!(state(&world, id).is_draining(NodeId(4)));
-        // In good order: what it finds again is its metadata store, and not the log.
+        // Clean shutdown, so that it recovers from its metadata store and not from the log.
         world.hosts.get_mut(&id).unwrap().member.as_mut().unwrap().close().unwrap();
         world.crash(id);
         world.start(id);

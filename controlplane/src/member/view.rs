@@ -27,19 +27,19 @@ const STUCK_LISTED_MAX: usize = 100;
 /// The cause of a node that is up and has lost the network that carries mirroring when the primary one fails.
 const NO_REPLICATION: &str = "most of its peers cannot reach it over the replication network";
 
-/// Otherwise an operator would start it as it is, and be refused.
+/// Without this hint, an operator would restart the node unchanged, and it would be rejected.
 const FENCED: &str = "it is fenced, and starts only when its revoked disks are emptied";
 
 /// The state at one moment, with the leader's observations and verdicts.
 pub(super) struct View<'a> {
     now: Now,
-    /// What the zone's clock shows, from which volumes and attachments have their times. It may be years ahead.
+    /// The zone's clock, which timestamps volumes and attachments. It may be years ahead.
     zone_millis: u64,
     zone: ZoneId,
     state: &'a ZoneState,
     seen: Option<&'a Observations>,
     verdicts: Verdicts,
-    /// All stuck chunks, where many volumes are shown.
+    /// All stuck chunks, precomputed when many volumes are shown.
     stuck: Option<BTreeSet<ChunkId>>,
     /// `ip:port` of the members of the control plane.
     members: Vec<String>,
@@ -68,7 +68,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The same for many volumes: they are not looked through chunk by chunk.
+    /// A view of many volumes, which avoids scanning them chunk by chunk.
     pub(super) fn of_many(now: Now, member: &'a Member) -> Self {
         let view = Self::new(now, member);
         let stuck = |seen| describe::stuck_chunks(view.state, seen, &view.verdicts);
@@ -127,7 +127,7 @@ impl<'a> View<'a> {
         self.counts(volume).stuck > 0 || volume.attachment.as_ref().is_some_and(waits)
     }
 
-    /// How long ago the client of an attachment called, or for how long it could have and did not.
+    /// Time since an attachment's client last called, or for which it could have called and did not.
     fn client_silence(&self, volume: &VolumeRecord) -> (Option<u64>, u64) {
         let (Some(seen), Some(made)) = (self.seen, &volume.attachment) else { return (None, 0) };
         if let Some(at) = seen.client_heard(volume.id, volume.generation) {
@@ -153,7 +153,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The same with the chunks of which salvages may have lost writes.
+    /// A volume, including the chunks in which salvages may have lost writes.
     pub(super) fn whole_volume(&self, volume: &VolumeRecord) -> v1::Volume {
         v1::Volume { at_risk: salvage::at_risk(volume, self.state), ..self.volume(volume) }
     }
@@ -254,7 +254,7 @@ impl<'a> View<'a> {
         record.stores.iter().map(|store| self.state.allocated_on(record.node, *store)).sum()
     }
 
-    /// What holds a node back that has failed.
+    /// The quarantine of a node that has failed.
     fn quarantine(&self, node: NodeId) -> Option<v1::Quarantine> {
         let found = self.seen.and_then(|_| quarantine(node, self.state, &self.verdicts))?;
         Some(v1::Quarantine {
@@ -263,7 +263,7 @@ impl<'a> View<'a> {
         })
     }
 
-    /// How far the drain of a node is, if it is drained.
+    /// The progress of a node's drain, if any.
     fn drain(&self, node: NodeId) -> Option<v1::Drain> {
         let record = self.state.draining().find(|record| record.node == node)?;
         let seen = self.seen?;
@@ -303,14 +303,14 @@ impl<'a> View<'a> {
         u64::try_from(self.now.time.since(at).as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Chunks that are stuck, those first that are for longest. New ones were not noted yet.
+    /// Stuck chunks, longest stuck first. New ones may not be recorded yet.
     fn stuck(&self, seen: &Observations) -> Vec<v1::StuckChunk> {
         let since = |chunk: &ChunkId| {
             let since = seen.stuck_since(*chunk);
             (since.is_none(), since, *chunk)
         };
         let mut longest: Vec<_> = self.stuck.iter().flatten().map(since).collect();
-        // There may be a hundred thousand: only those that are listed are put in order.
+        // There may be a hundred thousand: sort only those that are listed.
         if longest.len() > STUCK_LISTED_MAX {
             longest.select_nth_unstable(STUCK_LISTED_MAX);
             longest.truncate(STUCK_LISTED_MAX);
@@ -318,7 +318,7 @@ impl<'a> View<'a> {
         longest.sort_unstable();
         let (state, verdicts) = (self.state, &self.verdicts);
         let space = &ZoneSpace::of(state, seen, verdicts);
-        // Chunks that are stuck may search whatever the limits are.
+        // Stuck chunks are exempt from the search limits.
         let (now, search, interrupted_for) = (self.now.time, SearchBudget::FULL, None);
         let known = RemirrorContext { now, state, seen, verdicts, space, search, interrupted_for };
         longest
@@ -371,7 +371,7 @@ const fn wire_share(share: NodeBalance) -> v1::Balance {
     v1::Balance { leaving, coming, due_out, due_in }
 }
 
-/// How the chunks of all these volumes are.
+/// The combined chunk health of these volumes.
 fn sum_of(volumes: &[v1::Volume]) -> v1::ChunkCounts {
     let mut sum = v1::ChunkCounts::default();
     for counts in volumes.iter().filter_map(|volume| volume.chunks.as_ref()) {

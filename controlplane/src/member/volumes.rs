@@ -20,7 +20,7 @@ use ashlar_types::limit::{
 use ashlar_types::{ByteSize, Generation, Geometry, GeometryError, NodeId, VolumeId};
 use std::collections::BTreeSet;
 
-/// Replicas when the caller names no number.
+/// Default number of replicas.
 const COPIES_DEFAULT: u32 = 3;
 /// Most replicas of a volume.
 const COPIES_MAX: u32 = 5;
@@ -83,7 +83,7 @@ impl Member {
         Ok(CallStep::commit(action, Self::created))
     }
 
-    /// Refuses at once, and in a dry run, what would be refused when it is applied.
+    /// Rejects early, and in dry runs, what the state machine would reject on apply.
     pub(super) fn check_size_of_zone(&self, volumes: usize, chunks: u32) -> Result<(), ApiError> {
         if self.state.may_add(volumes, chunks as usize) {
             return Ok(());
@@ -91,7 +91,7 @@ impl Member {
         Err(errors::refusal(&CommandRefusal::TooManyVolumes, None))
     }
 
-    /// There is no lack of space if nodes will have some in a moment, or may have.
+    /// Does not report a lack of space if nodes will or may have some shortly.
     pub(super) fn not_placed(
         &self,
         now: Now,
@@ -103,7 +103,7 @@ impl Member {
             return api_error::room_returning(&error.giving_back);
         }
         let settling = self.settling_homes(now, lead, verdicts);
-        // Without them more is kept for lost replicas, too.
+        // Without these nodes, more headroom is reserved too.
         let is_for_them = error.headroom_bytes > 0 || error.found + settling.len() >= error.wanted;
         if !settling.is_empty() && is_for_them {
             return api_error::homes_settling(&settling);
@@ -111,7 +111,7 @@ impl Member {
         errors::no_placement(error, &self.options.zone.to_string())
     }
 
-    /// Nodes that may have room in a moment, though they cannot be counted on now.
+    /// Nodes that are not eligible now but may have free space shortly.
     pub(super) fn settling_homes(
         &self,
         now: Now,
@@ -145,7 +145,8 @@ impl Member {
         })
     }
 
-    /// A UUID of version 7: ids sort by creation. Its time is that of the command, which the zone's clock then shows.
+    /// A version 7 UUID, so that ids sort by creation. It uses the command's timestamp, to which the zone's clock then
+    /// advances.
     fn draw_volume_id(&mut self, now: Now) -> VolumeId {
         const VERSION: u128 = 0x7 << 76;
         const VARIANT: u128 = 0x2 << 62;
@@ -209,8 +210,8 @@ impl Member {
     }
 }
 
-/// What the client token is bound to. Fields that earlier releases did not have count only if they
-/// are set, so that a call repeated across an update is the same call.
+/// What the client token is bound to. Fields unknown to earlier releases count only if set, so that a retry across an
+/// upgrade is the same call.
 fn creation_token(request: &v1::CreateVolumeRequest) -> Result<Option<TokenUse>, ApiError> {
     let numbers = (request.size_bytes.to_le_bytes(), request.copies.to_le_bytes());
     let (chunk, error_after) =

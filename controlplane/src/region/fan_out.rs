@@ -1,7 +1,6 @@
-//! A call that no zone can answer alone, step by step: which zones to call next, and how their
-//! replies are merged.
+//! A call that spans zones: which zones to call next, and how to merge their replies.
 //!
-//! A value, so that the simulation takes the same steps as the gateway does over sockets.
+//! A pure state machine, so that the simulation takes the same steps as the real gateway.
 
 use super::lists::ListOfAllZones;
 use super::names::ByName;

@@ -1,8 +1,7 @@
-//! A bulkhead with the calls that wait for it: turns its decisions into passes and refusals.
+//! A bulkhead with its queued calls: turns its decisions into permits and rejections.
 //!
-//! It has a lock and not a task of its own: a dropped pass must free its place in any case, and a
-//! message to a task could be lost. The lock is held for a step of the bulkhead, never across an
-//! await.
+//! It uses a lock rather than its own task: a dropped permit must always free its slot, and a message to a task could
+//! be lost. The lock is held for one step of the bulkhead, never across an await.
 
 use crate::seam::{Mutex, MutexGuard, PoisonError};
 use ashlar_controlplane_core::bulkhead::{
@@ -29,7 +28,7 @@ struct Inner {
     next: u64,
 }
 
-/// A place among the running calls, freed when the pass is dropped.
+/// A slot for a call in flight, freed on drop.
 #[derive(Debug)]
 pub(super) struct Permit {
     gate: ZoneGate,
@@ -47,7 +46,7 @@ impl ZoneGate {
         })))
     }
 
-    /// Waits for a place until the deadline.
+    /// Waits for a slot until the deadline.
     pub(super) async fn enter(&self, deadline: Time) -> Result<Permit, BulkheadRefusal> {
         let (sender, answer) = oneshot::channel();
         let call = {
@@ -102,7 +101,7 @@ impl Inner {
                 }
             };
             if let Some(asking) = self.asking.remove(&call) {
-                // A caller that has gone frees its place by dropping its pass.
+                // If the caller is gone, the permit is dropped, which frees its slot.
                 asking.send(answer).ok();
             }
         }
@@ -115,7 +114,7 @@ impl Permit {
         self.gate.lock().handle(BulkheadInput::Ended { call: self.call, outcome });
     }
 
-    /// Whether the call may be made once more.
+    /// Whether the call may be retried.
     pub(super) fn may_retry(&self) -> bool {
         self.gate.lock().bulkhead.take_retry()
     }

@@ -12,7 +12,7 @@ use ashlar_proto::v1;
 use ashlar_types::{VolumeId, ZoneId};
 use tonic::Status;
 
-/// Volumes in a page when the caller names no number.
+/// Default page size, in volumes.
 const PAGE_DEFAULT: usize = 100;
 
 /// A list of all zones.

@@ -1,8 +1,7 @@
-//! Finds the zone of a volume by its name, which is unique in a zone only.
+//! Finds a volume's zone by the volume's name, which is unique only within a zone.
 //!
-//! All zones are asked. If several have a volume of the name, the error lists the ids. A zone that
-//! does not answer is ignored, as a failure of one zone must not stop work in another one. Only a
-//! call that cannot be undone then needs the id.
+//! All zones are asked. If several have a volume of that name, the error lists the ids. A zone that does not answer is
+//! ignored, since one zone's failure must not stop work in another. Only an irreversible call then needs the id.
 
 use super::fan_out::{GatewayStep, ZoneCall};
 use super::unreachable;
@@ -28,9 +27,9 @@ enum NameStage {
     Looking,
     /// The call itself goes to the zone that has the volume.
     Found,
-    /// No zone has the volume. If the call repeats an earlier change, the zone that made it still
-    /// has the answer under the client token. Zones are called one after the other: if a volume of
-    /// that name is created just now, only one of them changes it.
+    /// No zone has the volume. If the call retries an earlier change, the zone that made it still has the result under
+    /// the client token. Zones are called sequentially, so that only one of them changes a volume of that name created
+    /// just now.
     Replaying { next: usize },
 }
 

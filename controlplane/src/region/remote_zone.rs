@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The way to another zone.
+/// The route to another zone.
 #[derive(Clone, Debug)]
 pub(super) struct ZoneRoute {
     zone: ZoneId,
@@ -108,7 +108,7 @@ impl ZoneRoute {
         result.map_err(|status| self.explain(status, &request))
     }
 
-    /// Waits for a place in the bulkhead.
+    /// Waits for a slot in the bulkhead.
     async fn enter(&self, api: CallClass, until: Instant) -> Result<Permit, Status> {
         let left = until.saturating_duration_since(Instant::now());
         match timeout(left, self.gate(api).enter(now() + left)).await {
@@ -120,8 +120,7 @@ impl ZoneRoute {
         }
     }
 
-    /// Opens a watch at one of the zone's members. Only opening it takes a place in the bulkhead,
-    /// not the stream.
+    /// Opens a watch at one of the zone's members. It holds a bulkhead slot only while opening.
     pub(super) async fn watch<W: WatchRequest>(
         &self,
         watch: W,
@@ -200,7 +199,7 @@ impl ZoneRoute {
         api_error::zone_unreachable(self.zone, &root_cause(status))
     }
 
-    /// An error from the zone stays as it is; silence becomes a typed error.
+    /// Passes on an error from the zone, and turns a missing reply into a typed error.
     fn explain(&self, status: Status, request: &Request) -> Status {
         if ApiError::from_status(&status).is_some() {
             return status;

@@ -9,7 +9,7 @@ use ashlar_types::{VolumeId, ZoneId};
 /// Where a call goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CallRoute {
-    /// To the own zone.
+    /// To the local zone.
     Here,
     /// To this other zone.
     Zone(ZoneId),
@@ -19,7 +19,7 @@ pub enum CallRoute {
     Everywhere,
 }
 
-/// Why it goes nowhere.
+/// Why a call cannot be routed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RouteError {
     /// No such zone is known here.
@@ -29,7 +29,7 @@ pub enum RouteError {
 }
 
 impl RouteError {
-    /// As the caller is told.
+    /// The API error for the caller.
     #[must_use]
     pub fn to_error(&self, own: ZoneId, known: &[String]) -> ApiError {
         let known = known.join(", ");

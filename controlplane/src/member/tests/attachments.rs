@@ -24,7 +24,7 @@ fn an_attachment_waits_for_nodes_and_a_repeated_call_goes_on_waiting() {
     for node in world.nodes.values_mut() {
         node.silent = false;
     }
-    // What the silent nodes did not say was lost with their silence: they say everything again.
+    // The silent nodes' reports were lost, so they report everything again.
     for number in 1..=NODES {
         let node = world.nodes.get_mut(&number).unwrap();
         node.session = None;
@@ -82,12 +82,12 @@ fn a_reader_gets_a_right_to_read_and_nothing_becomes_of_the_attachment() {
         assert_eq!((grant.generation, grant.rights), (Generation::READER, Rights::Read));
         (reply.map.unwrap().generation, reply.token)
     };
-    // Of a volume that nobody has, and of one that somebody has.
+    // For an unattached volume, and for an attached one.
     assert_eq!(right(&mut world).0, 0);
     assert_eq!(generation(world.attach("v", "writer")), 1);
     let (now, token) = right(&mut world);
     assert_eq!(now, 1, "the writer has lost it");
-    // It is renewed whoever has the volume, and stays a right to read.
+    // The token is renewed regardless of the attachment, and stays read-only.
     let renew = v1::GetVolumeMapRequest { volume: "v".into(), token, ..Default::default() };
     let Reply::GetVolumeMap(map) = world.ask(&Request::GetVolumeMap(renew)).unwrap() else {
         panic!()

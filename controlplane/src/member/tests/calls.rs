@@ -1,4 +1,4 @@
-//! When a call is begun, and what its answer rests on.
+//! When a call starts, and the revision that its reply is based on.
 
 use super::*;
 

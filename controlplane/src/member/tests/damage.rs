@@ -8,7 +8,7 @@ fn rounds() -> u64 {
     if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 1_000 } else { 30 }
 }
 
-/// Flips a byte, by chance, in a page of a file that holds something; gives where.
+/// Flips a random byte in a non-empty page of a file, and returns its location.
 fn flip(disk: &MemDisk, rng: &mut SeededRng) -> Option<(String, u64)> {
     const PAGE: usize = 4096;
     let mut live = Vec::new();

@@ -1,4 +1,4 @@
-//! What a node is told of its chunks, and in which order.
+//! Which configurations a node is sent, and in which order.
 
 use super::*;
 use crate::member::due::DueOrders;
@@ -38,7 +38,7 @@ fn zone(chunks: u32) -> ZoneState {
     state
 }
 
-/// What the node says of a chunk that it knows.
+/// The node's report for a chunk that it knows.
 fn serving(config: &ChunkConfig) -> ReplicaReport {
     ReplicaReport {
         chunk: config.chunk,
@@ -49,7 +49,7 @@ fn serving(config: &ChunkConfig) -> ReplicaReport {
     }
 }
 
-/// The chunks that the node is told of in so many messages, if it has said so much.
+/// The chunks sent to the node in this many messages, given its reports so far.
 fn told(due: &mut DueOrders, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
     let mut chunks = Vec::new();
     let has_adopted = |config: &ChunkConfig| seen.says_adopted(NodeId(1), config);
@@ -124,7 +124,7 @@ fn a_node_with_many_replicas_is_told_no_further_than_it_has_reported_until_it_re
     assert!(due.is_empty());
 }
 
-/// Acknowledgements of writes take the same way, which may have 10 Mbit/s.
+/// Write acknowledgements share this link, which may have only 10 Mbit/s.
 #[test]
 fn a_node_without_its_primary_network_is_told_little_at_a_time_and_of_chunks_in_use_first() {
     let mut state = zone(2_000);

@@ -11,7 +11,7 @@ use ashlar_types::limit::REPLICAS_PER_CHUNK_MAX;
 use ashlar_types::{ChunkIndex, Epoch, ReplicaId, StaleInfo, VolumeId};
 use ashlar_zone_raft::driver::ENTRY_BYTES_MAX;
 
-/// What does not fit is never committed, and planned again for ever.
+/// An oversized command would never commit, and would be planned again forever.
 #[test]
 fn the_longest_commands_that_are_planned_fit_into_an_entry() {
     let volume: VolumeId = format!("vol-a-{:032x}", 1).parse().unwrap();

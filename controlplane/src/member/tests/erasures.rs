@@ -1,4 +1,4 @@
-//! What operators are told of replicas that are still to be erased.
+//! How pending erasures are reported to operators.
 
 use super::*;
 use ashlar_types::ReplicaId;

@@ -1,4 +1,4 @@
-//! Events: a watcher is told of those from before it came, too.
+//! Events: a watcher also gets those from before it connected.
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! What a caller may ask for (docs/limits.md): the largest allowed value is taken, and one beyond it is refused by the
-//! name of its field.
+//! Request limits (docs/limits.md): the largest allowed value is accepted, and the next is rejected with the name of
+//! its field.
 
 use super::*;
 use crate::member::salvage::check_count;
@@ -9,7 +9,7 @@ use ashlar_controlplane_core::command::{
 };
 use ashlar_types::VolumeId;
 
-/// What is said of a value that is beyond its limit.
+/// The error for a value beyond its limit.
 fn refused<T>(field: &str, result: Result<T, ApiError>) -> String {
     let Err(error) = result else { panic!("{field} is taken") };
     assert!(matches!(error.reason, Reason::InvalidParameter | Reason::UnsupportedSize), "{error}");
@@ -103,7 +103,7 @@ fn texts_and_pages_are_taken_up_to_their_limits() {
     }
 }
 
-/// Somebody makes and deletes volumes in a loop, and a host is lost.
+/// A client creates and deletes volumes in a loop, and a host is lost.
 #[test]
 fn a_zone_that_remembers_no_more_calls_says_for_how_long_and_lets_volumes_be_taken_over() {
     let mut world = World::new(93);

@@ -1,4 +1,4 @@
-//! Members are added, start, vote, and are removed; whatever cannot be is refused by name.
+//! Members are added, start, vote and are removed; invalid changes are rejected with a specific reason.
 
 use super::*;
 
@@ -113,7 +113,7 @@ fn nodes_and_clients_are_told_where_the_members_are() {
     };
     assert_eq!(map(&mut world), ["127.0.0.1:1", "127.0.0.2:1", "127.0.0.3:1"]);
     assert!(world.nodes.values().all(|node| node.members.is_empty()), "nothing has changed yet");
-    // One has no stream, and could find none once all that it knows are replaced.
+    // One node has no stream, and could open none once all members that it knows are replaced.
     world.relay(1, 2);
     let gone = world.follower();
     world.remove(gone, false).unwrap();
@@ -208,7 +208,7 @@ fn removal_that_risks_the_quorum_is_refused_unless_forced() {
     let there = (1..=3).find(|id| *id != leader && *id != away).unwrap();
     world.crash(away);
     (0..40).for_each(|_| world.tick());
-    // Its host may only stand still for a moment: the call is repeated until that is clear.
+    // Its host may only be stalled: the call is retried until that is decided.
     assert_eq!(world.refusal(remove("soon", there, false)).reason, Reason::NoQuorum);
     let reason = |result: Result<(), ApiError>| result.unwrap_err().reason;
     assert_eq!(reason(world.remove(there, false)), Reason::QuorumAtRisk);
@@ -218,7 +218,7 @@ fn removal_that_risks_the_quorum_is_refused_unless_forced() {
     assert_eq!(world.list().len(), 2);
     world.crash(there);
     (0..10).for_each(|_| world.tick());
-    // Forced, it is up to the entry to be committed: the one that is left cannot alone.
+    // With force, it depends on the entry committing, which the remaining member cannot do alone.
     if let Some(leader) = world.serving() {
         let forced = remove("forced", there, true);
         let call = world.call(leader, forced, 1_000);
@@ -245,7 +245,7 @@ fn a_member_that_was_away_finds_the_members_that_came_meanwhile() {
     for number in 0..40 {
         world.create(&format!("v{number}")).unwrap();
     }
-    // Nobody that it knows is there any more.
+    // None of the members that it knows remains.
     world.start(away);
     let leader = world.leader();
     world.until("it has caught up", |world| {
@@ -304,10 +304,10 @@ fn raft_vote(from: u64, to: u64, term: u64) -> Bytes {
         assert!(number < 128, "one byte of a varint");
         out.push(u8::try_from(number).unwrap());
     }
-    // Nothing is as new as its log: last index and term as high as one byte goes.
+    // Claim the newest possible log: the highest last index and term that fit in one byte.
     out.extend([0x28, 127, 0x30, 127]);
-    // Raft's lease keeps a leader safe from votes; one that hands over has none. Its context says
-    // that it is such a request.
+    // Raft's lease protects a leader from vote requests, except in a leadership transfer. The context marks this
+    // request as one.
     out.extend([0x72, 16]);
     out.extend(b"CampaignTransfer");
     Bytes::from(out)

@@ -1,4 +1,4 @@
-//! What calls place before anything of it is committed, and what nodes say of their racks.
+//! Placement by calls that are not committed yet, and the racks that nodes report.
 
 use super::*;
 use ashlar_controlplane_core::place::headroom::HEADROOM_PERCENT;
@@ -39,7 +39,7 @@ fn two_calls_at_once_are_not_promised_the_same_room() {
     world.ask(&big("third", 7)).unwrap();
 }
 
-/// All members keep so much for lost replicas.
+/// Sets the headroom on all members.
 fn keep(world: &mut World, percent: u8) {
     let members = world.hosts.values_mut().filter_map(|host| host.member.as_mut());
     members.for_each(|member| member.keep_headroom(percent));
@@ -94,7 +94,7 @@ fn nodes_that_fall_silent_for_a_moment_are_no_lack_of_room() {
     for node in [1, 2] {
         world.nodes.get_mut(&node).unwrap().dead = true;
     }
-    // Nor are they when another leads, who has never heard of them.
+    // The same holds under a new leader that has never heard from them.
     for is_new in [false, true] {
         if is_new {
             let leader = world.serving().unwrap();
@@ -109,7 +109,7 @@ fn nodes_that_fall_silent_for_a_moment_are_no_lack_of_room() {
     }
 }
 
-/// Its peers say that it is silent until their next heartbeats.
+/// Its peers report it as silent until their next heartbeats.
 #[test]
 fn a_node_that_has_just_come_back_is_no_lack_of_room() {
     let mut world = World::new(48);
@@ -134,7 +134,7 @@ fn a_node_that_has_just_come_back_is_no_lack_of_room() {
     world.ask(&volume("c")).unwrap();
 }
 
-/// Its stream is open, so `ashlar status` shows it, but only a heartbeat says what room it has.
+/// Its stream is open, so `ashlar status` shows it, but only a heartbeat reports its free space.
 #[test]
 fn a_new_node_without_a_heartbeat_is_no_lack_of_room() {
     let mut world = World::new(47);
@@ -156,11 +156,11 @@ fn a_new_node_without_a_heartbeat_is_no_lack_of_room() {
         let names = error.metadata.get("nodes");
         error.reason == Reason::NoQuorum && names.is_some_and(|names| names == "node-5")
     });
-    // One that never says anything is not waited for.
+    // A node that stays silent is not waited for.
     world.until("a refusal", |world| refusal(world).reason == Reason::InsufficientVolumeCapacity);
 }
 
-/// It may be so for days, and another try would change nothing.
+/// This may last for days, and a retry would change nothing.
 #[test]
 fn a_node_that_is_heard_and_cut_off_is_no_reason_to_try_again() {
     let mut world = World::new(46);

@@ -1,4 +1,4 @@
-//! What answers rest on: a leader that was replaced answers nothing from its state, unless it may be old.
+//! Read consistency: a deposed leader answers nothing from its state, unless stale reads are allowed.
 
 use super::*;
 
@@ -18,7 +18,7 @@ fn a_leader_that_was_cut_off_answers_neither_reads_nor_refusals_nor_dry_runs() {
     world.create("v").unwrap();
     world.settle();
     let old = world.serving().unwrap();
-    // It neither hears nor is heard, and still believes to lead.
+    // The old leader is partitioned, and still believes that it leads.
     world.deaf.push(old);
     world.ways.remove(&old);
     let delete = |volume: &str, dry_run| {
@@ -97,7 +97,7 @@ fn states_are_published_only_while_somebody_watches_and_mark_what_has_changed() 
     world.settle();
     world.create("one").unwrap();
     world.settle();
-    // Until all that its creation brings with it is over.
+    // Wait for all follow-up work of the creation.
     for _ in 0..20 {
         world.tick();
     }

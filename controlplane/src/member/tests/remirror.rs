@@ -1,4 +1,4 @@
-//! What operators are told of places and of missing replicas, a page at a time.
+//! How placement and missing replicas are reported to operators, a page at a time.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A node is removed by a call: refused, done once, told to watchers, and final.
+//! Node removal: rejected, executed once, published to watchers, and final.
 
 use super::*;
 

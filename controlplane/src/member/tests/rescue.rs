@@ -15,7 +15,7 @@ impl World {
         self.hosts[&id].member.as_ref().unwrap().state()
     }
 
-    /// Loses all members but one, which had heard nothing of what `behind` does.
+    /// Loses all members but one, which has received none of the changes made by `behind`.
     fn lose_majority(&mut self, behind: impl FnOnce(&mut Self)) -> u64 {
         let leader = self.serving().unwrap();
         let left = (1..=3).find(|id| *id != leader).unwrap();
@@ -52,7 +52,7 @@ fn a_zone_goes_on_with_a_member_that_had_missed_an_attachment() {
     assert!(world.state(left).configs().all(|config| config.generation == Generation(1)));
     world.create("another").unwrap();
 
-    // A lost member that comes back after all is none any more.
+    // A lost member that returns after all is no longer a member.
     let lost = others(left)[0];
     world.start(lost);
     world.until("it is told", |world| world.removed.contains(&lost));
@@ -65,7 +65,7 @@ fn a_rescue_that_is_cut_off_is_done_or_not_done() {
     world.settle();
     world.create("v").unwrap();
     let left = world.lose_majority(|_| {});
-    // The log is there, and the metadata store has heard nothing of it.
+    // The log is intact, but the metadata store has none of its entries.
     let meta = Arc::new(MemStore::new());
     let (options, mut disks) = world.opened(left, StartMode::Again);
     let old = std::mem::replace(&mut disks.meta, Arc::clone(&meta) as Arc<dyn MetaStore>);

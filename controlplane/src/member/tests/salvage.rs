@@ -1,4 +1,4 @@
-//! An operator's salvage at a member: what is said, what is done once, and who is cut off.
+//! An operator's salvage: the replies, idempotence, and fencing.
 
 use super::*;
 use ashlar_types::{ChunkIndex, ReplicaId};
@@ -20,7 +20,7 @@ impl World {
         config.primary
     }
 
-    /// The first chunk has one stale replica that lives, and its only one in sync is dead.
+    /// The first chunk has one live stale replica, and its only in-sync replica is dead.
     fn lose(&mut self) -> (ReplicaId, ReplicaId) {
         self.settle();
         self.create("v").unwrap();
@@ -137,7 +137,7 @@ fn what_is_wrong_with_a_salvage_is_said_by_reason_and_field() {
         let error = world.salvage(fresh(request)).unwrap_err();
         assert_eq!((error.reason, error.fields[0].0.as_str()), (reason, field), "{error}");
     }
-    // A chunk with somebody in sync who lives is left alone.
+    // A chunk with a live in-sync replica is left alone.
     let healthy = {
         let member = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
         let lives = |r: &ReplicaId| !world.nodes[&r.node.0].dead;
@@ -161,7 +161,7 @@ fn a_node_that_fell_silent_a_moment_ago_decides_nothing() {
         assert_eq!(error.reason, Reason::NoQuorum, "{error}");
         assert_eq!(error.metadata["nodes"], stale.node.to_string());
     }
-    // It is dead soon, and so nobody is left to take over.
+    // The node soon counts as dead, so no replica is left to take over.
     let error = world.salvage(wish(&[last])).unwrap_err();
     assert_eq!(error.reason, Reason::NoSalvageCandidate, "{error}");
 }
@@ -191,7 +191,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     let leader = world.serving().unwrap();
     let call = world.call(leader, Request::SalvageVolume(wish(&[last])), 5_000);
     assert!(!world.answers.contains_key(&call), "it is committed at once");
-    // What it says of itself is known, so its stream is open at once.
+    // Its registration is already committed, so its stream opens at once.
     let session = SessionKey(9_999);
     let registration = registration(last.node.0);
     world.feed(leader, MemberInput::NodeOpened { session, registration });

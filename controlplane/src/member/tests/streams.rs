@@ -5,9 +5,9 @@ use ashlar_controlplane_core::verdict::{Verdict, judge_all};
 use ashlar_types::message::cluster::{Change, Proposal};
 
 impl World {
-    /// Why another process of a node is refused whose process before it goes on to speak.
+    /// Why a node's new process is rejected while its previous process is still alive.
     fn refusal_while_it_speaks(&mut self, leader: u64, registration: Registration) -> ApiError {
-        // That one may have ended just now.
+        // The previous process may have just exited.
         let early = self.refusal_of(leader, registration.clone()).unwrap();
         assert_eq!(early.reason, Reason::NoQuorum, "{early}");
         (0..10).for_each(|_| self.tick());
@@ -68,7 +68,7 @@ fn a_node_with_copied_stores_is_refused_while_the_original_speaks() {
         let says = |text: &str| error.message.contains(text);
         assert!(says("127.1.1.1:1") && says("copied"), "{error}");
     }
-    // A node that has moved comes when the process before it has ended.
+    // A node that has moved connects after its previous process has exited.
     world.millis += 3_000;
     assert!(world.refusal_of(leader, copied(2)).is_none(), "a node could never move");
 }
@@ -141,7 +141,7 @@ fn a_node_that_does_not_read_is_told_later_on_the_same_stream() {
     assert_eq!(world.nodes[&1].session, Some((leader, session)));
 }
 
-/// A primary that is refused proposes the same again a moment later, for each of its chunks.
+/// A rejected primary soon retries the same proposal, for each of its chunks.
 #[test]
 fn refused_proposals_take_no_room_from_configurations() {
     let mut world = World::new(16);

@@ -1,4 +1,4 @@
-//! What operators are told of chunks whose writes are blocked.
+//! How chunks with blocked writes are reported to operators.
 
 use super::*;
 

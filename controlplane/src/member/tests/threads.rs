@@ -1,9 +1,9 @@
-//! A thread of its own serves Raft, and the member comes when it comes.
+//! A separate thread serves Raft, and the member collects its output at its own pace.
 
 use super::*;
 
 impl World {
-    /// What that thread does with an input; what is left is for the member, which may be busy.
+    /// Handles an input as the Raft thread does. What remains is for the member, which may be busy.
     pub(super) fn serve(&mut self, id: u64, input: MemberInput) -> Option<MemberInput> {
         let raft = self.hosts.get(&id)?.member.as_ref()?.raft.clone();
         let now = self.now().time;
@@ -162,8 +162,8 @@ fn a_member_proposes_nothing_in_a_term_that_it_has_not_heard_of() {
     world.crash(before);
     let [next, other] = [1 + before % 3, 1 + (before + 1) % 3];
     let raft = |world: &World, id: u64| world.hosts[&id].member.as_ref().unwrap().raft.clone();
-    // Its thread makes it the leader; the member itself is busy. The other one forgets the former leader, and then
-    // stands still.
+    // Its Raft thread makes it the leader while the member itself is busy. The other member forgets the former leader,
+    // then stalls.
     for tick in 0..100 {
         world.millis += TICK_MILLIS;
         let now = world.now().time;
@@ -190,7 +190,7 @@ fn a_member_proposes_nothing_in_a_term_that_it_has_not_heard_of() {
 fn a_leader_that_is_told_to_end_hands_the_lead_over_before_it_writes_a_large_state() {
     let mut world = apart(54);
     (0..20).for_each(|number| drop(world.create(&format!("v{number}")).unwrap()));
-    // The others have all that there is.
+    // The others are fully caught up.
     (0..20).for_each(|_| world.tick());
     let leader = world.serving().unwrap();
     let member = world.hosts.get_mut(&leader).unwrap().member.as_mut().unwrap();

@@ -1,8 +1,8 @@
-//! What is published for watchers: only what may have changed is looked at, and all that has changed is there.
+//! Publishing for watchers: only possible changes are examined, and no change is missed.
 
 use super::*;
 
-/// Watches until all volumes are published as the status has them. Gives when each of them changed last.
+/// Watches until all published volumes match the status. Returns when each last changed.
 fn watch_until_equal(world: &mut World) -> Vec<u64> {
     let counts = |volume: &v1::Volume| (volume.chunks, volume.generation, volume.geometry);
     let mut changed = Vec::new();
@@ -29,7 +29,7 @@ fn volumes_are_published_again_when_an_entry_changes_them_or_their_chunks_are_st
     world.attach("attached", "token").unwrap();
     let attached = watch_until_equal(&mut world);
     assert!(attached[0] > at_first[0] && attached[1] == at_first[1], "{at_first:?}, {attached:?}");
-    // Nobody is left to be elected: nothing is committed.
+    // No replica is left to elect, so nothing is committed.
     (1..=NODES).for_each(|node| world.dies(NodeId(node)));
     (0..100).for_each(|_| world.tick());
     let stuck = watch_until_equal(&mut world);

@@ -1,4 +1,4 @@
-//! An operator limits re-mirroring by a call: checked, set once, told to nodes, and kept by all members.
+//! An operator's limit on re-mirroring is validated, set once, sent to nodes, and kept by all members.
 
 use super::*;
 
