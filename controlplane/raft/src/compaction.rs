@@ -1,8 +1,8 @@
-//! A snapshot of the caller's state, written while Raft goes on.
+//! A snapshot of the caller's state, written while Raft keeps running.
 //!
 //! ```text
-//! Driver::begin_compaction ─► Compaction::write ─► Driver::finish_compaction: older entries go
-//!                             (takes its time; the driver is not needed for it)
+//! Driver::begin_compaction ─► Compaction::write ─► Driver::finish_compaction: drops older entries
+//!                             (slow; does not need the driver)
 //! ```
 
 use crate::message::WireSnapshot;
@@ -15,7 +15,7 @@ pub struct Compaction {
     pub(crate) files: SnapshotFiles,
     /// Without the state.
     pub(crate) snapshot: WireSnapshot,
-    /// The first entry that stays.
+    /// The first entry to keep.
     pub(crate) keep_from: u64,
 }
 
@@ -27,10 +27,10 @@ pub struct WrittenSnapshot {
 }
 
 impl Compaction {
-    /// Writes the state that the caller had at the index for which this was begun.
+    /// Writes the caller's state as of the index at which this compaction began.
     ///
     /// # Errors
-    /// The storage failed: the member must stop, unless there was only no space.
+    /// The storage failed: the member must stop, unless the disk was merely full.
     pub fn write(self, state: Vec<u8>) -> Result<WrittenSnapshot, StorageError> {
         let Self { files, snapshot, keep_from } = self;
         let snapshot = WireSnapshot { data: state.into(), ..snapshot };

@@ -1,16 +1,15 @@
-//! raft-rs driven by hand: input, then [`Driver::settle`], then output.
+//! Drives raft-rs synchronously: input, then [`Driver::settle`], then output.
 //!
-//! - **Persist before send**: what Raft wants stored is synced before a message or a committed
-//!   entry of the same step leaves. A leader could send earlier; the microseconds are not worth a
-//!   second order of events to reason about.
-//! - **Random numbers**: raft-rs draws election time-outs itself. Its range is set so wide that it
-//!   never draws a value of our range; a value outside of ours means that Raft has reset its timer,
-//!   and is replaced by one from our generator.
-//! - **No forwarding**: a follower refuses proposals; the caller has to go to the leader.
-//! - **Reads**: a leader that was replaced may not know it yet, so it answers what it read only after a
-//!   majority has confirmed, in a round that began after the question, that it still leads.
-//! - **Stuck snapshots**: Raft waits for a report about a snapshot that it sent. If none comes, the
-//!   driver reports a failure, and Raft sends it again.
+//! - **Persist before send**: Raft's state is synced before any message or committed entry of the same step is
+//!   released. A leader could send earlier, but the microseconds saved do not justify a second order of events to
+//!   reason about.
+//! - **Random numbers**: raft-rs draws election timeouts itself. Its range is set so wide that it never draws a value
+//!   in ours. A value outside our range means that Raft has reset its timer, and is replaced by one from our RNG.
+//! - **No forwarding**: a follower rejects proposals; the caller must go to the leader.
+//! - **Reads**: a deposed leader may not know it yet, so it answers a read only after a quorum has confirmed its
+//!   leadership, in a round that began after the request.
+//! - **Stuck snapshots**: Raft waits for a status report on each snapshot that it sends. If none arrives, the driver
+//!   reports a failure, and Raft resends the snapshot.
 
 use crate::compaction::{Compaction, WrittenSnapshot};
 pub use crate::error::{ChangeError, DriverError, ProposeError};
@@ -30,43 +29,42 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Most bytes of entries in one message.
 const MESSAGE_BYTES_MAX: u64 = 1 << 20;
-/// Most messages with entries on the way to one member.
+/// Maximum append messages in flight to one member.
 const MESSAGES_IN_FLIGHT_MAX: usize = 64;
-/// Most bytes of proposals that are not committed yet; more are refused.
+/// Maximum bytes of uncommitted proposals; further ones are rejected.
 const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
-/// Above this, only urgent proposals are taken.
+/// Above this, only urgent proposals are accepted.
 const URGENT_BYTES_FROM: usize = 28 << 20;
 const _: () = assert!(URGENT_BYTES_FROM + 2 * ENTRY_BYTES_MAX <= UNCOMMITTED_BYTES_MAX);
-/// Bytes of a snapshot that a member is expected to take in a tick, at least: it is sent again as a whole only
-/// after as long as that takes. With ticks of 50 ms, 5 MB/s.
+/// Minimum expected snapshot transfer rate, in bytes per tick. A snapshot is resent in full only after the time that
+/// this implies. With 50 ms ticks, 5 MB/s.
 const BYTES_PER_TICK: usize = 256 << 10;
-/// End of the range from which raft-rs draws election time-outs, see the head of this file: one draw in 2^40 would be
-/// taken for ours.
+/// Upper end of the range from which raft-rs draws election timeouts (see the module docs): one draw in 2^40 would be
+/// mistaken for ours.
 const ELECTION_TICKS_MAX: usize = 1 << 40;
 /// With ticks of 50 ms, 10 s.
 const COMPACTION_POSTPONED_TICKS: usize = 200;
-/// Longest entry. A create of the largest volume takes about a third of it.
+/// Maximum entry size. Creating the largest volume takes about a third of it.
 pub const ENTRY_BYTES_MAX: usize = 2 << 20;
 
-/// How a member takes part.
+/// A member's Raft options.
 #[derive(Clone, Debug)]
 pub struct RaftOptions {
     /// This member's number, from 1.
     pub id: u64,
     /// All members' numbers; used only when the zone is new.
     pub voters: Vec<u64>,
-    /// Why an empty log may be no loss.
+    /// Whether an empty log is expected, and why.
     pub start: StartMode,
     /// Ticks between a leader's heartbeats.
     pub heartbeat_ticks: usize,
-    /// Least ticks without a leader before an election; the most are one less than twice as many.
+    /// Minimum election timeout in ticks; the maximum is twice this, minus one.
     pub election_ticks: usize,
     /// Sizes of the log.
     pub log: LogOptions,
 }
 
-/// Numbers of added members begin above this one, so that they never equal one of the first
-/// members.
+/// Added members get numbers above this, so that they never collide with an initial member's.
 const ADDED_ABOVE: u64 = 100;
 
 /// A committed entry. Empty ones, which new leaders commit, are passed on too, for their index.
@@ -81,7 +79,7 @@ pub struct CommittedEntry {
 }
 
 impl From<Entry> for CommittedEntry {
-    /// A change of members is carried out already; what the caller applies with it is not.
+    /// A membership change is already applied to Raft; the caller's accompanying data is not.
     fn from(entry: Entry) -> Self {
         let plain = entry.get_entry_type() == EntryType::EntryNormal;
         let data = if plain {
@@ -98,7 +96,7 @@ impl From<Entry> for CommittedEntry {
     }
 }
 
-/// The outputs of a step. Everything in here may be sent: what it rests on is persisted.
+/// The outputs of a step. All may be sent: the state that they depend on is persisted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftOutbox {
     /// For other members, in order.
@@ -107,20 +105,20 @@ pub struct RaftOutbox {
     pub snapshot: Option<(u64, Bytes)>,
     /// To be applied, in order.
     pub committed: Vec<CommittedEntry>,
-    /// A majority has confirmed the lead; the newest such round.
+    /// The newest round in which a quorum confirmed leadership.
     pub confirmed: Option<ReadIndex>,
 }
 
-/// This member led when the round began: nothing was committed then that is not known here.
+/// Proof that this member was the leader when the round began, and so knows everything committed by then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// As [`Driver::confirm_lead`] gave it.
+    /// As returned by [`Driver::confirm_lead`].
     pub round: u64,
     /// The index that has to be applied before the state is read.
     pub index: u64,
 }
 
-/// How a member stands.
+/// A member's Raft status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     /// This member.
@@ -137,10 +135,9 @@ pub struct RaftStatus {
     pub last: u64,
     /// Members that vote.
     pub voters: Vec<u64>,
-    /// Members that are filled and do not vote.
+    /// Non-voting members that are catching up.
     pub learners: Vec<u64>,
-    /// For a leader: by member, last entry known to be stored there, and whether it was heard of
-    /// within the last election time-out.
+    /// On a leader: each member's match index, and whether it was heard from within the last election timeout.
     pub members: BTreeMap<u64, (u64, bool)>,
     /// For a leader: members that lost entries which they had acknowledged to it.
     pub lost_log: Vec<u64>,
@@ -151,26 +148,26 @@ pub struct Driver {
     node: RawNode<RaftStorage>,
     rng: Box<dyn Rng>,
     election_ticks: usize,
-    /// By member: ticks since a snapshot went there, without an answer.
+    /// By member: ticks since an unacknowledged snapshot was sent to it.
     snapshot_waits: BTreeMap<u64, usize>,
     ticks: usize,
     /// By member: the tick at which it was last heard.
     heard: BTreeMap<u64, usize>,
     /// No compaction begins before this tick.
     compacts_from: usize,
-    /// A tick has passed: what was synced last is to be sealed.
+    /// A tick has passed, so the last sync should be sealed.
     seal_due: bool,
-    /// Tells the leader that entries are gone which this member had acknowledged.
+    /// A pending report to the leader that this member lost acknowledged entries.
     confession: Option<Message>,
-    /// As a leader: who has said so.
+    /// On a leader: the members that reported such a loss.
     lost_log: BTreeSet<u64>,
-    /// Number of the last round that confirms the lead.
+    /// Number of the last leadership confirmation round.
     round: u64,
     /// Commit index that the leader reported last.
     told_committed: u64,
-    /// Newest version of what is proposed that the caller reads.
+    /// Newest proposal format version that the caller can read.
     reads: u32,
-    /// The same by member, as each said last.
+    /// The version that each other member last advertised.
     others_read: BTreeMap<u64, u32>,
 }
 
@@ -181,11 +178,11 @@ impl core::fmt::Debug for Driver {
 }
 
 impl Driver {
-    /// Starts a member from its storage. `applied` is the last index that the caller's state
-    /// includes; later entries come again. It must not be below [`PersistentState::base_index`].
+    /// Starts a member from its storage. `applied` is the last index that the caller's state includes; later entries
+    /// are replayed. It must not be below [`PersistentState::base_index`].
     ///
     /// # Errors
-    /// Impossible options, or a state that does not fit the storage.
+    /// Invalid options, or a state that does not match the storage.
     pub fn start(
         options: &RaftOptions,
         state: PersistentState,
@@ -230,7 +227,7 @@ impl Driver {
         };
         driver.reset_election_timeout();
         if driver.voters() == [options.id] {
-            // Alone, there is nobody to wait for.
+            // A single voter need not wait for the election timeout.
             driver.node.campaign().map_err(|error| DriverError::Raft(error.to_string()))?;
             driver.reset_election_timeout();
         }
@@ -247,7 +244,7 @@ impl Driver {
         }
     }
 
-    /// Time passes by one tick. Call [`Self::settle`] after it.
+    /// Advances time by one tick. Call [`Self::settle`] afterwards.
     pub fn tick(&mut self) {
         self.ticks += 1;
         self.seal_due = true;
@@ -258,7 +255,7 @@ impl Driver {
         self.promote_filled();
     }
 
-    /// Time passes for a member that can decide nothing: it votes, but neither leads nor stands for election.
+    /// A tick for a stalled member: it votes, but neither leads nor campaigns.
     pub fn tick_without_standing(&mut self) {
         if self.is_leader() {
             self.resign();
@@ -318,9 +315,8 @@ impl Driver {
         Ok(())
     }
 
-    /// If the leader counts on entries beyond the end of this log, this member has acknowledged and
-    /// lost them: its log is shorter than it was, and looks intact. This tells the leader, as if it
-    /// had tried to append there.
+    /// If the leader relies on entries beyond the end of this log, this member acknowledged and then lost them: its log
+    /// is truncated but looks intact. Reports this to the leader, as if rejecting an append at that index.
     fn report_lost_log(&mut self, leader: u64, term: u64, counted_on: u64) {
         let raft = &self.node.raft;
         if term != raft.term || leader != raft.leader_id {
@@ -336,9 +332,8 @@ impl Driver {
         self.confession = Some(answer);
     }
 
-    /// A member that rejects an entry below what it acknowledged in this term has lost entries
-    /// since. Raft would take this for an old message and wait for ever, so the member's progress
-    /// is set back and the entries are sent again.
+    /// A member that rejects an entry below what it acknowledged in this term has lost entries. Raft would treat the
+    /// rejection as stale and wait forever, so reset the member's progress and resend the entries.
     fn note_lost_log(&mut self, message: &Message) {
         let refused = message.get_msg_type() == MessageType::MsgAppendResponse && message.reject;
         if !refused || !self.is_leader() || message.term != self.node.raft.term {
@@ -364,10 +359,9 @@ impl Driver {
         self.node.report_unreachable(peer);
     }
 
-    /// Asks the other members whether this one is still the leader. Returns the number of the
-    /// round, which comes back in [`RaftOutbox::confirmed`] once a majority has confirmed it.
-    /// Heartbeats repeat the question. Only for a leader that has committed an entry of its term;
-    /// otherwise, or when it stops being the leader, the round is lost.
+    /// Starts a round to confirm this member's leadership. Returns the round number, which appears in
+    /// [`RaftOutbox::confirmed`] once a quorum has confirmed. Heartbeats repeat the request. Only for a leader that has
+    /// committed an entry in its term; otherwise, or if it loses leadership, the round is dropped.
     pub fn confirm_lead(&mut self) -> u64 {
         self.round += 1;
         self.node.read_index(self.round.to_be_bytes().into());
@@ -386,12 +380,12 @@ impl Driver {
         self.told_committed
     }
 
-    /// Tells the other members, with each message, up to which version this one reads what is proposed.
+    /// Sets the newest proposal format version that this member can read, advertised in every message.
     pub const fn set_reads(&mut self, version: u32) {
         self.reads = version;
     }
 
-    /// Whether all other members are there and read what is proposed up to this version. One that does not would have to
+    /// Whether all other members are reachable and can read proposals of this version. One that cannot would have to
     /// stop.
     #[must_use]
     pub fn all_read(&self, version: u32) -> bool {
@@ -401,11 +395,11 @@ impl Driver {
         others.all(|id| self.is_heard(*id) && reads(id))
     }
 
-    /// Proposes an entry; gives its index and term. It is committed only if an entry of that
-    /// index **and** term comes out of [`Self::settle`].
+    /// Proposes an entry and returns its index and term. It is committed only if [`Self::settle`] yields an entry with
+    /// that index **and** term.
     ///
     /// # Errors
-    /// Not leading, too much uncommitted, too long.
+    /// Not the leader, too much uncommitted data, or the entry is too large.
     pub fn propose(&mut self, data: Vec<u8>) -> Result<(u64, u64), ProposeError> {
         if self.node.raft.uncommitted_size() + data.len() > URGENT_BYTES_FROM {
             return Err(ProposeError::Busy);
@@ -413,7 +407,7 @@ impl Driver {
         self.propose_urgent(data)
     }
 
-    /// The same for urgent entries: they may use the reserved room.
+    /// Proposes an urgent entry, which may use the reserved capacity.
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -429,17 +423,15 @@ impl Driver {
         Ok((self.node.raft.raft_log.last_index(), self.node.raft.term))
     }
 
-    /// Proposes a new member, which is a learner at first. Returns its number, which follows from
-    /// the entry's index and so is never used twice, and index and term as [`Self::propose`] does.
-    /// The command that `data` makes from the number is applied with the change. The member starts
-    /// with an empty store and [`StartMode::Join`].
+    /// Proposes a new member, initially a learner. Returns its number, which derives from the entry's index and so is
+    /// never reused, and index and term as [`Self::propose`] does. The command that `data` builds from the number is
+    /// applied with the change. The member starts with an empty store and [`StartMode::Join`].
     ///
     /// # Errors
-    /// Not leading; another change is under way.
+    /// Not the leader; another change is pending.
     ///
     /// # Panics
-    /// If the entry is not where it was expected: only a defect can cause it, and a number could
-    /// be given twice.
+    /// If the entry is not at the expected index. Only a bug can cause this, and a number could then be assigned twice.
     pub fn propose_add(
         &mut self,
         data: impl FnOnce(u64) -> Vec<u8>,
@@ -450,13 +442,13 @@ impl Driver {
         Ok((id, index, term))
     }
 
-    /// The number that a member would get which is added now.
+    /// The number that a member added now would get.
     #[must_use]
     pub fn next_member(&self) -> u64 {
         ADDED_ABOVE + self.node.raft.raft_log.last_index() + 1
     }
 
-    /// Whether a number is one that was given to an added member, not one of the first.
+    /// Whether a number belongs to an added member rather than an initial one.
     #[must_use]
     pub const fn is_added(id: u64) -> bool {
         id > ADDED_ABOVE
@@ -504,8 +496,8 @@ impl Driver {
     /// Proposes to remove a member; `data` is applied with the change.
     ///
     /// # Errors
-    /// Not leading; another change is under way; it leads; the others are no majority, unless
-    /// `force`; it is the last one.
+    /// Not the leader; another change is pending; the member is the leader; the others are not a quorum, unless
+    /// `force`; it is the last member.
     pub fn propose_remove(
         &mut self,
         id: u64,
@@ -516,7 +508,7 @@ impl Driver {
         self.propose_change(MemberChange::Remove(id), data)
     }
 
-    /// Stops leading, without a successor: the others elect one.
+    /// Steps down without a successor: the others elect one.
     pub fn resign(&mut self) {
         let term = self.node.raft.term;
         self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -557,7 +549,7 @@ impl Driver {
         Ok((self.node.raft.raft_log.last_index(), self.node.raft.term))
     }
 
-    /// Carries out changes of members among committed entries.
+    /// Applies the membership changes among committed entries.
     fn change_members(&mut self, committed: &[Entry]) -> Result<(), DriverError> {
         for entry in committed {
             if entry.get_entry_type() != EntryType::EntryConfChange {
@@ -632,8 +624,8 @@ impl Driver {
         out.committed.extend(committed.into_iter().map(CommittedEntry::from));
     }
 
-    /// Keeps a snapshot of the caller's state at `index`, which it has applied **and made
-    /// durable**, and drops older entries but for the last `keep`, which spare slow members it.
+    /// Stores a snapshot of the caller's state at `index`, which it has applied **and made durable**. Drops older
+    /// entries except the last `keep`, which let lagging members catch up without a snapshot.
     ///
     /// # Errors
     /// The storage failed: the member must stop.
@@ -644,8 +636,8 @@ impl Driver {
         }
     }
 
-    /// The first part of [`Self::compact`]: what follows can be written without the driver. None if there is
-    /// nothing to do now.
+    /// The first step of [`Self::compact`]; the result can be written without the driver. `None` if there is nothing to
+    /// do now.
     #[must_use]
     pub fn begin_compaction(&self, index: u64, keep: u64) -> Option<Compaction> {
         let compaction =
@@ -653,12 +645,12 @@ impl Driver {
         compaction.filter(|_| self.ticks >= self.compacts_from)
     }
 
-    /// A snapshot could not be written, and may be in a while.
+    /// Delays the next compaction after a snapshot could not be written.
     pub const fn postpone_compaction(&mut self) {
         self.compacts_from = self.ticks + COMPACTION_POSTPONED_TICKS;
     }
 
-    /// The last part.
+    /// The last step of a compaction.
     ///
     /// # Errors
     /// The storage failed: the member must stop.
@@ -684,7 +676,7 @@ impl Driver {
         self.node.store().entry_bytes()
     }
 
-    /// Whether another member waits for a newer snapshot than there is.
+    /// Whether another member needs a newer snapshot than the current one.
     #[must_use]
     pub fn snapshot_wanted(&self) -> bool {
         self.node.store().snapshot_wanted()
@@ -714,13 +706,13 @@ impl Driver {
         Some(self.node.raft.leader_id).filter(|id| *id != raft::INVALID_ID)
     }
 
-    /// raft-rs clears its own record of this at every election time-out, so it would flicker.
+    /// raft-rs clears its own activity flag at every election timeout, so that flag would flicker.
     fn is_heard(&self, id: u64) -> bool {
         let lately = |tick: &usize| self.ticks - tick <= self.election_ticks;
         id == self.node.raft.id || self.heard.get(&id).is_some_and(lately)
     }
 
-    /// How this member stands.
+    /// This member's Raft status.
     #[must_use]
     pub fn status(&self) -> RaftStatus {
         let raft = &self.node.raft;

@@ -1,4 +1,4 @@
-//! Why the driver refuses something, or cannot go on.
+//! The driver's rejections and fatal errors.
 
 use crate::driver::ENTRY_BYTES_MAX;
 use crate::storage::StorageError;
@@ -15,13 +15,13 @@ pub enum DriverError {
     Raft(String),
 }
 
-/// Why a proposal was not taken.
+/// Why a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProposeError {
     /// This member does not lead.
     #[error("this member is not the leader")]
     NotLeader,
-    /// Too much waits to be committed already.
+    /// Too much data is uncommitted.
     #[error("too many changes wait to be committed")]
     Busy,
     /// Longer than [`ENTRY_BYTES_MAX`].
@@ -32,10 +32,10 @@ pub enum ProposeError {
 /// Why a change of members was not proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ChangeError {
-    /// This member does not lead, or too much waits.
+    /// This member is not the leader, or too much data is uncommitted.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// One at a time.
+    /// Another membership change is pending.
     #[error("another change of members is under way; ask again when it is done")]
     Pending,
     /// Not a member.
@@ -44,13 +44,13 @@ pub enum ChangeError {
     /// The leader cannot carry out its own removal.
     #[error("member {0} is the leader; ask again when another one is")]
     Leads(u64),
-    /// Nobody would vote any more.
+    /// No voter would remain.
     #[error("member {0} is the last voter")]
     Last(u64),
-    /// The others would not be able to go on.
+    /// The remaining members would have no quorum.
     #[error("only {heard} of the {left} other voters were heard from lately: no majority")]
     NoMajority {
-        /// Members left that were heard of lately.
+        /// Remaining members that were heard from recently.
         heard: usize,
         /// Members left.
         left: usize,

@@ -1,14 +1,15 @@
-//! Messages that keep a leader in office while a member waits for its disk, and so cannot serve Raft.
+//! Messages that prevent an election while a member is blocked on its disk and cannot serve Raft.
 //!
-//! They are a heartbeat and its answer that say nothing but the term: no commit index, no confirmation of a read. So they
-//! rest on nothing that has to be persisted first, and may be sent any number of times.
+//! They are a heartbeat and its response that carry only the term: no commit index, no read confirmation. So they
+//! depend on nothing that must be persisted first, and may be sent any number of times.
 
 use crate::message::{self, EncodedMessage, SenderStatus};
 use crate::storage::RaftStorage;
 use raft::prelude::{Message, MessageType};
 use raft::{INVALID_ID, Raft, StateRole};
 
-/// Of a leader to all other members, of a follower to its leader; none during an election. `reads` as in [`SenderStatus`].
+/// From a leader to all other members, or from a follower to its leader; none during an election. `reads` is as in
+/// [`SenderStatus`].
 pub(crate) fn keep_alives(raft: &Raft<RaftStorage>, reads: u32) -> Vec<(u64, EncodedMessage)> {
     let encode = |kind: MessageType, to: u64| {
         let mut message = Message::default();

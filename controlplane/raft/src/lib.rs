@@ -1,12 +1,11 @@
-//! raft-rs as a synchronous state machine with injected random numbers.
+//! raft-rs as a synchronous state machine with an injected RNG.
 //!
-//! Input goes in by [`Driver::tick`], [`Driver::step`], [`Driver::propose`]; then
-//! [`Driver::settle`] persists what Raft wants persisted and only after that releases messages and
-//! committed entries. No threads, no clock, no randomness of its own: the same inputs and the same
-//! rng give the same bytes. raft-rs needs std and rolls rng of its own; [`driver`] says how
-//! these are replaced.
+//! Input enters through [`Driver::tick`], [`Driver::step`] and [`Driver::propose`]; [`Driver::settle`] then persists
+//! Raft's state, and only afterwards releases messages and committed entries. No threads, clock or randomness of its
+//! own: the same inputs and the same RNG give the same bytes. raft-rs needs std and draws its own random numbers;
+//! [`driver`] explains how they are replaced.
 //!
-//! What it does not know: what the entries mean, how messages travel, when to compact.
+//! Left to the caller: the meaning of entries, the transport, and when to compact.
 
 mod compaction;
 pub mod driver;

@@ -1,4 +1,4 @@
-//! raft-rs logs through slog; we log through tracing. One line between the two.
+//! Bridges slog, which raft-rs logs through, to tracing.
 
 use slog::{Drain, Level, Logger, Never, OwnedKVList, Record, o};
 
@@ -14,7 +14,7 @@ impl Drain for ToTracing {
         match record.level() {
             Level::Critical | Level::Error => tracing::error!(target: "raft", "{text}"),
             Level::Warning => tracing::warn!(target: "raft", "{text}"),
-            // raft-rs tells every election and every rejected vote at this level.
+            // raft-rs logs every election and every rejected vote at this level.
             Level::Info | Level::Debug => tracing::debug!(target: "raft", "{text}"),
             Level::Trace => tracing::trace!(target: "raft", "{text}"),
         }

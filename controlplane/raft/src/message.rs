@@ -26,7 +26,7 @@ pub enum MessageError {
     /// A kind that members never send each other.
     #[error("malformed Raft message: kind {0} is not sent between members")]
     Kind(i32),
-    /// From or for somebody else.
+    /// Wrong sender or recipient.
     #[error("the message goes from member {from} to {to}, not from {peer} to {me}")]
     Address {
         /// Sender in the message.
@@ -38,7 +38,7 @@ pub enum MessageError {
         /// This member.
         me: u64,
     },
-    /// Entries that do not follow each other, or of a kind that is not in use.
+    /// Entries that are not consecutive, or of an unused kind.
     #[error("malformed Raft message: its entries do not follow each other")]
     Entries,
     /// A snapshot message without a snapshot.
@@ -79,8 +79,8 @@ pub(crate) struct WireMessage {
     context: Bytes,
     #[prost(int64, tag = "15")]
     priority: i64,
-    /// Last committed entry that the sender knows; 0 from members of earlier releases. `commit` does not
-    /// say it: of a heartbeat it is only what the receiver is known to have.
+    /// The sender's commit index; 0 from members of earlier releases. `commit` is no substitute: in a heartbeat, it is
+    /// capped at what the receiver is known to have.
     #[prost(uint64, tag = "16")]
     committed: u64,
     /// As in [`SenderStatus`].
@@ -88,12 +88,12 @@ pub(crate) struct WireMessage {
     reads: u32,
 }
 
-/// What a member says of itself with each message.
+/// The sender's status, attached to every message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SenderStatus {
     /// Last committed entry that it knows.
     pub(crate) committed: u64,
-    /// Newest version of what is proposed that it reads; 0 from members of earlier releases.
+    /// Newest proposal format version that it can read; 0 from members of earlier releases.
     pub(crate) reads: u32,
 }
 
@@ -115,7 +115,7 @@ pub(crate) struct WireEntry {
 /// A change of the members: a configuration entry of Raft, one at a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberChange {
-    /// A new member, under a number that was never used; it is filled, and does not vote.
+    /// Adds a learner, under a number that was never used.
     Add(u64),
     /// A learner becomes a voter.
     Promote(u64),
@@ -123,7 +123,7 @@ pub enum MemberChange {
     Remove(u64),
 }
 
-/// A change as it stands in an entry's context: ours to parse, unlike raft's own bytes.
+/// A change as stored in an entry's context. We parse this, and never raft's own encoding.
 #[derive(Clone, PartialEq, prost::Message)]
 struct WireChange {
     /// 1 add, 2 promote, 3 remove.
@@ -131,7 +131,7 @@ struct WireChange {
     kind: u32,
     #[prost(uint64, tag = "2")]
     id: u64,
-    /// The caller's, applied with the change.
+    /// The caller's data, applied with the change.
     #[prost(bytes = "bytes", tag = "4")]
     data: Bytes,
 }
@@ -206,7 +206,7 @@ impl TryFrom<WireEntry> for eraft::Entry {
         let WireEntry { kind, term, index, data, context } = wire;
         let mut entry = Self { term, index, context, ..Self::default() };
         if kind == EntryType::EntryConfChange as i32 {
-            // raft's own bytes of the change are not taken over: rust-protobuf would parse them.
+            // Do not copy raft's own encoding of the change: rust-protobuf would parse it.
             MemberChange::decode(&entry.context)?;
             entry.set_entry_type(EntryType::EntryConfChange);
         } else if kind == EntryType::EntryNormal as i32 {
@@ -245,8 +245,8 @@ impl From<WireSnapshot> for eraft::Snapshot {
     }
 }
 
-/// The bytes of a message, in two pieces. The second one is the state in a snapshot: a copy of a large one would take
-/// longer than heartbeats can wait.
+/// An encoded message, in two pieces. The second is a snapshot's state: copying a large one would delay heartbeats too
+/// long.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncodedMessage(pub [Bytes; 2]);
 
@@ -265,8 +265,7 @@ impl From<Bytes> for EncodedMessage {
     }
 }
 
-/// Appends all but the content of another field `snapshot` that has only `data`. A reader of protocol buffers merges
-/// it with the first one.
+/// Appends the header of a second `snapshot` field that holds only `data`. A protobuf decoder merges it with the first.
 fn announce_state(len: usize, head: &mut Vec<u8>) {
     let (snapshot, data) = (10, 4);
     let field = key_len(data) + encoded_len_varint(len as u64) + len;
@@ -276,7 +275,7 @@ fn announce_state(len: usize, head: &mut Vec<u8>) {
     }
 }
 
-/// A message as it travels, with what its sender says of itself.
+/// Encodes a message with its sender's status.
 pub(crate) fn encode(mut message: eraft::Message, note: SenderStatus) -> EncodedMessage {
     let mut snapshot = message.has_snapshot().then(|| WireSnapshot::from(message.take_snapshot()));
     let state = snapshot.as_mut().map(|snapshot| std::mem::take(&mut snapshot.data));
@@ -304,7 +303,7 @@ pub(crate) fn encode(mut message: eraft::Message, note: SenderStatus) -> Encoded
     EncodedMessage([head.into(), state.unwrap_or_default()])
 }
 
-/// A message from `peer`, checked, and what `peer` says of itself.
+/// Decodes and validates a message from `peer`, with that peer's status.
 pub(crate) fn decode(
     me: u64,
     peer: u64,
@@ -364,7 +363,7 @@ fn exchanged(kind: i32) -> Option<MessageType> {
     EXCHANGED.into_iter().find(|known| *known as i32 == kind)
 }
 
-/// An entry as it stands in the log.
+/// Encodes an entry for the log.
 pub(crate) fn encode_entry(entry: &eraft::Entry) -> Vec<u8> {
     WireEntry::from(entry.clone()).encode_to_vec()
 }

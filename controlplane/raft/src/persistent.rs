@@ -1,4 +1,4 @@
-//! What a member has on its disks, before it takes part.
+//! A member's on-disk state, before it starts participating in Raft.
 
 use crate::driver::{CommittedEntry, RaftOptions};
 use crate::storage::{RaftStorage, StorageError};
@@ -27,8 +27,7 @@ impl PersistentState {
         Ok(Self { storage })
     }
 
-    /// Position before the first entry held: a state that does not go that far needs
-    /// [`Self::newest_snapshot`] first.
+    /// Position before the first entry held. A state older than that needs [`Self::newest_snapshot`] first.
     #[must_use]
     pub fn base_index(&self) -> u64 {
         self.storage.base_index()
@@ -52,19 +51,18 @@ impl PersistentState {
     #[must_use]
     pub fn entries_after(&self, applied: u64) -> (Vec<CommittedEntry>, Vec<CommittedEntry>) {
         let entries = self.storage.entries_after(applied).map(CommittedEntry::from);
-        // A single voter has committed what it has stored, and seldom writes down how far that goes.
+        // A single voter has committed everything that it has stored, but rarely persists its commit index.
         let alone = self.storage.voters().len() == 1;
         let commit = if alone { u64::MAX } else { self.storage.commit().max(applied) };
         entries.partition(|entry| entry.index <= commit)
     }
 
-    /// Begins a new log with this member alone, from the state after all committed entries. For a
-    /// zone whose other members are lost for good. Index and term are raised beyond what the lost
-    /// members can have reached: nodes ignore former leaders, and no member's number is used twice.
-    /// Returns the index.
+    /// Starts a new log with this member alone, from the state after all committed entries. For a zone whose other
+    /// members are permanently lost. Index and term are raised beyond anything the lost members can have reached, so
+    /// that nodes ignore former leaders and no member number is reused. Returns the index.
     ///
     /// # Errors
-    /// The storage failed. It has the old log, or the new one.
+    /// The storage failed. It holds either the old log or the new one.
     pub fn begin_alone(&mut self, id: u64, state: Vec<u8>) -> Result<u64, StorageError> {
         self.storage.begin_alone(id, state.into())
     }

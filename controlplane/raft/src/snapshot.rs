@@ -1,4 +1,5 @@
-//! Snapshots as files: written beside, synced, renamed, so that a name always means a whole file.
+//! Snapshot files: written under a temporary name, synced, then renamed, so that a final name always refers to a
+//! complete file.
 //!
 //! ```text
 //! byte 0..8    "ASHSNAP2"; another digit is another version (1: without learners, still read)
@@ -7,10 +8,9 @@
 //! byte 20..    the snapshot (controlplane/raft/src/message.rs)
 //! ```
 //!
-//! Path: below the log; the newest file is what a member starts from, the one before it is kept
-//! until the newer one is durable. A snapshot of this member's own state is written while Raft goes on, and
-//! may install one of the leader's meanwhile: each has its unfinished file, and either may find the other's
-//! older ones gone.
+//! Path: below the log. A member starts from the newest file; the previous one is kept until the newer one is durable.
+//! A local snapshot is written while Raft keeps running, and Raft may install one from the leader meanwhile. Each has
+//! its own temporary file, and either may find that the other has already deleted the older files.
 
 use crate::message::WireSnapshot;
 use crate::storage::StorageError;
@@ -20,13 +20,13 @@ use prost::Message as _;
 use std::sync::Arc;
 
 const MAGIC: &[u8; 8] = b"ASHSNAP2";
-/// Of the version before, which knew no learners.
+/// Magic of the previous version, which had no learners.
 const MAGIC_1: &[u8; 8] = b"ASHSNAP1";
 const HEAD: usize = 20;
-/// What is written of a leader's snapshot, and of one of the own state.
+/// Temporary file names: for a snapshot from the leader, and for a local one.
 const UNFINISHED: &str = "unfinished";
 const UNFINISHED_OWN: &str = "unfinished-own";
-/// How often a file is looked for that goes while it is looked for: each time a newer one has come.
+/// Attempts to read the newest file, which a newer one may replace during each attempt.
 const LOOKS: usize = 5;
 const PREFIX: &str = "snapshot-";
 
@@ -47,7 +47,7 @@ impl SnapshotFiles {
         self.newest_up_to(u64::MAX)
     }
 
-    /// The same if its file has at most so many bytes.
+    /// The newest snapshot, if its file has at most `max` bytes.
     pub(crate) fn newest_up_to(&self, max: u64) -> Result<Option<WireSnapshot>, StorageError> {
         for _ in 1..LOOKS {
             match self.look_for_newest(max) {
@@ -66,12 +66,12 @@ impl SnapshotFiles {
         if file.size()? > max { Ok(None) } else { read(file.as_ref(), name).map(Some) }
     }
 
-    /// Makes the names durable that are there: nothing may rest on a snapshot before.
+    /// Makes the existing file names durable. Nothing may depend on a snapshot before that.
     pub(crate) fn sync_names(&self) -> Result<(), StorageError> {
         Ok(self.disk.sync_dir()?)
     }
 
-    /// Frees the space of snapshots that an earlier process has begun.
+    /// Removes unfinished snapshots left by an earlier process.
     pub(crate) fn remove_unfinished(&self) -> Result<(), StorageError> {
         let names = self.disk.list()?;
         let mut unfinished = names.iter().filter(|name| name.starts_with(UNFINISHED));
@@ -83,7 +83,7 @@ impl SnapshotFiles {
         self.write_by(UNFINISHED, snapshot)
     }
 
-    /// The same with a snapshot of this member's own state.
+    /// Like `write`, for a snapshot of this member's own state.
     pub(crate) fn write_own(&self, snapshot: &WireSnapshot) -> Result<(), StorageError> {
         self.write_by(UNFINISHED_OWN, snapshot)
     }
@@ -96,7 +96,7 @@ impl SnapshotFiles {
         let file: Arc<dyn DiskFile> = self.disk.open(unfinished, OpenHow::CREATE)?;
         let written = file.write_at(&head, 0).and_then(|()| file.write_at(&body, HEAD as u64));
         if let Err(error) = written.and_then(|()| file.sync_data()) {
-            // It may hold the last space, which the log needs.
+            // It may occupy the last free space, which the log needs.
             self.remove(unfinished)?;
             return Err(error.into());
         }
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_snapshot_of_version_1_is_read() {
         use prost::Message as _;
-        // Without learners the bytes are those of the release before, but for the digit.
+        // Without learners, the bytes match the previous release's, except for the version digit.
         let body = snapshot(10).encode_to_vec();
         let mut bytes = MAGIC_1.to_vec();
         bytes.extend(crc32c::crc32c(&body).to_le_bytes());

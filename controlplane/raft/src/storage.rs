@@ -1,7 +1,7 @@
-//! Raft's storage: entries and hard state in our log, the newest snapshot as a file.
+//! Raft's storage: entries and hard state in our log, the newest snapshot in a file.
 //!
-//! The log's state value holds the hard state and the **base**: the position before the first
-//! entry, which the newest snapshot stands for or lies behind.
+//! The log's state value holds the hard state and the **base**: the position before the first entry. The newest
+//! snapshot is at or after the base.
 //!
 //! ```text
 //! byte 0      version of the state value
@@ -10,11 +10,10 @@
 //! byte 49..   the voters, then the learners, 8 bytes each (version 1: the voters from byte 41)
 //! ```
 //!
-//! The order makes every crash harmless: a snapshot file is durable before the base moves, and the
-//! state value is written before the entries that it replaces are cut. The next open finishes what
-//! a crash interrupted. A log damaged before its synced end is an error: a member that lost a vote
-//! or an entry must not take part any more. Damage to the last group can be told from a torn one
-//! once the log was sealed, which every tick does.
+//! The write order is crash-safe: a snapshot file is durable before the base moves, and the state value is written
+//! before the entries that it replaces are truncated. The next open completes any interrupted step. Damage before the
+//! log's synced end is an error: a member that lost a vote or an entry must no longer participate. Damage to the last
+//! group can be distinguished from a torn write once the log is sealed, which happens on every tick.
 
 use crate::compaction::{Compaction, WrittenSnapshot};
 use crate::message::{self, MessageError, WireSnapshot};
@@ -30,9 +29,9 @@ use std::sync::Arc;
 use thiserror::Error;
 
 const STATE_VERSION: u8 = 2;
-/// How far index and term go up when one member begins alone: years of entries and of elections.
+/// How far index and term jump when a member restarts the group alone: years' worth of entries and elections.
 const SKIPPED: u64 = 1 << 32;
-/// Everybody starts from the same imagined entry, so that nobody needs a first snapshot.
+/// All members start from the same synthetic entry, so that none needs an initial snapshot.
 const FIRST_BASE: (u64, u64) = (1, 1);
 
 /// Why a member's storage is unusable.
@@ -63,7 +62,7 @@ pub enum StorageError {
         /// What is wrong with it.
         cause: MessageError,
     },
-    /// The log is new, and this member was not told that the zone is new too.
+    /// The log is empty, but this member is not configured to bootstrap a new zone.
     #[error(
         "the Raft log is empty: a member that lost its store must not vote; start with bootstrap \
          only when the zone itself is new"
@@ -87,10 +86,10 @@ pub enum StorageError {
     },
 }
 
-/// Why an empty log may be no loss.
+/// Whether an empty log is expected, and why.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StartMode {
-    /// It would be one: the member has run before.
+    /// Not expected: the member has run before.
     #[default]
     Again,
     /// The zone is new.
@@ -107,11 +106,11 @@ impl StartMode {
     }
 }
 
-/// Largest snapshot file that is read while Raft waits. It asks for a larger one as for one that does not exist yet.
-/// In tests so few that they see both kinds.
+/// Largest snapshot file that is read while Raft is blocked. A larger one is requested as if it did not exist yet.
+/// Small in tests, so that they cover both cases.
 const READ_BYTES_MAX: u64 = if cfg!(test) { 500 } else { 8 << 20 };
-/// Bytes of the entries that stay behind a snapshot to spare slow members it, at most: with more, the log would be due to
-/// be cut again at once. In tests few.
+/// Maximum bytes of entries kept behind a snapshot for lagging members. With more, the log would be due for compaction
+/// again at once. Small in tests.
 const KEPT_BYTES_MAX: usize = if cfg!(test) { 256 << 10 } else { 32 << 20 };
 /// Ticks for which a snapshot is kept in memory for members that asked for one.
 const OFFERED_TICKS: u32 = 40;
@@ -124,7 +123,7 @@ struct StoredState {
     commit: u64,
     base: (u64, u64),
     voters: Vec<u64>,
-    /// Members that are filled and do not vote.
+    /// Non-voting members that are catching up.
     learners: Vec<u64>,
 }
 
@@ -154,7 +153,7 @@ impl StoredState {
                     return Err(StorageError::State("damaged"));
                 }
                 let learners = voters.split_off(count);
-                // Nobody votes in the memory of a member that has joined and not heard yet.
+                // A member that has joined but received nothing yet has no voters in its storage.
                 if !left.is_empty() {
                     return Err(StorageError::State("damaged"));
                 }
@@ -176,11 +175,11 @@ pub(crate) struct RaftStorage {
     entries: VecDeque<Entry>,
     /// Bytes of them.
     entry_bytes: usize,
-    /// The last change of members that was carried out.
+    /// Index of the last applied membership change.
     members_changed: u64,
-    /// Raft asked for a newer snapshot than there is.
+    /// Raft asked for a newer snapshot than the current one.
     snapshot_wanted: Cell<bool>,
-    /// The snapshot that was made then, and the ticks for which it is still kept.
+    /// The snapshot made for that request, and the ticks for which it stays cached.
     offered: Option<(WireSnapshot, u32)>,
     /// Bytes of the last snapshot that Raft got.
     given_bytes: Cell<usize>,
@@ -212,7 +211,7 @@ impl RaftStorage {
                     voters: voters.to_vec(),
                     learners: Vec::new(),
                 },
-                // Below everybody's first entry, so that a snapshot comes first: it says who votes.
+                // Below every member's first entry, so that a snapshot, which lists the voters, arrives first.
                 StartMode::Join => StoredState {
                     term: 0,
                     vote: 0,
@@ -248,7 +247,7 @@ impl RaftStorage {
         if let Some(newest) = self.files.newest()? {
             let known = self.term_in_log(newest.index)?;
             if newest.index > self.remembered.base.0 && known != Some(newest.term) {
-                // A process that was killed may have left its name in memory only.
+                // A killed process may have left the snapshot's file name unsynced.
                 self.files.sync_names()?;
                 self.start_after(&newest);
             }
@@ -338,7 +337,7 @@ impl RaftStorage {
         self.given_bytes.get()
     }
 
-    /// Time passes: what was kept in memory for other members goes.
+    /// Ages the snapshot cached for other members, and drops it on expiry.
     pub(crate) fn on_tick(&mut self) {
         if let Some((_, ticks)) = &mut self.offered {
             *ticks = ticks.saturating_sub(1);
@@ -351,7 +350,7 @@ impl RaftStorage {
         &self.remembered.voters
     }
 
-    /// Members that are filled and do not vote.
+    /// Non-voting members that are catching up.
     pub(crate) fn learners(&self) -> &[u64] {
         &self.remembered.learners
     }
@@ -361,7 +360,7 @@ impl RaftStorage {
         self.files.newest()
     }
 
-    /// Whether Raft waits for a newer snapshot than there is.
+    /// Whether Raft needs a newer snapshot than the current one.
     pub(crate) fn snapshot_wanted(&self) -> bool {
         self.snapshot_wanted.get()
     }
@@ -380,7 +379,7 @@ impl RaftStorage {
         self.sync()
     }
 
-    /// Takes entries, of which the first may replace a suffix. Durable after [`Self::sync`].
+    /// Appends entries; the first may replace a suffix. Durable after [`Self::sync`].
     pub(crate) fn append(&mut self, entries: Vec<Entry>) -> Result<(), StorageError> {
         let Some(first) = entries.first().map(|entry| entry.index) else { return Ok(()) };
         if first < self.log.next_index() {
@@ -396,7 +395,7 @@ impl RaftStorage {
         Ok(())
     }
 
-    /// Takes the hard state. Durable after [`Self::sync`].
+    /// Sets the hard state. Durable after [`Self::sync`].
     pub(crate) fn set_hard_state(&mut self, hard: &HardState) -> Result<(), StorageError> {
         assert!(hard.term >= self.remembered.term, "raft's term goes back");
         self.remembered.term = hard.term;
@@ -405,12 +404,12 @@ impl RaftStorage {
         Ok(self.log.set_state(&self.remembered.encode())?)
     }
 
-    /// Notes a new commit index. It may be lost, as Raft finds it again.
+    /// Records a new commit index. It need not be durable, since Raft relearns it.
     pub(crate) fn set_commit(&mut self, commit: u64) {
         self.remembered.commit = self.remembered.commit.max(commit);
     }
 
-    /// Makes everything taken so far durable.
+    /// Makes everything written so far durable.
     pub(crate) fn sync(&mut self) -> Result<(), StorageError> {
         Ok(self.log.sync()?)
     }
@@ -418,7 +417,7 @@ impl RaftStorage {
     /// Seals the log in an idle moment: from now on the next open notices damage to what was synced
     /// last.
     pub(crate) fn seal(&mut self) -> Result<(), StorageError> {
-        // What was not worth a sync (a commit index) follows what was, so it seals it.
+        // An unsynced record (a commit index) follows the last synced group, so syncing it seals that group.
         if self.log.needs_sync() { self.sync() } else { Ok(self.log.seal()?) }
     }
 
@@ -450,8 +449,8 @@ impl RaftStorage {
         Ok(index)
     }
 
-    /// Begins to keep a snapshot of the state at `index`. None if the log does not have that entry, or the members
-    /// have changed since: the snapshot would say who votes now.
+    /// Begins a snapshot of the state at `index`. `None` if the log lacks that entry, or if the membership has changed
+    /// since, because the snapshot would list the current voters.
     pub(crate) fn begin_compaction(&self, index: u64, keep_from: u64) -> Option<Compaction> {
         let term = self.at(index).map(|entry| entry.term)?;
         if index < self.members_changed {
@@ -463,7 +462,7 @@ impl RaftStorage {
         Some(Compaction { files: self.files.clone(), snapshot, keep_from })
     }
 
-    /// The entry, at most the one after `index`, from which on they have at most [`KEPT_BYTES_MAX`].
+    /// The index, at most `index` + 1, from which the entries total at most [`KEPT_BYTES_MAX`].
     fn light_from(&self, index: u64) -> u64 {
         let mut bytes = self.entry_bytes;
         let is_too_much = |entry: &&Entry| {
@@ -474,7 +473,7 @@ impl RaftStorage {
         self.remembered.base.0 + 1 + self.entries.iter().take_while(is_too_much).count() as u64
     }
 
-    /// A snapshot is written: drops the entries before those that are kept.
+    /// After a snapshot is written: drops the entries before those that are kept.
     pub(crate) fn finish_compaction(
         &mut self,
         written: WrittenSnapshot,
@@ -484,7 +483,7 @@ impl RaftStorage {
         if self.snapshot_wanted.replace(false) {
             self.offered = Some((snapshot, OFFERED_TICKS));
         }
-        // A snapshot of the leader may have taken the place of the log meanwhile.
+        // A snapshot from the leader may have replaced the log meanwhile.
         let Some(base_term) = self.at(base).map(|entry| entry.term) else { return Ok(()) };
         let dropped = base - self.remembered.base.0;
         self.remembered.base = (base, base_term);
@@ -526,7 +525,7 @@ impl RaftStorage {
         (self.remembered.term, self.remembered.vote, entries)
     }
 
-    /// Where the memory ends.
+    /// Index and term of the last entry.
     pub(crate) fn last_index_term(&self) -> (u64, u64) {
         self.entries.back().map_or(self.remembered.base, |entry| (entry.index, entry.term))
     }
@@ -585,7 +584,7 @@ impl Storage for RaftStorage {
     fn snapshot(&self, request_index: u64, _: u64) -> raft::Result<Snapshot> {
         let unavailable = raft::Error::Store(raft::StorageError::SnapshotTemporarilyUnavailable);
         match self.snapshot_to_send() {
-            // One from before a change of members does not say who votes now.
+            // A snapshot from before a membership change does not list the current voters.
             Ok(Some(newest))
                 if newest.index >= request_index.max(self.remembered.base.0)
                     && newest.voters == self.remembered.voters

@@ -126,7 +126,7 @@ struct Group {
     rng: SeededRng,
     seed: u64,
     loss_percent: u64,
-    /// Nothing goes to or from these.
+    /// Partitioned members.
     cut: Vec<u64>,
     proposed: u64,
     trace: Vec<u8>,
@@ -238,7 +238,7 @@ impl Group {
             let somewhere = group.members.values().any(|member| member.state.contains(&data));
             if let Some(leader) = group.leader().filter(|_| !somewhere) {
                 let driver = group.members.get_mut(&leader).unwrap().driver.as_mut().unwrap();
-                // May be taken more than once: this test has no tokens.
+                // May be applied more than once: this test has no tokens.
                 driver.propose(data.to_vec()).ok();
                 group.collect(leader);
             }
@@ -246,7 +246,7 @@ impl Group {
         });
     }
 
-    /// A leader asks whether it still leads; gives the round.
+    /// Starts a leadership confirmation and returns its round.
     fn ask_lead(&mut self, id: u64) -> u64 {
         let round = self.members.get_mut(&id).unwrap().driver.as_mut().unwrap().confirm_lead();
         self.collect(id);
@@ -350,7 +350,7 @@ fn a_member_that_was_away_for_long_gets_a_snapshot_even_if_it_is_lost_at_first()
 #[test]
 fn a_large_snapshot_is_sent_again_only_after_the_time_that_it_takes() {
     let (mut group, away) = one_away_for_long();
-    // 40 ticks at the least pace.
+    // 40 ticks at the minimum transfer rate.
     let large = Bytes::from(vec![1; 10 << 20]);
     for member in group.members.values_mut().filter(|member| member.id != away) {
         member.state.push(large.clone());
@@ -415,7 +415,7 @@ fn a_cut_off_leader_steps_down_and_its_entries_give_way() {
     group.cut.clear();
     group.commit();
     assert!(group.members.values().all(|m| !m.state.contains(&Bytes::from_static(b"never"))));
-    // Thanks to pre-vote its return disturbs nobody.
+    // Thanks to pre-vote, its return does not disrupt the group.
     assert_eq!(group.members[&group.leader().unwrap()].driver.as_ref().unwrap().term(), term);
 }
 
@@ -438,7 +438,7 @@ fn a_lead_is_confirmed_by_a_majority_also_when_the_question_is_lost_at_first() {
     }
 }
 
-/// What one of them does not read is not proposed: it would have to stop.
+/// A version that some member cannot read is not proposed: that member would have to stop.
 #[test]
 fn members_say_up_to_which_version_they_read() {
     let mut group = Group::new(10);
@@ -500,7 +500,7 @@ fn a_leader_knows_who_is_there() {
         let status = group.members[&leader].driver.as_ref().unwrap().status();
         status.members.values().map(|(_, heard)| *heard).collect()
     };
-    // Never a flicker: Raft forgets at every election time-out.
+    // Must not flicker, although Raft clears its activity flags at every election timeout.
     for _ in 0..50 {
         group.tick();
         assert_eq!(heard(&group), [true; 3]);

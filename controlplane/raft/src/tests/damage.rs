@@ -1,4 +1,4 @@
-//! A member's memory with flipped bits, and cut in the middle of an install: refused, or all there.
+//! A member's storage with flipped bits, or a power cut during an install: either rejected or complete.
 
 use super::*;
 use crate::message::WireSnapshot;
@@ -31,7 +31,7 @@ fn copy(disk: &MemDisk) -> MemDisk {
     other
 }
 
-/// A byte of a file, by chance, where something was ever written.
+/// A random byte of a file, in a region that has been written.
 fn live_byte(disk: &MemDisk, rng: &mut SeededRng) -> (String, u64) {
     let names: Vec<String> =
         disk.list().unwrap().into_iter().filter(|name| !name.starts_with("spare")).collect();
@@ -56,7 +56,7 @@ fn open(log: &MemDisk, snapshots: &MemDisk) -> Result<RaftStorage, StorageError>
     RaftStorage::open(log, snapshots, options(2, false).log, &[1, 2, 3], StartMode::Again)
 }
 
-/// Votes, entries and snapshots of a while, all members stopped after an idle moment.
+/// A group with a history of votes, entries and snapshots, all members stopped after an idle moment.
 fn lived_in() -> Group {
     let mut group = Group::new(7);
     for round in 0..60 {
@@ -127,7 +127,7 @@ fn an_install_cut_at_any_step_leaves_the_old_log_or_the_whole_snapshot() {
         storage.set_hard_state(&hard).unwrap();
         storage.sync().unwrap();
         let before = storage.promises();
-        // Power goes in the file's steps first, then in the log's.
+        // Power fails during the snapshot file's steps first, then during the log's.
         if stop <= 12 {
             snapshots.stop_after(stop);
         } else {
@@ -160,7 +160,7 @@ fn what_waits_for_no_sync_does_not_keep_the_last_vote_and_entry_unsealed() {
     let mut hard = HardState { term: 2, vote: 1, commit: 1, ..HardState::default() };
     storage.set_hard_state(&hard).unwrap();
     storage.sync().unwrap();
-    // Raft lets a commit index wait for the next thing that must be synced.
+    // Raft defers persisting a commit index until the next required sync.
     hard.commit = 2;
     storage.set_hard_state(&hard).unwrap();
     storage.seal().unwrap();
@@ -180,8 +180,8 @@ fn what_waits_for_no_sync_does_not_keep_the_last_vote_and_entry_unsealed() {
     assert_eq!(open(&damaged, &snapshots).unwrap().promises(), whole);
 }
 
-/// A disk that lost its last writes says so to nobody: the log is whole, and shorter than what was
-/// acknowledged. The leader sees it by the answers.
+/// A disk loses its last writes silently: the log is intact, but shorter than what was acknowledged. The leader detects
+/// this from the responses.
 #[test]
 fn a_member_whose_log_has_lost_its_end_is_noticed_by_the_leader_and_filled_again() {
     let mut group = Group::new(9);

@@ -1,4 +1,4 @@
-//! Members that wait for their disks, and only say that they live.
+//! Members that are blocked on their disks and send only keep-alives.
 
 use super::*;
 
@@ -7,7 +7,7 @@ impl Group {
         self.members.get_mut(&id).unwrap().driver.as_mut().unwrap()
     }
 
-    /// These members stand still for ten election time-outs, and send their keep-alives or nothing. Then they go on.
+    /// Stalls these members for ten election timeouts, with or without keep-alives, then resumes them.
     fn stall(&mut self, ids: &[u64], keeps_alive: bool, check: impl Fn(&mut Self)) {
         let take = |id: &u64| (*id, self.members.get_mut(id).unwrap().driver.take().unwrap());
         let stalled: Vec<(u64, Driver)> = ids.iter().map(take).collect();
@@ -25,7 +25,7 @@ impl Group {
     }
 }
 
-/// A group that has a leader, that one, and the others.
+/// A group with a leader; also returns the leader and the followers.
 fn led(seed: u64) -> (Group, u64, Vec<u64>) {
     let mut group = Group::new(seed);
     group.commit();

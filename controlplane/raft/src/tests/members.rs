@@ -96,7 +96,7 @@ fn a_member_that_has_joined_votes_only_when_it_knows_who_does() {
         assert!(alone.settle().is_empty(), "it asks to be elected, or votes");
     }
     assert!(!alone.driver.as_ref().unwrap().is_leader());
-    // Started a second time it has a store, empty as it is.
+    // On its second start it has a store, although an empty one.
     alone.driver = None;
     alone.start(2);
     assert!(alone.settle().is_empty());
@@ -150,7 +150,7 @@ fn a_new_member_votes_only_when_it_is_filled() {
     group.collect(leader);
     group.until("it is a learner", |group| driver(group, leader).status().learners == [id]);
     assert!(group.members[&leader].state.contains(&Bytes::from_static(b"words")));
-    // Nobody has heard of it: it stays one, and counts for nothing.
+    // It was never heard from, so it stays a learner and does not count.
     (0..100).for_each(|_| group.tick());
     assert!(!voters(&group, leader).contains(&id));
     let other = follower(&group);

@@ -1,14 +1,13 @@
-//! Numbered crash points of a member's memory: power goes at each operation of a recorded load.
+//! Numbered crash points of a member's storage: power fails at each operation of a recorded workload.
 //!
-//! The load does to log and snapshot files what Raft asks for: entries, cuts of a suffix that a new
-//! leader replaces, votes and terms, compaction, snapshots of the leader, seals, restarts. At every
-//! operation of either folder the memory is opened on what a power cut can leave
-//! ([`ashlar_env::disk::mem::record`]). What is found must be what some prefix of the load leads to,
-//! with everything that was synced by then: no vote, term or entry is forgotten, none comes back that
-//! was cut, and the newest snapshot is whole and reaches the log. A second opening finds the same even
-//! if nothing survives that the first has not synced; an opening may itself be cut off anywhere.
+//! The workload uses the log and snapshot files as Raft does: entries, truncation of a suffix that a new leader
+//! replaces, votes and terms, compaction, snapshots from the leader, seals, restarts. At every operation in either
+//! directory, the storage is opened on what a power cut can leave ([`ashlar_env::disk::mem::record`]). The recovered
+//! state must match some prefix of the workload that includes everything synced by then: no vote, term or entry is
+//! lost, no truncated entry reappears, and the newest snapshot is complete and reaches the log. A second open finds the
+//! same state even if nothing survives that the first did not sync; an open may itself be interrupted anywhere.
 //!
-//! A few seconds; with `ASHLAR_NIGHTLY` set longer loads, and more of them.
+//! Takes a few seconds; with `ASHLAR_NIGHTLY` set, runs longer and more workloads.
 
 use super::*;
 use crate::message::WireSnapshot;
@@ -24,7 +23,7 @@ fn nightly<T>(few: T, many: T) -> T {
     if std::env::var_os("ASHLAR_NIGHTLY").is_some() { many } else { few }
 }
 
-/// Of those of a whole night the part that is asked for: with `ASHLAR_NIGHTLY=4` a quarter.
+/// The requested share of the nightly seeds: a quarter with `ASHLAR_NIGHTLY=4`.
 fn seeds(few: u64, many: u64) -> u64 {
     let part = std::env::var("ASHLAR_NIGHTLY").ok().map(|part| part.parse().unwrap_or(1));
     part.map_or(few, |part: u64| many.div_ceil(part.max(1)))
@@ -36,7 +35,7 @@ fn open(disks: &[MemDisk], start: StartMode) -> Result<RaftStorage, StorageError
     RaftStorage::open(log, snapshots, LOG, &[1, 2, 3], start)
 }
 
-/// What a member remembers, as a value.
+/// A model of a member's storage.
 #[derive(Clone, Debug, PartialEq)]
 struct Model {
     term: u64,
@@ -84,7 +83,7 @@ struct Load {
     history: Vec<Model>,
     promises: Vec<Promise>,
     snapshot: u64,
-    /// Nothing up to here is ever cut from behind: it counts as committed.
+    /// Entries up to here count as committed, and are never truncated.
     committed: u64,
 }
 
@@ -216,9 +215,9 @@ impl Load {
         assert_eq!(Model::of(&self.storage), self.now());
     }
 
-    /// Opens the memory on an image and judges it; gives its place in the history.
+    /// Opens the storage on an image and checks it. Returns its position in the history.
     fn judge(&self, image: &[MemDisk], noted: u64) -> (RaftStorage, usize) {
-        // A member that was promised nothing yet may have to begin anew.
+        // A member with nothing synced yet may have to bootstrap again.
         let start = if noted == 0 { StartMode::Bootstrap } else { StartMode::Again };
         let storage = open(image, start).unwrap();
         let found = Model::of(&storage);
@@ -249,11 +248,11 @@ fn fork(disks: &[MemDisk]) -> Vec<MemDisk> {
     disks.iter().map(MemDisk::fork).collect()
 }
 
-/// One image: opened, opened again, carried on; returns the openings.
+/// Opens one image, reopens it and continues from it. Returns the number of opens.
 fn look(load: &Load, image: &[MemDisk], noted: u64, whole: bool) -> usize {
     let before = fork(image);
     let (mut storage, place) = load.judge(image, noted);
-    // What the first opening has found is what a power cut at once must leave.
+    // What the first open found must survive an immediate power cut.
     let second = fork(image);
     second.iter().for_each(|d| d.crash_with(Survivors::Nothing, &mut SeededRng::new(0)));
     let again = open(&second, StartMode::Again).unwrap();
@@ -296,7 +295,7 @@ fn power_may_go_at_every_operation() {
         let mut replay = load.recorder.replay();
         while let Some(point) = replay.next_point() {
             operations += 1;
-            // A sync that is missing shows without any random subset: nothing unsynced survives.
+            // A missing sync shows even without a random subset: nothing unsynced survives.
             let fates = point.fates(nightly(2, 8)).into_iter().map(Some);
             for fate in fates.chain([None]) {
                 let image =
