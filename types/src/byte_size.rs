@@ -1,12 +1,12 @@
-//! Numbers of bytes as people read them, for messages and tables.
+//! Human-readable byte sizes, for messages and tables.
 
 use core::fmt;
 
 /// Units with their powers of two, the largest first.
 const UNITS: [(&str, u32); 4] = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
 
-/// A number of bytes, shown in the largest unit that gives at least 1, with at most one decimal: `1.5 GiB`. Further
-/// decimals are cut off, so that no room looks larger than it is.
+/// A number of bytes, shown in the largest unit that gives at least 1, with at most one decimal: `1.5 GiB`. Rounded
+/// down, so that free space is never overstated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ByteSize(pub u64);
 

@@ -178,8 +178,8 @@ impl FromStr for StoreId {
     }
 }
 
-/// Reads exactly 32 hex digits. Each configuration on the wire has five such numbers, and a branch for each digit would
-/// take as long as all the rest.
+/// Parses exactly 32 hex digits. Each configuration on the wire has five such numbers, and a branch per digit would
+/// cost as much as the rest of decoding.
 fn from_hex(text: &str) -> Option<u128> {
     const NO_DIGIT: u8 = 0xff;
     #[expect(

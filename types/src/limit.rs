@@ -29,12 +29,12 @@ pub const ROOM_BLOCKS: u32 = 256;
 /// Most blocks of one `Survey` request (16 MiB): the store looks up each of them while other
 /// requests wait.
 pub const SURVEY_BLOCKS_MAX: u32 = 4_096;
-/// Most blocks of one `Inspect` request: as many as the scrub reads at a time, so that a client's
-/// read behind it waits no longer.
+/// Most blocks of one `Inspect` request: the scrub's read size, so that it delays a client's read no more than the
+/// scrub does.
 pub const INSPECT_BLOCKS_MAX: u32 = 64;
 /// Bytes of data in the largest frame.
 pub const IO_BYTES_MAX: usize = IO_BLOCKS_MAX as usize * BLOCK_SIZE;
-/// Most requests that one client connection may have unanswered at a node.
+/// Most requests that one client connection may have in flight at a node.
 pub const REQUESTS_PER_CONNECTION_MAX: usize = 1_024;
 /// Most bytes of such requests, or of their answers: 32 of the largest. A node reads nothing more
 /// from the connection until it has answered some.
@@ -81,12 +81,11 @@ pub fn is_rack_label(text: &str) -> bool {
     text.len() <= RACK_BYTES_MAX && text.chars().all(plain)
 }
 
-/// Usual time from a beat to its answer, in milliseconds, from which on a network is called slow. Each
-/// write waits for two such trips. Within a site they take about a millisecond, and on a busy host some
-/// more.
+/// Typical beat round-trip time, in milliseconds, at or above which a network counts as slow. Each write waits for two
+/// round trips. Within a site they take about a millisecond, somewhat more on a busy host.
 pub const SLOW_ROUND_TRIP_MILLIS: u32 = 50;
-/// Lost packets of a thousand from which on a network is called lossy: what waits for one is a fifth of
-/// a second late.
+/// Packet loss, per thousand, at or above which a network counts as lossy. A lost packet delays what waits for it by
+/// 200 ms.
 pub const LOSSY_PERMILLE: u32 = 10;
 
 /// Bounds of the time, in milliseconds, after which a volume's blocked requests fail. The minimum

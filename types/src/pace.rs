@@ -1,46 +1,46 @@
-//! A limit on how often something may begin: evenly, with some of it at once.
+//! A rate limiter: evenly spaced starts, with a burst allowance.
 //!
-//! After the loss of a node every chunk there is wants something. Most of it need not happen at all if the node returns.
+//! After the loss of a node, every chunk on it needs work. Most of that is unnecessary if the node returns.
 
 use crate::Time;
 use core::time::Duration;
 
-/// How long a node with many chunks is waited for before those change that nobody uses and that have two other
-/// replicas: longer than a restart takes. Thousands of changes, and as many to undo them, would delay its return.
+/// How long to wait for a node with many chunks before reconfiguring those that are idle and have two other replicas.
+/// Longer than a restart: thousands of changes, and as many to undo them, would delay the node's return.
 pub const RESTART_AWAITED: Duration = Duration::from_secs(15);
 
 /// See the module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
     interval: Duration,
-    /// How much earlier than evenly spaced it may be.
+    /// Burst allowance: how far ahead of even spacing a start may be.
     ahead: Duration,
-    /// When the next one is due if they are evenly spaced.
+    /// When the next start is due under even spacing.
     turn: Time,
 }
 
 impl Pace {
-    /// So many a second, of which so many may begin at once.
+    /// A rate of `per_second`, with bursts of `at_once`.
     #[must_use]
     pub const fn new(per_second: u32, at_once: u32) -> Self {
         let interval = Duration::from_nanos(1_000_000_000 / per_second as u64);
         Self { interval, ahead: interval.saturating_mul(at_once), turn: Time::ZERO }
     }
 
-    /// There is another limit from now on. One that was lower delays the next beginning no more.
+    /// Changes the limit. A previous lower limit no longer delays the next start.
     pub fn change(&mut self, now: Time, per_second: u32, at_once: u32) {
         let next = Self::new(per_second, at_once);
         *self = Self { turn: self.turn.min(now + next.interval), ..next };
     }
 
-    /// How many may begin now.
+    /// How many starts are allowed now.
     #[must_use]
     pub fn left(&self, now: Time) -> usize {
         let room = (now + self.ahead).since(self.turn.max(now));
         usize::try_from(room.as_nanos() / self.interval.as_nanos().max(1)).unwrap_or(usize::MAX)
     }
 
-    /// Whether one may begin if it takes the turn of one of so many later ones, which then wait for longer.
+    /// Whether a start is allowed by borrowing from the next `turns` slots, which delays later starts.
     #[must_use]
     pub fn may_borrow(&self, now: Time, turns: u32) -> bool {
         self.left(now + self.interval.saturating_mul(turns)) > 0

@@ -1,26 +1,25 @@
 //! One key of a configuration file, as `docs/configuration.md` shows it.
 //!
-//! A node and a member list theirs beside the code that reads the file. The command line prints the page; its
-//! tests find a key that is missing and a default that has changed.
+//! Nodes and members list their keys next to the code that reads the file. The CLI prints the page; its tests detect
+//! missing keys and changed defaults.
 //!
-//! A file whose keys are wrong is refused with everything that is wrong with them, so that nobody mends it key by
-//! key.
+//! A file with wrong keys is rejected with all of them listed, so that they can be fixed in one pass.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// A key, and what may be said of it.
+/// A key and its documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// The key. One in a table of the file has its name in front: `timing.compact_after_entries`.
+    /// The key, prefixed with its table's name if any: `timing.compact_after_entries`.
     pub key: &'static str,
-    /// What holds without it, as TOML; none: the file must have it.
+    /// The default, as TOML; `None` if the key is required.
     pub default: Option<&'static str>,
     /// Unit of a number, or the form of another value.
     pub unit: &'static str,
-    /// Which values are accepted; empty: all of that form.
+    /// The accepted values; empty if unrestricted.
     pub bounds: &'static str,
     /// What it does.
     pub meaning: &'static str,
@@ -51,8 +50,8 @@ impl Setting {
     }
 }
 
-/// What is wrong with the keys of a file: all that are not known, each with the one that may be meant, and all that
-/// are missing. None: nothing. A key in a table has the table's name in front.
+/// Describes all unknown keys of a file, each with a suggestion, and all missing ones. `None` if there are none. Keys
+/// in a table are prefixed with its name.
 #[must_use]
 pub fn wrong_keys(present: &[String], settings: &[Setting]) -> Option<String> {
     let (mut wrong, mut meant, mut is_lost) = (Vec::new(), Vec::new(), false);
@@ -83,7 +82,8 @@ fn names<'a>(keys: impl Iterator<Item = &'a str>) -> String {
     keys.map(|key| format!("`{key}`")).collect::<Vec<_>>().join(", ")
 }
 
-/// Whether a file may have the key. The code that reads it judges values, such as a number in place of a table.
+/// Whether a file may have the key. Values, such as a number in place of a table, are validated by the code that reads
+/// them.
 fn is_known(key: &str, settings: &[Setting]) -> bool {
     settings.iter().any(|setting| {
         let known = setting.key;
@@ -96,7 +96,7 @@ fn table(key: &str) -> Option<&str> {
     key.split_once('.').map(|(table, _)| table)
 }
 
-/// The known key that is written nearly so.
+/// The known key with the closest spelling.
 fn nearest(key: &str, settings: &[Setting]) -> Option<&'static str> {
     let wrong = plain(key);
     let far = |known: &'static str| (distance(&wrong, &plain(known)), known);
@@ -104,12 +104,12 @@ fn nearest(key: &str, settings: &[Setting]) -> Option<&'static str> {
     (changes <= 1 + wrong.len() / 6).then_some(known)
 }
 
-/// Without what people mix up: `Data-Dir` for `data_dir`.
+/// Normalizes common misspellings, such as `Data-Dir` for `data_dir`.
 fn plain(key: &str) -> String {
     key.to_ascii_lowercase().replace(['-', ' '], "_")
 }
 
-/// How many characters must be added, removed or changed.
+/// The edit distance: characters added, removed or changed.
 fn distance(from: &str, to: &str) -> usize {
     let to: Vec<char> = to.chars().collect();
     let mut row: Vec<usize> = (0..=to.len()).collect();

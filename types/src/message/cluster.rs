@@ -71,7 +71,7 @@ pub struct Relayed {
     pub node: NodeId,
     /// One of that node's stores.
     pub store: StoreId,
-    /// Its process, if the relay knows it.
+    /// Start number of its process, if the relay knows it.
     pub start: Option<StartNumber>,
     /// The message.
     pub message: Box<ControlUp>,
@@ -86,37 +86,37 @@ pub struct Heartbeat {
     pub peers: Vec<PeerEvidence>,
     /// Some of the volumes of which the node remembers erased replicas. Answered by [`ControlDown::Ended`].
     pub noted: Vec<NotedVolume>,
-    /// How long it waits, as a primary, for replicas that are away before other nodes get new ones. Told to people; no
-    /// decision looks at it. Zero: unknown.
+    /// How long the node, as a primary, waits for absent replicas before rebuilding them on other nodes. Informational
+    /// only. Zero: unknown.
     pub readopt_window: Duration,
-    /// How long its searches for places took, since the start of its process. Told to people as well.
+    /// Durations of its searches since the process started. Informational only.
     pub search_times: Vec<SearchTime>,
-    /// How often it has searched since then, also in vain.
+    /// Searches since the process started, including unsuccessful ones.
     pub searches: u64,
-    /// Bytes that replicas on the node have received to be filled since then.
+    /// Bytes received to fill the node's replicas since the process started.
     pub copied_bytes: u64,
-    /// What it sends over the primary network. Told to people as well. `None`: it does not know what that network
-    /// carries.
+    /// Outgoing traffic on the primary network. Informational only. `None` if the node does not know that network's
+    /// capacity.
     pub primary_use: Option<NetworkUse>,
-    /// The same of the replication network.
+    /// Likewise for the replication network.
     pub replication_use: Option<NetworkUse>,
 }
 
-/// What a node sends over one of its networks.
+/// A node's outgoing traffic on one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkUse {
-    /// Bytes of data in a second: the last whole one.
+    /// Data bytes sent in the last full second.
     pub bytes_per_second: u64,
-    /// Most bytes of data that it sends in a second.
+    /// Its limit on data bytes sent per second.
     pub ceiling_bytes_per_second: u64,
 }
 
-/// How many searches found a place for another replica within a certain time.
+/// A histogram bucket: the searches that placed a replica within a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SearchTime {
-    /// What took longer than the largest one is counted there, too.
+    /// Upper bound of the bucket. The last bucket also counts longer searches.
     pub within_millis: u32,
-    /// Searches that took longer than the next smaller time.
+    /// Searches in this bucket, excluding those in lower buckets.
     pub searches: u32,
 }
 
@@ -162,21 +162,20 @@ pub struct PeerEvidence {
     pub primary_net: PathState,
     /// Over the replication network.
     pub replication_net: PathState,
-    /// What is wrong with the primary network, although it is up. Told to people; no decision looks
-    /// at it.
+    /// Degradation of the primary network while it is up. Informational only.
     pub primary_poor: Option<PoorPath>,
-    /// The same of the replication network.
+    /// Likewise for the replication network.
     pub replication_poor: Option<PoorPath>,
 }
 
-/// A path that is up, but slow or lossy, by the last half minute.
+/// A path that is up, but was slow or lossy over the last 30 seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoorPath {
-    /// Usual time from a beat to its answer; 0: it is not slow.
+    /// Typical beat round-trip time; 0 if the path is not slow.
     pub round_trip_millis: u32,
-    /// Of a thousand packets, how many are lost and sent again; 0: it is not lossy.
+    /// Packets lost and retransmitted, per thousand; 0 if the path is not lossy.
     pub lost_permille: u32,
-    /// For how long it has been so.
+    /// How long the path has been degraded.
     pub since_millis: u32,
 }
 
@@ -228,8 +227,7 @@ pub enum ReplicaState {
     },
     /// Not in the in-sync set.
     Stale,
-    /// Its store has lost part of it. It takes no part, and its remaining content is no evidence of
-    /// anything.
+    /// Its store has lost part of it. It does not participate, and its remaining content cannot be trusted.
     Suspect,
     /// Erased on order.
     Gone,
@@ -260,7 +258,7 @@ pub struct Proposal {
 /// The changes that a primary may ask for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Make an in-sync secondary that does not answer stale.
+    /// Mark an unresponsive in-sync secondary as stale.
     RemoveSecondary {
         /// The secondary.
         replica: ReplicaId,
@@ -289,7 +287,7 @@ pub enum Change {
     /// Elect another in-sync replica as primary; this one stays in sync as a secondary. Sent when
     /// the control plane has asked for it ([`ControlDown::AskToFollow`]).
     Follow,
-    /// Make a learner that has all content in sync.
+    /// Promote a fully filled learner to the in-sync set.
     PromoteLearner {
         /// The learner.
         replica: ReplicaId,
@@ -349,8 +347,8 @@ pub enum ControlDown {
     /// Asks which configurations of these chunks the node has, after the control plane was
     /// recovered from a single member (design.md section 9). Answered by [`ControlUp::Configs`].
     TellConfigs(Vec<ChunkId>),
-    /// Volumes that the node has named in a heartbeat and that have ended: they are deleted, no node has a replica
-    /// left, and their ids are never used again. One note of the volume itself is enough.
+    /// Volumes from the node's heartbeat that have ended: they are deleted, no node has a replica left, and their ids
+    /// are never reused. The node then needs only one record for the whole volume.
     Ended(Vec<VolumeId>),
     /// To be passed on to a node whose own stream is down. Never relayed again.
     Relay {
@@ -377,9 +375,10 @@ pub struct SearchBudget {
     pub only_urgent: bool,
     /// Searches that one node may start per second; at least 1.
     pub per_second: u32,
-    /// A limit above both, however urgent a chunk is. It may be 0: an operator has stopped searches, or no node has room.
+    /// A hard limit that overrides the other two fields, however urgent a chunk is. May be 0: an operator has stopped
+    /// searches, or no node has free space.
     pub most_per_second: Option<u32>,
-    /// This node's part of what the zone may copy for chunks that can wait; 0: any amount.
+    /// This node's share of the zone's copy bandwidth for non-urgent chunks; 0: unlimited.
     pub copy_bytes_per_second: u64,
 }
 
@@ -387,13 +386,13 @@ impl SearchBudget {
     /// The limits when nothing is wrong (design.md section 7).
     pub const FULL: Self = Self::of_all(100);
 
-    /// All chunks of a node may search so often in a second.
+    /// A budget of `per_second` searches, open to all chunks of a node.
     #[must_use]
     pub const fn of_all(per_second: u32) -> Self {
         Self { only_urgent: false, per_second, most_per_second: None, copy_bytes_per_second: 0 }
     }
 
-    /// Only urgent ones may.
+    /// A budget for urgent chunks only.
     #[must_use]
     pub const fn of_urgent(per_second: u32) -> Self {
         Self { only_urgent: true, ..Self::of_all(per_second) }

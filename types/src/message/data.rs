@@ -37,10 +37,10 @@ use thiserror::Error;
 /// Version of the frames that this build supports; raised when a message changes its format.
 pub const DATA_PROTOCOL_VERSION: u16 = 6;
 
-/// Version in the hello of a client that sends [`DataMessage::Inspect`]. Everything else is as in
-/// [`DATA_PROTOCOL_VERSION`], which all others name, so that releases with and without that request
-/// work together; one without it refuses its sender by name. The next change of a format takes a
-/// higher number than both, and replaces both.
+/// Version in the hello of a client that sends [`DataMessage::Inspect`]. It is otherwise identical to
+/// [`DATA_PROTOCOL_VERSION`], which all other senders use, so that releases with and without that request interoperate.
+/// A release without it rejects such a client with a version error. The next format change must use a number above
+/// both, and replaces both.
 pub const INSPECT_PROTOCOL_VERSION: u16 = 7;
 
 const _: () = assert!(DATA_PROTOCOL_VERSION != INSPECT_PROTOCOL_VERSION);
@@ -264,7 +264,7 @@ pub enum DataMessage {
         /// At most [`crate::limit::INSPECT_BLOCKS_MAX`] blocks.
         range: BlockRange,
     },
-    /// What the replica has. All of it is committed, so replicas at the same position have the same.
+    /// The replica's content. All of it is committed, so replicas at the same position have identical content.
     Inspected {
         /// Number of the request.
         id: RequestId,
@@ -323,8 +323,8 @@ pub enum DataMessage {
         /// Chunks that the lease does not cover: another replica is primary under these epochs.
         except: Vec<(ChunkId, Epoch)>,
     },
-    /// A committed configuration that the sender has adopted. From the primary; or from the one before it, which
-    /// thereby gives up its read leases of the chunk.
+    /// A committed configuration that the sender has adopted. Sent by the primary, or by the previous primary, which
+    /// thereby gives up its read leases on the chunk.
     Adopt {
         /// The configuration.
         config: Box<ChunkConfig>,
@@ -447,7 +447,7 @@ pub enum DataMessage {
         /// Number of the question.
         round: u64,
     },
-    /// Blocks for a learner. What they show is committed, or written by what it has acknowledged.
+    /// Blocks for a learner. They contain only writes that are committed or that the learner has acknowledged.
     Copy {
         /// The chunk.
         chunk: ChunkId,
@@ -549,8 +549,8 @@ impl History {
     pub const KNOWS_FILLS: Uncommitted =
         Uncommitted { lsn: Lsn::ZERO, range: BlockRange::new(0, 0) };
 
-    /// Whether the learner has everything up to `last` even if another primary than the asking one
-    /// has begun to fill it.
+    /// Whether the learner has everything up to `last`, even if a primary other than the requester has begun to fill
+    /// it.
     #[must_use]
     pub fn knows_fills(&self) -> bool {
         self.uncommitted.first() == Some(&Self::KNOWS_FILLS)
@@ -595,8 +595,8 @@ pub enum Refusal {
     /// The request breaks a limit or lies outside the chunk: final for this request.
     #[error("the request is malformed: outside the chunk, too large, or too many in flight")]
     BadRequest,
-    /// No reachable replica has the range intact: it cannot be read, or fails its checksum. In answer to an
-    /// `Inspect`: the replica that was asked has not.
+    /// No reachable replica has the range intact: it cannot be read, or fails its checksum. In reply to an `Inspect`,
+    /// this refers only to the replica asked.
     #[error("{0} cannot be read: it is damaged in every reachable replica")]
     Unreadable(BlockRange),
 }
