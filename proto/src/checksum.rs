@@ -1,11 +1,12 @@
-//! Checksums of blocks: CRC32C, one for each.
+//! Per-block CRC32C checksums.
 //!
-//! The processor's instruction takes three cycles and can begin in every one, so four blocks are summed side by side.
-//! That takes half of the time of the crate `crc32c`, which cuts one block into pieces and joins their sums.
+//! The CPU instruction has a latency of three cycles but can issue every cycle, so four blocks are processed in
+//! parallel. That takes half the time of the `crc32c` crate, which splits one block into pieces and combines their
+//! checksums.
 
 use ashlar_types::BLOCK_SIZE;
 
-/// Blocks that are summed side by side.
+/// Blocks checksummed in parallel.
 const LANES: usize = 4;
 
 /// The checksum of each block. The last one may be short.
@@ -18,7 +19,7 @@ fn of_group(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
     #[cfg(target_arch = "x86_64")]
     if is_x86_feature_detected!("sse4.2") {
         #[allow(unsafe_code, reason = "not every processor has the instruction")]
-        // SAFETY: this one has it.
+        // SAFETY: this CPU supports the instruction.
         return unsafe { side_by_side(group) };
     }
     let mut blocks = group.chunks(BLOCK_SIZE);
@@ -44,7 +45,7 @@ fn side_by_side(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
 mod tests {
     use super::*;
 
-    /// Stored checksums were made by the crate.
+    /// Stored checksums were computed by the `crc32c` crate.
     #[test]
     fn any_number_of_blocks_at_any_address_has_the_sums_of_the_crate() {
         let bytes = (0..12_000_u32).map(|at| at.wrapping_mul(0x9e37_79b9).to_le_bytes());

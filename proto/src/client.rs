@@ -1,8 +1,8 @@
-//! The client of a control plane's API: any member answers, so they are tried in turn until one does.
+//! The control-plane API client. Any member accepts calls, so they are tried in turn until one answers.
 //!
-//! The caller decides what an error means ([`FailedTry`]): a command gives up sooner than a daemon. Calls
-//! from member to member do not come here, as a member knows which one leads; nor does the stream of a
-//! node, which lasts and follows the leader.
+//! The caller decides which errors to retry ([`FailedTry`]): a command gives up sooner than a daemon. Calls between
+//! members do not use this client, since a member knows the leader; nor does a node's stream, which is long-lived and
+//! follows the leader.
 
 use crate::connector::Connector;
 use crate::deadline::{BoundedChannel, DefaultDeadline};
@@ -15,17 +15,17 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status, TimeoutExpired};
 
-/// Waits between rounds over all members: an election takes about a second.
+/// Backoff between rounds over all members: an election takes about a second.
 const BETWEEN_ROUNDS: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(1) };
-/// With less time left no round is begun: it would only say that no member answered in time, whatever was wrong before.
+/// No round starts with less time left: its timeout would only mask the earlier error.
 const ROUND_MIN: Duration = Duration::from_millis(200);
-/// A member is asked for a sign of life when a call has waited so long.
+/// A member is pinged once a call has waited this long.
 const PING_EVERY: Duration = Duration::from_secs(1);
-/// One that gives none is given up, before the call is: the next try goes over a new connection.
+/// Ping timeout. The connection is dropped before the call times out, and the next attempt uses a new one.
 const PING_WITHIN: Duration = Duration::from_millis(1_500);
 
-/// A member of a control plane: its address and the way to it.
+/// A control-plane member's address and channel.
 #[derive(Clone, Debug)]
 pub struct MemberChannel {
     address: String,
@@ -33,11 +33,11 @@ pub struct MemberChannel {
 }
 
 impl MemberChannel {
-    /// The member at this address (`ip:port` or `http://ip:port`), which may take `connect_within` to accept
-    /// a connection. Connects when it is first called; must be made within a tokio runtime.
+    /// A channel to the member at this address (`ip:port` or `http://ip:port`), with connect timeout `connect_within`.
+    /// Connects on first use; must be created within a tokio runtime.
     ///
     /// # Errors
-    /// This is no address.
+    /// The address is invalid.
     pub fn at(
         address: &str,
         reach: &dyn Connector,
@@ -59,31 +59,31 @@ impl MemberChannel {
     }
 }
 
-/// How long a call is tried.
+/// The timeouts of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct CallLimits {
-    /// In all; [`Duration::MAX`]: until a member answers.
+    /// Overall timeout; [`Duration::MAX`] retries until a member answers.
     pub within: Duration,
-    /// At one member, before the next one is tried.
+    /// Timeout per member, before the next is tried.
     pub each: EachWithin,
 }
 
-/// How long one member is given.
+/// The timeout for one member.
 #[derive(Clone, Copy, Debug)]
 pub enum EachWithin {
-    /// So long at most.
+    /// A fixed upper limit.
     AtMost(Duration),
-    /// Half of the time that is left, and the last member of a round all of it: one that hangs does not
-    /// use up the time of the others.
+    /// Half of the remaining time, or all of it for the last member of a round, so that a hung member does not use up
+    /// the others' time.
     HalfOfRest,
 }
 
-/// A member that was called and did not do what it was asked for.
+/// A failed attempt at one member.
 #[derive(Debug)]
 pub struct FailedTry<'a> {
     /// Its address.
     pub address: &'a str,
-    /// Its error, or that of the connection; `None`: no answer came in time.
+    /// The member's or the connection's error; `None` on timeout.
     pub status: Option<&'a Status>,
     /// The time that is left for further tries.
     pub left: Duration,
@@ -101,11 +101,11 @@ impl fmt::Display for FailedTry<'_> {
 /// Why a call failed.
 #[derive(Debug)]
 pub enum CallError {
-    /// A member refused it, and the caller did not want to ask another one.
+    /// A member rejected the call, and the caller chose not to retry.
     Refused(Status),
     /// No member answered.
     Unanswered {
-        /// What the last member failed by; empty: there is no member.
+        /// The last member's error; empty if there are no members.
         last: String,
         /// The last member did not answer in time.
         timed_out: bool,
@@ -118,7 +118,7 @@ pub struct ControlPlaneClient {
     members: Vec<MemberChannel>,
     /// The one that answered last: it is called first.
     preferred: usize,
-    /// Random numbers that spread the rounds of many clients.
+    /// RNG for jitter, which spreads out the retries of many clients.
     jitter: fn() -> u64,
 }
 
@@ -135,8 +135,8 @@ impl ControlPlaneClient {
         &self.members
     }
 
-    /// Calls members in turn, round after round, until one answers. `may_ask_next` says of each failed try
-    /// whether another member, or the same one later, may answer.
+    /// Calls members in turn, round after round, until one answers. `may_ask_next` decides after each failed attempt
+    /// whether to retry, at another member or later at the same one.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -160,14 +160,14 @@ impl ControlPlaneClient {
                 return outcome;
             }
             sleep(wait).await;
-            // This process may have stood still meanwhile.
+            // This process may have been paused meanwhile.
             if time.left() < ROUND_MIN {
                 return outcome;
             }
         }
     }
 
-    /// Calls each member once, until one answers. Each has `each_within`.
+    /// Calls each member at most once, with timeout `each_within`, until one answers.
     ///
     /// # Errors
     /// See [`CallError`].
@@ -231,7 +231,7 @@ impl ControlPlaneClient {
     }
 }
 
-/// The time of a call.
+/// The time budget of a call.
 #[derive(Clone, Copy, Debug)]
 struct TimeLeft {
     began: Instant,
@@ -244,14 +244,14 @@ impl TimeLeft {
     }
 }
 
-/// Whether the connection broke, or was never made. An error that a member sent has no cause on this side.
+/// Whether the connection broke or was never established. An error sent by a member has no local source error.
 #[must_use]
 pub fn is_broken(status: &Status) -> bool {
     let mut causes = std::iter::successors(status.source(), |&cause| cause.source()).peekable();
     causes.peek().is_some() && !causes.any(|cause| cause.is::<TimeoutExpired>())
 }
 
-/// What went wrong at the bottom: tonic wraps the error of the host ("connection refused") in its own ones.
+/// The innermost error: tonic wraps the OS error ("connection refused") in its own.
 #[must_use]
 pub fn root_cause(status: &Status) -> String {
     let deepest = std::iter::successors(status.source(), |&cause| cause.source()).last();
@@ -335,7 +335,7 @@ mod tests {
         let within = ROUND_MIN * 2;
         let limits = CallLimits { within, each: EachWithin::HalfOfRest };
         let calls = AtomicUsize::new(0);
-        // Nobody would answer another round.
+        // No member would answer another round.
         let refuse_once = |_channel| {
             let is_first_round = calls.fetch_add(1, Ordering::Relaxed) < 3;
             async move {

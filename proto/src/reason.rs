@@ -266,7 +266,7 @@ impl ApiError {
         self
     }
 
-    /// Whether only room is missing that deleted replicas still take, so that the same call will soon succeed.
+    /// Whether the only shortage is space not yet reclaimed from deleted replicas, so that a retry will soon succeed.
     #[must_use]
     pub fn awaits_room(&self) -> bool {
         self.reason == Reason::InsufficientVolumeCapacity

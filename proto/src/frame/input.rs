@@ -1,20 +1,20 @@
-//! Received bytes that wait to become frames.
+//! Receive buffering for frames.
 //!
-//! Small frames share a buffer, so that one read takes many. The blocks of a large frame are read into a buffer of
-//! their own, which the caller provides. If that is aligned, they go to a disk from there, and are never copied.
+//! Small frames share a buffer, so that one read gets many. The blocks of a large frame are read into a separate
+//! buffer, which the caller provides. If that is aligned, they are written to disk from there, without a copy.
 
 use super::{Frame, FrameError, FrameHeader, message};
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::{self, IoSliceMut};
 
-/// Blocks of at least so many bytes get a buffer of their own. It costs a read for each frame.
+/// Block data of at least this size gets its own buffer, at the cost of one read per frame.
 pub const LARGE_BYTES: usize = 64 << 10;
 
-/// Most bytes that are read ahead behind a large frame, because the next one is probably large too: its header, and its
-/// body with the checksums of 256 blocks.
+/// Read-ahead limit after a large frame, since the next is probably large too: enough for its header, and its body with
+/// the checksums of 256 blocks.
 const AHEAD_BYTES: usize = 2 << 10;
 
-/// See the module. `B` is the buffer of a large frame.
+/// Buffers received bytes and splits them into frames. `B` is the buffer type for large frames.
 #[derive(Debug)]
 pub struct FrameInput<B> {
     shared: BytesMut,
@@ -80,11 +80,11 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         Ok(None)
     }
 
-    /// Reads once from the connection, and returns what that has returned: either by `append`, into the free space of
-    /// a buffer, or by `fill`, into several places.
+    /// Reads once from the connection and returns the read's result. Uses either `append`, into a buffer's free space,
+    /// or `fill`, a vectored read.
     ///
     /// # Errors
-    /// That of the read.
+    /// The read's error.
     pub fn read(
         &mut self,
         append: impl FnOnce(&mut BytesMut) -> io::Result<usize>,

@@ -188,8 +188,7 @@ fn holes_without_end_are_taken_without_a_walk_over_them() {
     }
 }
 
-/// The frames in `bytes`, each read of which brings at most `step` of them; and how many were appended to the
-/// shared buffer.
+/// The frames in `bytes`, read at most `step` bytes at a time, and the number of bytes appended to the shared buffer.
 fn received(mut bytes: &[u8], step: usize) -> Result<(Vec<Frame>, usize), FrameError> {
     let mut input = FrameInput::new(BytesMut::new(), 128 << 10, |len| vec![0xee; len]);
     let (mut frames, mut appended) = (Vec::new(), 0);

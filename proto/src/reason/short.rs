@@ -1,17 +1,17 @@
-//! Keeps a refusal small enough for gRPC trailers.
+//! Truncates an error to fit in gRPC trailers.
 //!
-//! Some texts grow with the number of nodes, or repeat what the caller sent. Clients take 8 KiB of trailers for
-//! certain; beyond their limit they see a broken connection in place of the reason.
+//! Some texts grow with the number of nodes, or echo the caller's input. Clients are only guaranteed to accept 8 KiB of
+//! trailers; beyond their limit, they see a broken connection instead of the reason.
 
 use super::ApiError;
 
 /// Most bytes that the texts of a refusal take in trailers. The rest of 8 KiB is for names and numbers.
 const TRAILERS_BYTES_MAX: usize = 7 << 10;
-/// Lengths to which texts are cut, until all of them fit: the longest first.
+/// Truncation lengths, tried from the longest until all texts fit.
 const TEXT_BYTES: [usize; 6] = [2_048, 1_024, 512, 256, 128, 64];
-/// Most entries of a list of violations in a refusal that is cut.
+/// Maximum entries per list of violations in a truncated error.
 const VIOLATIONS_MAX: usize = 8;
-/// Room for the note about what is left out.
+/// Space reserved for the note about what was omitted.
 const NOTE_BYTES: usize = 32;
 
 impl ApiError {
@@ -22,7 +22,7 @@ impl ApiError {
             if short.trailers_bytes() <= TRAILERS_BYTES_MAX {
                 break;
             }
-            // Always from the whole text, so that what is left out is counted once.
+            // Always truncate from the full text, so that omissions are counted once.
             short = self.clone();
             short.cut(bytes_max);
         }
@@ -53,7 +53,7 @@ impl ApiError {
     }
 }
 
-/// The text in at most `bytes_max` bytes, which are fewer than it has. Of a list, whole items are left out and counted.
+/// Shortens a text that exceeds `bytes_max` bytes. From a list, whole items are omitted and counted.
 fn without_middle(text: &str, bytes_max: usize) -> String {
     let kept = bytes_max.saturating_sub(NOTE_BYTES);
     let end_bytes = kept / 4;
@@ -82,7 +82,7 @@ mod tests {
     use super::super::Reason;
     use super::*;
 
-    /// What hyper and gRPC count of the trailers.
+    /// The size of the trailers, as hyper and gRPC count it.
     fn trailers_bytes(error: &ApiError) -> usize {
         let answer = error.to_status().into_http::<()>();
         answer.headers().iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum()
