@@ -9,30 +9,30 @@ pub const SETTINGS: &[Setting] = &[
         "member",
         "number",
         "from 1",
-        "Number of the member. One that is added later gets its number from `ashlar controlplane \
+        "Number of the member. A member added later gets its number from `ashlar controlplane \
          add`.",
     ),
-    Setting::required("data_dir", "folder", "", "Folder of this member alone."),
+    Setting::required("data_dir", "folder", "", "Data folder. Must not be shared."),
     Setting::required(
         "listen",
         "ip:port",
         "",
-        "Where its gRPC services listen: for nodes, clients, operators and other members.",
+        "gRPC listen address for nodes, clients, operators and other members.",
     ),
     Setting::optional(
         "peers",
         "{}",
         "number = ip:port",
-        "1, 3 or 5 members, this one too",
-        "The members that the zone begins with. Required without `join`. Once members have been \
-         replaced, the zone's own list counts.",
+        "1, 3 or 5 members, including this one",
+        "The zone's initial members. Required without `join`. After a membership change, the \
+         zone's own list takes precedence.",
     ),
     Setting::optional(
         "bootstrap",
         "false",
         "",
         "",
-        "The zone is new, so an empty folder is no loss. Remove it once the zone has formed: a \
+        "Allows an empty data folder in a new zone. Remove it once the zone has formed: a \
          member that has lost its disk must not vote again.",
     ),
     Setting::optional(
@@ -40,7 +40,7 @@ pub const SETTINGS: &[Setting] = &[
         "[]",
         "list of ip:port",
         "without `peers` and `bootstrap`",
-        "Members of a zone that this one was added to.",
+        "Existing members of the zone that this member joins.",
     ),
     Setting::optional(
         "zones",
@@ -48,8 +48,8 @@ pub const SETTINGS: &[Setting] = &[
         "name = list of ip:port",
         "16 zones, 10 addresses each",
         "The zones of the region, with some members of each. Calls for another zone are \
-         forwarded there. The table may name this zone too, so that all members can have the same \
-         one.",
+         forwarded there. May include this zone, so that all members can use the same \
+         table.",
     ),
     Setting::optional(
         "insecure",
@@ -64,16 +64,16 @@ pub const SETTINGS: &[Setting] = &[
         "32",
         "nodes",
         "5 to 1024",
-        "With how many others a node shares chunks, as long as there is a choice \
-         ([reason](decisions/0014-placement.md)). The same for all members.",
+        "Soft limit on the number of other nodes that a node shares chunks with \
+         ([reason](decisions/0014-placement.md)). Must match on all members.",
     ),
     Setting::optional(
         "placement.headroom_percent",
         "20",
         "percent",
         "0 to 50",
-        "Largest part of the zone's capacity that new volumes leave to lost replicas ([what is \
-         kept](design.md#7-rebuilding-replicas)). 0: none. The same for all members.",
+        "Maximum share of the zone's capacity reserved for rebuilding replicas ([what is \
+         reserved](design.md#7-rebuilding-replicas)). 0: none. Must match on all members.",
     ),
     Setting::optional(
         "timing.raft_heartbeat_millis",
@@ -87,21 +87,21 @@ pub const SETTINGS: &[Setting] = &[
         "600",
         "milliseconds",
         "at least three heartbeats",
-        "Shortest time without a leader before an election; the longest is twice as long.",
+        "Minimum election timeout. The maximum is twice this.",
     ),
     Setting::optional(
         "timing.compact_after_entries",
         "8192",
         "log entries",
         "",
-        "After how many entries a snapshot is taken and the log is cut.",
+        "Number of entries after which a snapshot is taken and the log is compacted.",
     ),
     Setting::optional(
         "small_chunks",
         "false",
         "",
         "",
-        "For tests: volumes may have chunks below 64 MiB, down to 64 KiB. The same for all \
+        "For tests: volumes may have chunks below 64 MiB, down to 64 KiB. Must match on all \
          members.",
     ),
 ];

@@ -22,8 +22,8 @@ impl ErasureWatch {
         Self { waiting: BTreeSet::new(), since: now }
     }
 
-    /// Checks which tracked replicas have been erased. Only then are new ones added, so that a volume deleted meanwhile
-    /// cannot hide a stall.
+    /// Drops erased replicas from the sample. It is refilled only once empty, so that a volume deleted meanwhile cannot
+    /// hide a stall.
     pub(super) fn look(
         &mut self,
         now: Time,
