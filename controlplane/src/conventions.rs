@@ -32,7 +32,7 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
     if let Some(token) = request.client_token() {
         if token.is_empty() {
             let problem = format!(
-                "a call that changes something needs one, so that it can be repeated without harm: 1 to \
+                "a call that changes something needs one, so that it can safely be retried: 1 to \
                  {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters, new for each change and the same \
                  whenever the call is repeated"
             );

@@ -126,7 +126,7 @@ pub(crate) mod api_error {
     /// A watcher resumes from a revision that the zone has not reached.
     pub(crate) fn not_reached(from: u64) -> ApiError {
         let text =
-            format!("the zone has not got to revision {from} yet; is it one of another zone?");
+            format!("the zone has not reached revision {from} yet; is it from another zone?");
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 

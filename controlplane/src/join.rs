@@ -170,7 +170,7 @@ pub(crate) async fn report_lost(checked: &CheckedConfig, error: &ServerError) {
         async move { client.report_lost_member(request).await }
     });
     if let Err(CallError::Unanswered { last, .. }) = told.await {
-        tracing::debug!(%last, "no member took the report that this member's store is lost");
+        tracing::debug!(%last, "could not report this member's lost store to any member");
     }
 }
 

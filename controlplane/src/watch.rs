@@ -265,7 +265,7 @@ pub(crate) fn serve<W: WatchRequest>(
     watchers: &Arc<Semaphore>,
 ) -> Result<WatchMessage<W::WatchMessage>, Status> {
     let Ok(place) = Arc::clone(watchers).try_acquire_owned() else {
-        return Err(api_error::throttled("this member serves as many watchers as it can").into());
+        return Err(api_error::throttled("this member has reached its limit of watchers").into());
     };
     let (sender, news) = mpsc::channel(BUFFER);
     // Reserves room for the final error, however full the buffer is by then.

@@ -36,13 +36,13 @@ pub enum ChangeError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// Another membership change is pending.
-    #[error("another change of members is under way; ask again when it is done")]
+    #[error("another change of members is under way; try again when it is done")]
     Pending,
     /// Not a member.
     #[error("{0} is not a member")]
     Unknown(u64),
     /// The leader cannot carry out its own removal.
-    #[error("member {0} is the leader; ask again when another one is")]
+    #[error("member {0} is the leader; retry after a leader change")]
     Leads(u64),
     /// No voter would remain.
     #[error("member {0} is the last voter")]

@@ -12,7 +12,7 @@ pub const SETTINGS: &[Setting] = &[
         "Number of the member. A member added later gets its number from `ashlar controlplane \
          add`.",
     ),
-    Setting::required("data_dir", "folder", "", "Data folder. Must not be shared."),
+    Setting::required("data_dir", "folder", "", "Data folder, never shared."),
     Setting::required(
         "listen",
         "ip:port",
@@ -23,7 +23,7 @@ pub const SETTINGS: &[Setting] = &[
         "peers",
         "{}",
         "number = ip:port",
-        "1, 3 or 5 members, including this one",
+        "1, 3 or 5, including this one",
         "The zone's initial members. Required without `join`. After a membership change, the \
          zone's own list takes precedence.",
     ),

@@ -618,7 +618,7 @@ fn note_not_taken(error: ProposeError) {
     match error {
         ProposeError::TooLong(_) => tracing::error!(%error, "a change can never be committed"),
         ProposeError::NotLeader | ProposeError::Busy => {
-            tracing::debug!(%error, "Raft does not take a change now");
+            tracing::debug!(%error, "Raft rejected a change for now");
         }
     }
 }

@@ -72,7 +72,7 @@ impl Member {
         let after = match request.page_token.as_str() {
             "" => None,
             text => Some(text.parse().map_err(|_| {
-                api_error::invalid("page_token", "not a token of an earlier answer")
+                api_error::invalid("page_token", "not a token from an earlier page")
             })?),
         };
         let filter = Filter::parse(&request.filter)

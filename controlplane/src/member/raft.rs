@@ -149,7 +149,7 @@ impl LockedRaft {
             self.driver.tick();
         } else {
             if self.driver.is_leader() {
-                tracing::error!("this member is stalled; another one has to lead");
+                tracing::error!("this member is stalled; giving up leadership");
             }
             self.driver.tick_without_standing();
         }

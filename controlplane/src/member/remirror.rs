@@ -150,7 +150,7 @@ fn begin(token: &str, only: Option<VolumeId>) -> Result<Bound<ChunkId>, ApiError
         return Ok(only.map_or(Bound::Unbounded, first));
     }
     let last = chunk_of(token)
-        .ok_or_else(|| api_error::invalid("page_token", "not a token of an earlier answer"))?;
+        .ok_or_else(|| api_error::invalid("page_token", "not a token from an earlier page"))?;
     Ok(Bound::Excluded(last))
 }
 

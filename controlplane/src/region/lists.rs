@@ -38,7 +38,7 @@ impl ListOfAllZones {
                         Err(_) => {
                             let error = api_error::invalid(
                                 "page_token",
-                                "not a token of an earlier answer",
+                                "not a token from an earlier page",
                             );
                             return GatewayStep::Done(Err(error.into()));
                         }
