@@ -10,7 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use ashlar_types::limit::REQUESTS_PER_CONNECTION_MAX;
 use ashlar_types::{ChunkIndex, NodeId, RequestId, Time};
 
-/// A check looks at all requests. With more than these, one after every input would take all the time.
+/// A check visits all requests. Above this number, checking after every input would be too slow.
 const ALWAYS_CHECKED_MAX: usize = 2_048;
 
 impl VolumeCore {
@@ -21,7 +21,7 @@ impl VolumeCore {
     /// Asserts the invariants.
     ///
     /// # Panics
-    /// If one is broken: a request could be lost, answered twice, or sent out of order.
+    /// If one is violated: a request could be lost, completed twice, or sent out of order.
     pub fn check(&self) {
         assert!(self.parts.len() <= PARTS_MAX, "more parts than the table may hold");
         self.check_fence();

@@ -1,18 +1,18 @@
-//! What a request brings, in bytes: cut out of the blocks that nodes have answered with.
+//! The result of a request in bytes, extracted from the blocks that nodes returned.
 
 use crate::op::ReadPiece;
 use alloc::vec::Vec;
 use ashlar_types::{BLOCK_SIZE, BlockData, Sums};
 use bytes::Bytes;
 
-/// What a read brought; empty for everything else.
+/// The result of a read; empty for other requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Content {
     /// Pieces in order, without gaps.
     pub pieces: Vec<Piece>,
 }
 
-/// Part of what a read brought.
+/// Part of a read's result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// Bytes.
@@ -28,13 +28,13 @@ impl Content {
         self.pieces.iter().map(|piece| piece.len as usize).sum()
     }
 
-    /// Whether there is nothing.
+    /// Whether the content is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pieces.is_empty()
     }
 
-    /// Everything in one piece; copies only where there are several, or holes.
+    /// The content as one buffer; copies only if there are several pieces, or holes.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         if let [Piece { data: Some(data), .. }] = self.pieces.as_slice() {
@@ -68,7 +68,7 @@ impl Content {
         content
     }
 
-    /// Data and holes within the bytes `skip..skip + len` of blocks of which these runs have data.
+    /// Data and holes within the bytes `skip..skip + len`, given the runs of blocks that have data.
     pub(crate) fn of_survey(runs: &[(u32, u32)], skip: usize, len: usize) -> Self {
         let mut content = Self::default();
         let (mut at, end) = (skip, skip + len);
@@ -88,9 +88,9 @@ impl Content {
         content
     }
 
-    /// Appends, and joins holes that meet.
+    /// Appends a piece, merging adjacent holes.
     fn push(&mut self, len: usize, data: Option<Bytes>) {
-        // A request is of at most 4 GiB.
+        // A request is at most 4 GiB.
         let len = u32::try_from(len).unwrap_or(u32::MAX);
         match (self.pieces.last_mut(), &data) {
             (Some(last), None) if last.data.is_none() => last.len += len,
@@ -99,7 +99,7 @@ impl Content {
     }
 }
 
-/// Calls for each run of blocks with data, or of holes, with its length in bytes.
+/// Calls `each` for every run of data blocks or holes, with its length in bytes.
 fn runs(data: &BlockData, each: &mut dyn FnMut(usize, Option<Bytes>)) {
     let count = data.range.count as usize;
     match &data.sums {

@@ -27,8 +27,8 @@ pub const FILE_NAME: &str = "volume";
 pub const WRITE_BYTES_MAX: u32 = 1 << 20;
 /// Largest message that the kernel may send: a write with its headers.
 pub const MESSAGE_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
-/// Most asynchronous requests that the kernel may have open: a few pass 256 writes that wait for space, and all of them
-/// leave room in the volume for synchronous ones.
+/// Maximum number of outstanding asynchronous kernel requests: a few can pass 256 writes that wait for space, and the
+/// volume still has capacity for synchronous ones.
 const BACKGROUND_MAX: u16 = 272;
 
 const MAJOR: u32 = 7;
@@ -38,7 +38,7 @@ const MINOR_MIN: u32 = 31;
 const ROOT: u64 = 1;
 const FILE: u64 = 2;
 
-/// Error numbers of Linux, as far as the file needs them.
+/// The Linux error numbers used here.
 mod errno {
     pub(super) const NOT_PERMITTED: i32 = 1;
     pub(super) const NOT_FOUND: i32 = 2;
@@ -62,20 +62,20 @@ pub struct FileFacts {
     pub user: u32,
     /// Group.
     pub group: u32,
-    /// All its times, in seconds since 1970.
+    /// All its timestamps, in seconds since 1970.
     pub made_seconds: u64,
 }
 
-/// What a message asks for.
+/// A parsed kernel message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FuseMessage<'a> {
     /// Id of the request, for the answer.
     pub unique: u64,
-    /// What to do about it.
+    /// The action to take.
     pub answer: FuseAction<'a>,
 }
 
-/// What to do about a message. Ranges lie within the file and are not empty.
+/// The action to take for a message. Ranges lie within the file and are not empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FuseAction<'a> {
     /// Send this.
@@ -94,7 +94,7 @@ pub enum FuseAction<'a> {
         /// The bytes.
         data: &'a [u8],
     },
-    /// Make the range read as zero and give its space back, then send [`done`].
+    /// Zero the range and free its space, then send [`done`].
     Zero {
         /// First byte.
         offset: u64,
@@ -103,7 +103,7 @@ pub enum FuseAction<'a> {
     },
     /// Wait for the writes before it, then send [`done`].
     Flush,
-    /// No answer is wanted.
+    /// No reply is expected.
     Nothing,
     /// Send this: it is the last message.
     Last(Bytes),
@@ -126,7 +126,7 @@ pub enum FuseError {
 /// Result of the negotiation with the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NegotiatedFeatures {
-    /// The kernel can be told to repeat the requests that have no answer (Linux 6.9).
+    /// The kernel can resend unanswered requests (Linux 6.9).
     pub resends: bool,
 }
 
@@ -159,7 +159,7 @@ pub fn negotiate(message: &[u8]) -> Result<(Bytes, NegotiatedFeatures), FuseErro
 /// Parses a message into a command.
 ///
 /// # Errors
-/// The message is malformed: the connection cannot go on.
+/// The message is malformed: the connection must be closed.
 pub fn answer<'a>(message: &'a [u8], file: &FileFacts) -> Result<FuseMessage<'a>, FuseError> {
     let (head, body) = request::split(message)?;
     let unique = head.unique;
@@ -232,9 +232,9 @@ impl FileFacts {
         }
     }
 
-    /// Punching a hole and zeroing a range both give space back. The kernel lets nobody else write or trim the file
-    /// until that is answered. Zeroes that take space would wait for it on a full disk, where only a trim makes room.
-    /// To refuse the range would be worse: `fallocate -z` fails then, and a loop device passes no zeroes on any more.
+    /// Punching a hole and zeroing a range both free space. The kernel blocks all other writes and trims of the file
+    /// until the reply. Allocated zeroes would wait for space on a full disk, where only a trim frees any. Rejecting
+    /// the request would be worse: `fallocate -z` would fail, and a loop device would stop forwarding write-zeroes.
     fn allocate<'a>(
         &self,
         unique: u64,

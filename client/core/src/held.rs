@@ -1,36 +1,36 @@
-//! What long zeroings have not begun, and the writes that wait for it.
+//! The remainders of long zeroings, and the writes that wait for them.
 //!
-//! A zeroing of many GiB runs in steps, and the order of a chunk (`order.rs`) has only the parts of the present one.
-//! Here is the rest, in bytes of the volume. Invariants:
-//! - a write waits here while an earlier zeroing still has to begin what it overlaps, or while an earlier
-//!   overlapping write waits here: so overlapping writes enter the order of their chunk as they were submitted;
-//! - a step of a zeroing begins with what others wait for: a small write waits for that, not for the whole.
+//! A zeroing of many GiB runs in steps, and a chunk's write order (`order.rs`) contains only the parts of the current
+//! step. This module tracks the remainder, as byte ranges of the volume. Invariants:
+//! - a write waits here while it overlaps the remainder of an earlier zeroing, or an earlier write that waits here, so
+//!   overlapping writes enter their chunk's order in submission order;
+//! - a step starts with the ranges that other writes wait for, so a small write does not wait for the whole zeroing.
 //!
-//! Writes elsewhere, and where the zeroing has been, do not wait here.
+//! Writes outside a remainder, including those to ranges already zeroed, do not wait here.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// Rests of zeroings, and the writes behind them. Requests are named by the order of their submission.
+/// Remainders of zeroings, and the writes that they block. Requests are identified by submission number.
 #[derive(Debug, Default)]
 pub(crate) struct HeldWrites {
-    /// For each zeroing, ranges that are not empty, in order and apart.
+    /// For each zeroing: non-empty, sorted, disjoint ranges.
     rests: BTreeMap<u64, Vec<Range<u64>>>,
     /// In order of submission.
     waiting: Vec<HeldPart>,
-    /// What nobody is in the way of any more, since the last [`Self::release`]: only what meets it may go on.
+    /// Ranges unblocked since the last [`Self::release`]: only writes that overlap them can proceed.
     opened: Vec<Range<u64>>,
-    /// How often a part that waits was compared with all others.
+    /// How many times a waiting part was compared with all others.
     #[cfg(test)]
     judged: usize,
-    /// Holds nothing back: shows that the tests would notice.
+    /// Disables holding back, to prove that the tests detect it.
     #[cfg(test)]
     pub(crate) broken: bool,
 }
 
-/// Part of a write, in this slot of the table of parts.
+/// Part of a write, with its slot in the part table.
 #[derive(Debug)]
 struct HeldPart {
     number: u64,
@@ -39,20 +39,20 @@ struct HeldPart {
 }
 
 impl HeldWrites {
-    /// Whether no zeroing has a rest. Then nothing waits either, once [`Self::release`] was called.
+    /// Whether no zeroing has a remainder. If so, no write waits after [`Self::release`].
     pub(crate) fn is_empty(&self) -> bool {
         self.rests.is_empty()
     }
 
-    /// Adds what a new zeroing has not begun.
+    /// Adds the remainder of a new zeroing.
     pub(crate) fn add_rest(&mut self, number: u64, rest: Range<u64>) {
         if !rest.is_empty() {
             self.rests.insert(number, vec![rest]);
         }
     }
 
-    /// What a zeroing is to begin next, in one range; `None` if it has begun everything. What others wait for comes
-    /// first, in whole parts of so many bytes.
+    /// The next range to zero; `None` if nothing remains. Ranges that other writes wait for come first, in whole parts
+    /// of `part_bytes`.
     pub(crate) fn next_of(&self, number: u64, part_bytes: u64) -> Option<Range<u64>> {
         let rest = self.rests.get(&number)?;
         let mut behind = self.waiting.iter().filter(|waiting| waiting.number > number);
@@ -65,7 +65,8 @@ impl HeldWrites {
         wanted.or_else(|| rest.first().cloned())
     }
 
-    /// A zeroing has begun this part of a range of its rest. Call [`Self::release`] after its parts are in order.
+    /// Removes a started range from a zeroing's remainder. Call [`Self::release`] once its parts are in the write
+    /// order.
     pub(crate) fn begin(&mut self, number: u64, begun: &Range<u64>) {
         let Some(rest) = self.rests.get_mut(&number) else { return };
         self.opened.push(begun.clone());
@@ -79,7 +80,7 @@ impl HeldWrites {
         }
     }
 
-    /// Forgets the rest of a zeroing that has ended. Returns whether there was one: then call [`Self::release`].
+    /// Drops the remainder of a finished zeroing. Returns whether there was one; if so, call [`Self::release`].
     pub(crate) fn end(&mut self, number: u64) -> bool {
         let rest = self.rests.remove(&number);
         let had_rest = rest.is_some();
@@ -102,7 +103,7 @@ impl HeldWrites {
         waits
     }
 
-    /// Removes a part that was given up while it waited. Returns whether it was here: then call [`Self::release`].
+    /// Removes a part that was abandoned while waiting. Returns whether it was here; if so, call [`Self::release`].
     pub(crate) fn leave(&mut self, slot: u16) -> bool {
         let Some(at) = self.waiting.iter().position(|waiting| waiting.slot == slot) else {
             return false;
@@ -111,7 +112,7 @@ impl HeldWrites {
         true
     }
 
-    /// Removes the parts that have nothing to wait for any more, and appends their slots in order of submission.
+    /// Removes the parts that are no longer blocked, and appends their slots in submission order.
     pub(crate) fn release(&mut self, freed: &mut Vec<u16>) {
         let mut opened = core::mem::take(&mut self.opened);
         let mut ahead: Vec<HeldPart> = Vec::new();
@@ -131,7 +132,7 @@ impl HeldWrites {
                 continue;
             }
             freed.push(waiting.slot);
-            // Others may have waited for this one alone.
+            // Other writes may have been blocked only by this one.
             let Range { start, end } = waiting.bytes;
             if !opened.iter().any(|range| range.start <= start && end <= range.end) {
                 opened.push(start..end);
@@ -140,17 +141,17 @@ impl HeldWrites {
         self.waiting = ahead;
     }
 
-    /// Whether a zeroing submitted before this request still has to begin some of these bytes.
+    /// Whether these bytes overlap the remainder of a zeroing submitted before this request.
     fn meets_rest(&self, number: u64, bytes: &Range<u64>) -> bool {
         self.rests.range(..number).any(|(_, rest)| first_overlap(rest, bytes).is_some())
     }
 
-    /// The zeroings that have a rest.
+    /// The zeroings that have a remainder.
     pub(crate) fn zeroings(&self) -> impl Iterator<Item = u64> + '_ {
         self.rests.keys().copied()
     }
 
-    /// Panics if rests are malformed, or if a write waits although nothing is in its way.
+    /// Panics if a remainder is malformed, or if a write waits although nothing blocks it.
     pub(crate) fn check(&self) {
         for rest in self.rests.values() {
             let mut last = 0;
@@ -178,7 +179,7 @@ impl HeldPart {
     }
 }
 
-/// The first range that overlaps the bytes; the ranges are in order and apart.
+/// The first range that overlaps the bytes; the ranges are sorted and disjoint.
 fn first_overlap<'a>(ranges: &'a [Range<u64>], bytes: &Range<u64>) -> Option<&'a Range<u64>> {
     let at = ranges.partition_point(|range| range.end <= bytes.start);
     ranges.get(at).filter(|range| range.start < bytes.end)
@@ -221,7 +222,7 @@ mod tests {
         assert!(held.enter(2, 1, 5..20));
         assert!(held.enter(4, 2, 15..30));
         assert!(!held.enter(5, 3, 30..40));
-        // A later step of an earlier zeroing does not wait for what came after it.
+        // A later step of an earlier zeroing does not wait for requests submitted after that zeroing.
         assert!(!held.enter(1, 4, 15..16));
         assert!(released(&mut held).is_empty());
         assert!(held.leave(1) && !held.leave(1));

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use core::time::Duration;
 use thiserror::Error;
 
-/// Most parts (pieces of requests, one frame each) in progress per volume. A part holds at most 1 MiB, typically
-/// 4 KiB. This bounds the table of parts; the shell bounds the bytes.
+/// Maximum number of parts (pieces of requests, one frame each) in progress per volume. A part holds at most 1 MiB,
+/// typically 4 KiB. This bounds the part table; the shell bounds the bytes.
 pub const PARTS_MAX: usize = 4_096;
-/// Most parts that one request may split into. Callers split larger requests.
+/// Maximum number of parts per request. Callers split larger requests.
 pub const PARTS_PER_REQUEST_MAX: usize = 512;
 
 const _: () = assert!(PARTS_PER_REQUEST_MAX < PARTS_MAX && PARTS_MAX < u16::MAX as usize);
@@ -23,24 +23,24 @@ const _: () = assert!(PARTS_PER_REQUEST_MAX < PARTS_MAX && PARTS_MAX < u16::MAX 
 pub struct VolumeSettings {
     /// The volume.
     pub volume: VolumeId,
-    /// Its size and the size of its chunks.
+    /// Volume size and chunk size.
     pub geometry: Geometry,
-    /// Generation of the attachment; [`Generation::READER`] for a reader beside it, which refuses
-    /// writes and is fenced by no attachment.
+    /// Generation of the attachment; [`Generation::READER`] for a reader, which rejects writes and is never fenced by
+    /// an attachment.
     pub generation: Generation,
-    /// Number of the first connection; later ones count up. It must be above every number that this attachment
+    /// Session number of the first connection; later ones count up. It must exceed every number that this attachment
     /// has used before (callers keep a durable counter).
     pub first_session: SessionId,
-    /// Refuse writes here, whatever the attachment allows.
+    /// Reject writes locally, even if the attachment allows them.
     pub read_only: bool,
-    /// What happens when a request cannot be carried out for a long time.
+    /// How to handle a request that is blocked for a long time.
     pub policy: WaitPolicy,
 }
 
-/// What happens when a request cannot be carried out for a long time.
+/// How to handle a request that is blocked for a long time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum WaitPolicy {
-    /// Wait until it can be carried out: the device never returns an error for a transient fault.
+    /// Wait indefinitely: the device never returns an error for a transient fault.
     #[default]
     Wait,
     /// Fail the request with [`OpError::TimedOut`] after this time.
@@ -51,8 +51,8 @@ pub enum WaitPolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub u64);
 
-/// What a user of the volume asks for. Offsets and lengths are in bytes and need no alignment: what is not whole
-/// blocks is read, modified and written in order with everything that overlaps it.
+/// An I/O request. Offsets and lengths are in bytes and need no alignment: partial blocks use read-modify-write,
+/// ordered with everything that overlaps them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Io {
     /// Read.
@@ -62,7 +62,7 @@ pub enum Io {
         /// Bytes, not zero.
         len: u32,
     },
-    /// Say where there is data, to whole blocks: pieces as of a read, those with data without bytes.
+    /// Report which blocks have data. Returns pieces like a read, but without the bytes.
     Survey {
         /// First byte.
         offset: u64,
@@ -76,19 +76,19 @@ pub enum Io {
         /// The bytes, not empty.
         data: Bytes,
     },
-    /// Make a range read as zero and give its space back: discard and write-zeroes alike.
+    /// Zero a range and free its space: used for both discard and write-zeroes.
     Zero {
         /// First byte.
         offset: u64,
         /// Bytes, not zero.
         len: u64,
     },
-    /// Complete when every write submitted before is.
+    /// Completes when all previously submitted writes have completed.
     Flush,
 }
 
 impl Io {
-    /// Whether it changes what others read, or may.
+    /// Whether the request may modify the volume.
     pub(crate) const fn writes(&self) -> bool {
         match self {
             Self::Read { .. } | Self::Survey { .. } | Self::Flush => false,
@@ -96,7 +96,7 @@ impl Io {
         }
     }
 
-    /// First byte and length of what it is about.
+    /// Offset and length of the request.
     pub(crate) fn range(&self) -> Option<(u64, u64)> {
         match self {
             Self::Read { offset, len } | Self::Survey { offset, len } => {
@@ -109,61 +109,61 @@ impl Io {
     }
 }
 
-/// Everything that the core reacts to. Repeated and late events of connections are harmless.
+/// All inputs of the core. Duplicate and late connection events are harmless.
 #[derive(Clone, Debug)]
 pub enum ClientInput {
-    /// A user asks for something.
+    /// A user submits a request.
     Submit {
-        /// Name of the request.
+        /// Id of the request.
         op: OpId,
-        /// What is asked for.
+        /// The request.
         request: Io,
     },
-    /// A user wants zeroes that take space as other content does, so that later writes over them need none. In all
-    /// else it is an [`Io::Zero`], except that a flush does not wait for it: it can take minutes.
+    /// A user requests allocated zeroes, so that later overwrites need no new space. Otherwise like [`Io::Zero`],
+    /// except that a flush does not wait for it: it can take minutes.
     Allocate {
-        /// Name of the request.
+        /// Id of the request.
         op: OpId,
         /// First byte.
         offset: u64,
         /// Bytes, not zero.
         len: u64,
     },
-    /// The connection that [`ClientEffect::Connect`] asked for was admitted by the node.
+    /// The node accepted the connection requested by [`ClientEffect::Connect`].
     LinkUp {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
     },
     /// The connection failed or ended.
     LinkDown {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
     },
     /// The node sent a message on this connection.
     Message {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
         /// The message, checksums verified.
         message: DataMessage,
     },
     /// The answer to [`ClientEffect::RefreshMap`], or configurations from another source.
     Map {
-        /// Newest configurations known there.
+        /// The newest configurations known to that source.
         configs: Vec<ChunkConfig>,
     },
     /// [`ClientEffect::RefreshMap`] has failed.
     MapFailed,
     /// [`ClientEffect::RefreshMap`] has failed because the zone has no such volume.
     NoVolume,
-    /// The volume has this size now, and its chunks serve. Volumes never shrink: a smaller size is out of date.
+    /// The volume has grown to this size, and its chunks are serving. Volumes never shrink, so a smaller size is stale.
     Grow {
-        /// Its size and that of its chunks.
+        /// Volume size and chunk size.
         geometry: Geometry,
     },
     /// Due at [`crate::VolumeCore::next_wake`]. An early tick is harmless.
@@ -177,7 +177,7 @@ pub enum ClientEffect {
     Send {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
         /// The message.
         message: DataMessage,
@@ -187,19 +187,19 @@ pub enum ClientEffect {
     Connect {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
     },
     /// Close the connection; no [`ClientInput::LinkDown`] is needed for it.
     Disconnect {
         /// The node.
         node: NodeId,
-        /// Number of the connection.
+        /// Session number of the connection.
         session: SessionId,
     },
-    /// The request has ended.
+    /// The request has completed.
     Complete {
-        /// Name of the request.
+        /// Id of the request.
         op: OpId,
         /// Its outcome.
         result: Result<Content, OpError>,
@@ -212,10 +212,10 @@ pub enum ClientEffect {
 /// Effects in the order in which they were decided.
 pub type ClientOutbox = Vec<ClientEffect>;
 
-/// Why a request failed. A transient fault is a reason only under [`WaitPolicy::EioAfter`].
+/// Why a request failed. Transient faults cause errors only under [`WaitPolicy::EioAfter`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum OpError {
-    /// The right to use the volume is gone for good: attach again.
+    /// Access to the volume is permanently revoked: attach again.
     #[error("fenced: {0}")]
     Fenced(Fence),
     /// The request lies outside the volume or is empty.
@@ -227,24 +227,24 @@ pub enum OpError {
     /// It was submitted although [`crate::VolumeCore::has_room`] was false.
     #[error("too many requests are in progress")]
     Full,
-    /// The volume is attached for reading, or its user wants no writes.
+    /// The attachment is read-only, or the user disabled writes.
     #[error("attached read-only: writes are refused")]
     ReadOnly,
-    /// A node found the request malformed: a defect of this client.
+    /// A node rejected the request as malformed: a bug in this client.
     #[error("a node refused the request as malformed")]
     Refused,
     /// The range is damaged and could not be repaired in time.
     #[error("damaged: {0} of a chunk cannot be read")]
     Unreadable(BlockRange),
-    /// The policy of the volume asks for an error after so long.
+    /// The timeout of the volume's policy expired.
     #[error("no answer within the time that the volume's policy allows")]
     TimedOut,
 }
 
-/// Why an attachment is over.
+/// Why an attachment was fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Fence {
-    /// Another attachment of the volume is newer, or it was detached.
+    /// A newer attachment exists, or the volume was detached.
     #[error("generation {current} of the volume is attached now, this is generation {ours}")]
     Generation {
         /// The newer generation.
@@ -255,7 +255,7 @@ pub enum Fence {
     /// Another process uses the same attachment.
     #[error("another process has taken over this attachment")]
     Session,
-    /// A reader's volume is no more.
+    /// The volume of a reader was deleted.
     #[error("the volume was deleted")]
     Deleted,
 }

@@ -1,12 +1,11 @@
-//! Decides what a client does with a volume; pure (design.md sections 4, 11, 13).
+//! The client's pure core (design.md sections 4, 11, 13).
 //!
-//! [`VolumeCore`] splits requests over chunks, orders overlapping writes, merges unaligned ones with the blocks
-//! that they begin and end in, finds the primary of a chunk, sends again what was not acknowledged, and ends for
-//! good when it is fenced. [`PointInTimeCopy`] holds writes back while the volume is copied.
-//! [`nbd_wire`] and [`fuse_wire`] read and write the protocols of the exports.
+//! [`VolumeCore`] splits requests by chunk, orders overlapping writes, does read-modify-write for unaligned ones, finds
+//! each chunk's primary, resends unacknowledged requests, and stops permanently when fenced. [`PointInTimeCopy`] holds
+//! writes back while the volume is copied. [`nbd_wire`] and [`fuse_wire`] parse and encode the export protocols.
 //!
-//! It does no I/O, reads no clock and draws no random numbers: the shell (`ashlar-client`) and the simulator do
-//! that for it, and drive the same code.
+//! It does no I/O, reads no clock and generates no random numbers: the shell (`ashlar-client`) and the simulator
+//! provide these, and drive the same code.
 
 #![no_std]
 extern crate alloc;

@@ -1,4 +1,4 @@
-//! The connection to one node, and the parts and questions that wait for it.
+//! The connection to one node, and the parts and configuration queries queued for it.
 
 use crate::op::RequestPart;
 use crate::refused::RefusedWrites;
@@ -9,7 +9,7 @@ use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::{ChunkIndex, SessionId, Time};
 use core::time::Duration;
 
-/// Wait before a node is dialled again: short at first, because a restarted node is back within a second.
+/// Reconnect backoff: short at first, because a restarted node is back within a second.
 const REDIAL: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_secs(2) };
 
@@ -18,10 +18,10 @@ const REDIAL: BackoffPolicy =
 pub(crate) struct NodeLink {
     pub(crate) link: LinkState,
     pub(crate) redial: Backoff,
-    /// Parts to send, each with the ticket under which it was queued. An entry whose part has left the queue
-    /// (its state says so) is skipped.
+    /// Parts to send, each with the ticket under which it was queued. Stale entries (the part's state no longer
+    /// matches) are skipped.
     pub(crate) ready: VecDeque<(u16, u64)>,
-    /// Writes from the front of that queue for which the window has no room yet, by their size.
+    /// Writes taken from the front of `ready` that are too large for the window at present.
     large: VecDeque<(u16, u64)>,
     small: VecDeque<(u16, u64)>,
     pub(crate) refused: RefusedWrites,
@@ -29,11 +29,11 @@ pub(crate) struct NodeLink {
     pub(crate) window: WriteWindow,
     /// When the last message arrived, or the connection was made.
     pub(crate) heard: Time,
-    /// Chunks whose configuration the node is to be asked for.
+    /// Chunks whose configuration is to be queried from the node.
     pub(crate) questions: BTreeSet<ChunkIndex>,
 }
 
-/// State of the connection; without one, when the node is dialled next.
+/// State of the connection, or the time of the next dial if there is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LinkState {
     Down { retry_at: Time },
@@ -62,7 +62,7 @@ impl NodeLink {
             || !self.questions.is_empty()
     }
 
-    /// Takes the part to send next out of the queues.
+    /// Dequeues the next part to send.
     pub(crate) fn take_next(&mut self, parts: &Slab<RequestPart>) -> Option<u16> {
         loop {
             let (large, small) = (front(&mut self.large, parts), front(&mut self.small, parts));
@@ -86,7 +86,7 @@ impl NodeLink {
         }
     }
 
-    /// Removes the entries of parts that have left the queues.
+    /// Removes stale queue entries.
     pub(crate) fn forget_moved(&mut self, parts: &Slab<RequestPart>) {
         for queue in [&mut self.ready, &mut self.large, &mut self.small] {
             queue.retain(|entry| queued(parts, *entry).is_some());
@@ -94,13 +94,13 @@ impl NodeLink {
         self.refused.extract(parts, |_| false);
     }
 
-    /// A part that was sent with so many bytes of content is in flight no more.
+    /// Records that a part with `bytes` of payload is no longer in flight.
     pub(crate) fn end_flight(&mut self, bytes: usize) {
         self.in_flight -= 1;
         self.window.leave(bytes);
     }
 
-    /// The number of the connection that is dialled or up.
+    /// Session number of the connection that is being dialled or is up.
     pub(crate) const fn session(&self) -> Option<SessionId> {
         match self.link {
             LinkState::Down { .. } => None,
@@ -117,7 +117,7 @@ pub(crate) fn queued(
     parts.find(slot).filter(|part| part.is_queued(ticket))
 }
 
-/// Bytes of content of the first part of a queue. Drops the entries before it, whose parts have left.
+/// Payload size of the first part in a queue. Drops stale entries in front of it.
 fn front(queue: &mut VecDeque<(u16, u64)>, parts: &Slab<RequestPart>) -> Option<usize> {
     loop {
         if let Some(part) = queued(parts, *queue.front()?) {

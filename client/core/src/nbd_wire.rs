@@ -47,11 +47,11 @@ pub struct Export {
     pub read_only: bool,
 }
 
-/// Suffix of the export names for clients that only read. Volume names have no slash.
+/// Suffix of the export names for read-only clients. Volume names have no slash.
 const FOR_READERS: &str = "/ro";
 
 impl Export {
-    /// The export for clients that only read: NBD has no flag by which a client could say so.
+    /// The export for read-only clients: NBD has no flag with which a client can request read-only access.
     #[must_use]
     pub fn for_readers(&self) -> Self {
         let named = |name: &str| [name, FOR_READERS].concat();
@@ -101,17 +101,17 @@ pub enum NbdErrno {
     NoSpace = 28,
     /// Larger than the limit.
     Overflow = 75,
-    /// Zeroes that take space are not written fast.
+    /// Allocated zeroes cannot be written fast.
     NotSupported = 95,
 }
 
-/// Why a connection is ended.
+/// Why a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NbdError {
     /// The client has set unknown flags in its handshake.
     #[error("the client's handshake flags {0:#x} are not those of newstyle")]
     ClientFlags(u32),
-    /// A client without the flag for fixed newstyle, which takes no replies to options, sent another one than
+    /// A client without the fixed-newstyle flag, which accepts no option replies, sent an option other than
     /// EXPORT_NAME.
     #[error("option {0} of a client that takes no replies to options")]
     NoReplies(u32),

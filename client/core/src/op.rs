@@ -1,4 +1,4 @@
-//! A request, and its parts: one part is what one frame carries.
+//! A request and its parts. Each part is sent in one frame.
 
 use crate::content::Content;
 use crate::refused::StoreSet;
@@ -15,27 +15,27 @@ pub(crate) struct Op {
     /// Order of submission.
     pub(crate) number: u64,
     pub(crate) kind: OpKind,
-    /// Of a zeroing; [`Zeroes::Holes`] for every other request.
+    /// The mode of a zeroing; [`Zeroes::Holes`] for all other requests.
     pub(crate) zeroes: Zeroes,
     /// Parts that are not done.
     pub(crate) parts_left: u32,
     pub(crate) submitted: Time,
     pub(crate) failed: Option<OpError>,
-    /// The user has been answered already (the request timed out). Its parts in flight still hold back
-    /// overlapping writes.
+    /// The request has already been completed to the user (it timed out). Its parts in flight still block overlapping
+    /// writes.
     pub(crate) reported: bool,
 }
 
-/// What a zeroing leaves in whole blocks.
+/// How a zeroing stores whole blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Zeroes {
-    /// Nothing: their space is given back.
+    /// As holes: their space is freed.
     Holes,
-    /// Zeroes that are stored as other content is.
+    /// As allocated zeroes, like other data.
     Content,
 }
 
-/// What is collected for the answer. `skip` and `len` are the bytes wanted of the blocks read.
+/// The result collected so far. `skip` and `len` select the requested bytes from the blocks read.
 #[derive(Debug)]
 pub(crate) enum OpKind {
     Read {
@@ -44,21 +44,21 @@ pub(crate) enum OpKind {
         len: usize,
     },
     Survey {
-        /// Runs of blocks with data: blocks from the start of the request, and how many.
+        /// Runs of blocks with data: block offset from the start of the request, and block count.
         runs: Vec<(u32, u32)>,
         skip: usize,
         len: usize,
     },
-    /// A write or a zeroing. A long zeroing runs in steps; `held.rs` has what it has not begun.
+    /// A write or a zeroing. A long zeroing runs in steps; `held.rs` tracks its remainder.
     Write,
 }
 
 /// Part of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReadPiece {
-    /// Blocks from the start of the request.
+    /// Block offset from the start of the request.
     pub(crate) skipped_blocks: u32,
-    /// The content; holes read as zero. Its range is counted within the chunk.
+    /// The content; holes read as zero. Its range is relative to the chunk.
     pub(crate) data: BlockData,
 }
 
@@ -67,13 +67,13 @@ impl Op {
         matches!(self.kind, OpKind::Write)
     }
 
-    /// Whether a flush behind it waits for it. A flush owes nothing to requests without an answer, and waits for them
-    /// because they are about to have one. Zeroes that are stored can take minutes.
+    /// Whether a later flush waits for this request. A flush need not cover unacknowledged requests, and waits for them
+    /// only because they are about to complete. Allocated zeroes can take minutes.
     pub(crate) const fn holds_flushes(&self) -> bool {
         self.writes() && matches!(self.zeroes, Zeroes::Holes)
     }
 
-    /// The answer, once no part is left.
+    /// The result, once all parts are done.
     pub(crate) fn outcome(self) -> Result<Content, OpError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -102,9 +102,9 @@ pub(crate) struct RequestPart {
     pub(crate) content: PartContent,
     pub(crate) state: PartState,
     pub(crate) backoff: Backoff,
-    /// How often the primary has refused the range as unreadable.
+    /// How many times the primary has reported the range as unreadable.
     pub(crate) unreadable: u8,
-    /// It has been refused for lack of space, last by these stores.
+    /// The stores that last rejected it for lack of space, if any.
     pub(crate) refused_by: Option<StoreSet>,
 }
 
@@ -113,7 +113,7 @@ pub(crate) enum PartContent {
     Read,
     Survey,
     Write(BlockData),
-    /// What is written of it, until the blocks that it cuts are read: then it is a [`Self::Write`].
+    /// The bytes to write, until the partially covered blocks have been read. It then becomes a [`Self::Write`].
     Unaligned(Box<UnalignedWrite>),
 }
 
@@ -134,9 +134,9 @@ pub(crate) enum PartState {
     Unrouted,
     /// Queued for the primary's node, under this ticket; also while it waits for space there (`refused.rs`).
     Ready { node: NodeId, ticket: u64 },
-    /// Refused for now: sent again at this time.
+    /// Temporarily rejected: retried at this time.
     Waiting { until: Time },
-    /// Sent, with so many bytes of content, and not answered.
+    /// Sent with this many payload bytes, and not yet answered.
     InFlight {
         node: NodeId,
         session: SessionId,
@@ -152,7 +152,7 @@ impl RequestPart {
         !matches!(self.content, PartContent::Read | PartContent::Survey)
     }
 
-    /// Bytes of content that it is sent with next.
+    /// Payload size of its next send.
     pub(crate) fn content_bytes(&self) -> usize {
         match &self.content {
             PartContent::Write(data) => data.data.len(),

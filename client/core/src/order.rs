@@ -2,24 +2,24 @@
 //!
 //! Invariants:
 //! - the ranges of all active writes are disjoint;
-//! - a write waits while an overlapping one that was submitted earlier is active or waits itself,
-//!   so overlapping writes take effect in the order of submission.
+//! - a write waits while an earlier overlapping write is active or waiting, so overlapping writes take effect in
+//!   submission order.
 //!
-//! This makes it safe to send a write again (design.md 4.9): it cannot undo a later one, because the later one
-//! has not been sent yet. Reads are not ordered here.
+//! This makes it safe to resend a write (design.md 4.9): it cannot undo a later one, because the later one has not been
+//! sent yet. Reads are not ordered here.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use ashlar_types::BlockRange;
 
-/// Active and waiting writes of one chunk; each is named by its slot in the table of parts.
+/// Active and waiting writes of one chunk, identified by their slots in the part table.
 #[derive(Debug, Default)]
 pub(crate) struct WriteOrder {
-    /// First block to (block after the last, slot). Disjoint, so one look-up finds an overlap.
+    /// Maps the first block to (end block, slot). The ranges are disjoint, so one lookup finds an overlap.
     active: BTreeMap<u32, (u32, u16)>,
     /// In order of submission.
     waiting: Vec<(u16, BlockRange)>,
-    /// Orders nothing: shows that the tests would notice.
+    /// Disables ordering, to prove that the tests detect it.
     #[cfg(test)]
     pub(crate) broken: bool,
 }
@@ -40,8 +40,8 @@ impl WriteOrder {
         true
     }
 
-    /// Removes a write that is done, or was given up while it waited. Appends the slots of the writes that become
-    /// active because of it.
+    /// Removes a write that is done, or was abandoned while waiting. Appends the slots of the writes that become active
+    /// as a result.
     pub(crate) fn leave(&mut self, slot: u16, range: BlockRange, freed: &mut Vec<u16>) {
         if self.active.get(&range.first).is_some_and(|(_, s)| *s == slot) {
             self.active.remove(&range.first);
@@ -54,7 +54,7 @@ impl WriteOrder {
         let mut ahead: Vec<BlockRange> = Vec::new();
         let mut waiting = core::mem::take(&mut self.waiting);
         waiting.retain(|&(slot, w)| {
-            // A write that does not overlap `range` waits for another one, which is still there.
+            // A write that does not overlap `range` is still blocked by another write.
             let free = w.overlaps(range)
                 && !self.meets_active(w)
                 && !ahead.iter().any(|other| other.overlaps(w));
@@ -74,7 +74,7 @@ impl WriteOrder {
         self.active.range(..range.end()).next_back().is_some_and(|(_, (end, _))| *end > range.first)
     }
 
-    /// The first write that waits and overlaps a range.
+    /// The first waiting write that overlaps a range.
     pub(crate) fn first_waiting_over(&self, range: BlockRange) -> Option<u16> {
         self.waiting.iter().find(|(_, waiting)| waiting.overlaps(range)).map(|(slot, _)| *slot)
     }
@@ -88,7 +88,7 @@ impl WriteOrder {
         self.active.get(&range.first).is_some_and(|(end, s)| *s == slot && *end == range.end())
     }
 
-    /// Panics if two active writes overlap, or if a write waits although none is in its way.
+    /// Panics if two active writes overlap, or if a write waits although nothing blocks it.
     pub(crate) fn check(&self) {
         let mut last = 0;
         for (first, (end, _)) in &self.active {

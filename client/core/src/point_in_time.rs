@@ -1,15 +1,15 @@
-//! Holds writes back while a volume is copied, so that the copy has the content of one moment.
+//! Holds writes back while a volume is copied, so that the copy is a point-in-time image.
 //!
-//! The volume is cut into regions, which are copied in any order. A write that changes a region waits until that region
-//! is copied; everything else goes on. Nothing is kept beside the copy.
+//! The volume is divided into regions, which are copied in any order. A write to a region waits until that region is
+//! copied; all other requests proceed. No data is stored apart from the copy.
 //!
 //! Invariants:
-//! - what is submitted after the moment changes no region before it is copied;
-//! - overlapping writes go on in the order of submission, and a flush after all writes before it. It waits for no
-//!   zeroing: nobody relies on one that is not answered;
-//! - a region that a held write waits for is among the next ones to be copied ([`PointInTimeCopy::wanted`]).
+//! - a request submitted after the point in time changes no region before it is copied;
+//! - overlapping writes proceed in submission order, and a flush after all earlier writes. A flush does not wait for
+//!   zeroings: no caller relies on an unacknowledged one;
+//! - a region that a held write waits for is among the next to be copied ([`PointInTimeCopy::wanted`]).
 //!
-//! Writes that are in progress at the moment are in the copy in whole, in part or not at all, as after a power cut.
+//! Writes in flight at the point in time appear in the copy fully, partly or not at all, as after a power cut.
 
 use crate::input::{Io, OpId};
 use alloc::collections::{BTreeMap, VecDeque};
@@ -18,36 +18,35 @@ use alloc::vec::Vec;
 use ashlar_types::Time;
 use core::time::Duration;
 
-/// Unit of copying. A write waits for one of them, for some milliseconds; smaller ones would cost more requests.
+/// Unit of copying. A write waits a few milliseconds for one region; smaller regions would need more requests.
 pub const REGION_BYTES: u64 = 1 << 20;
 
-/// How long a write may wait for a copy that does not advance for it. Then the copy is given up, not the write. Longer
-/// than a fail-over.
+/// How long a write may wait while none of its regions is copied. The copy is then aborted, not the write. Longer than
+/// a fail-over.
 pub const HELD_MAX: Duration = Duration::from_secs(5);
 
-/// How long one may wait in all, even if the copy does advance for it. The kernel lets nobody else write a file while
-/// a range of it is trimmed, so a mounted file system stands still that long. Operating systems give up a disk after
-/// 30 s.
+/// Limit on a write's total wait, even if the copy makes progress for it. The kernel blocks other writes to a file
+/// during a trim, so a mounted file system stalls that long. Operating systems time out a disk after 30 s.
 const TOTAL_MAX: Duration = Duration::from_secs(15);
 
-/// Most regions that are wanted at a time.
+/// Maximum number of regions prioritised at a time.
 const WANTED_MAX: usize = 8;
 
-/// The requests that go on, in order.
+/// The released requests, in order.
 pub type ReleasedRequests = VecDeque<(OpId, Io)>;
 
-/// A copy of a volume that is being made.
+/// A volume copy in progress.
 #[derive(Debug)]
 pub struct PointInTimeCopy {
-    /// First region to the region after the last, of each run that is not copied.
+    /// Runs of uncopied regions: maps the first region to the end (exclusive).
     uncopied: BTreeMap<u64, u64>,
     /// In order of submission.
     held: Vec<HeldRequest>,
     /// How many of them are writes: flushes wait for these.
     writes: usize,
-    /// When the first of them has waited too long.
+    /// The earliest deadline among them.
     due: Option<Time>,
-    /// How often one of them was compared with all others.
+    /// How many times a held request was compared with all others.
     #[cfg(test)]
     judged: usize,
 }
@@ -57,12 +56,12 @@ struct HeldRequest {
     op: OpId,
     request: Io,
     submitted: Time,
-    /// The same, or when a region that it waits for was last copied: a long trim waits for thousands.
+    /// When it was held, or when a region that it waits for was last copied: a long trim waits for thousands.
     since: Time,
 }
 
 impl PointInTimeCopy {
-    /// The present moment of a volume of this size. What it grows by later is not copied.
+    /// Starts a copy of a volume of this size. Later growth is not copied.
     #[must_use]
     pub fn new(size_bytes: u64) -> Self {
         let uncopied = BTreeMap::from([(0, size_bytes.div_ceil(REGION_BYTES))]);
@@ -76,7 +75,7 @@ impl PointInTimeCopy {
         }
     }
 
-    /// Returns a request that may go on at once. Any other is held, and released later.
+    /// Returns the request if it may proceed at once. Otherwise holds it, to be released later.
     #[must_use]
     pub fn submit(&mut self, now: Time, op: OpId, request: Io) -> Option<Io> {
         if self.must_wait(&request) {
@@ -87,7 +86,7 @@ impl PointInTimeCopy {
     }
 
     fn hold(&mut self, held: HeldRequest) {
-        // A flush has no time of its own: it waits for writes, which are here too.
+        // A flush has no deadline of its own: it waits for writes that are also held.
         if held.request.writes() {
             let due = (held.since + HELD_MAX).min(held.submitted + TOTAL_MAX);
             self.due = Some(self.due.map_or(due, |first| first.min(due)));
@@ -96,7 +95,7 @@ impl PointInTimeCopy {
         self.held.push(held);
     }
 
-    /// Whether a request waits for a copy, or for one of the requests that are held.
+    /// Whether a request must wait for the copy or for a held request.
     fn must_wait(&self, request: &Io) -> bool {
         match request {
             Io::Read { .. } | Io::Survey { .. } => false,
@@ -108,17 +107,17 @@ impl PointInTimeCopy {
         }
     }
 
-    /// A region is copied: releases what waited for it alone.
+    /// Marks a region as copied, and releases the requests that only it blocked.
     pub fn copied(&mut self, now: Time, region: u64, released: &mut ReleasedRequests) {
         self.remove(region);
         let copied = (region * REGION_BYTES, REGION_BYTES);
-        // Only what meets the region, or a request that goes on because of it, may go on.
+        // Only requests that overlap the region, or a request released because of it, can be released.
         let mut opened = vec![copied];
         (self.writes, self.due) = (0, None);
         for mut held in core::mem::take(&mut self.held) {
             let range = held.request.range();
             let is_met = range.is_none_or(|range| opened.iter().any(|other| meet(range, *other)));
-            // `self.held` has those that were submitted before it and still wait.
+            // `self.held` contains the earlier requests that still wait.
             if is_met && !self.judge(&held.request) {
                 opened.extend(range.filter(|range| !lies_in(*range, copied)));
                 released.push_back((held.op, held.request));
@@ -131,7 +130,7 @@ impl PointInTimeCopy {
         }
     }
 
-    /// [`Self::must_wait`] for a request that has waited.
+    /// [`Self::must_wait`] for a held request.
     fn judge(&mut self, request: &Io) -> bool {
         #[cfg(test)]
         {
@@ -140,7 +139,7 @@ impl PointInTimeCopy {
         self.must_wait(request)
     }
 
-    /// The copy is complete or given up: releases everything.
+    /// The copy is complete or aborted: releases all requests.
     pub fn end(self, released: &mut ReleasedRequests) {
         released.extend(self.held.into_iter().map(|held| (held.op, held.request)));
     }
@@ -149,7 +148,7 @@ impl PointInTimeCopy {
     #[must_use]
     pub fn wanted(&self) -> Vec<u64> {
         let mut wanted = Vec::new();
-        // First one for each request: a long trim must not keep all others waiting.
+        // One region per request first, so that a long trim does not starve the others.
         for of_each in [1, WANTED_MAX] {
             for held in &self.held {
                 for region in self.uncopied_of(&held.request).take(of_each) {
@@ -165,18 +164,18 @@ impl PointInTimeCopy {
         wanted
     }
 
-    /// When the copy must be given up, unless it advances for the request whose time ends first.
+    /// When the copy must be aborted, unless it makes progress for the request with the earliest deadline.
     #[must_use]
     pub const fn due(&self) -> Option<Time> {
         self.due
     }
 
-    /// Regions that a request changes and that are not copied; the last one first.
+    /// The uncopied regions that a request modifies, last first.
     fn uncopied_of(&self, request: &Io) -> impl Iterator<Item = u64> {
         let (offset, len) = request.range().unwrap_or_default();
         let start = offset / REGION_BYTES;
         let end = offset.saturating_add(len).div_ceil(REGION_BYTES);
-        // The runs are disjoint: from the back, each one ends before the one that was seen last.
+        // The runs are disjoint, so in reverse order each one ends before the previous one.
         let runs = self.uncopied.range(..end).rev().take_while(move |(_, last)| **last > start);
         runs.flat_map(move |(first, last)| ((*first).max(start)..(*last).min(end)).rev())
     }
@@ -200,7 +199,7 @@ fn overlap(one: &Io, other: &Io) -> bool {
     one.range().zip(other.range()).is_some_and(|(one, other)| meet(one, other))
 }
 
-/// Whether two ranges, of a first byte and a length, have a byte in common.
+/// Whether two (offset, length) ranges overlap.
 fn meet((a, a_len): (u64, u64), (b, b_len): (u64, u64)) -> bool {
     a < b.saturating_add(b_len) && b < a.saturating_add(a_len)
 }
@@ -225,7 +224,7 @@ mod tests {
         Time::ZERO + Duration::from_secs(second)
     }
 
-    /// Submits a request at second `op`; whether it goes on at once.
+    /// Submits a request at second `op`; returns whether it proceeds at once.
     fn goes_on(moment: &mut PointInTimeCopy, op: u64, request: Io) -> bool {
         moment.submit(at(op), OpId(op), request).is_some()
     }
@@ -290,7 +289,7 @@ mod tests {
             assert!(copy_at(&mut moment, second, second - 2).is_empty());
             assert_eq!(moment.due(), Some(at(second) + HELD_MAX));
         }
-        // One that the copy does nothing for is stuck, however the others advance.
+        // A request for which the copy makes no progress is stuck, even if others advance.
         assert!(!goes_on(&mut moment, 10, write(80 * R, 1)));
         assert!(!goes_on(&mut moment, 11, Io::Zero { offset: 60 * R, len: 10 * R }));
         assert_eq!(copy_at(&mut moment, 12, 8), [1]);

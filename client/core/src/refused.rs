@@ -1,12 +1,12 @@
-//! Writes that a node has refused because it has no room for them: a store is full.
+//! Writes that a node has rejected because a store is full.
 //!
-//! They wait here, so that all other requests get through. Writes to the same stores share their fate, so only one of
-//! them at a time is sent again. Each one that is accepted lets two more follow, and all are under way within a few
-//! round trips once there is room.
+//! They wait here, so that other requests are not blocked. Writes to the same stores succeed or fail together, so only
+//! one of them is retried at a time. Each success releases two more, so all are in flight within a few round trips once
+//! space is free.
 //!
-//! A trim waits for the earlier writes that it overlaps, and these may wait for the space that it would free. So a
-//! refused write is sent as holes if the next thing to happen to all its blocks is a trim. To any reader that is as if
-//! the write had been done and the trim had followed at once.
+//! A trim waits for earlier overlapping writes, which may be waiting for the space that it would free. So a rejected
+//! write is sent as holes if the next operation on all its blocks is a trim. To a reader this looks like the write
+//! followed immediately by the trim.
 
 use crate::input::ClientOutbox;
 use crate::link::{NodeLink, queued};
@@ -19,21 +19,22 @@ use ashlar_types::backoff::{Backoff, BackoffPolicy};
 use ashlar_types::{BlockData, ChunkIndex, NodeId, Time};
 use core::time::Duration;
 
-/// Wait between two attempts at one node: short enough that room is used within a second.
+/// Retry backoff per node: short enough that free space is used within a second.
 const RETRY: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_millis(250) };
-/// Most writes of one attempt, each to other stores.
+/// Maximum number of writes per retry, each to a different set of stores.
 const RETRIES_MAX: usize = 4;
 
-/// Stands for the stores of a chunk's in-sync replicas. Their ids are random, so other stores have another sum.
+/// Identifies the stores of a chunk's in-sync replicas by the sum of their ids. Ids are random, so different sets have
+/// different sums.
 pub(crate) type StoreSet = u128;
 
-/// The refused writes of one node.
+/// The writes that one node has rejected.
 #[derive(Debug)]
 pub(crate) struct RefusedWrites {
     /// Each as [`NodeLink::ready`].
     queues: BTreeMap<StoreSet, VecDeque<(u16, u64)>>,
-    /// The queue that had its turn last.
+    /// The queue that was retried last.
     last: StoreSet,
     retry_at: Time,
     backoff: Backoff,
@@ -47,7 +48,7 @@ impl Default for RefusedWrites {
 }
 
 impl RefusedWrites {
-    /// Takes out the entries of parts that have left, and returns those that are `wanted`.
+    /// Removes stale entries, and removes and returns the `wanted` ones.
     pub(crate) fn extract(
         &mut self,
         parts: &Slab<RequestPart>,
@@ -65,7 +66,7 @@ impl RefusedWrites {
         taken
     }
 
-    /// Takes the first write of each queue whose turn it is.
+    /// Takes the first write of each of the next queues, round-robin.
     fn next_attempt(&mut self) -> Vec<(u16, u64)> {
         let (before, after): (Vec<StoreSet>, Vec<StoreSet>) =
             self.queues.keys().partition(|set| **set <= self.last);
@@ -85,7 +86,7 @@ impl VolumeCore {
         stores.fold(0, |set, replica| set.wrapping_add(replica.store.0))
     }
 
-    /// A write in flight was refused for lack of room.
+    /// Queues an in-flight write that was rejected for lack of space.
     pub(crate) fn keep_refused(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let RequestPart { op, chunk, state: PartState::InFlight { node, .. }, .. } =
             *self.parts.get(slot)
@@ -103,7 +104,7 @@ impl VolumeCore {
         self.node_mut(node).refused.queues.entry(set).or_default().push_back((slot, ticket));
     }
 
-    /// A node has accepted content that was refused by these stores, which need not be the chunk's any more.
+    /// A node has accepted a write that these stores had rejected. They may no longer be the chunk's stores.
     pub(crate) fn on_refused_done(&mut self, id: NodeId, set: StoreSet) {
         let NodeLink { refused, ready, .. } = self.node_mut(id);
         refused.backoff.reset();
@@ -112,7 +113,7 @@ impl VolumeCore {
         }
     }
 
-    /// Queues the refused writes of a node whose turn it is, if an attempt is due.
+    /// If a retry is due, queues the node's next rejected writes.
     pub(crate) fn retry_refused(&mut self, now: Time, id: NodeId) {
         let refused = &mut self.node_mut(id).refused;
         if refused.queues.is_empty() || now < refused.retry_at {
@@ -131,7 +132,7 @@ impl VolumeCore {
         node.refused = refused;
     }
 
-    /// Whether the first write that waits for this one makes holes of all its blocks.
+    /// Whether the first write waiting for this one trims all its blocks.
     fn is_trimmed_next(&self, write: &RequestPart) -> bool {
         let chunk = self.find_chunk(write.chunk);
         let next = chunk.and_then(|chunk| chunk.order.first_waiting_over(write.range));

@@ -1,6 +1,6 @@
-//! Handles answers of nodes, and connections that come up or end.
+//! Handles replies from nodes, and connections going up or down.
 //!
-//! Ignores messages of earlier connections, and answers to request ids that are no longer in use.
+//! Ignores messages from earlier connections, and replies to request ids that are no longer in use.
 
 use crate::input::{ClientEffect, ClientOutbox, Fence, OpError};
 use crate::link::LinkState;
@@ -15,21 +15,20 @@ use ashlar_types::{
     BlockData, BlockRange, ChunkConfig, ChunkIndex, NodeId, RequestId, SessionId, Time,
 };
 
-/// How often a read of a damaged range is tried before the request fails: the node repairs the range from a peer
-/// meanwhile.
+/// Attempts to read a damaged range before the request fails. Meanwhile the node repairs the range from a peer.
 const UNREADABLE_TRIES_MAX: u8 = 10;
 
-/// A node's answer to a part that it has carried out.
+/// A node's reply to a part that succeeded.
 enum PartReply {
     /// Written.
     Done,
     Content(BlockData),
-    /// Of a range, the runs that have data.
+    /// A range, and its runs that have data.
     Runs(BlockRange, Vec<BlockRange>),
 }
 
 impl PartReply {
-    /// Whether it answers what this part asked.
+    /// Whether the reply matches this part's request.
     fn fits(&self, part: &RequestPart) -> bool {
         match (self, &part.content) {
             (Self::Done, content) => matches!(content, PartContent::Write(_)),
@@ -70,7 +69,7 @@ impl VolumeCore {
         }
     }
 
-    /// Sends again what was in flight, and asks at once who is primary now.
+    /// Resends what was in flight, and immediately looks up the current primary.
     pub(crate) fn on_link_down(
         &mut self,
         now: Time,
@@ -184,7 +183,7 @@ impl VolumeCore {
         }
     }
 
-    /// The slot of the part that this answer is for, if the part still waits for it under this request id.
+    /// The slot of the part that this reply is for, if the part is still in flight under this request id.
     fn answered(&self, from: NodeId, on: SessionId, request: RequestId) -> Option<u16> {
         let slot = u16::try_from(request.0 & 0xffff).ok()?;
         let PartState::InFlight { node, session, id, .. } = self.parts.find(slot)?.state else {
@@ -199,8 +198,8 @@ impl VolumeCore {
             unreachable!("an answer to a part that is not in flight")
         };
         if !answer.fits(part) {
-            // An answer of the wrong kind: the node is defective, or no node of ours. Nothing else on this
-            // connection can be trusted.
+            // A reply of the wrong kind: the peer is faulty, or not an Ashlar node. Nothing else on this connection can
+            // be trusted.
             self.disconnect(now, node, session, out);
             return;
         }
@@ -229,8 +228,7 @@ impl VolumeCore {
         self.end_part(now, slot, out);
     }
 
-    /// Adds blocks that an unaligned write has read. Once it has all that it needs, it becomes a write of whole
-    /// blocks.
+    /// Adds blocks that were read for an unaligned write. Once all are there, it becomes a whole-block write.
     fn merge(&mut self, slot: u16, data: &BlockData) {
         let (checksum, op) = (self.checksum, self.parts.get(slot).op);
         let leaves_holes = matches!(self.op_mut(op).zeroes, Zeroes::Holes);
@@ -260,7 +258,7 @@ impl VolumeCore {
             Refusal::WrongEpoch(config) | Refusal::NotPrimary(config) => {
                 self.on_config_refusal(now, slot, *config, out);
             }
-            // Only a node of an earlier release refuses a reader so: no attachment ends a reader.
+            // Only a node of an earlier release rejects a reader this way: attachments never fence readers.
             Refusal::WrongGeneration { .. } | Refusal::SessionEnded if ours.is_readers() => {
                 self.wait(now, slot, out);
                 self.lookup(now, index, true, out);
@@ -300,8 +298,8 @@ impl VolumeCore {
         }
     }
 
-    /// The node has another configuration. If it is newer than ours, the part goes to its primary at once; if the
-    /// node is behind, the part waits.
+    /// The node has a different configuration. If it is newer than ours, the part goes to the new primary at once; if
+    /// the node is behind, the part waits.
     fn on_config_refusal(
         &mut self,
         now: Time,
@@ -314,7 +312,7 @@ impl VolumeCore {
             unreachable!("a refusal of a part that is not in flight")
         };
         let index = part.chunk;
-        // Before the adoption, which would take the part for one in flight.
+        // Before adopting the configuration, which would treat the part as in flight.
         self.take_back(slot);
         self.adopt_all(now, vec![config], out);
         if self.parts.find(slot).is_none_or(|part| part.state != PartState::Unrouted) {
@@ -337,7 +335,7 @@ impl VolumeCore {
         }
     }
 
-    /// Refused for now: sends the part again after a wait that grows each time.
+    /// Temporary rejection: retries the part with backoff.
     fn wait(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let rng = (self.rng)();
         self.take_back(slot);
@@ -355,8 +353,8 @@ impl VolumeCore {
         self.end_part(now, slot, out);
     }
 
-    /// Closes a connection. What was in flight on it is sent again on the next one, whose higher session number
-    /// ends the old one at the node, too.
+    /// Closes a connection. Parts in flight are resent on the next one, whose higher session number also ends the old
+    /// session at the node.
     pub(crate) fn disconnect(
         &mut self,
         now: Time,

@@ -1,10 +1,9 @@
-//! Chunk to primary: adopts configurations, queues parts at the primary's node, sends them, and
-//! asks who the primary is when it does not answer.
+//! Routing: adopts chunk configurations, queues and sends parts to each chunk's primary, and looks up the primary when
+//! it does not respond.
 //!
-//! The newest epoch wins for each chunk, whether it came with a refusal, an answer or the map. A part in flight
-//! to a node that is no longer primary is sent to the new primary under a new request id, so a late answer to the
-//! old id is ignored. A part in flight to a primary that stays is not sent again: the primary answers or refuses
-//! it under the new epoch.
+//! For each chunk the newest epoch wins, whether it came from a rejection, a reply or the map. A part in flight to a
+//! node that is no longer primary is resent to the new primary under a new request id, so a late reply to the old id is
+//! ignored. If the primary is unchanged, the part is not resent: the primary completes or rejects it in the new epoch.
 
 use crate::input::{ClientEffect, ClientOutbox, Fence};
 use crate::link::{LinkState, NodeLink};
@@ -20,29 +19,29 @@ use ashlar_types::message::data::{DataMessage, Stamp};
 use ashlar_types::{ChunkConfig, ChunkId, ChunkIndex, NodeId, RequestId, SessionId, Time};
 use core::time::Duration;
 
-/// Most parts in flight per connection. The rest of the node's limit is for questions about configurations.
+/// Maximum number of parts in flight per connection. The rest of the node's limit is for configuration queries.
 const PARTS_PER_CONNECTION_MAX: usize = REQUESTS_PER_CONNECTION_MAX - 64;
 const _: () = assert!(WRITES_MAX < PARTS_PER_CONNECTION_MAX);
-/// Slot number in the request id of a question; no part has it.
+/// Slot number in the request id of a configuration query; never used for a part.
 const QUESTION_SLOT: u64 = u16::MAX as u64;
-/// Wait between questions about a chunk whose primary is unreachable: short, because they are cheap and an
-/// election takes about a second.
+/// Backoff between queries for a chunk whose primary is unreachable: short, because queries are cheap and an election
+/// takes about a second.
 const ASK_LOST: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_millis(250) };
-/// Wait between questions about a chunk whose primary is connected but does not answer: longer, because it may
-/// have good reasons.
+/// Backoff between queries for a chunk whose primary is connected but silent: longer, because the delay may be
+/// legitimate.
 const ASK_SILENT: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), max: Duration::from_secs(4) };
-/// A silent primary is replaced within a few seconds. For so long, questions are frequent enough that the client
+/// A silent primary is replaced within a few seconds. During this time, queries are frequent enough that the client
 /// never waits for the next one.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
-/// Longest wait between two questions during [`ELECTION_MAX`].
+/// Maximum interval between queries during [`ELECTION_MAX`].
 const ASK_IN_ELECTION_MAX: Duration = Duration::from_millis(200);
-/// Wait between requests for the map to the control plane.
+/// Backoff between map requests to the control plane.
 const ASK_MAP: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(2) };
 
-/// What is known of a chunk.
+/// The client's state for one chunk.
 #[derive(Debug, Default)]
 pub(crate) struct ChunkRoute {
     pub(crate) config: Option<Box<ChunkConfig>>,
@@ -52,7 +51,7 @@ pub(crate) struct ChunkRoute {
     pub(crate) lookup: Option<PrimaryLookup>,
 }
 
-/// A search for the primary of a chunk, because the known one does not answer.
+/// A lookup of a chunk's primary, started because the known one does not respond.
 #[derive(Debug)]
 pub(crate) struct PrimaryLookup {
     pub(crate) since: Time,
@@ -61,7 +60,7 @@ pub(crate) struct PrimaryLookup {
     pub(crate) backoff: Backoff,
 }
 
-/// Whether the control plane is to be asked for the map, and the earliest time for it.
+/// Whether a map refresh is needed, and its earliest time.
 #[derive(Debug)]
 pub(crate) struct MapRefresh {
     pub(crate) wanted: bool,
@@ -93,8 +92,8 @@ impl VolumeCore {
         self.map.not_before = now + self.map.backoff.next_wait((self.rng)());
     }
 
-    /// The zone has no such volume. For a reader that is the end. A client that has the volume attached waits: an
-    /// operator may undo the mistake, or detach it by force.
+    /// The zone has no such volume. This fences a reader. An attached client waits: an operator may undo the mistake,
+    /// or detach it by force.
     pub(crate) fn on_no_volume(&mut self, now: Time, out: &mut ClientOutbox) {
         if self.is_reader() {
             self.fence(Fence::Deleted, out);
@@ -146,7 +145,7 @@ impl VolumeCore {
         newer
     }
 
-    /// Adopts a configuration if it is newer. `Some` if it was, with whether the chunk has parts in progress.
+    /// Adopts a configuration if it is newer. If so, returns whether the chunk has parts in progress; otherwise `None`.
     fn adopt(&mut self, config: ChunkConfig) -> Option<bool> {
         let ours = config.chunk.volume == self.settings.volume
             && config.blocks == self.settings.geometry.chunk_blocks()
@@ -154,7 +153,7 @@ impl VolumeCore {
         if !ours || self.epoch_of(config.chunk.index) >= Some(config.epoch) {
             return None;
         }
-        // The map may know of new chunks before the volume is known to have grown.
+        // The map may list new chunks before the client learns the new size.
         self.find_chunk(config.chunk.index)?;
         let chunk = self.chunk_mut(config.chunk.index);
         chunk.config = Some(Box::new(config));
@@ -162,8 +161,8 @@ impl VolumeCore {
         Some(chunk.parts > 0)
     }
 
-    /// After a change of configurations: every part that is queued for or in flight to a node that is not its
-    /// chunk's primary goes to the primary.
+    /// After a configuration change, reroutes every part that is queued for or in flight to a node that is not its
+    /// chunk's primary.
     fn reroute(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut moving: Vec<u16> = Vec::new();
         for (slot, part) in self.parts.iter() {
@@ -182,14 +181,13 @@ impl VolumeCore {
         for slot in moving {
             self.send_again(now, slot, out);
         }
-        // Otherwise the entries of parts that have moved would pile up in the queue of a node that is gone.
+        // Otherwise stale entries would pile up in the queue of a dead node.
         for node in self.nodes.values_mut() {
             node.forget_moved(&self.parts);
         }
     }
 
-    /// Sends a part to the primary again, wherever it was. If its request has been answered already (it timed
-    /// out), the part ends instead.
+    /// Resends a part to the primary, whatever its state. If its request has already timed out, ends the part instead.
     pub(crate) fn send_again(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         self.take_back(slot);
         if self.is_reported(self.parts.get(slot).op) {
@@ -297,8 +295,8 @@ impl VolumeCore {
         }
     }
 
-    /// Searches for the primary of a chunk with parts in progress, because the known one cannot be reached (`lost`)
-    /// or does not answer. Asks the in-sync replicas and the control plane, at once and then with backoff.
+    /// Looks up the primary of a chunk with parts in progress, because the known one is unreachable (`lost`) or silent.
+    /// Queries the in-sync replicas and the control plane, immediately and then with backoff.
     pub(crate) fn lookup(
         &mut self,
         now: Time,
@@ -307,7 +305,7 @@ impl VolumeCore {
         out: &mut ClientOutbox,
     ) {
         let chunk = self.chunk_mut(index);
-        // Its requests have all ended (timed out): the next one starts a search if it needs one.
+        // All its requests have ended (timed out): the next one starts a lookup if needed.
         if chunk.parts == 0 {
             return;
         }
@@ -322,7 +320,7 @@ impl VolumeCore {
         self.ask(now, index, out);
     }
 
-    /// Asks about a chunk and sets the time of the next question.
+    /// Queries a chunk's configuration and schedules the next query.
     pub(crate) fn ask(&mut self, now: Time, index: ChunkIndex, out: &mut ClientOutbox) {
         let rng = (self.rng)();
         let chunk = self.chunk_mut(index);

@@ -23,10 +23,10 @@ impl<T> Slab<T> {
         self.len_max - self.len()
     }
 
-    /// The slot that now holds the value.
+    /// Inserts a value and returns its slot.
     ///
     /// # Panics
-    /// If the table is full: ask [`Self::room`] before.
+    /// If the table is full: check [`Self::room`] first.
     pub(crate) fn insert(&mut self, value: T) -> u16 {
         assert!(self.room() > 0, "the table is full");
         let slot = self.free.pop().map_or(self.slots.len(), usize::from);
@@ -52,7 +52,7 @@ impl<T> Slab<T> {
         value
     }
 
-    /// The same, to change it.
+    /// The same, but mutable.
     pub(crate) fn get_mut(&mut self, slot: u16) -> &mut T {
         let value = self.slots.get_mut(usize::from(slot)).and_then(Option::as_mut);
         let Some(value) = value else { unreachable!("slot {slot} is not in use") };

@@ -1,5 +1,5 @@
-//! Accepts requests: splits each into parts and enters the parts that write into the order of writes. A long zeroing
-//! is split in steps.
+//! Accepts requests: splits each into parts, and enters the writing parts into the write order. A long zeroing is split
+//! in steps.
 
 use crate::input::{ClientEffect, ClientOutbox, Io, OpError, OpId, PARTS_PER_REQUEST_MAX};
 use crate::op::{Op, OpKind, PartContent, PartState, RequestPart, Zeroes};
@@ -16,25 +16,25 @@ use bytes::Bytes;
 use core::ops::Range;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
-/// Parts of one step of a zeroing at most: far below the parts that one request may have, so that a zeroing of a large
-/// volume leaves room for others.
+/// Maximum number of parts per zeroing step: far below the limit per request, so that zeroing a large volume leaves
+/// capacity for other requests.
 const ZERO_PARTS_MAX: usize = 64;
-/// Most bytes of one part of a zeroing. Writes of the same range wait for the whole part.
+/// Maximum size of one part of a zeroing. Overlapping writes wait for the whole part.
 const ZERO_PART_BYTES: u64 = CHUNK_BYTES_MIN;
-/// The same as [`ZERO_PARTS_MAX`] if the zeroes are content: as much as some large writes, for their nodes hold it.
+/// [`ZERO_PARTS_MAX`] for allocated zeroes: as much as a few large writes, because the nodes hold the data.
 const CONTENT_PARTS_MAX: usize = 16;
-/// What such a part carries. All of them share it.
+/// The payload shared by all such parts.
 static ZEROES: [u8; IO_BYTES_MAX] = [0; IO_BYTES_MAX];
 
 const _: () = assert!(ZERO_PARTS_MAX <= PARTS_PER_REQUEST_MAX);
 const _: () = assert!(CONTENT_PARTS_MAX <= ZERO_PARTS_MAX && IO_BYTES_MAX.is_power_of_two());
 
-/// How zeroings are cut.
+/// How zeroings are split.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ZeroStep {
-    /// Most parts of one step.
+    /// Maximum number of parts per step.
     pub(crate) parts_max: usize,
-    /// Most bytes of one part: a power of two, not below a block.
+    /// Maximum size of a part: a power of two, at least one block.
     pub(crate) part_bytes: u64,
 }
 
@@ -44,19 +44,19 @@ impl Default for ZeroStep {
     }
 }
 
-/// How a request begins.
+/// The initial state of a request.
 struct SubmitPlan {
-    /// What it collects for its answer.
+    /// Accumulates the result.
     kind: OpKind,
     parts: Vec<PlannedPart>,
-    /// The bytes that later steps of a zeroing begin; empty for every other request.
+    /// The range left for later steps of a zeroing; empty for all other requests.
     rest: Range<u64>,
 }
 
 type PlannedPart = (PartPosition, PartContent);
 
 impl VolumeCore {
-    /// Of a zeroing, `zeroes` says what it leaves; other requests pay no attention to it.
+    /// `zeroes` is the mode of a zeroing; other requests ignore it.
     pub(crate) fn on_submit(
         &mut self,
         now: Time,
@@ -182,7 +182,7 @@ impl VolumeCore {
         }
     }
 
-    /// Whether a new part that writes has to wait for a long zeroing in front of it.
+    /// Whether a new writing part must wait for an earlier long zeroing.
     fn is_held_back(&mut self, slot: u16) -> bool {
         if self.held.is_empty() {
             return false;
@@ -194,7 +194,7 @@ impl VolumeCore {
         self.held.enter(number, slot, bytes)
     }
 
-    /// Enters the writes that no zeroing holds back any more into the order of their chunks.
+    /// Enters the writes that are no longer blocked by a zeroing into their chunks' write order.
     pub(crate) fn release_held(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut freed = Vec::new();
         self.held.release(&mut freed);
@@ -206,8 +206,8 @@ impl VolumeCore {
         }
     }
 
-    /// No part of a request is left. Begins the next step if it is a zeroing that has one; false if the request
-    /// is over.
+    /// Called when a request has no parts left. Starts the next step if it is an unfinished zeroing; returns false if
+    /// the request is done.
     pub(crate) fn continue_zeroing(&mut self, now: Time, id: OpId, out: &mut ClientOutbox) -> bool {
         let op = self.op_mut(id);
         if op.reported || op.failed.is_some() {
@@ -218,14 +218,14 @@ impl VolumeCore {
         if parts.is_empty() {
             return false;
         }
-        // A step has the time that a request has: a long zeroing that advances is not stuck.
+        // Each step restarts the timeout: a long zeroing that makes progress is not stuck.
         self.op_mut(id).submitted = now;
         self.begin_parts(now, id, parts, out);
         self.release_held(now, out);
         true
     }
 
-    /// The parts of the next step of a zeroing; none if it has begun everything, and for every other request.
+    /// The parts of a zeroing's next step; none if nothing remains, or for other requests.
     fn next_step(&mut self, number: u64, zeroes: Zeroes) -> Vec<PlannedPart> {
         let parts_max = self.zero_parts_max(zeroes);
         let mut parts = Vec::new();
@@ -239,9 +239,9 @@ impl VolumeCore {
         parts
     }
 
-    /// Parts of the next step of a zeroing. The fuller the table of parts, the fewer, so that hundreds of long
-    /// zeroings leave room for other requests. There is room for one at least: a zeroing goes on when its last part
-    /// has ended.
+    /// Number of parts in a zeroing's next step. It shrinks as the part table fills, so that hundreds of long zeroings
+    /// leave capacity for other requests. At least one slot is free, because a zeroing continues when its last part has
+    /// ended.
     fn zero_parts_max(&self, zeroes: Zeroes) -> usize {
         let parts_max = match zeroes {
             Zeroes::Holes => self.zero_step.parts_max,
@@ -259,7 +259,7 @@ impl VolumeCore {
         }
     }
 
-    /// What makes whole blocks zero.
+    /// The payload that zeroes whole blocks.
     fn zeroed(&self, range: BlockRange, zeroes: Zeroes) -> BlockData {
         match zeroes {
             Zeroes::Holes => BlockData::holes(range),
@@ -270,7 +270,7 @@ impl VolumeCore {
         }
     }
 
-    /// Parts that make bytes zero: at most so many, and where the next one begins.
+    /// A limited number of parts that zero a byte range, and the offset of the next part.
     fn zero_parts(
         &self,
         bytes: &Range<u64>,
@@ -286,7 +286,7 @@ impl VolumeCore {
             let whole_blocks_end = (end / BLOCK * BLOCK).min((at / part_bytes + 1) * part_bytes);
             let is_aligned = at.is_multiple_of(BLOCK) && at < whole_blocks_end;
             let next = if is_aligned { whole_blocks_end } else { end.min(block_end) };
-            // Blocks of a chunk and chunks of a volume have numbers of 32 bits (`Geometry::new`).
+            // Block and chunk numbers fit in 32 bits (`Geometry::new`).
             let narrow = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
             let first = at % chunk_bytes / BLOCK;
             let range = BlockRange::new(narrow(first), narrow((next - at).div_ceil(BLOCK)));
@@ -304,7 +304,7 @@ impl VolumeCore {
     }
 }
 
-/// Blocks that a range of bytes lies in.
+/// The blocks that a byte range touches.
 struct TouchedBlocks {
     first: u64,
     count: u32,
@@ -322,7 +322,7 @@ fn bytes_into_block(offset: u64) -> usize {
     usize::try_from(offset % BLOCK).unwrap_or(0)
 }
 
-/// Where a part lies.
+/// Position of a part.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PartPosition {
     chunk: ChunkIndex,
@@ -350,8 +350,8 @@ fn positions(
     Ok(positions)
 }
 
-/// Cuts a range of a chunk where zeroings are cut, so that a trim of a whole write covers each of its parts with one of
-/// its own (`refused.rs`).
+/// Splits a chunk range at the same boundaries as zeroings, so that a trim of a whole write covers each write part with
+/// a single trim part (`refused.rs`).
 fn cut_like_zeroings(range: BlockRange) -> impl Iterator<Item = BlockRange> {
     let step = u32::try_from(ZERO_PART_BYTES / BLOCK).unwrap_or(u32::MAX);
     let steps = range.first / step..range.end().div_ceil(step);
@@ -383,7 +383,7 @@ fn write_parts(
     Ok(positions.into_iter().map(part).collect())
 }
 
-/// Blocks with their checksums, which go to the disk: the one place where the content of writes is summed.
+/// Adds the block checksums, which are stored on disk. This is the only place that computes checksums of write data.
 pub(crate) fn with_sums(checksum: Checksum, range: BlockRange, data: Bytes) -> BlockData {
     BlockData { range, sums: Sums::Full(checksum(&data)), data }
 }

@@ -1,4 +1,4 @@
-//! Timers: retries, silent nodes, reconnecting, the time-out of the volume's policy.
+//! Timers: retries, silent nodes, reconnects, and the timeout of the volume's policy.
 
 use crate::OpId;
 use crate::input::{ClientOutbox, OpError, WaitPolicy};
@@ -11,19 +11,18 @@ use ashlar_types::backoff::BackoffPolicy;
 use ashlar_types::{ChunkIndex, NodeId, SessionId, Time};
 use core::time::Duration;
 
-/// Wait before a part that was refused for now is sent again: short, because a takeover lasts some tens of
-/// milliseconds.
+/// Backoff before a temporarily rejected part is retried: short, because a takeover lasts tens of milliseconds.
 pub(crate) const PART_RETRY: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(10), max: Duration::from_millis(500) };
-/// After so long without an answer, the other replicas are asked who the primary is.
+/// After this long without a reply, the other replicas are queried for the current primary.
 const SILENCE: Duration = Duration::from_millis(500);
-/// A connection is replaced when a request has had no answer and nothing else has arrived for so long. Not
-/// earlier, because a request may wait for a good reason (too few replicas, a slow network under load), and
-/// everything in flight would be sent again with it.
+/// A connection is reset when a request is unanswered and nothing else has arrived for this long. Not earlier, because
+/// a request may be slow for a good reason (too few replicas, a slow network under load), and a reset resends
+/// everything in flight.
 const SILENCE_RESET: Duration = Duration::from_secs(15);
-/// After so long without an answer to a request, its connection is replaced whatever else arrives on it.
+/// After a request has been unanswered for this long, its connection is reset even if other messages arrive.
 const REQUEST_LOST: Duration = Duration::from_secs(30);
-/// How often requests in flight are checked for time-outs and silence.
+/// How often requests in flight are checked for timeouts and silence.
 const LOOK: Duration = Duration::from_millis(100);
 
 const _: () = assert!(TICK.as_nanos() <= LOOK.as_nanos() && LOOK.as_nanos() < SILENCE.as_nanos());

@@ -1,16 +1,15 @@
-//! A write that begins or ends within a block: what the block holds beside the written bytes is read, and
-//! written back with them.
+//! Read-modify-write for a write that begins or ends within a block.
 //!
 //! Invariants:
-//! - blocks are read only while the write has its turn in the order of writes (`order.rs`): no overlapping
-//!   write is in flight from the first read to the acknowledgement, so none is lost by writing back;
-//! - once merged, it is a write of whole blocks and is sent again as one, without another read.
+//! - blocks are read only while the write is active in the write order (`order.rs`): no overlapping write is in flight
+//!   from the first read to the acknowledgement, so writing back loses none;
+//! - once merged, it is a whole-block write and is resent as such, without another read.
 
 use alloc::boxed::Box;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange};
 use bytes::{Bytes, BytesMut};
 
-/// Bytes, or zeroes, that do not fill the blocks that they lie in.
+/// Bytes or zeroes that cover their blocks only partly.
 #[derive(Debug)]
 pub(crate) struct UnalignedWrite {
     range: BlockRange,
@@ -20,20 +19,20 @@ pub(crate) struct UnalignedWrite {
     len: usize,
     /// The bytes; `None`: zeroes.
     data: Option<Bytes>,
-    /// The first block. If there is no other, it holds what lies behind the written bytes too.
+    /// The first block. If it is the only one, it also holds the data after the written bytes.
     front: CutBlock,
     /// The last block, if there are several.
     back: CutBlock,
 }
 
-/// What is known of a block at an end of the range.
+/// The state of a block at either end of the range.
 #[derive(Debug)]
 enum CutBlock {
-    /// Every byte of it is written: its content does not matter.
+    /// Fully overwritten: its old content does not matter.
     Overwritten,
-    /// It is to be read.
+    /// Still to be read.
     Unread,
-    /// Its content; nothing for a hole.
+    /// Its content; empty for a hole.
     Read(Bytes),
 }
 
@@ -46,7 +45,7 @@ impl CutBlock {
         matches!(self, Self::Unread)
     }
 
-    /// Its bytes in this range, as far as they are kept and no hole.
+    /// Its bytes in this range; empty if it is overwritten or a hole.
     fn kept(&self, range: core::ops::Range<usize>) -> &[u8] {
         match self {
             Self::Read(bytes) => bytes.get(range).unwrap_or_default(),
@@ -60,7 +59,7 @@ impl UnalignedWrite {
         self.data.is_none()
     }
 
-    /// A write of `len` bytes, zeroes without `data`, from `skip` bytes into a range of blocks on.
+    /// A write of `len` bytes (zeroes if there is no `data`), starting `skip` bytes into a block range.
     pub(crate) fn new(
         range: BlockRange,
         skip: usize,
@@ -77,11 +76,12 @@ impl UnalignedWrite {
         Box::new(Self { range, skip, len, data, front, back })
     }
 
-    /// The blocks to read next; none once everything that is kept is known.
+    /// The blocks to read next; none once all preserved bytes are known.
     pub(crate) fn unread(&self) -> Option<BlockRange> {
         let BlockRange { first, count } = self.range;
         match (self.front.is_unread(), self.back.is_unread()) {
-            // Never with a block between them: that is overwritten, also if nobody can read it.
+            // Never include a block between them: it is overwritten, and the write must succeed even if it is
+            // unreadable.
             (true, true) if count == 2 => Some(self.range),
             (true, _) => Some(BlockRange::new(first, 1)),
             (false, true) => Some(BlockRange::new(first + count - 1, 1)),
@@ -89,7 +89,7 @@ impl UnalignedWrite {
         }
     }
 
-    /// Takes in the content of [`Self::unread`].
+    /// Accepts the content of [`Self::unread`].
     pub(crate) fn take(&mut self, data: &BlockData) {
         let (first, last) = (self.range.first, self.range.end() - 1);
         for (block, content) in data.iter() {
@@ -132,7 +132,7 @@ mod tests {
         u8::try_from(block).unwrap()
     }
 
-    /// Reads what is asked for from blocks full of 1, 2, 3 and so on; block 9 is a hole.
+    /// Serves the reads from blocks filled with 1, 2, 3 and so on; block 9 is a hole.
     fn merge(range: BlockRange, skip: usize, data: &[u8]) -> (Vec<BlockRange>, Bytes) {
         let bytes = Bytes::copy_from_slice(data);
         let mut write = UnalignedWrite::new(range, skip, data.len(), Some(bytes));

@@ -1,12 +1,12 @@
-//! The state of one attached volume, the dispatch of all inputs, and how requests end.
+//! The state of one attached volume, input dispatch, and request completion.
 //!
 //! Invariants (checked after every input in debug builds):
-//! - no two overlapping writes are in flight, in whatever epoch they were sent;
-//! - requests in flight per connection and parts in all are bounded;
-//! - a request is answered exactly once; after a fence everything is answered with it.
+//! - no two overlapping writes are in flight, whatever epoch they were sent in;
+//! - requests in flight per connection and the total number of parts are bounded;
+//! - a request completes exactly once; after a fence, all requests fail with it.
 //!
-//! A request ends only by its acknowledgement, a fence, a final refusal, or the volume's policy: the core never
-//! gives up by itself.
+//! A request ends only by its acknowledgement, a fence, a final rejection, or the volume's policy: the core never gives
+//! up by itself.
 
 use crate::content::Content;
 use crate::held::HeldWrites;
@@ -26,8 +26,8 @@ use ashlar_types::{ChunkConfig, ChunkIndex, Epoch, Geometry, NodeId, SessionId, 
 use core::fmt;
 use core::time::Duration;
 
-/// How often [`ClientInput::Tick`] is due while anything is in progress. Half of it would double the cost of waiting;
-/// twice as much would show in how long a fail-over takes.
+/// Interval of [`ClientInput::Tick`] while anything is in progress. Halving it would double the cost of waiting;
+/// doubling it would visibly lengthen a fail-over.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
 
 /// Source of random numbers: 64 random bits per call.
@@ -50,7 +50,7 @@ pub struct VolumeCore {
     /// [`ClientInput::Allocate`]s that are not done: flushes do not wait for them.
     pub(crate) allocations: BTreeSet<OpId>,
     pub(crate) flushes: VecDeque<(u64, OpId)>,
-    /// Rests of long zeroings, and the writes that wait for them.
+    /// Remainders of long zeroings, and the writes that wait for them.
     pub(crate) held: HeldWrites,
     pub(crate) zero_step: ZeroStep,
     pub(crate) number_next: u64,
@@ -58,12 +58,12 @@ pub struct VolumeCore {
     pub(crate) request_next: u64,
     pub(crate) ticket_next: u64,
     pub(crate) map: MapRefresh,
-    /// Chunks whose primary may be searched for; checked on every tick.
+    /// Chunks that may have a primary lookup in progress; checked on every tick.
     pub(crate) doubtful: BTreeSet<ChunkIndex>,
     pub(crate) fenced: Option<Fence>,
-    /// When parts in flight were last checked for time-outs and silence.
+    /// When parts in flight were last checked for timeouts and silence.
     pub(crate) looked: Time,
-    /// Writes that the end of a part lets go. Empty between inputs; kept to reuse its memory.
+    /// Writes unblocked by the end of a part. Empty between inputs; kept to reuse its memory.
     freed: Vec<u16>,
 }
 
@@ -84,17 +84,17 @@ pub struct VolumeStatus {
     pub nodes_down: Vec<NodeId>,
     /// When the oldest unanswered request was submitted.
     pub waiting_since: Option<Time>,
-    /// Why the attachment is over.
+    /// Why the attachment was fenced.
     pub fenced: Option<Fence>,
 }
 
-/// How far a volume has come with what it was asked to do.
+/// A volume's progress on its pending requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// The oldest request without an answer, and when it or its present step was submitted. Ids rise with submission,
-    /// so another one means that it was answered.
+    /// The oldest pending request, and when it or its current step was submitted. Ids increase with submission, so a
+    /// different id means that it has completed.
     pub oldest: Option<(OpId, Time)>,
-    /// The oldest and the newest [`ClientInput::Allocate`] without an answer. No flush waits for them.
+    /// The oldest and the newest pending [`ClientInput::Allocate`]. Flushes do not wait for them.
     pub allocations: Option<(OpId, OpId)>,
     /// The primary of every chunk with requests in progress is known.
     pub is_settled: bool,
@@ -111,8 +111,8 @@ impl fmt::Debug for VolumeCore {
 }
 
 impl VolumeCore {
-    /// A volume under an attachment. `configs` is the map as far as it is known; the core asks for missing parts
-    /// when it needs them. `rng` spreads retries over time, `checksum` is applied to each block written.
+    /// Creates the core for an attachment. `configs` is the known part of the map; the core requests the rest on
+    /// demand. `rng` adds jitter to retries, `checksum` is applied to each block written.
     #[must_use]
     pub fn new(
         settings: VolumeSettings,
@@ -193,7 +193,7 @@ impl VolumeCore {
         self.settings.geometry
     }
 
-    /// Whether this client only reads, beside the one that has the volume attached.
+    /// Whether this client is a reader, without an attachment.
     pub(crate) const fn is_reader(&self) -> bool {
         self.settings.generation.is_readers()
     }
@@ -205,7 +205,7 @@ impl VolumeCore {
         busy.then(|| now + TICK)
     }
 
-    /// Whether another request of any size would be accepted. Ask before every submission.
+    /// Whether another request of any size would be accepted. Check before every submission.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.parts.room() >= crate::PARTS_PER_REQUEST_MAX
@@ -217,7 +217,7 @@ impl VolumeCore {
         self.ops.values().all(|op| op.reported) && self.flushes.is_empty()
     }
 
-    /// Why the attachment is over, if it is.
+    /// Why the attachment was fenced, if it was.
     #[must_use]
     pub const fn fenced(&self) -> Option<Fence> {
         self.fenced
@@ -234,7 +234,7 @@ impl VolumeCore {
         self.configs().fold(0, |sum, config| sum.wrapping_add(config.epoch.0))
     }
 
-    /// How far it has come. Cheap: only the chunks whose primary is being looked up are looked at.
+    /// The current progress. Cheap: visits only the chunks with a primary lookup.
     #[must_use]
     pub fn progress(&self) -> Progress {
         let is_looked_up = |index: &ChunkIndex| {
@@ -259,7 +259,7 @@ impl VolumeCore {
         let refused =
             refused.filter_map(|(_, part)| Some((part.chunk, self.ops.get(&part.op)?.submitted)));
         let doubtful: BTreeMap<ChunkIndex, Time> = refused.chain(looked_up).collect();
-        // A node that could not be asked about such a chunk counts as down also between two attempts.
+        // A node that could not be queried about such a chunk also counts as down between attempts.
         let holds_doubtful = |id: NodeId| {
             let doubtful =
                 self.chunks.iter().filter(|chunk| chunk.lookup.is_some() && chunk.parts > 0);
@@ -292,7 +292,7 @@ impl VolumeCore {
         self.chunks.get(index.0 as usize)
     }
 
-    /// The chunk of a part, or one that is asked about. A volume never shrinks, so it is there.
+    /// The chunk of a part or a query. It always exists, because a volume never shrinks.
     pub(crate) fn chunk_mut(&mut self, index: ChunkIndex) -> &mut ChunkRoute {
         let Some(chunk) = self.chunks.get_mut(index.0 as usize) else {
             unreachable!("{index:?} lies beyond the end of the volume")
@@ -300,13 +300,13 @@ impl VolumeCore {
         chunk
     }
 
-    /// The request of a part: it lasts as long as any of its parts.
+    /// The request of a part: it exists as long as any of its parts.
     pub(crate) fn op_mut(&mut self, id: OpId) -> &mut Op {
         let Some(op) = self.ops.get_mut(&id) else { unreachable!("{id:?} has ended already") };
         op
     }
 
-    /// Whether the user has been told of the end of a part's request.
+    /// Whether the request has already been completed to the user.
     pub(crate) fn is_reported(&mut self, id: OpId) -> bool {
         self.op_mut(id).reported
     }
@@ -354,7 +354,7 @@ impl VolumeCore {
 
     fn end_op(&mut self, now: Time, id: OpId, out: &mut ClientOutbox) {
         let Some(op) = self.ops.remove(&id) else { unreachable!("{id:?} has ended already") };
-        // A zeroing that has failed leaves its rest as it is.
+        // A failed zeroing leaves its remainder unchanged on the volume.
         if self.held.end(op.number) {
             self.release_held(now, out);
         }
@@ -369,7 +369,7 @@ impl VolumeCore {
         self.end_flushes(out);
     }
 
-    /// Completes the flushes before which no write is open.
+    /// Completes the flushes that have no earlier write pending.
     pub(crate) fn end_flushes(&mut self, out: &mut ClientOutbox) {
         let oldest = self.writes_open.first().copied().unwrap_or(u64::MAX);
         while let Some((number, op)) = self.flushes.front().copied() {
@@ -413,7 +413,7 @@ impl VolumeCore {
         self.end_flushes(out);
     }
 
-    /// The right to use the volume is gone: fails all requests, closes all connections, and sends nothing more.
+    /// Access to the volume is revoked: fails all requests, closes all connections, and sends nothing more.
     pub(crate) fn fence(&mut self, fence: Fence, out: &mut ClientOutbox) {
         if self.fenced.is_some() {
             return;

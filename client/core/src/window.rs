@@ -1,25 +1,25 @@
-//! Limits the writes with content that are in flight on a connection.
+//! Limits the data writes in flight on a connection.
 //!
-//! A node keeps writes unanswered while they wait for replicas or disks, and reads nothing more from a connection that
-//! has too much unanswered. So writes never take all of it: reads, questions and trims still get through. A few small
-//! writes pass large ones too: those of a file system's journal.
+//! A node leaves writes unanswered while they wait for replicas or disks, and stops reading from a connection that has
+//! too much outstanding. So writes never use the whole limit: reads, queries and trims still get through. A few small
+//! writes, such as those of a file system's journal, may also overtake large ones.
 
 use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX, REQUESTS_PER_CONNECTION_MAX};
 
-/// Most writes in flight.
+/// Maximum number of writes in flight.
 pub(crate) const WRITES_MAX: usize = REQUESTS_PER_CONNECTION_MAX - 128;
-/// Most bytes of them.
+/// Maximum bytes of writes in flight.
 const BYTES_MAX: usize = 28 << 20;
-/// Most bytes of a small write.
+/// Maximum size of a small write.
 pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
-/// Small writes pass others until so many bytes of them are in flight: no large one waits for ever for that.
+/// Small writes may overtake until this many bytes of them are in flight, so that large writes do not starve.
 const PASSING_BYTES_MAX: usize = 2 << 20;
 
-// The largest read fits beside them, and so do the heads of all requests.
+// The largest read and the headers of all requests must still fit.
 const _: () = assert!(BYTES_MAX + PASSING_BYTES_MAX + 2 * IO_BYTES_MAX <= BYTES_PER_CONNECTION_MAX);
 const _: () = assert!(PASSING_BYTES_MAX + IO_BYTES_MAX <= BYTES_MAX);
 
-/// The writes in flight on one connection. Parts without content are given as 0 bytes, and do not count.
+/// The writes in flight on one connection. Parts without a payload are passed as 0 bytes, and do not count.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct WriteWindow {
     writes: usize,
@@ -32,25 +32,25 @@ const fn small(bytes: usize) -> usize {
 }
 
 impl WriteWindow {
-    /// Whether a write may be sent that waits behind no other.
+    /// Whether a write at the front of the queue may be sent.
     pub(crate) const fn has_room(&self, bytes: usize) -> bool {
         self.writes < WRITES_MAX && self.bytes + bytes <= BYTES_MAX
     }
 
-    /// Whether a small write may be sent. While a large one waits, only a few pass.
+    /// Whether a small write may be sent. Only a few may overtake a waiting large one.
     pub(crate) const fn lets_small_go(&self, bytes: usize, large_waits: bool) -> bool {
         let passes = self.writes < WRITES_MAX && self.small_bytes + bytes <= PASSING_BYTES_MAX;
         passes || (!large_waits && self.has_room(bytes))
     }
 
-    /// A part is sent.
+    /// Records that a part was sent.
     pub(crate) fn enter(&mut self, bytes: usize) {
         self.writes += usize::from(bytes > 0);
         self.bytes += bytes;
         self.small_bytes += small(bytes);
     }
 
-    /// A part is in flight no more.
+    /// Records that a part is no longer in flight.
     pub(crate) fn leave(&mut self, bytes: usize) {
         self.writes -= usize::from(bytes > 0);
         self.bytes -= bytes;

@@ -20,7 +20,7 @@ pub fn read_head(unique: u64, len: u32) -> [u8; 16] {
     head(unique, 0, len)
 }
 
-/// Reply: the request was carried out, and has no data.
+/// Reply: success, without data.
 #[must_use]
 pub fn done(unique: u64) -> [u8; 16] {
     head(unique, 0, 0)
@@ -32,7 +32,7 @@ pub fn refusal(unique: u64, errno: i32) -> [u8; 16] {
     head(unique, errno.saturating_neg(), 0)
 }
 
-/// Reply: so many bytes were written.
+/// Reply: `len` bytes were written.
 #[must_use]
 pub fn written(unique: u64, len: u32) -> [u8; 24] {
     let mut bytes = [0; 24];
@@ -41,7 +41,7 @@ pub fn written(unique: u64, len: u32) -> [u8; 24] {
     bytes
 }
 
-/// Notification: repeat all requests that have no answer.
+/// Notification: resend all unanswered requests.
 #[must_use]
 pub fn resend() -> [u8; 16] {
     head(0, NOTICE_RESEND, 0)
@@ -72,7 +72,7 @@ fn head(unique: u64, error: i32, body_len: u32) -> [u8; 16] {
 fn whole(unique: u64, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut bytes = BytesMut::from(&head(unique, 0, 0)[..]);
     fill(&mut bytes);
-    // At most some hundred bytes.
+    // At most a few hundred bytes.
     let len = u32::try_from(bytes.len()).unwrap_or(HEAD_BYTES);
     bytes.iter_mut().zip(len.to_ne_bytes()).for_each(|(to, from)| *to = from);
     bytes.freeze()

@@ -1,4 +1,4 @@
-//! The file against the kernel's messages, well formed and not.
+//! Tests of the FUSE protocol with well-formed and malformed kernel messages.
 
 use super::*;
 use alloc::vec::Vec;
@@ -21,7 +21,7 @@ fn message(opcode: u32, node: u64, body: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// A message about `offset` and `len`, with what stands behind them.
+/// A message with `offset` and `len`, followed by the rest of its body.
 fn ranged(opcode: u32, offset: u64, len: u32, behind: &[u8]) -> Vec<u8> {
     let (offset, len) = (offset.to_ne_bytes(), len.to_ne_bytes());
     message(opcode, FILE, &[&[0; 8], &offset, &len, &[0; 20], behind])
@@ -32,7 +32,7 @@ fn allocate(offset: u64, len: u64, mode: u32) -> Vec<u8> {
     message(FALLOCATE, FILE, &[&[0; 8], &offset, &len, &mode.to_ne_bytes(), &[0; 4]])
 }
 
-/// Error number of an answer that is sent at once; zero if it is none.
+/// The errno of an immediate reply; zero on success.
 fn errno(message: &[u8], facts: &FileFacts) -> i32 {
     let FuseAction::Now(bytes) = answer(message, facts).unwrap().answer else {
         panic!("not at once")
@@ -104,7 +104,7 @@ fn a_message_that_is_cut_short_or_lies_about_its_length_does_no_harm() {
     for message in whole {
         for len in 0..message.len() {
             assert_eq!(answer(&message[..len], &FACTS), Err(FuseError::NotWhole));
-            // The same with a head that agrees: the body is judged, never read beyond its end.
+            // The same with a matching header: the body is validated, and never read past its end.
             let mut cut = message[..len].to_vec();
             if len >= 40 {
                 cut[..4].copy_from_slice(&(len as u32).to_ne_bytes());

@@ -1,11 +1,11 @@
-//! A user with many requests at a time, and the checker of what it saw.
+//! A user with many concurrent requests, and the checker of its results.
 //!
-//! Every write has a tag of its own in each cell (a part of a block) that it fills, so a read names the writes
-//! that it saw. Rules, for each cell, whatever else is written in its block:
-//! - a read sees no write that another write, submitted later and completed before the read was
-//!   submitted, has overwritten, and none that was submitted after the read completed;
-//! - in the end each cell holds the write to it that was submitted last;
-//! - a flush completes after every write submitted before it, except for zeroes that take space.
+//! Each write stores a unique tag in every cell (a fraction of a block) that it covers, so a read identifies the writes
+//! that it saw. Rules for each cell, regardless of other writes to its block:
+//! - a read never sees a write that was overwritten by a later-submitted write that completed before the read was
+//!   submitted, nor one submitted after the read completed;
+//! - at the end, each cell holds the last write submitted to it;
+//! - a flush completes after all writes submitted before it, except allocated zeroes.
 
 use super::zone::{BLOCKS, CELL_BYTES, CELLS, CHUNKS, ModelZone, cell, tags_in};
 use crate::{ClientEffect, ClientInput, Content, Io, OpError, OpId};
@@ -29,7 +29,7 @@ enum UnfinishedIo {
     Flush { open_writes: Vec<u64> },
 }
 
-/// Half of the zeroings leave content.
+/// Half of the zeroings allocate space.
 fn takes_space(id: u64) -> bool {
     id.is_multiple_of(2)
 }
@@ -38,7 +38,7 @@ pub(super) struct User {
     /// For each cell, its writes in order of submission.
     history: Vec<Vec<WriteRecord>>,
     open: BTreeMap<u64, UnfinishedIo>,
-    /// Counts submissions and completions: the order of what the user sees.
+    /// Logical clock: counts submissions and completions in the order that the user sees them.
     moment: u64,
     next: u64,
     pub(super) reads: u64,
@@ -47,7 +47,7 @@ pub(super) struct User {
 
 impl User {
     pub(super) fn new() -> Self {
-        // Tag 0: the hole that was there before.
+        // Tag 0: the initial hole.
         let start = WriteRecord { op: 0, tag: 0, completed: Some(0) };
         let history = (0..ALL).map(|_| vec![start]).collect();
         Self { history, open: BTreeMap::new(), moment: 1, next: 1, reads: 0, errors: vec![] }
@@ -65,7 +65,7 @@ impl User {
         self.moment += 1;
         let id = self.next;
         self.next += 1;
-        // Half of the requests are of whole blocks.
+        // Half of the requests are block-aligned.
         let unit = if zone.rng.chance(50) { CELLS } else { 1 };
         let first = zone.rng.below(u64::from(ALL / unit)) as u32 * unit;
         let most = ((ALL - first) / unit).min(6 * CELLS / unit);
@@ -157,7 +157,7 @@ impl User {
         assert!(allowed, "cell {cell}: a read saw {tag}, which was overwritten: {writes:?}");
     }
 
-    /// What each cell must hold once all is quiet.
+    /// Checks the final content of each cell once the system is idle.
     pub(super) fn check_end(&self, zone: &ModelZone) {
         for (cell, writes) in self.history.iter().enumerate() {
             let last = writes.last().unwrap();
@@ -166,7 +166,7 @@ impl User {
     }
 }
 
-/// So many cells with this tag.
+/// `count` cells with this tag.
 pub(super) fn fill(tag: u64, count: u32) -> Bytes {
     Bytes::from((0..count).flat_map(|_| cell(tag)).collect::<Vec<u8>>())
 }

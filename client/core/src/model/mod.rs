@@ -1,9 +1,9 @@
-//! A model of a zone for the tests of the machine: nodes that delay, drop, repeat and refuse,
-//! connections that break, primaries that change; and a judge of what the user saw.
+//! A model of a zone for testing the core: nodes that delay, drop, duplicate and reject, connections that break,
+//! primaries that change, and a checker of the user's results.
 //!
-//! Replication itself is assumed right: a chunk has one content, which its primary serves. What
-//! the model does with writes in flight at a fail-over is what design.md 4.5 and 4.8 allow: each
-//! is carried out or lost, before anything that the new term or session brings.
+//! Replication itself is assumed correct: a chunk has one content, served by its primary. Writes in flight during a
+//! fail-over behave as design.md 4.5 and 4.8 allow: each is applied or lost before any request of the new term or
+//! session.
 
 #![allow(
     clippy::wildcard_enum_match_arm,

@@ -1,5 +1,4 @@
-//! A reader's machine (docs/decisions/0021): it writes nothing, and whoever has the volume attached is nothing
-//! to it.
+//! Tests of a reader's core (docs/decisions/0021): it never writes, and attachments do not affect it.
 
 use super::checker::{read, write};
 use super::zone::{ModelZone, config};
@@ -8,7 +7,7 @@ use alloc::vec;
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{Epoch, Generation};
 
-/// What comes out of an input.
+/// The effects of an input.
 fn feed(zone: &mut ModelZone, input: ClientInput) -> ClientOutbox {
     let mut out = ClientOutbox::new();
     zone.core.handle(zone.now, input, &mut out);
@@ -76,7 +75,7 @@ fn a_reader_is_told_that_its_volume_was_deleted() {
     submit(&mut zone, 1, read(0));
     let out = feed(&mut zone, ClientInput::NoVolume);
     assert_eq!(ended(&out), Some(OpError::Fenced(Fence::Deleted)));
-    // Who has it attached is not told so: its data may be all that is left of a mistake.
+    // An attached client is not fenced by this: after a mistake, its data may be all that is left.
     let mut zone = ModelZone::new(1, WaitPolicy::Wait);
     submit(&mut zone, 1, read(0));
     assert_eq!(ended(&feed(&mut zone, ClientInput::NoVolume)), None);

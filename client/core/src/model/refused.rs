@@ -1,4 +1,4 @@
-//! Writes that a node refuses because a store is full.
+//! Writes that a node rejects because a store is full.
 
 use super::checker::fill;
 use super::unaligned::Fixture;
@@ -8,7 +8,7 @@ use crate::Io;
 use alloc::vec::Vec;
 use ashlar_types::message::data::DataMessage;
 
-/// Refuses these writes, and all that follow them at once. Returns their bytes.
+/// Rejects these writes, and all that immediately follow them. Returns their size in bytes.
 fn refuse_all(bench: &mut Fixture, mut sent: Vec<DataMessage>) -> usize {
     let mut bytes = 0;
     while let Some(write) = sent.pop() {
@@ -18,7 +18,7 @@ fn refuse_all(bench: &mut Fixture, mut sent: Vec<DataMessage>) -> usize {
     bytes
 }
 
-/// A client whose writes of all chunks but the first one were refused.
+/// A client whose writes to all chunks but the first were rejected.
 fn with_refused_writes() -> Fixture {
     let (mut bench, sent) = with_large_writes();
     let bytes = refuse_all(&mut bench, sent);
@@ -30,7 +30,7 @@ fn write_chunk(chunk: u64) -> Io {
     Io::Write { offset: chunk * CHUNK_BYTES, data: fill(2, BLOCKS * CELLS) }
 }
 
-/// The chunks that are sent holes within a second, while all content is refused.
+/// The chunks that receive holes within a second, while all data writes are rejected.
 fn holes_within_a_second(bench: &mut Fixture) -> Vec<u32> {
     let mut chunks = Vec::new();
     for _ in 0..100 {

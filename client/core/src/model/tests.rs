@@ -1,4 +1,4 @@
-//! The machine against the model, and against changed copies of itself that must fail.
+//! Tests the core against the model, and checks that deliberately broken variants fail.
 
 use super::checker::{User, read, write};
 use super::zone::{CHUNKS, ModelZone, config};
@@ -14,7 +14,7 @@ use ashlar_types::message::data::{DataMessage, NotReady, Refusal};
 use ashlar_types::{BLOCK_SIZE, Generation, Geometry, NodeId, SessionId, Time};
 use core::time::Duration;
 
-/// Which rule of the machine is switched off.
+/// Which rule of the core is disabled.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Broken {
     Nothing,
@@ -28,7 +28,7 @@ fn run(seed: u64, broken: Broken) -> ModelZone {
         chunk.order.broken = broken == Broken::OverlapOrder;
     }
     zone.core.held.broken = broken == Broken::ZeroingOrder;
-    // Zeroings of few blocks run in steps as if they were long, of one part or two.
+    // Make short zeroings run in steps like long ones, with one or two parts per step.
     let parts_max = usize::try_from(seed % 3).unwrap();
     if broken != Broken::OverlapOrder && parts_max > 0 {
         zone.core.zero_step = ZeroStep { parts_max, part_bytes: BLOCK_SIZE as u64 };
@@ -42,7 +42,7 @@ fn run(seed: u64, broken: Broken) -> ModelZone {
         user.take_answers(&mut zone);
     }
     zone.calm = true;
-    // Answers that were dropped without a word need one reset of the silent connection.
+    // Silently dropped replies need one reset of the silent connection.
     for _ in 0..40_000 {
         if user.is_done() {
             break;
@@ -86,7 +86,7 @@ fn a_long_zeroing_that_holds_nothing_back_undoes_a_later_write() {
     }
 }
 
-/// One message to one node, waited for.
+/// Waits for one message to one node.
 pub(super) fn first_sent(zone: &mut ModelZone) -> (NodeId, SessionId, DataMessage) {
     let mut out = ClientOutbox::new();
     let submit = ClientInput::Submit { op: OpId(1), request: write(0, 9) };
@@ -310,7 +310,7 @@ fn an_answer_to_a_number_that_was_retired_means_nothing() {
     let mut newer = config(zone.core.settings.volume, 0);
     newer.epoch = newer.epoch.next();
     let mut out = ClientOutbox::new();
-    // The same primary under a newer epoch: what is in flight there stays, and is not sent twice.
+    // The same primary in a newer epoch: requests stay in flight and are not resent.
     zone.core.handle(zone.now, ClientInput::Map { configs: vec![newer] }, &mut out);
     assert!(!out.iter().any(|e| matches!(e, ClientEffect::Send { .. })));
     let refusal = Refusal::WrongEpoch(Box::new(config(zone.core.settings.volume, 0)));
@@ -358,7 +358,7 @@ fn a_request_that_is_refused_for_now_is_sent_again_ever_more_rarely() {
         };
         tries += 1;
     }
-    // Half a second at most, drawn: some forty times.
+    // A random wait of at most half a second: about forty attempts.
     assert!((20..100).contains(&tries), "{tries} times in ten seconds");
 }
 
@@ -445,7 +445,7 @@ fn a_volume_that_grows_takes_requests_up_to_its_new_end_and_never_fewer_than_bef
         zone.core.handle(zone.now, ClientInput::Grow { geometry }, &mut ClientOutbox::new());
     };
     assert!(matches!(beyond(&mut zone, 2)[..], [Err(OpError::Range(_))]));
-    // A map that knows of a chunk before the size does is no size.
+    // A map that lists a chunk beyond the known size does not grow the volume.
     let newer = config(zone.core.settings.volume, CHUNKS);
     let map = ClientInput::Map { configs: vec![newer.clone()] };
     zone.core.handle(zone.now, map.clone(), &mut ClientOutbox::new());
@@ -460,7 +460,7 @@ fn a_volume_that_grows_takes_requests_up_to_its_new_end_and_never_fewer_than_bef
     assert!(beyond(&mut zone, 4).is_empty(), "it is on its way");
     grow(&mut zone, size, known.chunk_bytes());
     assert!(beyond(&mut zone, 5).is_empty(), "what was told late takes nothing back");
-    // What was in flight is answered as if nothing had happened.
+    // Requests that were in flight complete normally.
     let done = DataMessage::WriteDone { id: write_id(&message) };
     let mut out = ClientOutbox::new();
     zone.core.handle(zone.now, ClientInput::Message { node, session, message: done }, &mut out);

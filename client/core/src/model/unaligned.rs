@@ -1,5 +1,4 @@
-//! Requests that begin or end within a block, one rule at a time. Beside these, every run of `tests.rs` has
-//! many of them.
+//! Tests of unaligned requests, one rule at a time. Every run in `tests.rs` also includes many of them.
 
 use super::checker::{fill, write};
 use super::tests::{first_sent, results, write_id};
@@ -31,7 +30,7 @@ impl Fixture {
         (Self { zone, node, session, results: vec![] }, first)
     }
 
-    /// What reads and writes are sent because of an input; links that are asked for come up.
+    /// The reads and writes that an input causes to be sent; requested links come up.
     fn handle(&mut self, input: ClientInput) -> Vec<DataMessage> {
         let (mut sent, mut out) = (vec![], ClientOutbox::new());
         self.zone.core.handle(self.zone.now, input, &mut out);
@@ -68,13 +67,13 @@ impl Fixture {
         self.answer(DataMessage::WriteDone { id: write_id(write) })
     }
 
-    /// The node has no room for a write.
+    /// The node rejects a write for lack of space.
     pub(super) fn refuse(&mut self, write: &DataMessage) -> Vec<DataMessage> {
         let refusal = Refusal::NotReady(NotReady::QueueFull);
         self.answer(DataMessage::Refused { id: write_id(write), refusal })
     }
 
-    /// The last replica of a chunk is on another store now.
+    /// Moves the last replica of a chunk to another store.
     pub(super) fn move_last_replica(&mut self, index: usize) {
         let mut config = self.zone.core.configs().nth(index).unwrap().clone();
         config.epoch = config.epoch.next();
@@ -91,7 +90,7 @@ impl Fixture {
         self.zone.core.status()
     }
 
-    /// The volume has so many chunks now, all with this primary. Returns its size.
+    /// Grows the volume to `chunks` chunks, all with this primary. Returns its size.
     pub(super) fn grow(&mut self, chunks: u32) -> u64 {
         let chunk_bytes = u64::from(BLOCKS) * BLOCK_SIZE as u64;
         let size_bytes = u64::from(chunks) * chunk_bytes;
@@ -226,7 +225,7 @@ fn a_flush_waits_for_no_long_allocation_but_for_the_writes_behind_it() {
     assert!(bench.submit(4, write(0, 40)).is_empty());
     bench.submit(5, Io::Flush);
     assert_eq!(bench.results.len(), 1);
-    // Whoever wants to wait for the allocation can.
+    // The progress report lets callers wait for the allocation.
     assert_eq!(bench.zone.core.progress().allocations, Some((OpId(2), OpId(2))));
     while let Some(message) = sent.pop() {
         let more = bench.done(&message);
@@ -291,7 +290,7 @@ fn a_small_write_waits_for_its_part_of_a_long_zeroing_and_not_for_the_whole() {
     assert!(bench.submit(3, write(9, 30)).is_empty(), "written before it is zeroed");
     // Elsewhere: the first block of the next chunk.
     only(&bench.submit(4, write(u64::from(BLOCKS), 40)), 0, false);
-    // What somebody waits for is next.
+    // The range that a write waits for is zeroed next.
     let zeroed = only(&bench.done(&zeroed), 9, true);
     only(&bench.submit(5, write(0, 50)), 0, false);
     let sent = bench.done(&zeroed);
@@ -323,7 +322,7 @@ fn many_long_zeroings_leave_room_for_other_requests() {
         bench.submit(op, Io::Zero { offset: 0, len });
         op += 1;
     }
-    // Each of them has 48 blocks. With a part for each, there would be room for 75.
+    // Each has 48 blocks. With one part per block, only 75 would fit.
     assert!(op > 100, "there is room for {op}");
 }
 
@@ -346,7 +345,7 @@ fn holes_stay_holes_up_to_the_user() {
     let (all, block) = (2 * BLOCKS * 4096, 4096);
     let wanted = [(block, false), (block, true), (all - 2 * block, false)];
     assert_eq!(ask(2, Io::Read { offset: 0, len: all }), wanted);
-    // A survey says the same without the bytes, and cuts as a read does.
+    // A survey returns the same pieces as a read, without the bytes.
     assert_eq!(ask(3, Io::Survey { offset: 0, len: all }), wanted);
     assert_eq!(ask(4, Io::Survey { offset: 5_000, len: 100 }), [(100, true)]);
     let cut = [(96, false), (4_096, true), (8, false)];

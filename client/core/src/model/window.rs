@@ -1,4 +1,4 @@
-//! Writes that a node does not answer, because they wait for replicas, and what is submitted behind them.
+//! Writes that stay unanswered at a node while they wait for replicas, and the requests queued behind them.
 
 use super::checker::{fill, read, write};
 use super::unaligned::Fixture;
@@ -11,10 +11,10 @@ use ashlar_types::limit::{BYTES_PER_CONNECTION_MAX, IO_BYTES_MAX};
 use ashlar_types::message::data::DataMessage;
 
 pub(super) const CHUNK_BYTES: u64 = BLOCKS as u64 * BLOCK_SIZE as u64;
-/// Of 64 KiB each: 40 MiB.
+/// 64 KiB each: 40 MiB.
 pub(super) const CHUNKS: u32 = 640;
 
-/// A client that has submitted writes of whole chunks, all but the first one, and what it has sent.
+/// A client that has submitted whole-chunk writes to all chunks but the first, and the messages it sent.
 pub(super) fn with_large_writes() -> (Fixture, Vec<DataMessage>) {
     let (mut bench, first) = Fixture::new();
     bench.done(&first);

@@ -15,7 +15,7 @@ use core::time::Duration;
 
 pub(super) const CHUNKS: u32 = 3;
 pub(super) const BLOCKS: u32 = 16;
-/// Parts of a block that writes fill or leave alone: an unaligned write begins and ends at any of them.
+/// Cells per block. Unaligned writes begin and end at any cell boundary.
 pub(super) const CELLS: u32 = 4;
 pub(super) const CELL_BYTES: usize = BLOCK_SIZE / CELLS as usize;
 const NODES: u32 = 3;
@@ -38,19 +38,19 @@ impl TestRng {
     }
 }
 
-/// Content of a cell: the tag of the write that filled it; 0 is nothing.
+/// Content of a cell: the tag of the write that filled it; 0 means unwritten.
 pub(super) fn cell(tag: u64) -> Vec<u8> {
     let mut bytes = vec![0; CELL_BYTES];
     bytes[..8].copy_from_slice(&tag.to_le_bytes());
     bytes
 }
 
-/// The tags of the cells that bytes hold.
+/// The tags of the cells in these bytes.
 pub(super) fn tags_in(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.chunks(CELL_BYTES).map(|cell| u64::from_le_bytes(cell[..8].try_into().unwrap()))
 }
 
-/// What stands for a checksum.
+/// A stand-in for the checksum.
 pub(super) fn checksum(block: &[u8]) -> u32 {
     tags_in(block).fold(1, |sum, tag| sum.wrapping_mul(31).wrapping_add(tag as u32))
 }
@@ -66,7 +66,7 @@ fn tags(data: &BlockData) -> Vec<u64> {
     data.iter().flat_map(|(_, content)| tags(content)).collect()
 }
 
-/// A write that a node has taken and not carried out.
+/// A write that a node has accepted but not applied.
 struct PendingWrite {
     node: NodeId,
     session: SessionId,
@@ -87,7 +87,7 @@ pub(super) struct ModelZone {
     pending: Vec<PendingWrite>,
     /// Highest session that each node admitted.
     admitted: BTreeMap<NodeId, SessionId>,
-    /// In order of time, then of sending.
+    /// Ordered by time, then by send order.
     events: BTreeMap<(Time, u64), ModelEvent>,
     event_next: u64,
     pub(super) user: Vec<ClientEffect>,
@@ -167,8 +167,8 @@ impl ModelZone {
     }
 
     fn later(&mut self, event: ModelEvent) {
-        // One ordered stream per connection and direction, as TCP gives it: equal delay for all
-        // but the outliers, which only connections of their own (dials, maps) may be.
+        // One ordered stream per connection and direction, as with TCP: the delay is constant, and only events on
+        // separate connections (dials, maps) can be outliers.
         let slow = matches!(event, ModelEvent::Dial(..)) && !self.calm && self.rng.chance(10);
         let delay = if slow { 200 } else { 2 };
         self.event_next += 1;
@@ -219,7 +219,7 @@ impl ModelZone {
         }
     }
 
-    /// Messages on the way are lost; what the node has taken stays until a newer session comes.
+    /// Messages in transit are lost; writes that the node has accepted stay pending until a newer session arrives.
     fn cut(&mut self, node: NodeId, session: SessionId) {
         self.events.retain(|_, event| match event {
             ModelEvent::ToNode(n, s, _) | ModelEvent::Dial(n, s) => (*n, *s) != (node, session),
@@ -243,7 +243,7 @@ impl ModelZone {
         self.later(ModelEvent::ToClient(ClientInput::LinkUp { node, session }));
     }
 
-    /// Each write taken is carried out or lost, in order, now.
+    /// Applies or loses each pending write now, in order.
     fn settle(&mut self, which: impl Fn(&PendingWrite) -> bool) {
         for pending in core::mem::take(&mut self.pending) {
             if !which(&pending) {
@@ -274,7 +274,7 @@ impl ModelZone {
             if pending.at <= now { due.push(pending) } else { rest.push(pending) }
         }
         self.pending = rest;
-        // A primary orders writes as they come to be assigned: any order among these.
+        // A primary orders writes as it assigns them, so these may be in any order.
         while !due.is_empty() {
             let pick = self.rng.below(due.len() as u64) as usize;
             let pending = due.remove(pick);

@@ -1,7 +1,7 @@
 //! Metadata contexts: which of a client's queries match `base:allocation`, the only one supported.
 //!
-//! A query is a name, or, in a list request, a name's beginning up to its colon. A selection holds for its export,
-//! until the next selection.
+//! A query is a name or, in a list request, a namespace prefix up to the colon. A selection applies to its export until
+//! the next selection.
 
 use super::handshake::{OPTION_LIST_META_CONTEXT, take_name};
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -50,8 +50,8 @@ pub enum HandshakeStep {
     Again,
     /// Send the output; requests follow.
     Transmission(HandshakeResult),
-    /// Send the output, then pass the client on to the process that serves the export with this id, together with
-    /// the input as it is now: it begins with the option that chooses the export.
+    /// Send the output, then hand the client over to the process that serves the export with this id, together with the
+    /// current input, which begins with the option that selects the export.
     HandOver(String, NegotiatedOptions),
     /// Send the output and close the connection.
     Closed,
@@ -60,7 +60,7 @@ pub enum HandshakeStep {
 /// Result of the handshake, for the requests of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandshakeResult {
-    /// The export as described to the client, which goes on with this size.
+    /// The export as described to the client, which keeps using this size.
     pub export: Export,
     /// Reads must be answered by structured replies.
     pub structured: bool,
@@ -85,9 +85,9 @@ pub struct Handshake {
     exports: Vec<Export>,
     /// Other processes serve the exports.
     hands_over: bool,
-    /// The client knows no more than the first version of this handshake: it may only choose an export by EXPORT_NAME.
+    /// The client supports only the first version of this handshake: it may only select an export by EXPORT_NAME.
     only_chooses: bool,
-    /// Why the client may have no export.
+    /// Why the client is denied all exports.
     refusal: Option<&'static str>,
     greeted: Option<NegotiatedOptions>,
 }
@@ -106,7 +106,7 @@ impl Handshake {
         Self { hands_over: true, ..Self::new(exports, out) }
     }
 
-    /// Goes on with a handshake that such a server has begun.
+    /// Continues a handshake that such a server began.
     #[must_use]
     pub const fn resume(exports: Vec<Export>, greeted: NegotiatedOptions) -> Self {
         Self {
@@ -118,8 +118,8 @@ impl Handshake {
         }
     }
 
-    /// With a reason, the handshake ends when the client asks for an export. It is told the reason, unless it asks by
-    /// EXPORT_NAME.
+    /// If a reason is given, the handshake ends when the client requests an export. The reason is sent to the client,
+    /// unless it used EXPORT_NAME.
     #[must_use]
     pub fn refusing(self, refusal: Option<&'static str>) -> Self {
         Self { refusal, ..self }
@@ -142,7 +142,7 @@ impl Handshake {
     /// arrived. After [`HandshakeStep::Transmission`], the rest of `input` is requests.
     ///
     /// # Errors
-    /// The connection cannot go on.
+    /// The connection must be closed.
     pub fn feed(
         &mut self,
         input: &mut BytesMut,
@@ -285,7 +285,7 @@ impl Handshake {
         info.put_u64(export.size_bytes);
         info.put_u16(export.flags(greeted.structured));
         reply(out, option, REPLY_INFO, &info);
-        // Sent also if it was not asked for: clients ignore information that they do not know.
+        // Sent even if not requested: clients ignore unknown information.
         info.clear();
         info.put_u16(INFO_BLOCK_SIZE);
         info.put_u32(1);
@@ -313,7 +313,7 @@ impl Handshake {
     ) {
         let sets = option == OPTION_SET_META_CONTEXT;
         if sets {
-            // It replaces the last selection, also if it fails.
+            // It replaces the previous selection, even if it fails.
             greeted.allocation_of = None;
         }
         let query = context::read(option, data).filter(|_| greeted.structured || !sets);

@@ -1,4 +1,4 @@
-//! The NBD protocol against its text, byte by byte, and against garbage.
+//! Tests the NBD protocol against its specification, byte by byte, and with garbage input.
 
 use super::*;
 use alloc::vec;
@@ -246,13 +246,13 @@ fn a_front_gives_the_client_away_with_its_choice_and_what_was_said_before() {
         panic!()
     };
     assert_eq!(id, "vol-2");
-    // Who serves it answers the choice.
+    // The process that serves the export replies to the selection.
     let mut out = BytesMut::new();
     let mut server = Handshake::resume(exports().split_off(1), greeted.clone());
     let step = server.feed(&mut input.clone(), &mut out);
     let export = exports().remove(1);
     assert_eq!(step, Ok(HandshakeStep::Transmission(HandshakeResult { export, ..agreed() })));
-    // Or nobody does, and the client may choose another.
+    // If none does, the client may select another export.
     out.clear();
     Handshake::refuse(&mut input, &mut out, "asleep").unwrap();
     assert_eq!((&input[..], replies(&out)), (&b"rest"[..], vec![(7, (1 << 31) + 6)]));
@@ -340,7 +340,7 @@ fn requests_outside_the_export_or_too_large_get_their_error() {
         (request(0, 0, 0, u32::MAX), refused(NbdErrno::Overflow, true)),
         (request(0, 6, 1, u32::MAX), refused(NbdErrno::NoSpace, false)),
         (request(0, 4, 1, 1 << 20), refused(NbdErrno::Invalid, false)),
-        // Zeroes that take space are not faster than others.
+        // Allocated zeroes are no faster than a normal write.
         (request(1 << 1 | 1 << 4, 6, 0, 512), refused(NbdErrno::NotSupported, false)),
         (request(0, 42, 0, 0), refused(NbdErrno::Invalid, false)),
     ];
@@ -349,7 +349,7 @@ fn requests_outside_the_export_or_too_large_get_their_error() {
     }
     let found = next_request(&mut request(0, 4, 0, 512), &read_only);
     assert_eq!(found, refused(NbdErrno::Perm, false));
-    // What was not agreed on is not served.
+    // Features that were not negotiated are rejected.
     let simple = HandshakeResult { structured: false, allocation: false, ..agreed() };
     for (flags, command) in [(0, 7), (1 << 2, 0)] {
         let found = next_request(&mut request(flags, command, 0, 512), &simple);
@@ -368,7 +368,7 @@ fn a_read_or_write_has_32_mib_and_a_trim_as_much_as_can_be_said() {
     let beyond = (32 << 20) + 1;
     let (cookie, errno, chunked) = (77, NbdErrno::Overflow, true);
     assert_eq!(answer(0, beyond), Ok(Some(ParsedRequest::Refuse { cookie, errno, chunked })));
-    // Waits for its content.
+    // Waits for its payload.
     assert_eq!(answer(1, 32 << 20), Ok(None));
     assert_eq!(answer(1, beyond), Err(NbdError::PayloadTooLarge(beyond)));
 }
@@ -382,7 +382,7 @@ fn room_for_a_large_write_grows_with_what_has_come() {
     let payload = vec![7; len as usize];
     for piece in payload.chunks(100_000) {
         assert_eq!(next_request(&mut input, &agreed), Ok(None));
-        // A vector grows to twice what it was at least.
+        // A vector at least doubles when it grows.
         assert!(input.capacity() <= 4 * input.len() + (2 << 20), "{} bytes", input.capacity());
         input.put_slice(piece);
     }

@@ -13,7 +13,7 @@ const ROOM_AT_ONCE: usize = 1 << 20;
 
 /// FUA. Writes are on stable media before they are acknowledged, so it changes nothing. Allowed with any command.
 const FLAG_FUA: u16 = 1;
-/// NO_HOLE: the zeroes take space as other content does, so that later writes over them find it.
+/// NO_HOLE: allocate space for the zeroes, so that later overwrites need none.
 const FLAG_NO_HOLE: u16 = 1 << 1;
 const FLAG_DF: u16 = 1 << 2;
 const FLAG_REQ_ONE: u16 = 1 << 3;
@@ -52,7 +52,7 @@ pub const HOLE_BYTES: usize = 32;
 pub struct NbdRequest {
     /// The client's id for the request, for the reply.
     pub cookie: u64,
-    /// What is asked for.
+    /// The requested operation.
     pub command: NbdCommand,
 }
 
@@ -82,7 +82,7 @@ pub enum NbdCommand {
         /// Bytes.
         len: u32,
     },
-    /// Write zeroes that take space.
+    /// Write allocated zeroes.
     Provision {
         /// First byte.
         offset: u64,
@@ -96,7 +96,7 @@ pub enum NbdCommand {
         /// Bytes.
         len: u32,
     },
-    /// Tell where there is data from `offset` on, as far as is convenient.
+    /// Report where there is data from `offset` on; the reply may cover less than the range.
     Status {
         /// First byte.
         offset: u64,
@@ -107,14 +107,14 @@ pub enum NbdCommand {
     },
     /// Flush: answered when all writes acknowledged before are on stable media.
     Flush,
-    /// The client is leaving; no reply.
+    /// The client is disconnecting; no reply.
     Disconnect,
 }
 
-/// A request, or the reason why it is refused.
+/// A request, or the reason for rejecting it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ParsedRequest {
-    /// To be carried out.
+    /// A request to execute.
     Request(NbdRequest),
     /// To be answered with this error, by [`error_reply`].
     Refuse {
@@ -131,7 +131,7 @@ pub enum ParsedRequest {
 /// Removes the next request from the front of `input`, if it has arrived completely.
 ///
 /// # Errors
-/// The connection cannot go on.
+/// The connection must be closed.
 pub fn next_request(
     input: &mut BytesMut,
     agreed: &HandshakeResult,
@@ -189,7 +189,7 @@ pub fn next_request(
     let unknown = flags & !(flags_known | FLAG_FUA);
     let is_slow = matches!(command, NbdCommand::Provision { .. });
     Ok(Some(match refusal(&command, unknown, offset, len, agreed) {
-        // Beyond the end, only what stores something has too little space.
+        // Beyond the end, only requests that store data fail with "no space".
         Some(NbdErrno::NoSpace) if is_trim => {
             ParsedRequest::Refuse { cookie, errno: NbdErrno::Invalid, chunked }
         }
@@ -220,7 +220,7 @@ fn refusal(
     if writes && agreed.export.read_only {
         return Some(NbdErrno::Perm);
     }
-    // A request with an unknown flag is refused: the client would rely on what the flag promises.
+    // Reject unknown flags: the client would rely on their semantics.
     if len == 0 || unknown_flags != 0 {
         return Some(NbdErrno::Invalid);
     }
@@ -246,7 +246,7 @@ pub fn simple_reply(cookie: u64, errno: u32) -> [u8; SIMPLE_REPLY_BYTES] {
     bytes
 }
 
-/// The reply to a refused request.
+/// The reply to a rejected request.
 pub fn error_reply(out: &mut BytesMut, cookie: u64, errno: NbdErrno, structured: bool) {
     if structured {
         out.put_slice(&error_chunk(cookie, errno));
