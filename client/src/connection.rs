@@ -1,8 +1,8 @@
-//! One connection to a node, on the primary network: dials, exchanges hellos, then reads frames in batches.
+//! One connection to a node on the primary network: dials, exchanges hellos, then reads frames in batches.
 //!
-//! Each connection has a task that reads: it passes on all frames of one read as one batch. The task of the volume
-//! writes directly, with one vectored write per batch. When the socket's buffer is full, the connection's task
-//! reports when it is writable again. Nothing here knows about requests.
+//! Each connection has a reader task, which forwards all frames of one read as one batch. The volume's task writes
+//! directly, with one vectored write per batch. When the socket buffer is full, the reader task reports when it becomes
+//! writable again. This module knows nothing about requests.
 
 use ashlar_client_core::ClientInput;
 use ashlar_env::disk::RecycledBuf;
@@ -20,14 +20,14 @@ use thiserror::Error;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc};
 
-/// Time-out of dialling and hellos. A busy node may take long; the core asks other nodes meanwhile.
+/// Timeout for dialling and hellos. A busy node may be slow; the core queries other nodes meanwhile.
 const DIAL_WITHIN: Duration = Duration::from_secs(3);
-/// A connection ends when bytes are unacknowledged for so long: the host is gone without closing it.
+/// A connection is dropped when bytes stay unacknowledged this long: the host died without closing it.
 const SILENT_HOST_MILLIS: i32 = 5_000;
 /// Buffer space for each read of a socket.
 const READ_BYTES: usize = 256 << 10;
 
-/// What the client says about itself in the hello.
+/// The client's identity, sent in the hello.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientIdentity {
     /// Version of the protocol.
@@ -50,7 +50,7 @@ pub(crate) enum LinkEvent {
     Writable { node: NodeId, session: SessionId },
 }
 
-/// Why there is no connection, or none any more.
+/// Why a connection failed or ended.
 #[derive(Debug, Error)]
 pub(crate) enum ConnectError {
     #[error("the node's address is not known yet")]
@@ -97,7 +97,7 @@ pub(crate) async fn run(
     }
 }
 
-/// Dials a node. Returns the connection once the node has admitted the client, and what arrived behind that.
+/// Dials a node. Once the node has admitted the client, returns the connection and any bytes received after that.
 pub(crate) async fn connect(
     node: NodeId,
     session: SessionId,
@@ -245,7 +245,7 @@ pub(crate) fn write_some(stream: &TcpStream, queue: &mut FrameQueue) -> io::Resu
     Ok(true)
 }
 
-/// Has the kernel end the connection when the other host acknowledges nothing for so long, also while it is idle.
+/// Makes the kernel drop the connection when the peer acknowledges nothing for this long, even while it is idle.
 pub(crate) fn end_when_silent(stream: &TcpStream, within_millis: i32) -> io::Result<()> {
     for (level, name, value) in [
         (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, within_millis),

@@ -1,5 +1,5 @@
-//! Calls to the zone's control plane: attach, detach, the map. Any member answers, so endpoints
-//! are tried in turn, beginning with the one that answered last.
+//! Calls to the zone's control plane: attach, detach, the map. Any member can answer, so endpoints are tried in turn,
+//! starting with the one that answered last.
 
 use ashlar_client_core::WaitPolicy;
 use ashlar_env::rng::{Rng, SeededRng};
@@ -24,11 +24,11 @@ use std::time::Duration;
 use thiserror::Error;
 use tonic::{Code, Response, Status};
 
-/// How long one member may take to accept a connection.
+/// Connect timeout per member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
-/// How long one member may take to answer a question that needs no other node.
+/// Timeout per member for a call that needs no other node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
-/// With less time left another try would bring no answer, and lose what the last member said.
+/// Minimum remaining time for a retry. With less, it would time out and hide the last member's error.
 const WORTH_ASKING: Duration = Duration::from_millis(500);
 
 /// Everything a client needs to find a volume's data.
@@ -38,21 +38,21 @@ pub struct VolumeMap {
     pub volume: VolumeId,
     /// Its name; may be empty.
     pub name: String,
-    /// Its size and that of its chunks.
+    /// Volume size and chunk size.
     pub geometry: Geometry,
-    /// What happens when a request cannot be carried out for a long time, unless the attachment says.
+    /// How to handle a request that is blocked for a long time, unless the attachment overrides it.
     pub policy: WaitPolicy,
-    /// Generation of the attachment, that the configurations carry; [`Generation::READER`] for a reader.
+    /// Generation of the attachment, as carried by the configurations; [`Generation::READER`] for a reader.
     pub generation: Generation,
     /// Configuration of every chunk.
     pub configs: Vec<ChunkConfig>,
     /// Addresses of nodes on the primary network.
     pub addresses: BTreeMap<NodeId, SocketAddr>,
-    /// `ip:port` of the members of the control plane; empty: not told.
+    /// `ip:port` of the control-plane members; empty if not reported.
     pub members: Vec<String>,
 }
 
-/// An attachment as the control plane gives it.
+/// An attachment as returned by the control plane.
 #[derive(Clone, Debug)]
 pub struct Attached {
     /// The map under the new generation.
@@ -64,17 +64,17 @@ pub struct Attached {
 /// Why a call to the control plane failed.
 #[derive(Clone, Debug, Error)]
 pub enum ControlError {
-    /// An endpoint is no address.
+    /// An endpoint is not a valid address.
     #[error("{0} is not an endpoint of a control plane")]
     Endpoint(String),
     /// No member answered in time.
     #[error("no member of the control plane answered within {within:?} at {endpoints}: {last}")]
     Unreachable {
-        /// How long it was tried.
+        /// How long the call was retried.
         within: Duration,
         /// Who was asked.
         endpoints: String,
-        /// What went wrong last.
+        /// The last error.
         last: String,
     },
     /// Refused with a reason.
@@ -88,16 +88,16 @@ pub enum ControlError {
         /// Its words.
         message: String,
     },
-    /// The control plane is of a release that has no readers beside an attachment.
+    /// The control plane runs a release that does not support readers.
     #[error(
         "the control plane is of an earlier release, which lets nobody read beside the client that has \
          the volume; upgrade its members"
     )]
     NoReaders,
-    /// The answer is not what it should be.
+    /// The response is malformed.
     #[error("the control plane's answer is malformed: {0}")]
     Answer(#[from] ConvertError),
-    /// The answer names no proper volume.
+    /// The response has an invalid volume id.
     #[error("the control plane's answer is malformed: {0}")]
     Id(#[from] IdError),
 }
@@ -118,13 +118,13 @@ impl ControlError {
     }
 }
 
-/// The members of a zone's control plane: those that were named, and those that it named since.
+/// The members of a zone's control plane: the configured endpoints, and the members learned from it since.
 #[derive(Clone, Debug)]
 pub struct ControlPlane {
     reach: Arc<dyn Connector>,
-    /// Those that it named first: they are there.
+    /// Tries the learned members first, because they are known to exist.
     client: ControlPlaneClient,
-    /// Those that were named at the beginning.
+    /// The configured endpoints.
     named: Vec<MemberChannel>,
 }
 
@@ -154,8 +154,8 @@ impl ControlPlane {
         Ok(Self { reach, client: client(named.clone()), named })
     }
 
-    /// Takes in where the members are now, as the control plane says. Those that were named at the
-    /// beginning are asked after them. True if that is news.
+    /// Updates the member addresses from the control plane's report. The configured endpoints are tried after them.
+    /// Returns whether anything changed.
     pub fn learn(&mut self, members: &[String]) -> bool {
         if members.is_empty() || self.members() == members {
             return false;
@@ -167,7 +167,7 @@ impl ControlPlane {
         true
     }
 
-    /// The members that the control plane named last; empty: none yet.
+    /// The members that the control plane last reported; empty if it has not yet.
     #[must_use]
     pub fn members(&self) -> Vec<String> {
         let members = self.client.members();
@@ -175,7 +175,7 @@ impl ControlPlane {
         members.iter().take(told).map(|member| member.address().to_owned()).collect()
     }
 
-    /// Asks where the members of this zone are; any zone's member may be asked.
+    /// Fetches the addresses of this zone's members; a member of any zone can answer.
     ///
     /// # Errors
     /// No member answered within `within`.
@@ -195,12 +195,11 @@ impl ControlPlane {
         Ok(answer.members.into_iter().map(|member| member.address).collect())
     }
 
-    /// Attaches a volume under a new generation. The same `client_token` again continues the
-    /// same attachment, so a lost answer does no harm. `fenced_by` states in whose name nobody who had
-    /// it before writes again.
+    /// Attaches a volume under a new generation. Idempotent per `client_token`, so a lost response is harmless.
+    /// `fenced_by` names the operator who asserts that the previous client will never write again.
     ///
     /// # Errors
-    /// What the control plane refused, or no member answered within `within`.
+    /// The control plane rejected the call, or no member answered within `within`.
     pub async fn attach(
         &mut self,
         volume: &str,
@@ -220,7 +219,7 @@ impl ControlPlane {
             operator: fenced_by.unwrap_or_default().to_owned(),
             read_only: false,
         };
-        // Waiting for nodes to adopt the generation is the server's part of the time.
+        // The server uses its share of the timeout to wait for nodes to adopt the generation.
         let answer = self
             .call(within, within, |mut client| {
                 let request = request.clone();
@@ -231,11 +230,11 @@ impl ControlPlane {
         Ok(Attached { map: read_map(&map)?, token: answer.token })
     }
 
-    /// The right to read a volume beside whoever has it attached. Nothing is on record of it, so there is
+    /// Gets read access to a volume, even if another client has it attached. Readers are not recorded, so there is
     /// nothing to detach.
     ///
     /// # Errors
-    /// What the control plane refused, or no member answered within `within`.
+    /// The control plane rejected the call, or no member answered within `within`.
     pub async fn attach_reader(
         &mut self,
         volume: &str,
@@ -258,7 +257,7 @@ impl ControlPlane {
             .await?;
         let map = read_map(&answer.map.ok_or(ConvertError::Missing("map"))?)?;
         if !answer.read_only {
-            // It did not know what it was asked, and has attached the volume.
+            // The control plane does not support readers, and has attached the volume instead.
             self.detach(volume, map.generation, &client_token, within).await?;
             return Err(ControlError::NoReaders);
         }
@@ -266,11 +265,11 @@ impl ControlPlane {
         Ok(Attached { map, token: answer.token })
     }
 
-    /// Ends the attachment with this generation. A volume that is attached by another client, or
-    /// not at all, is no error: this attachment is over either way.
+    /// Ends the attachment with this generation. Also succeeds if the volume is attached by another client, or not at
+    /// all: this attachment is over either way.
     ///
     /// # Errors
-    /// What the control plane refused, or no member answered within `within`.
+    /// The control plane rejected the call, or no member answered within `within`.
     pub async fn detach(
         &mut self,
         volume: &str,
@@ -300,11 +299,11 @@ impl ControlPlane {
         }
     }
 
-    /// The newest committed map, and a fresh token in exchange for one of the present attachment
-    /// (else an empty one).
+    /// The newest committed map, and a fresh token if the given one belongs to the current attachment (otherwise an
+    /// empty one).
     ///
     /// # Errors
-    /// What the control plane refused, or no member answered within `within`.
+    /// The control plane rejected the call, or no member answered within `within`.
     pub async fn map(
         &mut self,
         volume: &str,
@@ -316,7 +315,7 @@ impl ControlPlane {
             token: token.to_vec(),
             ..Default::default()
         };
-        // The largest map is some 30 MiB: it may take that long over a slow network.
+        // The largest map is about 30 MiB, and may take that long over a slow network.
         let answer = self
             .call(within, ANSWER_WITHIN, |mut client| {
                 let request = request.clone();
@@ -327,15 +326,15 @@ impl ControlPlane {
         Ok(Attached { map, token: answer.token })
     }
 
-    /// The size of a volume in bytes: much less to ask for than its map.
+    /// The size of a volume in bytes: much cheaper than fetching its map.
     ///
     /// # Errors
-    /// What the control plane refused, or no member answered within `within`.
+    /// The control plane rejected the call, or no member answered within `within`.
     pub async fn size(&mut self, volume: VolumeId, within: Duration) -> Result<u64, ControlError> {
         self.size_of_attached(volume, Generation::READER, within).await
     }
 
-    /// The same, and lets the control plane know that the client with this attachment is there.
+    /// The same, and also reports to the control plane that this attachment's client is alive.
     pub(crate) async fn size_of_attached(
         &mut self,
         volume: VolumeId,
@@ -388,7 +387,8 @@ impl ControlPlane {
     {
         let limits = CallLimits { within, each: EachWithin::AtMost(each_within) };
         let known = self.members();
-        // An endpoint that is no known member may be of another cluster: that it has no such volume is no answer.
+        // An endpoint that is not a known member may belong to another cluster, so its "no such volume" is not
+        // authoritative.
         let is_strangers = |failed: &FailedTry<'_>| {
             let is_member = known.iter().any(|member| member == failed.address);
             !known.is_empty() && !is_member && failed.status.is_some_and(has_no_volume)
@@ -409,7 +409,7 @@ impl ControlPlane {
     }
 }
 
-/// How long one member may take, if all of them together have this time: one that stands still leaves time for the next.
+/// Timeout per member, given the total timeout: a hung member leaves time for the next.
 fn one_of_several(within: Duration) -> Duration {
     ANSWER_WITHIN.min(within / 2)
 }
@@ -418,15 +418,15 @@ fn client(members: Vec<MemberChannel>) -> ControlPlaneClient {
     ControlPlaneClient::new(members, || SeededRng::system().next_u64())
 }
 
-/// Whether another member, or the same one later, may answer what this one did not.
+/// Whether a call that failed with this status is worth retrying, on another member or later on the same one.
 fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
     let is_throttled =
         || ApiError::from_status(status).is_some_and(|error| error.reason == Reason::Throttled);
     match status.code() {
-        // A member that ends breaks the connection, which has several codes.
+        // A member that exits breaks the connection, which can produce several codes.
         _ if is_broken(status) => true,
         Code::Unavailable | Code::Cancelled | Code::Unknown => true,
-        // It had a part of the time, and the next try is the same call.
+        // This attempt had only part of the time, and the retry is the same call.
         Code::DeadlineExceeded => left > WORTH_ASKING,
         Code::ResourceExhausted => is_throttled(),
         _ => false,
@@ -444,7 +444,7 @@ fn refused(status: &Status) -> ControlError {
     }
 }
 
-/// The policy of a volume whose requests fail after so many milliseconds; 0: never.
+/// The policy of a volume whose requests time out after this many milliseconds; 0: never.
 pub(crate) const fn policy(error_after_millis: u64) -> WaitPolicy {
     match error_after_millis {
         0 => WaitPolicy::Wait,
@@ -459,7 +459,7 @@ fn read_map(wire: &v1::VolumeMap) -> Result<VolumeMap, ControlError> {
     let mut addresses = BTreeMap::new();
     for node in &wire.nodes {
         let peer: PeerAddress = node.try_into()?;
-        // One odd address must not keep the client from all other nodes.
+        // One malformed address must not cut the client off from all other nodes.
         match peer.primary_address.parse() {
             Ok(address) => {
                 addresses.insert(peer.node, address);

@@ -1,12 +1,12 @@
 //! The attach daemon: exports one attached volume to its host by NBD and FUSE.
 //!
-//! [`run`] locks the daemon's folder, attaches the volume or resumes the attachment that the folder keeps (without
-//! a control plane if need be), and serves until it is stopped. [`status`], [`stop`] and [`find`] are for commands,
-//! which talk to the control socket in the folder.
+//! [`run`] locks the daemon's folder, attaches the volume or resumes the attachment saved in the folder (without a
+//! control plane if necessary), and serves until it is stopped. [`status`], [`stop`] and [`find`] are for commands,
+//! which use the control socket in the folder.
 //!
-//! A stop without `detach` keeps the attachment for the next [`run`] on the same folder. `ashlar detach` is refused
-//! while the FUSE file is in use (mounted, or open) or NBD clients have the volume open for writing. A daemon that
-//! crashes, or is ended by a signal, leaves a file in use to the next daemon: `held.rs`.
+//! A stop without `detach` keeps the attachment for the next [`run`] on the same folder. `ashlar detach` is rejected
+//! while the FUSE file is in use (mounted or open), or NBD clients have the volume open for writing. A daemon that
+//! crashes or is stopped by a signal leaves a file that is in use to the next daemon (`held.rs`).
 
 mod attach;
 mod commands;
@@ -61,16 +61,15 @@ pub use state::StateError;
 
 /// File name of the control socket in the daemon's folder.
 const CONTROL_SOCKET: &str = "control.sock";
-/// File name of the NBD socket in the daemon's folder, if no other is asked for.
+/// Default file name of the NBD socket in the daemon's folder.
 const NBD_SOCKET: &str = "nbd.sock";
-/// Timeout for asking the control plane whether a kept attachment is still valid. Without an answer it is used as
-/// it is.
+/// Timeout for confirming a saved attachment with the control plane. On timeout it is used unconfirmed.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(3);
 /// How long a stop waits for requests in progress.
 const CLOSE_WITHIN: Duration = Duration::from_secs(10);
 /// Shortest interval between writes of the cached map.
 const MAP_EVERY: Duration = Duration::from_millis(500);
-/// Timeout of a command for a daemon's answer.
+/// How long a command waits for a daemon's reply.
 const ANSWER_WITHIN: Duration = Duration::from_secs(40);
 
 /// Configuration of a daemon.
@@ -80,35 +79,35 @@ pub struct DaemonConfig {
     pub endpoints: Vec<String>,
     /// Volume, by id or name.
     pub volume: String,
-    /// Folder of this attachment; made if it is not there. Also holds the sockets.
+    /// Folder of this attachment; created if missing. Also holds the sockets.
     pub state_dir: PathBuf,
     /// NBD socket; `nbd.sock` in the folder if absent.
     pub nbd_socket: Option<PathBuf>,
-    /// Address for NBD clients of other hosts, if wanted.
+    /// Optional address for NBD clients on other hosts.
     pub nbd_listen: Option<SocketAddr>,
     /// Whether `nbd_listen` may be a public address.
     pub insecure: bool,
-    /// Folder to present the FUSE file in (made if it is not there), if wanted.
+    /// Optional folder for the FUSE file; created if missing.
     pub fuse_dir: Option<PathBuf>,
-    /// Refuse writes, and read while another client may have the volume attached. If the folder keeps an attachment
-    /// of its own, that one is used.
+    /// Reject writes, and read while another client may have the volume attached. If the folder has a saved attachment,
+    /// that one is used.
     pub read_only: bool,
     /// Take the volume from the client that has it attached.
     pub force: bool,
-    /// Only resume the attachment that the folder keeps; never attach anew.
+    /// Only resume the attachment saved in the folder; never create a new one.
     pub resume: bool,
     /// Starts the holder, which keeps the FUSE connection open between two daemons. Without one, programs lose the
     /// file when this process ends.
     pub holder: Option<HolderCommand>,
-    /// The operator who states that the former client never writes again, if one does.
+    /// The operator, if any, who asserts that the previous client will never write again.
     pub old_client_fenced_by: Option<String>,
-    /// What happens to requests that wait for long; overrides the volume's policy.
+    /// How to handle requests that are blocked for a long time; overrides the volume's policy.
     pub policy: Option<WaitPolicy>,
     /// Name of this client in the volume's status.
     pub client_name: String,
 }
 
-/// Why a daemon ends, or a command about one fails.
+/// Why a daemon or a daemon command fails.
 #[derive(Debug, Error)]
 pub enum DaemonError {
     /// Its folder.
@@ -117,7 +116,7 @@ pub enum DaemonError {
     /// The control plane.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// The folder keeps the attachment of another volume.
+    /// The folder has a saved attachment of another volume.
     #[error("{} keeps an attachment of {kept}; detach it or use another folder", dir.display())]
     OtherVolume {
         /// Folder.
@@ -125,17 +124,17 @@ pub enum DaemonError {
         /// Volume.
         kept: String,
     },
-    /// There is nothing to resume: the folder keeps no attachment, or it has ended.
+    /// There is nothing to resume: the folder has no saved attachment, or it has ended.
     #[error("the attachment kept in {} has ended", .0.display())]
     Over(PathBuf),
-    /// An export cannot be made.
+    /// An export cannot be created.
     #[error("cannot export the volume by {what} at {}: {cause}", path.display())]
     Export {
         /// NBD, FUSE or the control socket.
         what: &'static str,
         /// Where.
         path: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// The daemon does not answer.
@@ -146,7 +145,7 @@ pub enum DaemonError {
         /// What went wrong.
         cause: io::Error,
     },
-    /// It cannot stop without losing requests, which wait.
+    /// The daemon cannot stop without losing pending requests.
     #[error("{0}")]
     Stuck(Waits),
     /// Everything on this host has ended, but the control plane did not confirm the end of the attachment.
@@ -170,20 +169,20 @@ pub struct DaemonStatus {
     pub size_bytes: u64,
     /// Generation of the attachment.
     pub generation: u64,
-    /// Process of the daemon.
+    /// Process id of the daemon.
     pub pid: u32,
     /// Where NBD clients connect.
     pub nbd_socket: PathBuf,
-    /// Where those of other hosts do, if they may.
+    /// Where NBD clients on other hosts connect, if enabled.
     #[serde(default)]
     pub nbd_listen: Option<SocketAddr>,
     /// NBD connections.
     #[serde(default)]
     pub nbd_connections: usize,
-    /// Those of them that may write; daemons of earlier releases do not say.
+    /// Number of NBD connections that may write; not reported by daemons of earlier releases.
     #[serde(default)]
     pub nbd_writers: Option<usize>,
-    /// Whose these are: processes of this host, or addresses.
+    /// Their peers: local processes, or addresses.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nbd_clients: Vec<String>,
     /// The FUSE file, if there is one.
@@ -197,10 +196,11 @@ pub struct DaemonStatus {
     pub read_only: bool,
     /// Requests in progress.
     pub requests: usize,
-    /// How long the oldest of them has waited, in milliseconds.
+    /// Age of the oldest pending request, in milliseconds.
     #[serde(default)]
     pub waiting_millis: u64,
-    /// Number of the oldest of them: another one means that it was answered. Daemons of earlier releases do not say.
+    /// Id of the oldest pending request: a different id means that it has completed. Not reported by daemons of earlier
+    /// releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_request: Option<u64>,
     /// Nodes with a connection.
@@ -209,7 +209,7 @@ pub struct DaemonStatus {
     pub nodes_down: Vec<u32>,
     /// Chunks whose primary is being looked up.
     pub stuck_chunks: Vec<u32>,
-    /// Why the attachment is over, if it is.
+    /// Why the attachment was fenced, if it was.
     pub fenced: Option<String>,
 }
 
@@ -226,16 +226,16 @@ impl DaemonStatus {
 pub struct HeldBy {
     /// Process id.
     pub pid: u32,
-    /// Whether mounts survive a crash of the daemon (Linux 6.9), and not only an orderly end.
+    /// Whether mounts survive a daemon crash (Linux 6.9), and not only an orderly stop.
     pub after_crash: bool,
 }
 
-/// Runs `serve`, which calls [`run`], in a mount namespace of its own, so that this process can always be killed,
-/// whatever is mounted on the volume (`client/src/mount/namespace.rs`). Must be called by the first thread before
-/// there are others. `config` names the paths that `serve` uses.
+/// Runs `serve`, which calls [`run`], in its own mount namespace, so that this process can always be killed, whatever
+/// is mounted on the volume (`client/src/mount/namespace.rs`). Must be called by the first thread before any other is
+/// started. `config` lists the paths that `serve` uses.
 ///
 /// # Errors
-/// The host refuses.
+/// A system call fails.
 pub fn isolate<T: Send>(config: &DaemonConfig, serve: impl FnOnce() -> T + Send) -> io::Result<T> {
     // On the first thread, where tools look for a process's settings.
     prepare_for_writeback();
@@ -247,9 +247,9 @@ pub fn isolate<T: Send>(config: &DaemonConfig, serve: impl FnOnce() -> T + Send)
 /// Stops a daemon from within its process. The attachment is kept.
 #[derive(Clone, Debug, Default)]
 pub struct Shutdown {
-    /// Stop after mounted file systems have written out what they have in memory, however long that takes.
+    /// Stop after mounted file systems have flushed their dirty data, however long that takes.
     pub orderly: CancellationToken,
-    /// Cancelled after the other one: stop waiting for those writes.
+    /// Cancelled after `orderly`: stop waiting for that flush.
     pub hurry: CancellationToken,
 }
 
@@ -259,11 +259,11 @@ impl From<CancellationToken> for Shutdown {
     }
 }
 
-/// Runs a daemon until it is told to stop over its control socket, or by `shutdown`. `ready` is called once
-/// everything is exported.
+/// Runs a daemon until it is stopped through its control socket or by `shutdown`. `ready` is called once everything is
+/// exported.
 ///
 /// # Errors
-/// What prevented the attachment or an export, or an orderly end.
+/// The attachment, an export or an orderly stop failed.
 pub async fn run(
     mut config: DaemonConfig,
     shutdown: impl Into<Shutdown>,
@@ -284,7 +284,7 @@ pub async fn run(
     }
     let state = end::take_over(&config.state_dir).await?;
     let address = exports::listen(&config)?;
-    // With port 0 the host has chosen one.
+    // With port 0, the kernel has chosen the port.
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
     let (kept, map) = attach::attach(&config, &state, &mut control).await?;
@@ -317,7 +317,7 @@ struct Daemon {
     state: Arc<StateDir>,
     volume: Option<Volume>,
     map: VolumeMap,
-    /// Size of the volume; the host is told of changes.
+    /// Size of the volume; changes are passed on to the kernel.
     size: watch::Receiver<u64>,
     fuse: Option<FuseFile>,
     /// Dropped after `state`, whose lock the next daemon needs: the holder starts it when this connection closes.
@@ -347,8 +347,8 @@ impl Daemon {
             let path = path.to_owned();
             move |cause| DaemonError::Export { what, path, cause }
         };
-        // Opened before the file, because this may fail; served after it, because whether clients may write depends
-        // on it.
+        // Opened before the FUSE file, because this may fail; served after it, because the file's state decides whether
+        // clients may write.
         let listeners = NbdListeners::open(&config.state_dir, &nbd_socket, address)?;
         let (fuse, holder) = match &config.fuse_dir {
             None => (None, None),
@@ -358,7 +358,7 @@ impl Daemon {
                 (Some(presented.0), presented.1)
             }
         };
-        // The kernel's name for it. Resolved now, because later this could hang with the volume.
+        // The canonical path. Resolved now, because later this could hang if the volume is stuck.
         if let Some(dir) = &mut config.fuse_dir {
             *dir = dir.canonicalize().map_err(failed("FUSE", dir))?;
         }
@@ -400,7 +400,7 @@ impl Daemon {
             loop {
                 let newest = known.borrow_and_update().clone();
                 let state = state.clone();
-                // Seldom, and not on the I/O path.
+                // Rare, and not on the I/O path.
                 let saved =
                     tokio::task::spawn_blocking(move || state.save_map(generation, &newest));
                 if let Ok(Err(error)) = saved.await {
@@ -430,8 +430,8 @@ impl Daemon {
         loop {
             let next_holder = self.next_holder();
             tokio::select! {
-                // The shutdown first: a service manager ends the holder at the same moment, and another one would
-                // start a daemon again.
+                // Check the shutdown first: a service manager stops the holder at the same time, and a new holder would
+                // restart the daemon.
                 biased;
                 () = shutdown.orderly.cancelled() => return self.leave(&shutdown.hurry).await,
                 Ok(()) = self.size.changed() => self.on_grown(),

@@ -21,21 +21,21 @@ pub struct BlockDevice {
     pub info: Arc<DeviceInfo>,
     /// Bytes, a multiple of 4096; it may grow.
     pub size: watch::Receiver<u64>,
-    /// Where requests go. Closed once the device is gone.
+    /// The request queue. Closed once the device is gone.
     pub queue: mpsc::Sender<Submission>,
 }
 
 impl BlockDevice {
-    /// Bytes that it has now.
+    /// Current size in bytes.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         *self.size.borrow()
     }
 
-    /// Carries out one request.
+    /// Executes one request.
     ///
     /// # Errors
-    /// Those of the request, or the device is closed.
+    /// The request fails, or the device is closed.
     pub(crate) async fn ask(&self, io: Io) -> Result<Content, IoError> {
         let (sink, mut completions) = ChannelSink::new(1);
         let submission = Submission { commands: vec![Command { tag: 0, io }], sink };
@@ -69,11 +69,11 @@ pub struct Submission {
 
 /// Receives completions. Called from the task of the volume, so it must not block.
 pub trait Sink: Send + Sync + fmt::Debug {
-    /// These requests have ended. Leaves the list empty.
+    /// Receives completed requests. Leaves the list empty.
     fn complete(&self, completions: &mut Vec<Completion>);
 
-    /// Whether an [`Io::Zero`] with this tag is to store zeroes as other content, so that later writes over them need
-    /// no space. Without that it gives space back. Asked once, when the request is taken.
+    /// Whether an [`Io::Zero`] with this tag allocates space for the zeroes, so that later overwrites need none.
+    /// Otherwise it frees the space. Called once, when the request is accepted.
     fn takes_space(&self, _tag: u64) -> bool {
         false
     }
@@ -88,7 +88,7 @@ pub struct Command {
     pub io: Io,
 }
 
-/// A request that has ended.
+/// A completed request.
 #[derive(Debug)]
 pub struct Completion {
     /// The submitter's id for the request.
@@ -100,7 +100,7 @@ pub struct Completion {
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum IoError {
-    /// The right to use the volume is gone: attach again.
+    /// Access to the volume is revoked: attach again.
     #[error("fenced: {0}")]
     Fenced(Fence),
     /// Outside the device, or empty.
@@ -115,13 +115,13 @@ pub enum IoError {
     /// The request took longer than the policy of the volume allows.
     #[error("no answer within the time that the volume's policy allows")]
     TimedOut,
-    /// The device is closed, or is being closed.
+    /// The device was closed before the request completed.
     #[error("the device is closed")]
     Closed,
-    /// The attachment was ended by force while the request was in progress. It may have been carried out.
+    /// The attachment was ended by force while the request was in progress. It may have taken effect.
     #[error("given up: the attachment is ended by force")]
     GivenUp,
-    /// A defect of this client: its core or a node refused the request as malformed.
+    /// A bug in this client: its core or a node rejected the request as malformed.
     #[error("the request was refused as malformed")]
     Internal,
 }
@@ -161,7 +161,7 @@ pub struct ChannelSink {
 }
 
 impl ChannelSink {
-    /// A sink for at most `requests_max` open requests, and where its completions arrive.
+    /// A sink for at most `requests_max` pending requests, and the receiver of its completions.
     #[must_use]
     pub fn new(requests_max: usize) -> (Arc<Self>, mpsc::Receiver<Vec<Completion>>) {
         let (sender, receiver) = mpsc::channel(requests_max.max(1));

@@ -1,4 +1,4 @@
-//! Ways in which a device appears to the host.
+//! Exports of a device to the host.
 
 pub mod fuse;
 pub mod nbd;

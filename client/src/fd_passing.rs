@@ -1,11 +1,11 @@
-//! File descriptors from one process to another, over a Unix socket.
+//! Passes file descriptors between processes over a Unix socket.
 
 use ashlar_env::syscall::uninterrupted;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// Sends bytes with a descriptor; gives how many bytes were taken.
+/// Sends bytes with a descriptor; returns how many bytes were sent.
 pub(crate) fn send(
     socket: BorrowedFd<'_>,
     bytes: &[u8],
@@ -36,9 +36,9 @@ fn receive_once(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(usize, 
         let ControlMessageOwned::ScmRights(descriptors) = part else { continue };
         for descriptor in descriptors {
             #[allow(unsafe_code, reason = "the kernel made these descriptors for this process")]
-            // SAFETY: received just now, so open, and owned by nobody else in this process.
+            // SAFETY: the descriptor was just received, so it is open and has no other owner in this process.
             let owned = unsafe { OwnedFd::from_raw_fd(descriptor) };
-            // Room is for one; whatever else came is closed here.
+            // Only one descriptor is kept; any others are closed here.
             passed = passed.or(Some(owned));
         }
     }

@@ -41,9 +41,10 @@ pub use protocol::HolderStatus;
 
 /// File name of its socket in the attachment's folder.
 const SOCKET: &str = "holder.sock";
-/// Timeout for a client's request, and for it to take the reply. Shorter than the next client waits.
+/// Timeout for a client to send its request, and to read the reply. Shorter than the next client's own timeout.
 const ASK_WITHIN: Duration = Duration::from_secs(4);
-/// The same for the daemon that has started this process. A busy host may hold it up; if it dies, nobody else comes.
+/// The same for the daemon that started this process. A busy host may delay it; if it dies, no other daemon will
+/// connect.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
 /// Interval of checks, while there is no daemon, whether the mount still exists.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
@@ -56,7 +57,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Keeps the connection that a daemon passes to `listener`, until its mount has ended or `until` returns.
 ///
 /// # Errors
-/// No daemon passes a connection in time, or the host refuses to listen.
+/// No daemon passes a connection in time, or listening fails.
 pub async fn run(
     listener: std::os::unix::net::UnixListener,
     until: impl Future<Output = ()>,
@@ -74,11 +75,9 @@ pub async fn run(
     }
 }
 
-/// The daemon that has started this process, and the connection that it passes. None if a command ends the holder
-/// first.
+/// The daemon that started this process, and the connection that it passes. None if a command ends the holder first.
 ///
-/// Other commands that are faster than the daemon find their connection closed, as by a holder that ends: nothing is
-/// kept yet.
+/// Other commands that arrive before the daemon are disconnected, as if the holder were exiting: it holds nothing yet.
 async fn first_daemon(
     listener: &UnixListener,
 ) -> io::Result<Option<(HolderClient, HeldConnection, OwnedFd)>> {
@@ -86,7 +85,7 @@ async fn first_daemon(
         let mut caller = HolderClient::new(stream);
         (caller.hear().await, caller)
     };
-    // All at the same time: a busy host may hold up any of them after it has connected.
+    // Serve callers concurrently: a busy host may delay any of them after it has connected.
     let mut callers = FuturesUnordered::new();
     callers.push(hear(listener.accept().await?.0));
     loop {
@@ -107,7 +106,7 @@ async fn first_daemon(
 #[derive(Debug)]
 struct Holder {
     held: HeldConnection,
-    /// The command line in `held` before the present daemon took over: it may decline.
+    /// The command line in `held` before the current daemon took over, in case that daemon declines.
     again_before: Vec<String>,
     kernel: OwnedFd,
     /// Open as long as the daemon runs.
@@ -165,7 +164,7 @@ impl Holder {
                 break;
             }
         }
-        // A daemon that is still starting has nothing to take over any more.
+        // A daemon that is still starting no longer has anything to take over.
         if self.daemon.is_none()
             && let Some(started) = self.started.take()
         {
@@ -343,7 +342,7 @@ impl StartedDaemon {
         let mut child = outside(move || command.spawn())?;
         let pid = Pid::from_raw(i32::try_from(child.id()).map_err(io::Error::other)?);
         let (say, over) = oneshot::channel();
-        // On a thread that nobody joins, because the daemon may outlive this process.
+        // On a detached thread, because the daemon may outlive this process.
         spawn_thread("holder-child", move || drop(say.send(child.wait())))?;
         Ok(Self { pid, over })
     }
@@ -414,11 +413,11 @@ mod tests {
             is_all_answered: true,
             again: vec![again.to_owned()],
         };
-        // Any descriptor will do: nobody serves it.
+        // Any descriptor will do: it is never served.
         Holder::new(held, std::fs::File::open("/dev/null").unwrap().into(), None)
     }
 
-    /// Passes a connection as a daemon does that has started a holder; returns when the holder has it.
+    /// Passes a connection like a daemon that has started a holder; returns when the holder has it.
     fn pass_to(path: &Path) -> io::Result<BlockingStream> {
         let Holder { held, kernel, .. } = holder("/nowhere");
         let mut daemon = BlockingStream::connect(path)?;
@@ -452,7 +451,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let Holder { held, kernel, .. } = holder("/nowhere");
         let number = folder.path().join("number");
-        // It closes its socket, and stays.
+        // It closes its socket, but keeps running.
         let script = format!("echo $$ >'{}'; exec sleep 600 <&-", number.display());
         let arguments = vec!["-c".to_owned(), script];
         let command = HolderCommand { program: "sh".into(), arguments, again: Vec::new() };
@@ -471,7 +470,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(SOCKET);
         let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
-        // The clock stands still while this runs.
+        // The clock is paused while this runs.
         let pass = move || pass_to(&path);
         let (tell, told) = oneshot::channel();
         let late = async {

@@ -1,7 +1,7 @@
-//! Mounts the file system on a volume: from the FUSE file of its attach daemon over a loop device to a folder.
+//! Mounts the file system on a volume: from its attach daemon's FUSE file, through a loop device, to a folder.
 //!
-//! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. Nothing
-//! is remembered: what is mounted is read from the kernel's tables.
+//! [`mount`] and [`umount`] are blocking functions for commands. Each step is undone if a later one fails. No state is
+//! stored: mounts are read from the kernel's tables.
 
 mod clients;
 mod content;
@@ -60,7 +60,7 @@ pub struct Mounted {
     pub skips_journal: bool,
 }
 
-/// Checks whether this host can mount volumes. `ashlar dev` offers the NBD socket alone where it cannot.
+/// Checks whether this host can mount volumes. If not, `ashlar dev` offers only the NBD socket.
 ///
 /// # Errors
 /// What is missing.
@@ -138,7 +138,7 @@ fn mount_part(
     let file = file.canonicalize().map_err(opened)?;
     let dir =
         dir.canonicalize().map_err(|cause| MountError::Folder { dir: dir.to_owned(), cause })?;
-    // One mount at a time in all namespaces: otherwise two of them could find no loop device, and make one each.
+    // One mount at a time across all namespaces: otherwise two could both find no loop device, and each create one.
     let turn = take_turn(&file, turn_within)?;
     if let Some((source, _)) = filesystem::mounted_at(&dir) {
         return Err(MountError::Mounted(source, dir));
@@ -184,7 +184,7 @@ fn mount_part(
     Ok(Mounted { dir, device, file, file_system, skips_journal })
 }
 
-/// The place of a partition, or of the whole volume, and the sectors that its file system needs.
+/// The range of a partition or of the whole volume, and the sector size that its file system needs.
 fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::LoopRange, MountError> {
     let opened = |cause| MountError::File { path: file.to_owned(), cause };
     let (offset, size_limit) = match partition {
@@ -200,7 +200,7 @@ fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::LoopRange, 
     Ok(loopdev::LoopRange { offset, size_limit, sector_bytes })
 }
 
-/// The refusal of content that cannot be mounted: that of a whole disk lists its partitions.
+/// The error for content that cannot be mounted. For a whole disk, it lists the partitions.
 fn refused(
     file: &Path,
     partition: Option<u32>,
@@ -212,7 +212,7 @@ fn refused(
         _ => Vec::new(),
     };
     if partition.is_some() || !table.is_empty() {
-        // The next command will want a device over another part.
+        // The next command will need a device over a different range.
         drop(device.free());
     }
     match (partition, error) {
@@ -289,9 +289,9 @@ pub fn mounts_elsewhere(file: &Path) -> Vec<Elsewhere> {
     loopdev::devices_over(file).iter().flat_map(|device| elsewhere::mounts_of(device)).collect()
 }
 
-/// Grows the loop devices of a volume's file to its new size. Their file systems are grown by whoever mounted them
-/// (`resize2fs`, `xfs_growfs`). Returns each device that has another size now, and each that could not take it. That
-/// of a partition has the partition's size, whatever the volume's is.
+/// Grows the loop devices of a volume's file to its new size. The user grows their file systems (`resize2fs`,
+/// `xfs_growfs`). Returns each device whose size changed or that could not be resized. A partition's device keeps the
+/// partition's size.
 #[must_use]
 pub fn grown(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
     // This makes the kernel ask the FUSE server for the new size.
@@ -304,7 +304,7 @@ pub fn grown(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
     others.filter_map(|device| changed(device, loopdev::size_bytes, loopdev::take_size)).collect()
 }
 
-/// Has a device take its size anew. None if it is the same.
+/// Refreshes a device's size. None if it is unchanged.
 fn changed(
     device: PathBuf,
     size: impl Fn(&Path) -> Option<u64>,

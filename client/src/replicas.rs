@@ -1,8 +1,8 @@
-//! Compares all replicas of a volume, byte by byte: in sync and at rest they are equal (design.md, invariant 6).
+//! Compares all replicas of a volume byte by byte: when in sync and idle, they are identical (design.md, invariant 6).
 //!
-//! Each node is asked for what its own replica has. It shows committed content alone, with the position of the last
-//! write, and replicas at the same position must have the same bytes. Nobody should write meanwhile: a chunk that
-//! changes is compared anew. Nothing is repaired, so that what was found can be looked at.
+//! Each node is asked for the content of its own replica. It returns only committed content, with the position of the
+//! last write; replicas at the same position must have the same bytes. The volume should not be written meanwhile: a
+//! chunk that changes is compared again. Nothing is repaired, so that differences can be investigated.
 
 mod difference;
 
@@ -26,37 +26,37 @@ use tokio::time::{sleep, timeout};
 
 pub use difference::{Difference, Flaw};
 
-/// Time-out of a call to the control plane.
+/// Timeout of a call to the control plane.
 const CALL_WITHIN: Duration = Duration::from_secs(10);
-/// Time-out of one answer of a node, whose disk may be busy.
+/// Timeout for one reply from a node, whose disk may be busy.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// Pause before a chunk is compared anew.
+/// Pause before a chunk is compared again.
 const CHUNK_PAUSE: Duration = Duration::from_millis(200);
-/// Pause before a node is asked again that shows no more for the moment.
+/// Pause before retrying a node that temporarily rejects further reads.
 const NODE_PAUSE: Duration = Duration::from_millis(20);
-/// Once so many differences were found in a chunk, damage is not searched block by block any more.
+/// After this many differences in a chunk, damage is no longer located block by block.
 const SEARCHED_MAX: usize = 16;
-/// Readers have no sessions that could end each other.
+/// Reader sessions never fence each other.
 const SESSION: SessionId = SessionId(1);
 
-/// What a comparison has found.
+/// The result of a comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Comparison {
     /// Chunks whose replicas were compared.
     pub chunks: usize,
     /// Replicas of all these chunks.
     pub replicas: usize,
-    /// Where a replica is not like the others, chunk by chunk.
+    /// The differences between replicas, chunk by chunk.
     pub differences: Vec<Difference>,
 }
 
 /// Why replicas were not compared.
 #[derive(Debug, Error)]
 pub enum CompareError {
-    /// The control plane was not reached, or has refused.
+    /// The control plane was unreachable, or rejected the call.
     #[error(transparent)]
     Control(#[from] ControlError),
-    /// The node is of a release that cannot show what its replicas have.
+    /// The node runs a release that does not support inspecting replicas.
     #[error("{node} has an earlier release: {refusal}")]
     Release {
         /// The node.
@@ -64,18 +64,18 @@ pub enum CompareError {
         /// Its words.
         refusal: HelloRefusal,
     },
-    /// Until the end of the time a chunk changed, lacked replicas, or had one that was not reached.
+    /// Until the deadline, a chunk kept changing, lacked replicas, or had an unreachable one.
     #[error("chunk {chunk}: {why}")]
     Unsettled {
         /// Position of the chunk in the volume.
         chunk: u32,
-        /// What was in the way last.
+        /// The last obstacle.
         why: String,
     },
 }
 
-/// Compares all replicas of a volume (by id or name) to which nobody writes. Ends soon after `within`. Call it within a
-/// tokio runtime.
+/// Compares all replicas of a volume (by id or name) that is not being written. Returns soon after `within` at the
+/// latest. Call it within a tokio runtime.
 ///
 /// # Errors
 /// If any replica was not compared.
@@ -114,7 +114,7 @@ pub async fn compare_all(
     Ok(all)
 }
 
-/// Compares the replicas of one chunk, or says what is in the way.
+/// Compares the replicas of one chunk, or reports why it cannot.
 async fn compare_chunk(
     config: &ChunkConfig,
     addresses: &BTreeMap<NodeId, SocketAddr>,
@@ -134,7 +134,7 @@ async fn compare_chunk(
     });
     let mut readers = try_join_all(open).await?;
     let mut found = Vec::new();
-    // What is still to be compared; the next range is the last.
+    // The ranges still to compare, as a stack.
     let mut left: Vec<BlockRange> =
         BlockRange::new(0, config.blocks).pieces(INSPECT_BLOCKS_MAX).collect();
     left.reverse();
@@ -196,7 +196,7 @@ impl ReplicaReader {
         }
     }
 
-    /// What the replica has of a range, or what is in the way. Waits while its node shows no more for the moment.
+    /// Reads a range of the replica, or reports why it cannot. Retries while the node temporarily rejects reads.
     async fn read(&mut self, range: BlockRange, deadline: Instant) -> Result<ReplicaRange, String> {
         let node = self.node;
         loop {

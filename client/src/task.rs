@@ -1,8 +1,7 @@
-//! The task of a volume: drives the client's core and carries out its effects in batches.
+//! The task of a volume: drives the client's core and executes its effects in batches.
 //!
-//! One task owns the core. Each turn it takes all that waits (submissions, messages, events of connections, the
-//! map), has the core handle it, then writes once to every connection that has something to send and answers every
-//! submitter once.
+//! One task owns the core. Each turn it feeds the pending inputs (submissions, messages, connection events, the map) to
+//! the core, then writes once to every connection that has output, and sends every submitter one batch of completions.
 
 mod point_in_time;
 mod poll;
@@ -33,14 +32,14 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
-/// Batches of messages that may wait for the task.
+/// Capacity of the task's queue of message batches.
 const EVENTS_MAX: usize = 256;
-/// Content held for requests in progress; beyond it, submitters wait. More than 256 writes of 1 MiB, so that a trim
-/// gets past a queue of that depth that waits for space.
+/// Limit on the data held for requests in progress; beyond it, submitters wait. More than 256 writes of 1 MiB, so that
+/// a trim can pass a queue of that depth that waits for space.
 pub(crate) const BYTES_IN_PROGRESS_MAX: usize = 320 << 20;
-/// Most batches taken in one turn, so that answers do not wait behind an endless stream of input.
+/// Maximum number of batches per turn, so that an endless stream of input does not delay completions.
 const BATCHES_PER_TURN_MAX: usize = 64;
-/// Time-out of one request for the map. The core decides whether to ask again.
+/// Timeout of one map request. The core decides whether to retry.
 const MAP_WITHIN: Duration = Duration::from_secs(4);
 /// How often the attachment's token is renewed: several times within its validity of a day.
 const RENEW_EVERY: Duration = Duration::from_secs(6 * 60 * 60);
@@ -51,13 +50,14 @@ const NEVER: Time = Time::from_nanos(u64::MAX);
 pub(crate) enum TaskRequest {
     /// Return the status.
     Status(oneshot::Sender<VolumeStatus>),
-    /// Accept nothing new, finish what is in progress, end. Answered when the task has ended.
+    /// End once no request is pending or queued; new ones are still served until then. Answered when the task has
+    /// ended.
     Close(oneshot::Sender<()>),
     /// End now: what is in progress fails. Answered when the task has ended.
     GiveUp(oneshot::Sender<()>),
-    /// Let the present content be copied, while writes go on.
+    /// Start a point-in-time copy while writes continue.
     Copy(oneshot::Sender<Result<MomentReader, CopyError>>),
-    /// Writes wait for no copy any more: the volume is about to be closed.
+    /// Abort the copy and release its held writes: the volume is about to be closed.
     EndCopy,
 }
 
@@ -98,7 +98,7 @@ pub(crate) struct VolumeTask {
     pub(crate) size: watch::Sender<u64>,
     /// Newest map, for the state on disk.
     pub(crate) cached_map: watch::Sender<Arc<CachedMap>>,
-    /// For whoever waits until requests are answered.
+    /// For callers that wait for requests to complete.
     pub(crate) progress: watch::Sender<Progress>,
 }
 
@@ -108,9 +108,9 @@ struct Running {
     links: BTreeMap<NodeId, NodeConnection>,
     touched: Vec<NodeId>,
     requests: OpenRequests,
-    /// The copy that writes wait for, if one is made.
+    /// The point-in-time copy in progress, if any.
     copy: Option<CopyInProgress>,
-    /// Requests that waited for a copy and wait for room now. Later ones are not taken before them.
+    /// Requests released by a copy that now wait for capacity in the core. Later requests do not overtake them.
     released: ReleasedRequests,
     completions: Vec<(Arc<dyn Sink>, Vec<Completion>)>,
     events: mpsc::Sender<LinkEvent>,
@@ -127,7 +127,7 @@ struct Running {
 }
 
 impl VolumeTask {
-    /// Runs until closed, or until nobody can submit any more.
+    /// Runs until closed, or until all submitters are gone.
     pub(crate) async fn run(self) {
         let (events, mut events_in) = mpsc::channel(EVENTS_MAX);
         let (maps, mut maps_in) = mpsc::channel(1);
@@ -234,14 +234,14 @@ impl Running {
     }
 
     fn next_wake(&self, now: Time) -> Time {
-        // What waits for room gets it at once.
+        // If there is capacity for waiting requests, wake at once.
         let waiting = (self.requests.has_waiting() && self.has_room()).then_some(now);
         let others = [waiting, self.copy_due()].into_iter().flatten();
         self.task.core.next_wake(now).into_iter().chain(others).fold(self.renew_at, Time::min)
     }
 
-    /// How long to wait for the next tick, if it is due earlier than was known. Requests never put it off: others may
-    /// wait for it to be tried again.
+    /// The time until the next tick, if it is due earlier than scheduled. New requests never postpone the tick, because
+    /// others may need it for a retry.
     fn sooner_tick(&mut self) -> Option<Duration> {
         let now = self.now();
         let wake = self.next_wake(now);
@@ -268,7 +268,7 @@ impl Running {
         }
     }
 
-    /// Whether the core may get another request.
+    /// Whether the core can accept another request.
     fn has_room(&self) -> bool {
         self.released.is_empty()
             && self.task.core.has_room()
@@ -289,7 +289,7 @@ impl Running {
         self.begin_waiting(now);
     }
 
-    /// Gives the core the requests that were taken, as far as it has room: one batch may need more than that.
+    /// Submits accepted requests to the core while it has capacity: one batch may exceed it.
     fn begin_waiting(&mut self, now: Time) {
         while self.has_room()
             && let Some((op, request)) = self.requests.begin_next()
@@ -300,7 +300,7 @@ impl Running {
         }
     }
 
-    /// Handles an event, and those that wait behind it.
+    /// Handles an event, and those queued behind it.
     fn on_events(&mut self, first: LinkEvent, more: &mut mpsc::Receiver<LinkEvent>) {
         let now = self.now();
         self.on_event(now, first);
@@ -347,8 +347,8 @@ impl Running {
                 }
                 self.task.addresses = map.addresses;
                 self.task.control.learn(&map.members);
-                // In this order: first the core has room for new chunks, then it knows their nodes, and only then
-                // users learn of the new size.
+                // Order matters: the core first grows to cover the new chunks, then learns their nodes, and only then
+                // do users see the new size.
                 self.handle(now, ClientInput::Grow { geometry: map.geometry });
                 self.handle(now, ClientInput::Map { configs: map.configs });
                 self.publish();
@@ -365,13 +365,13 @@ impl Running {
         }
     }
 
-    /// Gives the core a request that was begun.
+    /// Submits a started request to the core.
     fn submit(&mut self, now: Time, op: OpId, request: Io) {
         let input = self.requests.input(op, request);
         self.handle(now, input);
     }
 
-    /// Has the core handle an input, and carries out the effects.
+    /// Passes an input to the core, and executes the effects.
     fn handle(&mut self, now: Time, input: ClientInput) {
         let mut effects = std::mem::take(&mut self.effects);
         self.task.core.handle(now, input, &mut effects);
@@ -457,8 +457,8 @@ impl Running {
         }
     }
 
-    /// Begins what there is room for now, writes once to every connection that has something to send, and answers
-    /// every submitter once.
+    /// Starts the requests that now fit, writes once to every connection that has output, and sends every submitter one
+    /// batch of completions.
     fn finish_turn(&mut self) {
         self.resume_after_copies();
         if self.requests.has_waiting() {
@@ -474,7 +474,7 @@ impl Running {
         if self.touched.is_empty() {
             self.touched = touched;
         }
-        // First: a caller that is answered may look at it next.
+        // Publish progress before completions: a caller may read it right after its request completes.
         let progress = self.task.core.progress();
         self.task.progress.send_if_modified(|known| std::mem::replace(known, progress) != progress);
         for (sink, mut list) in self.completions.drain(..) {

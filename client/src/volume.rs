@@ -33,7 +33,7 @@ pub struct VolumeOptions {
     pub read_only: bool,
     /// Only read, while another client may have the volume attached.
     pub reader: bool,
-    /// What happens to requests that wait for long; overrides the volume's policy.
+    /// How to handle requests that are blocked for a long time; overrides the volume's policy.
     pub policy: Option<WaitPolicy>,
 }
 
@@ -70,7 +70,7 @@ pub struct Volume {
     progress: watch::Receiver<Progress>,
     control: ControlPlane,
     id: VolumeId,
-    /// As of the open.
+    /// The geometry when the volume was opened.
     geometry: Geometry,
     generation: Generation,
     _task: Task<()>,
@@ -80,7 +80,7 @@ impl Volume {
     /// Attaches a volume (by id or name) through these control-plane endpoints and opens it.
     ///
     /// # Errors
-    /// What the control plane refused, or that it was not reached.
+    /// The control plane rejected the call, or was unreachable.
     pub async fn attach(
         endpoints: &[String],
         volume: &str,
@@ -169,7 +169,7 @@ impl Volume {
         self.id
     }
 
-    /// Size of the volume and of its chunks, as this client knows it; a growth is noticed after some seconds.
+    /// Volume size and chunk size, as known to this client; growth is noticed after a few seconds.
     #[must_use]
     pub fn geometry(&self) -> Geometry {
         let (size, chunk) = (self.device.size_bytes(), self.geometry.chunk_bytes());
@@ -259,12 +259,12 @@ impl Volume {
         answer.await.unwrap_or(Err(IoError::Closed))
     }
 
-    /// Where copies of the volume are begun that show it as it is at one moment.
+    /// A handle for starting point-in-time copies of the volume.
     pub(crate) fn moments(&self) -> CopyStarter {
         CopyStarter { asks: self.asks.clone(), is_reader: self.generation.is_readers() }
     }
 
-    /// Ends a copy that is being made. Writes that waited for it go on, so that a flush shows whether the nodes answer.
+    /// Aborts a copy in progress. Its held writes resume, so that a flush shows whether the nodes respond.
     pub(crate) async fn end_copy(&self) {
         if self.asks.send(TaskRequest::EndCopy).await.is_err() {
             tracing::debug!("the volume has ended");
@@ -280,8 +280,11 @@ impl Volume {
         status.await.unwrap_or_default()
     }
 
-    /// Refuses new requests, finishes those in progress and closes; the attachment stays. Returns false if that
-    /// took longer than `within`: then the requests in progress have failed.
+    /// Closes the volume once no request is pending; the attachment stays. Requests that arrive through a device
+    /// meanwhile are still served, and delay the close; later ones fail.
+    ///
+    /// Returns false if that took longer than `within`. The volume's task is then aborted, and pending requests are
+    /// dropped without a completion.
     pub async fn close(self, within: Duration) -> bool {
         let (answer, closed) = oneshot::channel();
         if self.asks.send(TaskRequest::Close(answer)).await.is_err() {
@@ -290,8 +293,8 @@ impl Volume {
         matches!(tokio::time::timeout(within, closed).await, Ok(Ok(())))
     }
 
-    /// Closes at once; pending requests fail. A node may still carry out one that was already sent, so the end may
-    /// be reported only after the attachment is fenced.
+    /// Closes at once; pending requests fail. A node may still apply one that was already sent, so the caller must not
+    /// report the end until the attachment is fenced.
     pub async fn give_up(self) {
         let (answer, ended) = oneshot::channel();
         if self.asks.send(TaskRequest::GiveUp(answer)).await.is_ok() && ended.await.is_err() {
@@ -302,7 +305,7 @@ impl Volume {
     /// Closes the volume and ends its attachment.
     ///
     /// # Errors
-    /// What the control plane refused, or that it was not reached; the volume is closed then too.
+    /// The control plane rejected the call, or was unreachable; the volume is closed anyway.
     pub async fn detach(self, within: Duration) -> Result<(), ControlError> {
         let (mut control, id, generation) = (self.control.clone(), self.id, self.generation);
         self.close(within).await;
@@ -313,7 +316,7 @@ impl Volume {
     }
 }
 
-/// A new idempotency token: calls with the same token have the effect of one.
+/// A new idempotency token: repeated calls with the same token take effect once.
 #[must_use]
 pub fn client_token() -> String {
     format!("client-{}", uuid::Uuid::now_v7().simple())

@@ -1,4 +1,4 @@
-//! Attaches the volume of a daemon, or resumes the attachment that its folder keeps.
+//! Attaches a daemon's volume, or resumes the attachment saved in its folder.
 
 use super::state::{KeptAttachment, SavedAttach, StateDir};
 use super::{CONFIRM_WITHIN, DaemonConfig, DaemonError, held, reader};
@@ -6,7 +6,7 @@ use crate::control::{Attached, ControlPlane, VolumeMap};
 use crate::volume::ATTACH_WITHIN;
 use ashlar_proto::reason::Reason;
 
-/// The kept attachment if it is still valid, otherwise a new one.
+/// The saved attachment if it is still valid, otherwise a new one.
 pub(super) async fn attach(
     config: &DaemonConfig,
     state: &StateDir,
@@ -22,7 +22,7 @@ pub(super) async fn attach(
     if reader::is_wanted(config, kept.as_ref()) {
         return reader::attach(config, state, control, kept).await;
     }
-    // What the folder of a reader keeps is not an attachment.
+    // A reader's saved state is not an attachment.
     let is_attachment =
         |kept: &SavedAttach| !kept.attached.as_ref().is_some_and(KeptAttachment::is_readers);
     let mut kept = kept
@@ -38,7 +38,7 @@ pub(super) async fn attach(
                 state.keep_size(map.geometry.size_bytes())?;
                 return Ok((attached, map));
             }
-            // A later attachment or a detach has ended ours: attach anew.
+            // A later attachment or a detach has ended ours: attach again.
             Ok(Attached { map, .. }) if map.generation > cached.generation => {
                 tracing::warn!(ours = %cached.generation, now = %map.generation, "the kept attachment has ended");
                 held::give_up(&config.state_dir)?;

@@ -10,12 +10,13 @@ use ashlar_types::Generation;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Timeout of a status request: a daemon answers within milliseconds, or after some seconds on a busy host, or hangs.
+/// Timeout of a status request: a daemon answers within milliseconds, or within seconds on a busy host, unless it
+/// hangs.
 const STATUS_WITHIN: Duration = Duration::from_secs(5);
-/// Timeout of the question whether a daemon's process runs, before a forced stop whose time is limited.
+/// Timeout of the liveness probe that precedes a time-limited forced stop.
 const RUNS_WITHIN: Duration = Duration::from_secs(2);
-/// How long [`stop`] waits for a daemon that is ending. What mounted file systems have in memory can take minutes; its
-/// service has as long (docs/install.md).
+/// How long [`stop`] waits for a daemon that is shutting down. Flushing mounted file systems can take minutes; its
+/// service has the same timeout (docs/install.md).
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
 
 /// Whether a daemon has locked this folder, even if it does not answer yet.
@@ -33,8 +34,8 @@ pub fn status(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
     ask_for_status(state_dir, 0, STATUS_WITHIN)
 }
 
-/// The same, after waiting a moment for NBD clients with write access to leave. A command that cannot go on without
-/// the answer waits for a busy daemon.
+/// The same, after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
+/// the command cannot continue without the answer.
 pub(crate) fn status_when_unused(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
     let unused_within = end::CLIENTS_LEAVE_WITHIN.as_millis();
     ask_for_status(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
@@ -61,19 +62,20 @@ fn ask_for_status(
 /// Stops this folder's daemon, and with `detach` ends the attachment. Returns when its exports are gone.
 ///
 /// # Errors
-/// There is no daemon, it does not answer, its file is in use, or requests wait. One that is ending after a signal is
-/// waited for: then there is none, and the attachment is kept. If it hangs, the error says that it is ending.
+/// There is no daemon, it does not answer, its file is in use, or requests are pending. If the daemon is shutting down
+/// after a signal, this waits for it, then reports that there is none; the attachment is kept. If that shutdown hangs,
+/// the error says that the daemon is ending.
 pub fn stop(state_dir: &Path, detach: bool) -> Result<(), DaemonError> {
     stop_within(state_dir, detach, ENDS_WITHIN)
 }
 
-/// The same with another time for a daemon that is ending.
+/// The same with a custom timeout for a daemon that is shutting down.
 fn stop_within(state_dir: &Path, detach: bool, ends_within: Duration) -> Result<(), DaemonError> {
     let until = Instant::now() + ends_within;
     loop {
         let question = ControlRequest::Stop { detach, force: false };
         match ask_to_stop(state_dir, question, ANSWER_WITHIN) {
-            // It ends when its last writes are done, or stuck.
+            // It exits when its last writes are done or stuck.
             Err(DaemonError::Refused(reason)) if reason == IS_ENDING && Instant::now() < until => {
                 std::thread::sleep(end::LOOK_EVERY);
             }
@@ -82,8 +84,8 @@ fn stop_within(state_dir: &Path, detach: bool, ends_within: Duration) -> Result<
     }
 }
 
-/// Ends this folder's daemon and the attachment within [`FORCED_WITHIN`], even if requests wait or the volume is in
-/// use. Requests without an acknowledgement fail.
+/// Ends this folder's daemon and the attachment within [`FORCED_WITHIN`], even if requests are pending or the volume is
+/// in use. Unacknowledged requests fail.
 ///
 /// # Errors
 /// There is no daemon, it does not answer, or the control plane did not end the attachment.
@@ -132,8 +134,8 @@ pub async fn detach_kept(
     Ok(state.forget()?)
 }
 
-/// As [`detach_kept`]. If no member that the attachment knows answers, the endpoints decide: if they have no such
-/// volume, its control plane is taken for gone, and only the folder is left to be forgotten.
+/// As [`detach_kept`]. If none of the attachment's known members answers, the endpoints decide: if they have no such
+/// volume, its control plane is assumed gone, and only the folder's state is removed.
 ///
 /// # Errors
 /// As for [`detach_kept`].
@@ -155,7 +157,7 @@ pub async fn detach_kept_by_force(
     Ok(state.forget()?)
 }
 
-/// Folders below `root` that keep an attachment: folder, volume (id if known, else as requested), name.
+/// Folders below `root` with a saved attachment: folder, volume (id if known, else as requested), name.
 #[must_use]
 pub fn list(root: &Path) -> Vec<(PathBuf, String, String)> {
     let Ok(entries) = std::fs::read_dir(root) else { return Vec::new() };
@@ -174,7 +176,7 @@ pub fn list(root: &Path) -> Vec<(PathBuf, String, String)> {
     found
 }
 
-/// The folder below `root` that keeps an attachment of this volume, given by id or name.
+/// The folder below `root` with a saved attachment of this volume, given by id or name.
 #[must_use]
 pub fn find(root: &Path, volume: &str) -> Option<PathBuf> {
     let found = list(root).into_iter().find(|(_, id, name)| id == volume || name == volume);
@@ -201,7 +203,8 @@ mod tests {
         });
     }
 
-    /// What a stop finds that waits so long for a daemon that says so often that it is ending, and is gone then.
+    /// The result of a stop with timeout `ends_within`, against a daemon that replies `answers` times that it is ending
+    /// and then exits.
     fn stopped(ends_within: Duration, answers: usize) -> Result<(), DaemonError> {
         let folder = tempfile::tempdir().unwrap();
         let daemon = UnixListener::bind(folder.path().join(CONTROL_SOCKET)).unwrap();

@@ -1,7 +1,7 @@
 //! Searches the volume for content, for a command that is about to format it.
 //!
-//! Holes are skipped without reading them; allocated blocks are read up to the first byte that is not zero. A
-//! request is answered after a limited time with the position reached, from where the client asks again.
+//! Holes are skipped without reading them; allocated blocks are read up to the first non-zero byte. Each request is
+//! time-limited and returns the position reached, from which the client continues.
 
 use super::control_socket::{self, ControlReply, ControlRequest};
 use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError};
@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 const SURVEY_BYTES: u64 = 1 << 30;
 /// Largest read.
 const READ_BYTES: u64 = 1 << 20;
-/// Longest search for one request.
+/// Time limit of the search per request.
 const LOOK_WITHIN: Duration = Duration::from_secs(1);
 
 /// Result of a search for content.

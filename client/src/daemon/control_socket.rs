@@ -1,11 +1,10 @@
 //! The attach daemon's control socket: one line of JSON as the request, one as the reply.
 //!
-//! `{"ask":"status"}` · `{"ask":"content","from":0}` · `{"ask":"stop","detach":true,"force":false}`.
-//! `{"ask":"export"}` is answered with the content of the volume: `copy.rs`.
+//! `{"ask":"status"}` · `{"ask":"content","from":0}` · `{"ask":"stop","detach":true,"force":false}`. `{"ask":"export"}`
+//! is answered with the content of the volume: `copy.rs`.
 //!
-//! Only the daemon's user may open the socket (mode 0600). A request is at most [`LINE_BYTES_MAX`] long. Any other
-//! line is answered with an error at once, whatever the daemon is doing, so an empty line tells whether its process
-//! runs at all ([`runs`]).
+//! Only the daemon's user may open the socket (mode 0600). A request is at most [`LINE_BYTES_MAX`] long. Any other line
+//! gets an error at once, whatever the daemon is doing, so an empty line serves as a liveness probe ([`runs`]).
 
 use super::content::SearchResult;
 use super::{DaemonError, DaemonStatus, Ended, Waits, copy};
@@ -27,8 +26,8 @@ const LINE_BYTES_MAX: usize = 1024;
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 /// Pause when the process is out of file descriptors, until some are closed.
 const NO_FILES_PAUSE: Duration = Duration::from_millis(100);
-/// How long the last reply may take to be written before the process ends. A caller that is gone ends the wait; only a
-/// busy host makes it long.
+/// Timeout for writing the last reply before the process exits. The wait ends if the caller is gone; only a busy host
+/// makes it long.
 const ANSWER_OUT_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for a client's request.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
@@ -69,11 +68,11 @@ pub(super) enum ControlRequest {
 pub(super) enum ControlReply {
     /// The status.
     Status(Box<DaemonStatus>),
-    /// How far the search for content has come.
+    /// Progress of the search for content.
     Content(SearchResult),
     /// The daemon has stopped and exits.
     Ended(Ended),
-    /// Refused, because requests wait.
+    /// Rejected, because requests are pending.
     Stuck(Waits),
     /// The daemon has stopped, but the control plane still has the attachment on record.
     NotFenced(String),
@@ -121,7 +120,7 @@ pub(super) async fn serve(
     }
     let listener = UnixListener::bind(&beginning)?;
     std::fs::set_permissions(&beginning, std::fs::Permissions::from_mode(0o600))?;
-    // In the place of the former daemon's: a moment without a socket would say that the volume has no clients.
+    // Replace the previous daemon's socket atomically: a missing socket would imply that the volume has no clients.
     std::fs::rename(&beginning, socket)?;
     loop {
         let stream = match listener.accept().await {
@@ -146,7 +145,7 @@ async fn answer_one(
     asked: mpsc::Sender<PendingCommand>,
     moments: &CopyStarter,
 ) -> io::Result<()> {
-    // Its drop at the end of this function closes the other end.
+    // Dropping it at the end of this function closes the channel.
     let (_written, written_in) = oneshot::channel::<()>();
     let mut line = Vec::new();
     let read = async {
@@ -195,13 +194,13 @@ pub(super) fn ask(
     answer.map_err(|cause| DaemonError::Ask { socket: socket.to_owned(), cause })
 }
 
-/// Checks that the daemon's process runs, whatever it is busy with; one that is stopped does not answer.
+/// Checks that the daemon's process is running, even if it is busy; a suspended process does not answer.
 pub(super) fn runs(socket: &Path, within: Duration) -> Result<(), DaemonError> {
     let answered = exchange(socket, "", within);
     answered.map(drop).map_err(|cause| DaemonError::Ask { socket: socket.to_owned(), cause })
 }
 
-/// Whether an exchange over a socket failed because the process at its other end has ended, however far it had come.
+/// Whether a socket exchange failed because the peer process exited, at whatever stage.
 pub(crate) fn has_ended(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, UnexpectedEof};
     matches!(error.kind(), BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)

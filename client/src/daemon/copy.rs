@@ -1,11 +1,11 @@
-//! Copies the volume as it is at one moment to `ashlar volume export`, while programs go on writing.
+//! Sends a point-in-time copy of the volume to `ashlar volume export`, while programs keep writing.
 //!
-//! The command asks on the control socket with `{"ask":"export"}`. It gets a line of JSON for each region, followed by
-//! the region's data. Regions that writes wait for come at once; the others follow in turn, as far as the command has
-//! granted: it sends numbers of 8 bytes, each the first byte of the volume that it does not take yet.
+//! The command sends `{"ask":"export"}` on the control socket. For each region it receives a line of JSON, followed by
+//! the region's data. Regions that writes wait for are sent at once; the others follow in sequence, under flow control:
+//! the command sends grants, 8-byte numbers that each give the first volume offset that it does not accept yet.
 //!
-//! Writes wait until a region is read, not until the command has taken it. Only when it leaves [`WANTED_BYTES_MAX`]
-//! behind do they wait for it too, and not for long: `client/core/src/point_in_time.rs`.
+//! Writes wait until a region has been read, not until the command has received it. They also wait for the command only
+//! if its backlog reaches [`WANTED_BYTES_MAX`], and then not for long (`client/core/src/point_in_time.rs`).
 
 use super::control_socket::NOT_A_QUESTION;
 use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError};
@@ -26,13 +26,13 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
 
-/// Most regions that are read at a time.
+/// Maximum number of regions read concurrently.
 const COPIES_MAX: usize = 16;
-/// The same without those that writes wait for.
+/// The same limit for regions that no write waits for.
 const IN_TURN_MAX: usize = 8;
-/// Content that the command has not taken yet, while writes wait for more.
+/// Limit of buffered data that the command has not received, while writes wait for more regions.
 const WANTED_BYTES_MAX: u64 = 64 << 20;
-/// The same while none do.
+/// The same limit while no write waits.
 const IN_TURN_BYTES_MAX: u64 = 16 << 20;
 /// Longest line: a region has at most 256 runs.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -48,13 +48,13 @@ enum ExportRequest {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 enum CopyLine {
-    /// This is the moment. The volume has so many bytes.
+    /// The point in time is fixed. Carries the volume's size in bytes.
     Begun(u64),
     /// A region; its data follows.
     Region(RegionHead),
     /// All regions were sent.
     Complete,
-    /// There is no copy, or no more of it. Earlier releases answer any request that they do not know with this.
+    /// The copy could not start, or was aborted. Earlier releases also send this for any unknown request.
     Failed(String),
 }
 
@@ -71,7 +71,7 @@ pub(super) fn is_wanted(line: &[u8]) -> bool {
     serde_json::from_slice::<ExportRequest>(line).is_ok()
 }
 
-/// Sends a copy, until that is complete or the command is gone.
+/// Sends a copy until it is complete or the command disconnects.
 pub(super) async fn serve(stream: UnixStream, moments: &CopyStarter) -> io::Result<()> {
     let (from, mut to) = stream.into_split();
     let reader = match moments.begin().await {
@@ -89,7 +89,7 @@ pub(super) async fn serve(stream: UnixStream, moments: &CopyStarter) -> io::Resu
     }
 }
 
-/// Takes grants until the command is gone.
+/// Receives grants until the command disconnects.
 async fn listen(mut from: OwnedReadHalf, grant: watch::Sender<u64>) -> io::Result<()> {
     loop {
         grant.send_replace(from.read_u64_le().await?);
@@ -106,11 +106,11 @@ fn to_line(line: &CopyLine) -> io::Result<Bytes> {
 #[derive(Debug, Default)]
 struct CopySender {
     regions: u64,
-    /// The region whose turn it is: all before it are copied or being copied.
+    /// The next region in sequence: all earlier ones are copied or being copied.
     next: u64,
-    /// Regions behind it that were copied before their turn.
+    /// Later regions that were copied out of sequence.
     ahead: BTreeSet<u64>,
-    /// What the command has not taken yet.
+    /// Data not yet sent to the command.
     out: VecDeque<Bytes>,
     out_bytes: u64,
 }
@@ -126,7 +126,7 @@ impl CopySender {
             Ok(()) => CopyLine::Complete,
             Err(error) => CopyLine::Failed(error.to_string()),
         };
-        // No write waits while the command takes the rest.
+        // No write waits while the command receives the rest.
         drop(reader);
         self.push(to_line(&last)?);
         while !self.out.is_empty() {
@@ -135,7 +135,7 @@ impl CopySender {
         Ok(())
     }
 
-    /// Returns when all regions are copied, or why they cannot be; the last ones may not have been sent yet.
+    /// Returns when all regions are copied, or on an error; the last ones may not have been sent yet.
     async fn copy_all(
         &mut self,
         reader: &MomentReader,
@@ -172,7 +172,7 @@ impl CopySender {
         }
     }
 
-    /// The region to copy next, if there is room for one.
+    /// The region to copy next, if the limits allow one.
     fn next_region(&mut self, under_way: usize, wanted: &[u64], granted: u64) -> Option<u64> {
         while self.ahead.remove(&self.next) {
             self.next += 1;
@@ -207,7 +207,7 @@ impl CopySender {
         self.out.push_back(bytes);
     }
 
-    /// Writes what the command takes now. Never returns if there is nothing to write.
+    /// Writes as much as the socket accepts. Never returns if there is nothing to write.
     async fn write(&mut self, to: &mut OwnedWriteHalf) -> io::Result<()> {
         let Some(front) = self.out.front_mut() else { return std::future::pending().await };
         self.out_bytes -= to.write_buf(front).await? as u64;
@@ -218,7 +218,7 @@ impl CopySender {
     }
 }
 
-/// The content of an attached volume at one moment, from its attach daemon. Ends when dropped.
+/// A point-in-time copy of an attached volume, streamed from its attach daemon. Ends when dropped.
 #[derive(Debug)]
 pub struct VolumeCopy {
     stream: BufReader<BlockingStream>,
@@ -234,12 +234,12 @@ pub struct CopiedRegion {
     pub content: Content,
 }
 
-/// Lets the daemon send regions in turn. Those that writes wait for come without.
+/// Flow control for regions sent in sequence. Regions that writes wait for need no grant.
 #[derive(Debug)]
 pub struct CopyGrants(BlockingStream);
 
 impl CopyGrants {
-    /// Everything before this byte of the volume is taken.
+    /// Grants everything before this volume offset.
     ///
     /// # Errors
     /// The daemon is gone.
@@ -252,11 +252,11 @@ impl VolumeCopy {
     /// Bytes of each region; the last one may have fewer.
     pub const REGION_BYTES: u64 = REGION_BYTES;
 
-    /// Begins a copy of the volume that this folder's daemon serves, as it is now: with every write that was
-    /// acknowledged before, and none that is begun later.
+    /// Starts a point-in-time copy of the volume that this folder's daemon serves. It contains every write acknowledged
+    /// before the call, and none started later.
     ///
     /// # Errors
-    /// There is no daemon, or it refuses.
+    /// There is no daemon, or it rejects the request.
     pub fn begin(state_dir: &Path) -> Result<Self, DaemonError> {
         let socket = state_dir.join(CONTROL_SOCKET);
         let ask = || -> io::Result<(Self, CopyLine)> {
@@ -267,7 +267,7 @@ impl VolumeCopy {
             stream.write_all(&line)?;
             let mut copy = Self { stream: BufReader::new(stream), size_bytes: 0 };
             let answer = copy.read_line()?;
-            // A region comes when the nodes have answered.
+            // No timeout: a region arrives only when the nodes have answered.
             copy.stream.get_ref().set_read_timeout(None)?;
             Ok((copy, answer))
         };
@@ -290,24 +290,24 @@ impl VolumeCopy {
         self
     }
 
-    /// Size of the volume at that moment.
+    /// Size of the volume at the point in time.
     #[must_use]
     pub fn size_bytes(&self) -> u64 {
         self.size_bytes
     }
 
-    /// Where regions are granted; none comes in turn before.
+    /// The handle for grants; no region is sent in sequence before the first grant.
     ///
     /// # Errors
-    /// No more descriptors.
+    /// Out of file descriptors.
     pub fn grants(&self) -> io::Result<CopyGrants> {
         self.stream.get_ref().try_clone().map(CopyGrants)
     }
 
-    /// Waits for the next region; they come in any order, each once. None when all have come.
+    /// Waits for the next region; each arrives once, in any order. None after the last one.
     ///
     /// # Errors
-    /// The daemon is gone, or could not complete the copy: what has come is worth nothing then.
+    /// The daemon is gone, or could not complete the copy: the regions received so far are then unusable.
     pub fn next_region(&mut self) -> io::Result<Option<CopiedRegion>> {
         let malformed = || io::Error::from(io::ErrorKind::InvalidData);
         let head = match self.read_line()? {
@@ -338,7 +338,7 @@ impl VolumeCopy {
     }
 }
 
-/// Says that the daemon has ended, wherever in its answer that happened.
+/// Reports that the daemon has exited, at whatever point in its reply that happened.
 fn name_end(error: io::Error) -> io::Error {
     if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
         return error;

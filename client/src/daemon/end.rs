@@ -1,13 +1,14 @@
-//! Ends a daemon: by an orderly stop, by a signal, or by force.
+//! Stops a daemon: by an orderly stop, by a signal, or by force.
 //!
-//! An orderly stop loses nothing: requests in progress are carried out first; if they cannot be, the daemon goes on
-//! and reports what waits. NBD clients get the answers to those requests. What cannot be answered any more stays
-//! unanswered, so that they repeat it at the next daemon. An export of the volume ends first, because writes that wait
-//! for it are no sign of a volume that is stuck; but it goes on if the stop is refused because the volume is in use.
+//! An orderly stop loses nothing: requests in progress are drained first; if that fails, the daemon keeps running and
+//! reports what is pending. NBD clients get the replies to drained requests. Requests that can no longer be served stay
+//! unanswered, so that clients retry them with the next daemon. A running volume export is aborted first, because
+//! writes that wait for it do not mean that the volume is stuck; but it continues if the stop is rejected because the
+//! volume is in use.
 //!
-//! A forced stop ends within [`FORCED_WITHIN`]: pending requests fail with EIO, the FUSE file is unmounted whoever
-//! uses it, and the control plane fences the attachment. Success is reported only after that: a node may still have
-//! a request that was given up, and must not apply it once another client has the volume.
+//! A forced stop ends within [`FORCED_WITHIN`]: pending requests fail with EIO, the FUSE file is unmounted even if it
+//! is in use, and the control plane fences the attachment. Success is reported only after that: a node may still hold
+//! an abandoned request, and must not apply it once another client has the volume.
 
 use super::control_socket::{ControlReply, ControlRequest, IS_ENDING, PendingCommand};
 use super::file_use::{unmount, what_uses};
@@ -33,35 +34,35 @@ use tokio::sync::watch::error::RecvError;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 
-/// Limit of a forced stop, whatever is stuck. Its parts are below.
+/// Time limit of a forced stop, whatever is stuck. The timeouts of its steps follow.
 pub const FORCED_WITHIN: Duration = Duration::from_secs(10);
 /// How long an orderly stop waits without progress: a fail-over takes a second or two.
 const FLUSH_WITHIN: Duration = Duration::from_secs(5);
-/// How long it waits in all, for a volume that is slow but gets on.
+/// Limit on its total wait, for a volume that is slow but makes progress.
 const CARRIED_OUT_WITHIN: Duration = Duration::from_secs(15);
 /// Interval between checks of a folder's lock or of a socket.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// How long a disconnect of NBD clients may take. It is noticed at once, or after some seconds on a busy host.
 pub(super) const CLIENTS_LEAVE_WITHIN: Duration = Duration::from_secs(3);
-/// How long file systems may write before a forced stop: it loses nothing if the volume works.
+/// How long file systems may flush before a forced stop, so that nothing is lost if the volume works.
 const LAST_WRITES_WITHIN: Duration = Duration::from_secs(1);
 /// Timeout for the volume's task to end; it has nothing to wait for.
 const GIVE_UP_WITHIN: Duration = Duration::from_secs(1);
 /// Timeout for a killed process to exit.
 const GONE_WITHIN: Duration = Duration::from_secs(5);
-/// Timeout for the control plane to commit the end of the attachment; an election fits in.
+/// Timeout for the control plane to commit the end of the attachment; long enough for an election.
 const FENCE_WITHIN: Duration = Duration::from_secs(5);
 
 const _: () = assert!(
     LAST_WRITES_WITHIN.as_secs() + GIVE_UP_WITHIN.as_secs() + FENCE_WITHIN.as_secs()
         < FORCED_WITHIN.as_secs()
 );
-// A command that gave up too early would take the daemon for dead. After the requests, both the volume and the control
-// plane may need their time.
+// A command that timed out too early would consider the daemon dead. After the drain, both the volume and the control
+// plane may need their full timeouts.
 const _: () =
     assert!(CARRIED_OUT_WITHIN.as_secs() + 2 * CLOSE_WITHIN.as_secs() < ANSWER_WITHIN.as_secs());
 
-/// Why an orderly stop is not possible: what waits.
+/// The pending requests that prevent an orderly stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Waits {
     /// Requests in progress.
@@ -143,8 +144,8 @@ fn one_process(number: i32) -> io::Result<Pid> {
     Err(io::Error::new(io::ErrorKind::NotFound, why))
 }
 
-/// Locks the folder of a daemon that has ended. Its lock may last for a moment longer than its socket, and commands take
-/// it to see whether it is free, so this waits.
+/// Locks the folder of a daemon that has exited. Waits, because the lock may briefly outlive the socket, and commands
+/// take it to test whether it is free.
 pub(super) async fn take_over(state_dir: &Path) -> Result<StateDir, StateError> {
     let until = Instant::now() + GONE_WITHIN;
     loop {
@@ -164,8 +165,8 @@ pub(super) fn waiting_millis(status: &VolumeStatus) -> u64 {
     u64::try_from(waited.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns once every write submitted before is durable and the primary of every chunk with requests is known.
-/// That includes zeroes that take space, for which a flush does not wait.
+/// Returns once every earlier write is durable and the primary of every chunk with requests is known. This includes
+/// allocated zeroes, which a flush does not wait for.
 async fn carried_out(volume: &Volume) {
     // A fenced or closed volume has no writes to wait for.
     if let Err(error) = volume.flush().await {
@@ -176,15 +177,15 @@ async fn carried_out(volume: &Volume) {
     }
 }
 
-/// Waits until the primaries are known, and the allocations that are open now have ended. Later ones do not count: a
-/// client may never pause.
+/// Waits until the primaries are known and the currently pending allocations have completed. Later ones do not count,
+/// because a client might never pause.
 async fn wait_settled(mut progress: watch::Receiver<Progress>) -> Result<(), RecvError> {
     let last = progress.borrow().allocations.map(|(_, last)| last);
     let have_ended = |now: &Progress| now.allocations.is_none_or(|(first, _)| Some(first) > last);
     progress.wait_for(|now| now.is_settled && have_ended(now)).await.map(drop)
 }
 
-/// Returns once the oldest pending request of a volume has not changed for this long; no request counts as one.
+/// Returns once the volume's oldest pending request has not changed for this long, also if there is none.
 async fn stands_still(mut progress: watch::Receiver<Progress>, within: Duration) {
     loop {
         let known = progress.borrow_and_update().oldest;
@@ -195,7 +196,7 @@ async fn stands_still(mut progress: watch::Receiver<Progress>, within: Duration)
     }
 }
 
-/// Carries out `work`, unless the volume stands still for [`FLUSH_WITHIN`] meanwhile, or it takes longer than
+/// Runs `work`, unless the volume makes no progress for [`FLUSH_WITHIN`], or it takes longer than
 /// [`CARRIED_OUT_WITHIN`].
 async fn unless_stuck<T>(
     progress: watch::Receiver<Progress>,
@@ -210,13 +211,13 @@ async fn unless_stuck<T>(
 }
 
 impl Daemon {
-    /// Stops for a command. If `self.volume` is still there afterwards, the stop was refused.
+    /// Handles a stop command. If `self.volume` is still set afterwards, the stop was rejected.
     pub(super) async fn stop(&mut self, detach: bool, force: bool) -> ControlReply {
         if force {
             self.end_copy().await;
             return self.end_by_force().await;
         }
-        // A slow volume takes its time, in which others ask for the status, or somebody loses patience.
+        // Draining a slow volume takes time, during which status requests or a forced stop may arrive.
         let mut requests = std::mem::replace(&mut self.asked, mpsc::channel(1).1);
         let refusal = self.unless_forced(&mut requests, self.refusal(detach)).await;
         self.asked = requests;
@@ -243,7 +244,7 @@ impl Daemon {
         }
     }
 
-    /// Has requests in progress carried out. Gives the refusal of the stop if they cannot be, or the volume is in use.
+    /// Drains the requests in progress. Returns a rejection of the stop if that fails, or if the volume is in use.
     async fn refusal(&self, detach: bool) -> Option<ControlReply> {
         let in_use = self.in_use(detach).await;
         if in_use.is_none() {
@@ -255,7 +256,7 @@ impl Daemon {
         }
     }
 
-    /// Why a stop will be refused, as far as that shows before anything is changed.
+    /// Why a stop will be rejected, if that is known before anything is changed.
     async fn in_use(&self, detach: bool) -> Option<String> {
         if self.fuse.is_some()
             && let Some(file) = self.fuse_file()
@@ -266,7 +267,7 @@ impl Daemon {
         if !detach || self.is_fenced().await {
             return None;
         }
-        // The requests of a client that has left may wait for the export.
+        // The requests of a disconnected client may be waiting for the export.
         let connections = self.nbd_clients.wait_writers_left(CLIENTS_LEAVE_WITHIN).await;
         (connections > 0).then(|| self.used_by_nbd(connections))
     }
@@ -281,7 +282,7 @@ impl Daemon {
         }
     }
 
-    /// Whether the attachment has ended, so that nobody here can use the volume.
+    /// Whether the attachment is fenced, so that the volume is unusable on this host.
     async fn is_fenced(&self) -> bool {
         match &self.volume {
             Some(volume) => volume.status().await.fenced.is_some(),
@@ -289,7 +290,7 @@ impl Daemon {
         }
     }
 
-    /// [`carried_out`], as long as the volume gets on.
+    /// [`carried_out`], as long as the volume makes progress.
     async fn wait_carried_out(&self) -> Result<(), Waits> {
         let Some(volume) = &self.volume else { return Ok(()) };
         match unless_stuck(volume.progress(), carried_out(volume)).await {
@@ -344,7 +345,7 @@ impl Daemon {
         }
     }
 
-    /// Does long work and answers commands meanwhile; returns the command that forces a stop, if one comes.
+    /// Runs long work while answering commands; returns a forced-stop command if one arrives.
     async fn unless_forced<T>(
         &self,
         requests: &mut mpsc::Receiver<PendingCommand>,
@@ -413,7 +414,7 @@ impl Daemon {
         self.state.forget().map_err(|error| error.to_string())
     }
 
-    /// Has the control plane end the attachment: it commits a later generation.
+    /// Ends the attachment at the control plane, which commits a later generation.
     async fn fence(
         &self,
         id: &str,
@@ -434,7 +435,7 @@ impl Daemon {
         let Some(file) = self.fuse_file() else { return };
         let (say, done) = oneshot::channel();
         let flush = move || drop(say.send(outside(move || mount::flush_apart(&file))));
-        // On a thread that nobody joins: if the volume gets stuck, this process must be able to end.
+        // On a detached thread: this process must be able to exit if the volume gets stuck.
         if let Err(error) = spawn_thread("client-flush", flush) {
             tracing::warn!(%error, "mounted file systems are not synced");
             return;
@@ -491,7 +492,7 @@ pub fn used_by_nbd(count: usize, clients: &[String]) -> String {
     format!("NBD clients have the volume open for writing ({connections}); disconnect them first")
 }
 
-/// The NBD connections that may write, and whose they are as far as that is known.
+/// Describes the NBD connections that may write, with their peers if known.
 pub(crate) fn connections(count: usize, clients: &[String]) -> String {
     match clients {
         [] => format!("connections: {count}"),

@@ -1,4 +1,4 @@
-//! Who uses the volume's FUSE file: a daemon ends only if nobody does.
+//! Finds the users of the volume's FUSE file: a daemon stops only if there are none.
 
 use crate::export::fuse::{self, FuseFile};
 use crate::mount::{self, outside};
@@ -8,23 +8,23 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// How long udev or `ashlar status` may keep a loop device open after its unmount, and containers that start on a busy
-/// host its mount.
+/// How long udev or `ashlar status` may keep a loop device open after its unmount, or a container that is starting on a
+/// busy host may keep its mount.
 const LOOKED_AT_WITHIN: Duration = Duration::from_secs(3);
 /// Interval between checks whether the file is in use.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Timeout of [`what_uses`]. While the volume is stuck, its file may not be answered.
+/// Timeout of [`what_uses`]. While the volume is stuck, calls on its file may hang.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What keeps a file in use.
 struct FileUse {
     reason: String,
-    /// It may end by itself in a moment.
+    /// The use may be transient.
     is_brief: bool,
 }
 
 impl FileUse {
-    /// By mounts, in whatever mount namespace.
+    /// Use by mounts, in any mount namespace.
     fn by_mounts(file: &Path) -> Option<Self> {
         let (of_here, of_others) = (file.to_owned(), file.to_owned());
         let here = outside(move || mount::mounts_of(&of_here));
@@ -35,11 +35,11 @@ impl FileUse {
             return None;
         }
         let reason = format!("the volume is mounted on {}; unmount it first", places.join(", "));
-        // A container that is starting has all mounts of the host for a moment.
+        // A starting container briefly has all mounts of the host.
         Some(Self { reason, is_brief: here.is_empty() })
     }
 
-    /// By whoever has it open: programs, and loop devices.
+    /// Use by programs and loop devices that have the file open.
     fn by_open_files(file: &Path) -> Option<Self> {
         let file = file.to_owned();
         let is_open = outside(move || fuse::is_open(&file));
@@ -54,7 +54,7 @@ impl FileUse {
     }
 }
 
-/// Looks until there is no use, or none that ends in a moment: then the reason is the error.
+/// Polls until the file is unused. Fails with the reason if the use is not transient.
 fn until_unused(mut look: impl FnMut() -> Option<FileUse>) -> Result<(), String> {
     let until = Instant::now() + LOOKED_AT_WITHIN;
     while let Some(found) = look() {
@@ -66,14 +66,14 @@ fn until_unused(mut look: impl FnMut() -> Option<FileUse>) -> Result<(), String>
     Ok(())
 }
 
-/// Why [`unmount`] would be refused now; none in doubt.
+/// Why [`unmount`] would fail now; none if unknown.
 pub(super) async fn what_uses(file: PathBuf) -> Option<String> {
     let (say, said) = oneshot::channel();
     let look = move || {
         let used = || FileUse::by_mounts(&file).or_else(|| FileUse::by_open_files(&file));
         drop(say.send(until_unused(used)));
     };
-    // On a thread that nobody joins, because it may hang.
+    // On a detached thread, because it may hang.
     if let Err(error) = spawn_thread("client-file-use", look) {
         tracing::warn!(%error, "cannot determine whether the volume's file is in use");
         return None;
@@ -85,7 +85,7 @@ pub(super) async fn what_uses(file: PathBuf) -> Option<String> {
 pub(super) fn unmount(file: FuseFile) -> Result<(), (FuseFile, String)> {
     let path = file.dir().join(fuse::FILE_NAME);
     let mut kept = Some(file);
-    // Mounts first: the unmount is not prevented by one in another mount namespace.
+    // Check mounts first: a mount in another namespace does not make the unmount fail.
     let unused = until_unused(|| {
         FileUse::by_mounts(&path).or_else(|| {
             let (same, error) = kept.take()?.unmount().err()?;

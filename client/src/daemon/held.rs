@@ -1,8 +1,8 @@
-//! The FUSE file of a daemon and its holder: mounts the file, or takes over the connection of the previous daemon.
+//! A daemon's FUSE file and its holder: mounts the file, or takes over the previous daemon's connection.
 //!
-//! A file system on the file caches the volume's content, so it may only continue under the attachment with which
-//! it read that content. [`present`] takes over a connection only for the same volume and generation; [`give_up`]
-//! ends one whose attachment has ended, and programs that use it get errors.
+//! A file system on the file caches the volume's content, so it may only continue under the attachment with which it
+//! read that content. [`present`] takes over a connection only for the same volume and generation; [`give_up`] closes
+//! one whose attachment has ended, and programs that use it get errors.
 
 use super::{Daemon, DaemonConfig, DaemonError, HeldBy};
 use crate::export::fuse::{self, Connection, FuseFile};
@@ -20,7 +20,7 @@ pub(super) const HOLDER_AGAIN: Duration = Duration::from_secs(1);
 /// The file, and the connection to its holder; without one the mount ends with this process.
 pub(super) type HeldFuseFile = (FuseFile, Option<HolderConnection>);
 
-/// Starts a holder. Blocks, for long on a busy host.
+/// Starts a holder. Blocks, possibly for long on a busy host.
 type StartHolder = Box<dyn FnOnce() -> io::Result<HolderConnection> + Send>;
 
 /// Serves the volume's file in `dir`: the existing one, if a holder kept it for this attachment, or a new one.
@@ -91,7 +91,7 @@ fn start_for(file: &FuseFile, volume: &Volume, config: &DaemonConfig) -> Option<
     }))
 }
 
-/// The holder, if it has started. If not, the file is served all the same, but mounts end with this process.
+/// The holder, if it has started. Otherwise the file is still served, but mounts end with this process.
 fn started(link: io::Result<HolderConnection>) -> Option<HolderConnection> {
     link.inspect_err(
         |error| tracing::warn!(%error, "cannot start the holder; until it runs, mounts end with this process"),
@@ -114,12 +114,12 @@ pub(super) fn give_up(state_dir: &Path) -> Result<(), DaemonError> {
 }
 
 impl Daemon {
-    /// When another holder is due, if the file is to have one.
+    /// When to start the next holder, if the file needs one.
     pub(super) fn next_holder(&self) -> Option<Instant> {
         (self.fuse.is_some() && self.config.holder.is_some()).then_some(self.holder_due)
     }
 
-    /// Returns when the holder has ended, or without one when the next is due.
+    /// Returns when the holder has exited or, if there is none, when the next one is due.
     pub(super) async fn no_holder(link: Option<&HolderConnection>, next: Option<Instant>) {
         match (link, next) {
             (Some(link), _) => link.over().await,
@@ -128,8 +128,8 @@ impl Daemon {
         }
     }
 
-    /// Starts another holder, a moment after the last one ended or failed to start. A service manager that stops a
-    /// service signals all its processes at once, so the signal for this one arrives in that moment.
+    /// Starts another holder, shortly after the last one exited or failed to start. A service manager signals all
+    /// processes of a service at once, so this process gets its own signal during that delay.
     pub(super) async fn keep_again(&mut self) {
         self.holder_due = Instant::now() + HOLDER_AGAIN;
         if let Some(ended) = self.holder.take() {

@@ -1,6 +1,6 @@
-//! Process settings that prevent a deadlock when the host is short of memory: the kernel frees memory by writing to
-//! the volume, which needs this daemon to make progress. Best effort: without the privileges the daemon runs with
-//! the defaults. Measurements are in docs/decisions/0020-mounts.md.
+//! Process settings that prevent a deadlock when the host is short of memory: the kernel frees memory by writing to the
+//! volume, which needs this daemon to make progress. Best effort: without the privileges the daemon runs with the
+//! defaults. See docs/decisions/0020-mounts.md.
 
 use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit};
 use std::io;
@@ -41,7 +41,7 @@ fn set_io_flusher() -> io::Result<()> {
 
 fn lock_memory() -> io::Result<()> {
     let (soft, _) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
-    // Under a limit, later allocations would fail: worse than pages that may be written out.
+    // Under a limit, later allocations would fail, which is worse than being paged out.
     if soft != RLIM_INFINITY && !may_lock_memory(&std::fs::read_to_string("/proc/self/status")?) {
         return Err(io::Error::other("RLIMIT_MEMLOCK is a limit, and CAP_IPC_LOCK is missing"));
     }
@@ -52,8 +52,8 @@ fn lock_memory() -> io::Result<()> {
     if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Whether a process with this `/proc/PID/status` may lock memory beyond the limit: root may not in most containers,
-/// and a service of another user may if its unit says so.
+/// Whether a process with this `/proc/PID/status` may lock memory beyond the limit. Root may not in most containers,
+/// and a non-root service may if its unit grants the capability.
 #[must_use]
 pub fn may_lock_memory(status: &str) -> bool {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
@@ -68,9 +68,9 @@ mod tests {
     #[test]
     fn memory_is_locked_by_right_and_not_by_user() {
         assert!(may_lock_memory("Name:\tashlar\nCapEff:\t000001ffffffffff\nCapBnd:\t0\n"));
-        // A plain user with this right alone.
+        // An ordinary user with only this capability.
         assert!(may_lock_memory("CapEff:\t0000000000004000\n"));
-        // Root in a container, as docker makes it.
+        // Root in a default Docker container.
         assert!(!may_lock_memory("CapEff:\t00000000a80425fb\n") && !may_lock_memory(""));
     }
 }

@@ -9,8 +9,8 @@ use crate::control::{Attached, ControlPlane, VolumeMap};
 use crate::volume::ATTACH_WITHIN;
 use ashlar_proto::reason::Reason;
 
-/// Whether the daemon is to be a reader. If its folder keeps an attachment, it resumes that one instead, and
-/// refuses writes.
+/// Whether the daemon should run as a reader. If its folder has a saved attachment, it resumes that instead, and
+/// rejects writes.
 pub(super) fn is_wanted(config: &DaemonConfig, kept: Option<&SavedAttach>) -> bool {
     let reads = |kept: &SavedAttach| {
         kept.read_only && kept.attached.as_ref().is_none_or(KeptAttachment::is_readers)

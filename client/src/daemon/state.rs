@@ -44,7 +44,7 @@ pub enum StateError {
         what: &'static str,
         /// File.
         path: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// A file has invalid content.
@@ -86,7 +86,7 @@ pub(super) struct KeptAttachment {
     pub(super) generation: u64,
     size_bytes: u64,
     chunk_bytes: u64,
-    /// The volume's policy: milliseconds after which a request fails; 0: it waits for ever.
+    /// The volume's policy: request timeout in milliseconds; 0: no timeout.
     #[serde(default)]
     error_after_millis: u64,
     token: Vec<u8>,
@@ -96,13 +96,13 @@ pub(super) struct KeptAttachment {
 struct KeptMap {
     version: u32,
     generation: u64,
-    /// Each configuration as it stands in frames, in hexadecimal.
+    /// Each configuration in its wire encoding, in hexadecimal.
     configs: Vec<String>,
     addresses: BTreeMap<u32, SocketAddr>,
     /// The attachment's newest token, in hexadecimal.
     #[serde(default)]
     token: String,
-    /// Members of the control plane, once it has named them.
+    /// Members of the control plane, once it has reported them.
     #[serde(default)]
     members: Vec<String>,
 }
@@ -142,7 +142,7 @@ impl KeptAttachment {
         }
     }
 
-    /// Whether this is a reader's: it has no attachment on record.
+    /// Whether this state belongs to a reader, which has no attachment on record.
     pub(super) fn is_readers(&self) -> bool {
         Generation(self.generation).is_readers()
     }
@@ -226,7 +226,7 @@ impl StateDir {
         }
     }
 
-    /// Saves whether this start refuses writes; `ashlar nbd` tells its clients.
+    /// Saves whether this run is read-only; `ashlar nbd` reports that to its clients.
     pub(super) fn keep_read_only(&self, read_only: bool) -> Result<(), StateError> {
         match self.load()? {
             Some(kept) if kept.read_only != read_only => {
@@ -282,8 +282,8 @@ impl StateDir {
         self.write("map.json", &to_json(&map))
     }
 
-    /// The kept attachment as a map, and its newest token in `kept`. If the cached map is missing, damaged or of
-    /// another generation, the configurations are missing and must be fetched.
+    /// Returns the saved attachment as a map, and stores its newest token in `kept`. If the cached map is missing,
+    /// damaged or of another generation, the map has no configurations, and they must be fetched.
     pub(super) fn load_map(&self, kept: &mut KeptAttachment) -> Result<VolumeMap, StateError> {
         let mut map = kept.map(&self.dir.join("attachment.json"))?;
         match self.read_map(kept.generation) {
@@ -338,7 +338,7 @@ impl StateDir {
     }
 }
 
-/// What a folder keeps, without locking it.
+/// Loads a folder's saved attachment without locking it.
 pub(super) fn load(dir: &Path) -> Result<Option<SavedAttach>, StateError> {
     let path = dir.join("attachment.json");
     let bytes = match std::fs::read(&path) {
@@ -417,7 +417,7 @@ mod tests {
         assert!(found.is("demo") && found.is("vol-a-00000000000000000000000000000007"));
         assert!(!found.is("other"));
         assert_eq!(state.load_map(&mut found.attached.unwrap()).unwrap(), map(4));
-        // What a format has prepared may be large.
+        // The image left by a format may be large.
         for name in FORMAT_FILES {
             std::fs::write(dir.path().join(name), b"").unwrap();
         }
@@ -434,7 +434,7 @@ mod tests {
         let before = first.next_sessions().unwrap();
         assert!(matches!(StateDir::open(dir.path()), Err(StateError::Locked(_))));
         drop(first);
-        // Programs that other tests are starting share the lock until they run.
+        // Child processes forked by other tests share the lock until they exec.
         let after = take_over(dir.path()).await.unwrap().next_sessions().unwrap();
         assert!(after.0 >= before.0 + SESSIONS_PER_START);
     }

@@ -43,7 +43,7 @@ pub const SOURCE_PREFIX: &str = "ashlar-";
 /// How long the kernel may take to end the session after an unmount.
 const OVER_WITHIN: Duration = Duration::from_secs(2);
 
-/// A mounted file. Dropping it unmounts it if it is not in use, without waiting.
+/// A mounted file. Dropping it unmounts it without waiting, unless it is in use.
 #[derive(Debug)]
 pub struct FuseFile {
     open: Arc<FuseSession>,
@@ -97,7 +97,7 @@ fn mount_as(device: BlockDevice, durable: Durability, dir: &Path) -> io::Result<
     let kernel = open_outside(move || Ok(Kernel::mount(&place, &source, read_only)?.0))?;
     let kernel = Kernel(kernel);
     let mut message = vec![0; fuse_wire::MESSAGE_BYTES_MAX];
-    // The kernel asks before it returns from the mount.
+    // The kernel sends its first request before the mount call returns.
     let len = kernel.read(&mut message)?.unwrap_or(0);
     let (reply, terms) = fuse_wire::negotiate(message.get(..len).unwrap_or_default())
         .map_err(io::Error::other)
@@ -227,13 +227,13 @@ impl FuseFile {
         resting.await.unwrap_or(false)
     }
 
-    /// Stops taking requests and answers those already taken; returns whether it could in time. The file stays
-    /// mounted, and programs that use it wait for the next server. Blocks: not for an async task.
+    /// Stops accepting requests and answers those already accepted; returns whether that finished in time. The file
+    /// stays mounted, and programs that use it wait for the next server. Blocks: not for an async task.
     #[must_use]
     pub fn rest(mut self, within: Duration) -> bool {
         self.stop();
         let is_all_answered = self.open.wait_answered(within);
-        // From now on requests only fail because the volume is being closed. They stay unanswered, so that the next
+        // From now on requests would fail only because the volume is closing. Leave them unanswered, so that the next
         // server gets them.
         self.open.fall_silent();
         self.is_left = true;
@@ -272,7 +272,7 @@ impl FuseFile {
     }
 }
 
-/// Stops all answers of a file when dropped.
+/// Stops all replies of a file when dropped.
 struct Silencer(Arc<FuseSession>);
 
 impl Drop for Silencer {

@@ -30,13 +30,13 @@ pub use front::{Offer, serve_front};
 pub use socket::Listener;
 use socket::Socket;
 
-/// Limit of connections for a listener.
+/// Maximum number of connections per listener.
 const CONNECTIONS_MAX: usize = 64;
-/// What further ones are told.
+/// The error sent to clients beyond that limit.
 const TOO_MANY: &str = "too many NBD clients: at most 64 connections are served at a time";
-/// How many are told so at a time; others are closed at once.
+/// Maximum number of concurrent rejections with that error; further connections are closed at once.
 const REFUSALS_MAX: usize = 16;
-/// Timeout of a handshake, so that a silent client does not use up the limit.
+/// Handshake timeout, so that a silent client does not occupy a connection slot.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// Buffer space for one read of a socket.
 const READ_BYTES: usize = 256 << 10;
@@ -137,8 +137,8 @@ async fn one_client(
     }
 }
 
-/// Accepts clients and starts a task for each, until `stop` is cancelled. One that has no place comes with the reason to
-/// refuse it.
+/// Accepts clients and starts a task for each, until `stop` is cancelled. A client beyond the limit is passed with a
+/// rejection reason.
 async fn accept_all<R>(
     listener: &Listener,
     stop: &CancellationToken,
@@ -180,9 +180,9 @@ async fn accept_all<R>(
     }
 }
 
-/// The device as new clients see it: with its present size, and read-only while it is mounted or written as a file.
-/// A disk of QEMU that is told so when it connects again may stay read-only for good. While nobody can tell, the client
-/// is therefore told nothing, and the look after its handshake decides whether it is served.
+/// The device as new clients see it: with its current size, and read-only while it is mounted or written as a file. A
+/// QEMU disk that sees "read-only" on reconnect may stay read-only permanently. So while the file's state is unknown,
+/// the export is not marked read-only, and the check after the handshake decides whether the client is served.
 async fn exports_of(device: &BlockDevice, clients: &Clients) -> Vec<Export> {
     let export = Export {
         name: device.info.name.clone(),

@@ -44,7 +44,7 @@ impl HolderCommand {
     }
 }
 
-/// The daemon's connection to its holder, which takes its close as the end of the daemon.
+/// The daemon's connection to its holder. When it closes, the holder assumes that the daemon has exited.
 #[derive(Debug)]
 pub(crate) struct HolderConnection {
     stream: UnixStream,
@@ -55,7 +55,7 @@ pub(crate) struct HolderConnection {
 }
 
 impl HolderConnection {
-    /// Starts a holder and passes the FUSE connection to it. Blocks, for long on a busy host.
+    /// Starts a holder and passes the FUSE connection to it. Blocks, possibly for long on a busy host.
     pub(crate) fn start(
         command: &HolderCommand,
         state_dir: &Path,
@@ -75,7 +75,7 @@ impl HolderConnection {
         }
     }
 
-    /// Removes what is left of a holder that has ended by itself.
+    /// Cleans up after a holder that has exited by itself.
     pub(crate) fn bury(self) {
         self.child.into_iter().for_each(remove);
     }
@@ -101,7 +101,7 @@ impl HolderConnection {
 
     /// Gives the connection back, because this daemon cannot serve it. It has taken no request.
     pub(crate) fn decline(&self) -> io::Result<()> {
-        // Holders of earlier releases know only this, and close the socket after the other.
+        // Holders of earlier releases support only `Rested`, and close the socket on `Declined`.
         self.rested()?;
         match ask(&self.stream, &HolderRequest::Declined) {
             Err(error) if !is_gone(&error) => Err(error),
@@ -123,7 +123,7 @@ impl HolderConnection {
     pub(crate) async fn over(&self) {
         let interest = Interest::READABLE;
         #[allow(unsafe_code, reason = "tokio asks for a descriptor that stays open")]
-        // SAFETY: it is borrowed from a socket that outlives the value made of it.
+        // SAFETY: the descriptor is borrowed from a socket that outlives the `AsyncFd`.
         let watched = unsafe { AsyncFd::register_with_interest(self.stream.as_fd(), interest) };
         match watched {
             Ok(stream) => drop(stream.readable().await),
@@ -147,7 +147,7 @@ pub fn status(state_dir: &Path) -> io::Result<Option<HolderStatus>> {
     }
 }
 
-/// Has a folder's holder start the next daemon now instead of after its backoff, if it starts daemons.
+/// Makes a folder's holder start the next daemon now instead of after its backoff, if it starts daemons.
 ///
 /// # Errors
 /// The holder does not answer.
@@ -199,11 +199,11 @@ fn pass(path: &Path, held: &HeldConnection, connection: &OwnedFd) -> io::Result<
     }
 }
 
-/// Ends a holder that is of no use. One that took its connection too late would keep the mount and start daemons beside
-/// the next holder.
+/// Kills an unusable holder. One that received its connection too late would keep the mount, and start daemons in
+/// competition with the next holder.
 fn remove(mut holder: Child) {
     let end = move || holder.kill().and_then(|()| holder.wait());
-    // On a thread that nobody joins, because the process may hang. Without the wait it would stay in the process table.
+    // On a detached thread, because the process may hang. Without the wait it would remain a zombie.
     if let Err(error) = spawn_thread("client-holder", end) {
         tracing::debug!(%error, "the process of a holder is left over");
     }

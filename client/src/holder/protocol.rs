@@ -42,7 +42,7 @@ pub(crate) enum HolderRequest {
     },
     /// The daemon is ending and has answered all requests.
     Rested,
-    /// The daemon ends without having served: the next one is started as before it.
+    /// The daemon exits without having served: start the next one with the previous command line.
     Declined,
     /// Report the status.
     Status,
@@ -111,7 +111,7 @@ impl Incoming {
         }
         self.passed = self.passed.take().or(passed);
         self.line.extend_from_slice(bytes.get(..len).unwrap_or_default());
-        // Nobody says a second thing before the first is answered.
+        // A peer never sends a second message before the first is answered.
         if self.line.last() == Some(&b'\n') {
             let words = serde_json::from_slice(&self.line)?;
             self.line.clear();

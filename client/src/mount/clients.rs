@@ -1,4 +1,4 @@
-//! Checks whether NBD clients have a volume open for writing that is to be mounted.
+//! Checks before a mount whether NBD clients have the volume open for writing.
 //!
 //! Only its attach daemon knows them: they may be virtual machines, or on other hosts.
 

@@ -18,7 +18,7 @@ pub enum MountError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// The host has no usable loop device.
@@ -28,12 +28,12 @@ pub enum MountError {
     /// four times as much.
     #[error("loop device {} does not use direct I/O, which a mounted volume needs", .0.display())]
     NoDirectIo(PathBuf),
-    /// A loop device cannot be taken from its file.
+    /// A loop device cannot be detached from its file.
     #[error("cannot detach loop device {}: {cause}", device.display())]
     Detach {
         /// The device.
         device: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// The cache of a loop device cannot be written to the volume.
@@ -41,7 +41,7 @@ pub enum MountError {
     WriteOut {
         /// The device.
         device: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// syncfs(2) failed: data that the file system has in memory is not on the volume.
@@ -49,7 +49,7 @@ pub enum MountError {
     Sync {
         /// Where it is mounted.
         dir: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// The folder is unmounted, and data that was written there last is not on the volume.
@@ -57,7 +57,7 @@ pub enum MountError {
     LastWrites {
         /// Where it was mounted.
         dir: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// Another use of the volume's loop device does not allow this one.
@@ -65,7 +65,7 @@ pub enum MountError {
     NotShared {
         /// The device.
         device: PathBuf,
-        /// What is in the way.
+        /// The conflict.
         why: &'static str,
     },
     /// It is unknown whether the volume has content.
@@ -88,7 +88,7 @@ pub enum MountError {
         /// The first byte that was found.
         at: u64,
     },
-    /// A read-only mount makes no file system.
+    /// A read-only mount cannot create a file system.
     #[error(
         "a read-only mount cannot create a file system ({0}); mount the volume once without --read-only"
     )]
@@ -105,7 +105,7 @@ pub enum MountError {
     UsedByNbd {
         /// Connections that may write.
         count: usize,
-        /// Whose they are, if the daemon says so.
+        /// Their peers, if the daemon reports them.
         clients: Vec<String>,
     },
     /// A program has the volume's FUSE file open for writing, a virtual machine for example.
@@ -115,7 +115,7 @@ pub enum MountError {
         .0.display()
     )]
     UsedAsFile(PathBuf),
-    /// The attach daemon does not answer how many NBD clients there are.
+    /// The attach daemon does not report its number of NBD clients.
     #[error("cannot determine whether NBD clients use the volume: {0}")]
     UsersNotSeen(String),
     /// The volume is empty or has content of an unknown kind, and `--mkfs` was not given.
@@ -127,7 +127,7 @@ pub enum MountError {
     /// The volume has content that cannot be mounted here.
     #[error("the volume contains {0}, and this command mounts ext4 and XFS only")]
     Foreign(&'static str),
-    /// The same of a partition.
+    /// A partition has content that cannot be mounted here.
     #[error("partition {number} contains {what}, and this command mounts ext4 and XFS only")]
     ForeignPartition {
         /// The partition.
@@ -138,7 +138,7 @@ pub enum MountError {
     /// The volume has the content of a whole disk: these partitions.
     #[error("the volume has partitions; mount one of them with --partition NUMBER ({})", partition::list(.0))]
     Partitions(Vec<Partition>),
-    /// The volume does not have this partition, or only a part of it: that of an image that was cut short.
+    /// The volume lacks this partition, or has only part of it, as with a truncated image.
     #[error(
         "the volume has no partition {number}, or ends before it does; its complete partitions: {}",
         partition::list(found)
@@ -146,7 +146,7 @@ pub enum MountError {
     NoPartition {
         /// The partition that was to be mounted.
         number: u32,
-        /// Those that it has.
+        /// The partitions that the volume has.
         found: Vec<Partition>,
     },
     /// The host has too little disk space for the image of a new file system.
@@ -167,7 +167,7 @@ pub enum MountError {
     NoProgram {
         /// The program.
         program: &'static str,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// `mkfs` failed.
@@ -191,7 +191,7 @@ pub enum MountError {
         device: PathBuf,
         /// Folder.
         dir: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// The folder is a mount point already, or the volume is mounted in another folder.
@@ -208,7 +208,7 @@ pub enum MountError {
     Unmount {
         /// Folder.
         dir: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
     /// No Ashlar volume is mounted at the folder.
@@ -219,7 +219,7 @@ pub enum MountError {
     Folder {
         /// Folder.
         dir: PathBuf,
-        /// What the host says.
+        /// The OS error.
         cause: io::Error,
     },
 }

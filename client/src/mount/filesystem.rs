@@ -33,8 +33,8 @@ impl FileSystem {
         }
     }
 
-    /// Space that a new one for a volume of this size takes in a sparse file, rounded up from measurements: the log
-    /// for xfs, which `mkfs.xfs` overwrites with zeros, and metadata.
+    /// Space that a new file system for a volume of this size takes in a sparse file, rounded up from measurements:
+    /// metadata and, for xfs, the log, which `mkfs.xfs` overwrites with zeros.
     pub(super) fn image_bytes_max(self, size_bytes: u64) -> u64 {
         let bytes = match self {
             Self::Ext4 => (8 << 20) + size_bytes / 65_536,
@@ -51,14 +51,14 @@ impl FileSystem {
         }
     }
 
-    /// Mount options to try after this refusal, in order.
+    /// Mount options to try after this error, in order.
     ///
-    /// The kernel refuses a second XFS with the same UUID (EINVAL), which a copy of a volume has, because it could be
-    /// the same disk by another path. It is not: a volume with another writer on this host was refused before. So the
-    /// copy is complete, and its journal need not be skipped unless it is refused again.
+    /// The kernel rejects a second XFS with the same UUID (EINVAL), as on a copy of a volume, because it could be the
+    /// same disk by another path. Here it is not: a volume with another writer on this host was rejected earlier. So
+    /// the copy is complete, and its journal need not be skipped unless the mount fails again.
     ///
-    /// A read-only mount without a replay of the journal is for a device that is read-only and needs one, and for a
-    /// volume that another client writes, even on the same host. It shows what had been written to its final place.
+    /// A read-only mount without journal replay is for a read-only device that needs a replay, and for a volume that
+    /// another client writes, even on the same host. It shows only what had been written to its final location.
     const fn next_options(self, refusal: Errno, read_only: bool) -> &'static [&'static str] {
         match (self, refusal, read_only) {
             (Self::Ext4, Errno::EROFS | Errno::EINVAL, true) => &["noload"],
@@ -79,7 +79,7 @@ impl fmt::Display for FileSystem {
 /// Where a file system is created; everything there reads as zero.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum FormatTarget<'a> {
-    /// In a file without a name, in this folder.
+    /// An anonymous file in this folder.
     File(&'a File, &'a Path),
     /// On a device.
     Device(&'a HeldLoopDevice),
@@ -103,14 +103,14 @@ impl FormatTarget<'_> {
     }
 }
 
-/// Runs `mkfs`. If this process is killed, `mkfs` goes on, and keeps both the place and the lock `turn` open until
-/// it ends: no other command can create a file system there meanwhile.
+/// Runs `mkfs`. If this process is killed, `mkfs` continues, and keeps both the target and the lock `turn` open until
+/// it exits: no other command can create a file system there meanwhile.
 pub(super) fn make(
     kind: FileSystem,
     place: FormatTarget<'_>,
     turn: &File,
 ) -> Result<(), MountError> {
-    // Forced, because mkfs refuses a file that is no device. Whether there is content was checked before.
+    // Forced, because mkfs rejects a file that is not a device. The check for existing content was done earlier.
     let (program, arguments): (_, &[&str]) = match (kind, place) {
         // The file reads as zero, so the journal need not be written, which would take space.
         (FileSystem::Ext4, FormatTarget::File(..)) => {
@@ -125,7 +125,7 @@ pub(super) fn make(
     };
     let run = || {
         let mut command = Command::new(find_program(program)?);
-        // mkfs uses neither stream; they only keep the place and the lock open.
+        // mkfs uses neither stream; they only keep the target and the lock open.
         command.stdin(place.keep_open()?).stdout(turn.try_clone()?);
         // Its own process group, which Ctrl-C in a terminal does not reach.
         command.args(arguments).arg(place.path()).process_group(0).stderr(Stdio::piped()).output()
@@ -142,7 +142,7 @@ pub(super) fn make(
     Err(MountError::Program { program, place, status: output.status.to_string(), said })
 }
 
-/// Whether the file system that is mounted at a folder is shown without a replay of its journal.
+/// Whether the file system at a folder is mounted without journal replay.
 pub(super) fn skips_journal(dir: &Path) -> bool {
     let table = mount_table();
     let options = mounted_at_path(&table, dir).map(|mount| mount.options).unwrap_or_default();
@@ -224,15 +224,15 @@ pub(super) fn sync(dir: &Path) -> io::Result<()> {
     Ok(nix::unistd::syncfs(File::open(dir)?)?)
 }
 
-/// syncfs(2) in a separate process. While a volume is stuck, a process in this call cannot be killed; the caller,
-/// which only waits for that process, can.
+/// syncfs(2) in a separate process. While a volume is stuck, a process in this call cannot be killed; the caller, which
+/// only waits for that process, can be.
 pub(super) fn sync_apart(dir: &Path) -> io::Result<()> {
-    // "Not found" must mean the folder.
+    // A "not found" error must refer to the folder, not to the program.
     let program = find_program("sync").map_err(|_| io::Error::other("cannot find `sync`"))?;
     let mut command = Command::new(program);
     // Opened here, because a path through /proc/PID/root ends with that process.
     command.args(["-f", "/proc/self/fd/0"]).stdin(File::open(dir)?).stdout(Stdio::null());
-    // Ctrl-C is for all of a group.
+    // Its own process group, because Ctrl-C signals a whole group.
     let output = command.current_dir("/").process_group(0).stderr(Stdio::piped()).output()?;
     if output.status.success() {
         return Ok(());

@@ -99,7 +99,7 @@ fn write(
     look_again()?;
     match image {
         Some(image) => image.write(file, device.as_ref(), look_again),
-        // The host's file system cannot have a file as long as the volume.
+        // The host's file system does not support a file as large as the volume.
         None => filesystem::make(kind, FormatTarget::Device(device), turn),
     }
 }

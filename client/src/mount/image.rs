@@ -1,10 +1,10 @@
 //! The image of a new file system: a file in the attachment's folder that is copied to the volume.
 //!
-//! `mkfs` writes to the image and never to the volume, so if it fails the volume stays empty. The image has no name
-//! until it is complete: if the command is killed, the kernel frees its space, which attach daemons need too. If
-//! the copying is interrupted, the next format compares the volume with the image, and goes on only if the volume
-//! has nothing else. The first block, which identifies the file system, is written last: a file system that can be
-//! mounted is complete.
+//! `mkfs` writes to the image and never to the volume, so if it fails the volume stays empty. The image is anonymous
+//! until it is complete: if the command is killed, the kernel frees its space, which attach daemons also need. If the
+//! copy is interrupted, the next format compares the volume with the image, and resumes only if the volume contains
+//! nothing else. The first block, which identifies the file system, is written last, so a mountable file system is
+//! complete.
 
 use super::filesystem::{self, FileSystem, FormatTarget};
 use super::superblock::{self, DeviceContent};
@@ -42,7 +42,7 @@ impl Image {
         left.metadata().is_ok_and(|metadata| metadata.len() == size_bytes).then_some(Self(left))
     }
 
-    /// Creates the image for a volume of this size; none if the host's file system cannot have such a long file.
+    /// Creates the image for a volume of this size; none if the host's file system does not support such a large file.
     pub(super) fn make(
         folder: &Path,
         kind: FileSystem,
@@ -84,9 +84,9 @@ impl Image {
         Ok(None)
     }
 
-    /// Copies the image to a volume through its `device`, opened exclusively. Blocks of `volume`, its FUSE file,
-    /// that have other content by now are not overwritten. `look_again` is called before the first block and may
-    /// refuse it.
+    /// Copies the image to a volume through its `device`, opened exclusively. Blocks of `volume`, its FUSE file, that
+    /// have meanwhile got other content are not overwritten. `look_again` is called before the first block is written,
+    /// and may abort the copy.
     pub(super) fn write(
         &self,
         volume: &Path,
@@ -150,7 +150,7 @@ fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), Mo
     Err(MountError::NoRoom { folder, needed_mib: in_mib(needed), free_mib: in_mib(free) })
 }
 
-/// Creates a file without a name; returns whether it can get one later.
+/// Creates an anonymous file; returns whether it can be linked later.
 fn nameless(folder: &Path) -> io::Result<(File, bool)> {
     let mut options = File::options();
     options.read(true).write(true);

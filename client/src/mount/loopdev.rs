@@ -32,8 +32,8 @@ const LO_FLAGS_READ_ONLY: u32 = 1;
 /// The kernel frees the device when its last user closes it.
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
 const LO_FLAGS_DIRECT_IO: u32 = 16;
-/// Longest trim that a device passes on in one piece. The kernel lets nobody else write the file until that is
-/// answered, and during an export the whole range is copied first.
+/// Longest trim that a device forwards in one piece. The kernel blocks other writes to the file until it completes, and
+/// during an export the whole range is copied first.
 const TRIM_BYTES_MAX: u64 = 64 << 20;
 /// How long udev or blkid may keep a device open after its unmount.
 const DETACH_WITHIN: Duration = Duration::from_secs(5);
@@ -90,7 +90,7 @@ impl LoopInfo {
     };
 }
 
-/// What a loop device shows of its file, and how.
+/// The range of its file that a loop device maps, and its sector size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct LoopRange {
     /// Its first byte.
@@ -101,12 +101,13 @@ pub(super) struct LoopRange {
     pub(super) sector_bytes: u32,
 }
 
-/// The loop device of `file`: the existing one, whichever mount namespace uses it, or a new one. The kernel frees
-/// it when its last user ends; this value is one. `turn` is the caller's open, locked descriptor of the file.
+/// The loop device of `file`: the existing one, whichever mount namespace uses it, or a new one. The kernel frees it
+/// when its last user closes it; the returned value counts as a user. `turn` is the caller's open, locked descriptor of
+/// the file.
 ///
 /// # Errors
-/// No loop devices or no right to use them; a device that cannot be shared; a program that writes the file; a
-/// kernel that does not give direct I/O (nothing is left behind then).
+/// No loop devices or no permission to use them; a device that cannot be shared; a program that writes the file; a
+/// kernel that does not enable direct I/O (nothing is left behind then).
 pub(super) fn attach(
     file: &Path,
     turn: &File,
@@ -224,8 +225,8 @@ fn attribute(device: &Path, name: &str) -> Option<String> {
     std::fs::read_to_string(folder.join(name)).ok().map(|text| text.trim().to_owned())
 }
 
-/// Has the kernel cut trims to [`TRIM_BYTES_MAX`]. Without that, as in a container that may not write `/sys`, all
-/// works, but a long trim can end an export.
+/// Makes the kernel split trims at [`TRIM_BYTES_MAX`]. Without that, as in a container that may not write `/sys`,
+/// everything works, but a long trim can abort an export.
 fn shorten_trims(device: &Path) {
     let Some(name) = device.file_name() else { return };
     let limit = Path::new("/sys/block").join(name).join("queue/discard_max_bytes");
@@ -247,7 +248,7 @@ pub(super) fn backing_file(device: &Path) -> Option<PathBuf> {
     Some(name.strip_suffix(" (deleted)").unwrap_or(&name).into())
 }
 
-/// Whether the device ends where its file does, and not with a partition.
+/// Whether the device ends at the end of its file, rather than of a partition.
 pub(super) fn is_over_whole_file(device: &Path) -> bool {
     attribute(device, "sizelimit").as_deref() == Some("0")
 }
@@ -289,7 +290,7 @@ pub(super) fn hold(device: PathBuf) -> Result<HeldLoopDevice, MountError> {
     }
 }
 
-/// A loop device that the kernel frees as soon as nobody uses it.
+/// A loop device that the kernel frees as soon as it is unused.
 #[derive(Debug)]
 pub(super) struct ReleasedLoopDevice {
     device: PathBuf,
@@ -308,7 +309,7 @@ impl HeldLoopDevice {
         Err(MountError::NotShared { device: self.device.clone(), why })
     }
 
-    /// Checks that a device of another process (`losetup`, a mount in another namespace) suits this mount too.
+    /// Checks that a device created by another process (`losetup`, a mount in another namespace) also suits this mount.
     fn share(&self, part: LoopRange, read_only: bool) -> Result<(), MountError> {
         let info = self.info()?;
         if (info.offset, info.size_limit) != (part.offset, part.size_limit) {

@@ -1,15 +1,15 @@
-//! Separates a process that serves volumes from the file systems that are mounted on them.
+//! Isolates a process that serves volumes from the file systems that are mounted on them.
 //!
-//! When the last process of a mount namespace exits, the kernel unmounts its file systems within that exit, and
-//! waits until everything is written. If the same process serves the volume, it waits for itself and cannot be
-//! killed. This happened to every client in a container that was killed.
+//! When the last process of a mount namespace exits, the kernel unmounts its file systems during that exit, and waits
+//! until everything is written. If the same process serves the volume, it deadlocks and cannot be killed. This happened
+//! to every client in a container that was killed.
 //!
 //! Therefore only the first thread of an attach daemon or a holder stays in the original mount namespace. All other
-//! threads have a namespace in which no volume is mounted, and their own table of file descriptors ([`isolate`]).
-//! Work on the user's mounts runs on threads beside the first one ([`outside`]), which have no FUSE connection
-//! open: if they hang, the others can still exit, the connection closes, and the hanging call fails.
+//! threads have a namespace in which no volume is mounted, and their own file descriptor table ([`isolate`]). Work on
+//! the user's mounts runs on threads started by the first one ([`outside`]), which have no FUSE connection open: if
+//! they hang, the others can still exit, the connection closes, and the hung call fails.
 //!
-//! Without the privilege to do this the process stays as it is; only root mounts volumes.
+//! Without the necessary privilege the process is not isolated; only root mounts volumes.
 
 use super::filesystem::{self, MountEntry};
 use crate::fd_passing;
@@ -33,8 +33,8 @@ type Job = Box<dyn FnOnce() + Send>;
 const JOBS_MAX: usize = 16;
 /// Default stack size of a process's first thread.
 const STACK_BYTES: usize = 8 << 20;
-/// Timeout for unmounting what is not needed. It takes longer only for the last mount of a volume, whose last
-/// writes may wait for this very process.
+/// Timeout for unmounting unneeded mounts. Only the last mount of a volume takes longer, because its final writes may
+/// wait for this process.
 const UNMOUNTED_WITHIN: Duration = Duration::from_secs(1);
 /// File systems of the kernel, which write to no disk.
 const OF_THE_KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
@@ -43,7 +43,7 @@ const OF_THE_KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
 const TO_FIND_HOSTS: [&str; 4] =
     ["/etc/resolv.conf", "/etc/hosts", "/etc/nsswitch.conf", "/usr/lib"];
 
-/// Leads to the original namespace, once the other threads have left it.
+/// Access to the original namespace, once the other threads have left it.
 static OUTSIDE: OnceLock<OriginalNamespace> = OnceLock::new();
 
 #[derive(Debug)]
@@ -54,11 +54,11 @@ struct OriginalNamespace {
     outer_end: UnixStream,
 }
 
-/// Runs `serve` in a mount namespace of its own, with only the mounts that lead to the `needed` paths and to the
-/// working folder. Must be called by the first thread, before there are others.
+/// Runs `serve` in its own mount namespace, with only the mounts that lead to the `needed` paths and to the working
+/// folder. Must be called by the first thread, before any other is started.
 ///
 /// # Errors
-/// The host refuses.
+/// A system call fails.
 pub fn isolate<T: Send>(needed: &[PathBuf], serve: impl FnOnce() -> T + Send) -> io::Result<T> {
     let (inner_end, outer_end) = UnixStream::pair()?;
     let (jobs, waiting) = sync_channel(JOBS_MAX);
@@ -90,7 +90,7 @@ pub fn isolate<T: Send>(needed: &[PathBuf], serve: impl FnOnce() -> T + Send) ->
     })
 }
 
-/// Runs a job on a new thread, or on this one if the host refuses a thread, because the caller waits for the job.
+/// Runs a job on a new thread, or on this one if no thread can be created, because the caller waits for the job.
 fn start(job: Job) {
     let job = Arc::new(Mutex::new(Some(job)));
     let run = |job: &Mutex<Option<Job>>| {

@@ -1,7 +1,7 @@
-//! Partitions of a volume that has the content of a whole disk: GPT and MBR, logical partitions included.
+//! Partitions of a volume that holds a whole-disk image: GPT and MBR, including logical partitions.
 //!
-//! Tables come with images of strangers: what they say is bounded, and a partition that does not fit on the disk is
-//! left out. Checksums are not compared; what is in a partition is checked when it is mounted.
+//! Tables come from untrusted images: their values are bounded, and a partition that does not fit on the disk is
+//! skipped. Checksums are not verified; a partition's content is checked when it is mounted.
 
 use super::superblock::{self, DeviceContent, number_at};
 use std::fmt;
@@ -15,17 +15,17 @@ use uuid::Uuid;
 const SECTOR_BYTES: u64 = 512;
 /// Sector sizes of disks, in which their tables count.
 const DISK_SECTOR_BYTES: [u64; 2] = [512, 4096];
-/// Most entries of a GPT that are read; the usual number is 128.
+/// Maximum number of GPT entries read; the usual number is 128.
 const GPT_ENTRIES_MAX: u64 = 1024;
 /// Sizes of an entry that are accepted; the usual one is 128.
 const GPT_ENTRY_BYTES: std::ops::RangeInclusive<u64> = 128..=4096;
-/// Most links of the chain of logical partitions that are followed, because it may be a circle.
+/// Maximum number of links followed in the chain of logical partitions, which may be cyclic.
 const LOGICAL_MAX: usize = 100;
 /// Number of the first logical partition.
 const FIRST_LOGICAL: u32 = 5;
 /// Type in an MBR that marks a disk with a GPT.
 const PROTECTIVE: u8 = 0xee;
-/// Partitions that a message lists.
+/// Maximum number of partitions listed in a message.
 const SHOWN_MAX: usize = 16;
 
 /// A partition.
@@ -51,7 +51,7 @@ impl fmt::Display for Partition {
     }
 }
 
-/// The partitions as a part of a sentence.
+/// Formats the partitions for use in a sentence.
 pub(super) fn list(partitions: &[Partition]) -> String {
     if partitions.is_empty() {
         return "none".to_owned();
@@ -72,7 +72,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<Partition>> {
     }
     let Some(table) = entries(&disk.read(0, SECTOR_BYTES)?) else { return Ok(Vec::new()) };
     if !table.iter().any(|entry| entry.kind == PROTECTIVE) {
-        // An MBR does not say how large its sectors are: those count with which a partition has a known content.
+        // An MBR does not record its sector size: use the size with which a partition has recognisable content.
         for sector_bytes in DISK_SECTOR_BYTES {
             let found = disk.by_mbr(&table, sector_bytes)?;
             for partition in &found {
@@ -108,7 +108,7 @@ impl PartitionReader {
         at.checked_add(len).is_some_and(|end| end <= self.size_bytes)
     }
 
-    /// A partition, if it fits on the disk. Its place and length are in sectors.
+    /// A partition, if it fits on the disk. Its start and length are in sectors.
     fn partition(
         &self,
         (number, kind): (u32, String),
@@ -158,8 +158,8 @@ impl PartitionReader {
         }
         let mut number = FIRST_LOGICAL;
         for extended in table.iter().filter(|entry| entry.is_extended()) {
-            // Each logical partition has a table of its own: its place from there, and the place of the next table from
-            // the start of the extended partition.
+            // Each logical partition has its own table, with its start relative to that table, and the next table's
+            // position relative to the extended partition.
             let mut at = extended.start;
             for _ in 0..LOGICAL_MAX {
                 if !self.has(at * sector_bytes, SECTOR_BYTES) {
@@ -192,7 +192,7 @@ impl PartitionReader {
     }
 }
 
-/// An entry of an MBR; places are in sectors.
+/// An MBR entry; positions are in sectors.
 #[derive(Clone, Copy, Debug)]
 struct MbrEntry {
     kind: u8,
@@ -207,8 +207,8 @@ impl MbrEntry {
     }
 }
 
-/// The four entries of the table in a sector (UEFI Specification 2.10, section 5.2.1). None for another sector: the
-/// first one of a FAT or NTFS has the same last bytes, but code in the place of the table.
+/// The four entries of the table in a sector (UEFI Specification 2.10, section 5.2.1). None for other sectors: a FAT or
+/// NTFS boot sector has the same last bytes, but code instead of the table.
 fn entries(sector: &[u8]) -> Option<Vec<MbrEntry>> {
     if sector.get(510..512)? != b"\x55\xaa" {
         return None;
@@ -221,17 +221,17 @@ fn entries(sector: &[u8]) -> Option<Vec<MbrEntry>> {
     entries.collect()
 }
 
-/// The 32-bit number at this place.
+/// The 32-bit number at this offset.
 fn word(bytes: &[u8], at: usize) -> Option<u64> {
     number_at(bytes, at).map(u32::from_le_bytes).map(u64::from)
 }
 
-/// The 64-bit number at this place.
+/// The 64-bit number at this offset.
 fn long(bytes: &[u8], at: usize) -> Option<u64> {
     number_at(bytes, at).map(u64::from_le_bytes)
 }
 
-/// Names for the types that installations have (UEFI Specification; Discoverable Partitions Specification).
+/// Names of the partition types common in OS installations (UEFI Specification; Discoverable Partitions Specification).
 fn gpt_kind(kind: Uuid) -> String {
     let kind = kind.to_string();
     let name = match kind.as_str() {

@@ -36,8 +36,8 @@ pub(super) fn look(path: &Path, offset: u64) -> io::Result<DeviceContent> {
     Ok(recognise(&read(path, offset)?))
 }
 
-/// The largest sectors that the device of the file system at `offset` may have: the kernel mounts none whose own
-/// units are smaller, which those of images made for other disks are.
+/// The largest sector size allowed for the device of the file system at `offset`. The kernel does not mount a file
+/// system whose own units are smaller than a sector, as in images made for other disks.
 pub(super) fn sector_bytes(path: &Path, offset: u64) -> io::Result<u32> {
     Ok(sector_bytes_of(&read(path, offset)?))
 }

@@ -1,4 +1,4 @@
-//! Unmounts volumes and frees their loop devices: after the last writes, or by force whatever uses them.
+//! Unmounts volumes and frees their loop devices: after the last writes, or by force even if they are in use.
 
 use super::elsewhere::{self, Elsewhere};
 use super::loopdev::{self, HeldLoopDevice};
@@ -14,7 +14,7 @@ const OPEN_WITHIN: Duration = Duration::from_secs(10);
 /// Attempts to reach a mount in another namespace through one of its processes, which may end at any time.
 const SEARCHES_MAX: usize = 16;
 
-/// What an unmount leaves.
+/// What remains after an unmount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unmounted {
     /// The volume's file: the daemon that presents it can be stopped next, unless something below is in use.
@@ -28,11 +28,11 @@ pub struct Unmounted {
     pub held: Option<PathBuf>,
 }
 
-/// Unmounts `dir`, and waits until its loop device is free, unless it is mounted elsewhere as well.
+/// Unmounts `dir`, and waits until its loop device is free, unless it is also mounted elsewhere.
 ///
 /// # Errors
-/// Nothing of ours is there, or it is in use. Its last writes failed ([`MountError::LastWrites`]): it is unmounted
-/// then.
+/// No Ashlar volume is mounted there, or it is in use. Or its last writes failed ([`MountError::LastWrites`]), in which
+/// case it is still unmounted.
 pub fn unmount(dir: &Path) -> Result<Unmounted, MountError> {
     let (mounted, device) = held(dir)?;
     // Before the unmount, because umount(2) does not report failed writes, and because if this hangs, nothing has
@@ -59,10 +59,10 @@ pub fn umount(dir: &Path) -> Result<PathBuf, MountError> {
     unmount(dir).map(|unmounted| unmounted.file)
 }
 
-/// Unmounts a folder whose attach daemon is gone for good, even if programs use it. Unwritten data is lost.
+/// Unmounts a folder whose attach daemon is permanently gone, even if programs use it. Unwritten data is lost.
 ///
 /// # Errors
-/// Nothing of ours is there, or the host refuses.
+/// No Ashlar volume is mounted there, or the unmount fails.
 pub fn unmount_by_force(dir: &Path) -> Result<Unmounted, MountError> {
     let (mounted, device) = held(dir)?;
     let failed = |cause| MountError::Unmount { dir: dir.to_owned(), cause };
@@ -70,7 +70,7 @@ pub fn unmount_by_force(dir: &Path) -> Result<Unmounted, MountError> {
     Ok(Unmounted::of(mounted, device))
 }
 
-/// Whether the daemon that served this file crashed. The mount over it was of no use since.
+/// Whether the daemon that served this file crashed, which left the mount on it unusable.
 fn is_cut_off(file: &Path) -> bool {
     file.metadata().is_err_and(|error| error.raw_os_error() == Some(libc::ENOTCONN))
 }

@@ -4,12 +4,12 @@ use super::filesystem;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Most users that are named.
+/// Maximum number of users listed.
 const USERS_MAX: usize = 10;
 
-/// What uses a folder or a file, in words: mounts in it, and processes with a file, a working folder or a program
-/// there. Best effort: processes that this one may not inspect are skipped, and after some users "others"
-/// stands for the rest.
+/// Describes the users of a folder or a file: mounts in it, and processes with a file, a working folder or a program
+/// there. Best effort: processes that this one may not inspect are skipped, and beyond a limit "others" stands for the
+/// rest.
 #[must_use]
 pub fn users_of(dir: &Path) -> Vec<String> {
     let mounts = filesystem::mounted_below(dir).into_iter();

@@ -1,10 +1,10 @@
-//! Where the replicas of a chunk are not alike, from what each of them has shown.
+//! Finds the differences between a chunk's replicas in the content that each returned.
 
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Lsn, NodeId};
 use bytes::Bytes;
 use std::fmt;
 
-/// A part of a chunk in which one replica is not as it should be.
+/// A range of a chunk in which one replica is damaged or differs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// Position of the chunk in the volume, from 0.
@@ -13,7 +13,7 @@ pub struct Difference {
     pub range: BlockRange,
     /// Node of the replica.
     pub node: NodeId,
-    /// What is wrong with them there.
+    /// What is wrong with these blocks on that node.
     pub flaw: Flaw,
 }
 
@@ -22,7 +22,7 @@ pub struct Difference {
 pub enum Flaw {
     /// The node cannot read them, or they fail their checksums.
     Damaged,
-    /// They are not those of this node, which has the primary, or the first replica that can be read.
+    /// They differ from those on this node, which has the primary or the first readable replica.
     DiffersFrom(NodeId),
 }
 
@@ -38,11 +38,11 @@ impl fmt::Display for Difference {
     }
 }
 
-/// What a replica has of a range.
+/// A replica's content in a range.
 #[derive(Debug)]
 pub(super) struct ReplicaRange {
     pub(super) node: NodeId,
-    /// Position of the replica, and the content there; nothing if that is damaged.
+    /// Position of the replica, and its content; none if that is damaged.
     pub(super) content: Option<(Lsn, BlockData)>,
 }
 
@@ -84,7 +84,7 @@ pub(super) fn compare(
     }
 }
 
-/// Adds a difference, or makes the last one of the same replica longer.
+/// Adds a difference, or extends the last one of the same replica.
 fn note(found: &mut Vec<Difference>, new: Difference) {
     match found.iter_mut().rev().find(|known| known.node == new.node) {
         Some(known)

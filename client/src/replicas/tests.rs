@@ -1,4 +1,4 @@
-//! A comparison against nodes that answer as the test says.
+//! Tests the comparison against scripted nodes.
 
 use super::*;
 use ashlar_env::task::spawn_named;
@@ -36,7 +36,7 @@ fn config() -> ChunkConfig {
     }
 }
 
-/// Starts a node, which answers each frame by another one.
+/// Starts a node that answers each frame with one frame.
 async fn serve(mut answer: impl FnMut(Frame) -> Frame + Send + 'static) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,8 +1,8 @@
-//! Lets a volume be copied as it is at one moment, while it is written. [`PointInTimeCopy`] decides which writes wait.
+//! Point-in-time copies of a volume that is being written. [`PointInTimeCopy`] decides which writes wait.
 //!
-//! The task holds writes back, and the copier reads regions in any order. Either side can end it: writes go on at
-//! once when the copier is dropped, and when it has copied nothing for one of them in [`HELD_MAX`], or not all of a
-//! long trim in three times that. The copier learns then that it has failed.
+//! The task holds writes back, and the copier reads regions in any order. Either side can end the copy. Writes resume
+//! at once when the copier is dropped, when it has made no progress for a held write within [`HELD_MAX`], or when it
+//! has not covered a long trim within three times that. The copier then gets an error.
 
 use super::{Running, TaskRequest};
 use crate::device::{ChannelSink, Command, Content, Io, IoError, Submission};
@@ -11,13 +11,13 @@ use ashlar_types::Time;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Steps of a copier that may wait for the task.
+/// Capacity of the task's queue of copier steps.
 const STEPS_MAX: usize = 16;
 
 /// Why a copy cannot be made or completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(crate) enum CopyError {
-    /// There is one already.
+    /// A copy is already in progress.
     #[error("another export of the volume is running on this host")]
     Busy,
     /// Another client writes the volume, and its writes cannot be held back here.
@@ -34,13 +34,13 @@ pub(crate) enum CopyError {
     Io(#[from] IoError),
 }
 
-/// What the copier must know: the regions that writes wait for, or why there is no copy any more.
+/// The regions that writes wait for, or why the copy has ended.
 pub(crate) type WantedRegions = Result<Vec<u64>, CopyError>;
 
 /// What the copier does next.
 #[derive(Debug)]
 pub(super) enum CopyStep {
-    /// Read a region. Not by the volume's queue, where it could be behind writes that wait for it.
+    /// Read a region. Bypasses the volume's queue, where the read could be stuck behind writes that wait for it.
     Read(Submission),
     /// The region is read, and may change.
     Copied(u64),
@@ -52,20 +52,20 @@ pub(super) struct CopyInProgress {
     moment: PointInTimeCopy,
     steps: mpsc::Receiver<CopyStep>,
     wanted: watch::Sender<WantedRegions>,
-    /// Since the copier was told what others wait for, a request was held or a region was copied.
+    /// A request was held or a region was copied since the wanted regions were last published.
     is_changed: bool,
 }
 
-/// Where copies of a volume are begun.
+/// A handle for starting copies of a volume.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyStarter {
     pub(crate) asks: mpsc::Sender<TaskRequest>,
-    /// The volume is attached only for reading, beside another client.
+    /// This client is a reader, and another client may write the volume.
     pub(crate) is_reader: bool,
 }
 
 impl CopyStarter {
-    /// The present content of the volume, for one copier.
+    /// Starts a copy of the volume's current content, for one copier.
     pub(crate) async fn begin(&self) -> Result<MomentReader, CopyError> {
         if self.is_reader {
             return Err(CopyError::Reader);
@@ -78,7 +78,7 @@ impl CopyStarter {
     }
 }
 
-/// Reads the content of a moment. Writes to regions that are not copied wait while it lives.
+/// Reads the content as of one point in time. While it exists, writes to uncopied regions wait.
 #[derive(Debug)]
 pub(crate) struct MomentReader {
     /// Size of the volume at that moment.
@@ -103,7 +103,7 @@ impl MomentReader {
         self.take(CopyStep::Read(submission)).await?;
         let completion = completions.recv().await.and_then(|mut batch| batch.pop());
         let content = completion.map_or(Err(IoError::Closed), |completion| completion.result)?;
-        // If this is still taken, writes were held back until now, so none of them is in the content.
+        // If the task still accepts this step, writes were held back until now, so the content includes none of them.
         self.take(CopyStep::Copied(region)).await?;
         Ok(content)
     }
@@ -118,7 +118,7 @@ impl MomentReader {
         self.wanted.borrow().clone()
     }
 
-    /// Tells when [`Self::wanted`] changes.
+    /// Notifies when [`Self::wanted`] changes.
     pub(crate) fn news(&self) -> watch::Receiver<WantedRegions> {
         self.wanted.clone()
     }
@@ -163,7 +163,7 @@ impl Running {
     pub(super) fn on_copy_step(&mut self, step: Option<CopyStep>) {
         match step {
             Some(CopyStep::Read(submission)) => {
-                // Ahead of what waits for room: that may be writes that wait for this very region.
+                // Ahead of the requests that wait for capacity: they may be writes that wait for this region.
                 let now = self.now();
                 let Submission { commands, sink } = submission;
                 for command in commands {
@@ -182,20 +182,20 @@ impl Running {
         }
     }
 
-    /// Ends the copy, if there is one. All writes go on.
+    /// Ends the copy, if there is one, and releases all writes.
     pub(super) fn end_copy(&mut self, why: CopyError) {
         let Some(copy) = self.copy.take() else { return };
-        // First the reason, then the end of the steps, at which the copier looks for it.
+        // Publish the reason before closing the step channel, because the copier reads it when the channel closes.
         drop(copy.wanted.send_replace(Err(why)));
         copy.moment.end(&mut self.released);
     }
 
-    /// When the copy must be given up, if writes wait for it.
+    /// When the copy must be aborted, if writes wait for it.
     pub(super) fn copy_due(&self) -> Option<Time> {
         self.copy.as_ref()?.moment.due()
     }
 
-    /// Carries on with what no longer waits, and tells the copier what others wait for.
+    /// Submits released requests, and publishes the wanted regions to the copier.
     pub(super) fn resume_after_copies(&mut self) {
         if self.copy.is_none() && self.released.is_empty() {
             return;
@@ -205,7 +205,7 @@ impl Running {
             tracing::warn!("writes have waited too long for an export, which is given up");
             self.end_copy(CopyError::TooSlow);
         }
-        // The rest follows when the core has answered others: nothing new is taken before.
+        // The rest follows as the core completes other requests; nothing new is accepted until then.
         while self.task.core.has_room()
             && let Some((op, request)) = self.released.pop_front()
         {

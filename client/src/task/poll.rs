@@ -1,5 +1,5 @@
-//! Polls the control plane for the size of the volume and for its own members, in a task of its own, so that I/O
-//! never waits for it. By these calls it knows that the client is there.
+//! Polls the control plane for the volume's size and the member addresses, in a separate task so that I/O never waits
+//! for it. These calls also show the control plane that the client is alive.
 
 use super::MAP_WITHIN;
 use crate::control::ControlPlane;
@@ -8,11 +8,10 @@ use ashlar_types::{Generation, VolumeId};
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-/// How often the control plane is asked for the volume's size. Somebody who grows a volume looks for the new size a
-/// moment later; half of it would double what idle volumes cost a control plane.
+/// Interval between polls of the volume's size. A user who grows a volume expects the new size soon; halving it would
+/// double the control-plane load of idle volumes.
 const SIZE_EVERY: Duration = Duration::from_secs(5);
-/// The members' addresses are asked for in every second turn: more often than an operator can replace all members,
-/// one after another.
+/// Member addresses are polled every second turn: faster than an operator can replace all members one by one.
 const MEMBERS_EVERY_TURNS: u32 = 2;
 
 /// What the polling found.
@@ -39,7 +38,7 @@ pub(super) fn ask_around(
                 Ok(_) => Ok(()),
                 Err(error) => {
                     tracing::debug!(%error, "cannot get the size of the volume");
-                    // It may be of another cluster, with other members.
+                    // The endpoint may belong to another cluster, with other members.
                     continue;
                 }
             };

@@ -1,13 +1,13 @@
-//! Requests in progress: who gets the answer to each, and how much content they hold together.
+//! Requests in progress: the submitter of each, and the total data that they hold.
 //!
-//! Requests arrive in batches, and one batch may need more room than the core has. What does not fit waits here.
+//! Requests arrive in batches, and one batch may exceed the core's capacity. The excess waits here.
 
 use crate::device::{Command, Sink, Submission};
 use ashlar_client_core::{ClientInput, Io, OpId};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Who asked, and what it costs in memory.
+/// The submitter of a request, and the request's memory cost.
 #[derive(Debug)]
 struct Submitter {
     sink: Arc<dyn Sink>,
@@ -24,18 +24,18 @@ pub(super) struct OpenRequests {
     last: u64,
     open: BTreeMap<OpId, Submitter>,
     bytes: usize,
-    /// Requests that the core does not have yet, in order. No batch is taken in while there are any.
+    /// Requests not yet submitted to the core, in order. No new batch is accepted while there are any.
     waiting: VecDeque<(Command, Arc<dyn Sink>)>,
 }
 
 impl OpenRequests {
-    /// Takes in a batch; [`Self::begin_next`] gives its requests one by one.
+    /// Accepts a batch; [`Self::begin_next`] returns its requests one by one.
     pub(super) fn accept(&mut self, batch: Submission) {
         let Submission { commands, sink } = batch;
         self.waiting.extend(commands.into_iter().map(|command| (command, sink.clone())));
     }
 
-    /// Whether requests wait for room in the core.
+    /// Whether requests wait for capacity in the core.
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
@@ -46,7 +46,7 @@ impl OpenRequests {
         Some(self.begin(command, sink))
     }
 
-    /// Begins a request that waits behind none of the others.
+    /// Starts a request, bypassing those that wait.
     pub(super) fn begin(&mut self, command: Command, sink: Arc<dyn Sink>) -> (OpId, Io) {
         let Command { tag, io } = command;
         let bytes = match &io {
@@ -62,7 +62,7 @@ impl OpenRequests {
         (op, io)
     }
 
-    /// What the core is told of a request that was begun.
+    /// The core input for a started request.
     pub(super) fn input(&self, op: OpId, request: Io) -> ClientInput {
         let takes_space = || self.open.get(&op).is_some_and(|submitter| submitter.takes_space);
         match request {
@@ -71,7 +71,7 @@ impl OpenRequests {
         }
     }
 
-    /// Removes a request that the core has answered. Returns who gets the answer, and the submitter's tag.
+    /// Removes a request that the core has completed. Returns its sink and the submitter's tag.
     pub(super) fn end(&mut self, op: OpId) -> (Arc<dyn Sink>, u64) {
         let Some(submitter) = self.open.remove(&op) else {
             unreachable!("{op:?} was answered twice, or never submitted")

@@ -1,4 +1,4 @@
-//! The kernel's side of a FUSE file: the mount, and the descriptor that leads to it.
+//! The kernel's side of a FUSE file: the mount and its connection descriptor.
 
 use crate::fd_passing;
 use ashlar_env::syscall::uninterrupted;
@@ -82,7 +82,7 @@ impl Kernel {
 /// Whether the file system of this connection is still mounted or in use.
 pub(crate) fn is_connected(connection: &OwnedFd) -> bool {
     let mut one = [PollFd::new(connection.as_fd(), PollFlags::empty())];
-    // A signal ends even a poll that does not wait.
+    // A signal interrupts even a poll with a zero timeout.
     let polled = uninterrupted(|| Ok(poll(&mut one, PollTimeout::ZERO)?));
     polled.is_ok()
         && one.iter().all(|fd| !fd.revents().is_some_and(|e| e.contains(PollFlags::POLLERR)))
@@ -94,7 +94,7 @@ fn mount_by_helper(dir: &Path, source: &str, read_only: bool) -> io::Result<Owne
     if read_only {
         options.push_str(",ro");
     }
-    // The helper sends the connection over a descriptor that it is told by number: its standard input.
+    // The helper sends the connection over a descriptor that is given by number: here, its standard input.
     let helper = Command::new(HELPER)
         .args(["-o", &options, "--"])
         .arg(dir)
@@ -109,14 +109,13 @@ fn mount_by_helper(dir: &Path, source: &str, read_only: bool) -> io::Result<Owne
         .ok_or_else(|| io::Error::other(String::from_utf8_lossy(&output.stderr).trim().to_owned()))
 }
 
-/// Whether anybody on this host has a file open, in whatever mount namespace: programs, and loop devices over
-/// it.
+/// Whether a program or a loop device has a file open on this host, in any mount namespace.
 pub(crate) fn is_open(path: &Path) -> io::Result<bool> {
     is_open_by_others(&OpenOptions::new().read(true).open(path)?)
 }
 
-/// The same, except for the caller, who has it open for reading. The kernel grants a write lease only if no other
-/// open file exists.
+/// The same, ignoring the caller's own read-only descriptor. The kernel grants a write lease only if no other open file
+/// exists.
 pub(crate) fn is_open_by_others(file: &File) -> io::Result<bool> {
     is_lease_refused(file, libc::F_WRLCK)
 }
@@ -127,8 +126,7 @@ pub(crate) fn is_open_for_writing(file: &File) -> io::Result<bool> {
     is_lease_refused(file, libc::F_RDLCK)
 }
 
-/// Whether the kernel refuses a lease because of how others have the file open; a lease that is granted is released
-/// at once.
+/// Whether the kernel denies a lease because of conflicting opens; a granted lease is released at once.
 fn is_lease_refused(file: &File, kind: libc::c_int) -> io::Result<bool> {
     // An open by another process in between breaks the lease, and the kernel sends a signal. The default, SIGIO,
     // would end this process; SIGURG is ignored.
@@ -156,7 +154,7 @@ pub(super) fn unmount(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Unmounts what a killed daemon has left at a folder, whoever uses it.
+/// Unmounts what a killed daemon has left at a folder, even if it is in use.
 pub(crate) fn unmount_dead(dir: &Path) -> io::Result<()> {
     match nix::mount::umount2(dir, MntFlags::MNT_DETACH) {
         Ok(()) => Ok(()),

@@ -50,7 +50,7 @@ struct PendingFuseRequest {
 #[derive(Clone, Copy, Debug)]
 enum PendingKind {
     Read,
-    /// Of so many bytes.
+    /// A write of this many bytes.
     Write(u32),
     Other,
 }
@@ -174,7 +174,7 @@ pub(super) struct Server {
     pub(super) open: Arc<FuseSession>,
     pub(super) device: BlockDevice,
     pub(super) durable: Durability,
-    /// Its size is replaced by the current one of the device.
+    /// Its size is replaced by the device's current size.
     pub(super) facts: FileFacts,
     /// Set before the other end of `ours` is shut down: no more requests are taken.
     pub(super) stopping: Arc<AtomicBool>,
@@ -244,7 +244,8 @@ impl Server {
             FuseAction::Flush if self.durable == Durability::WhenFlushed => {
                 (PendingKind::Other, Io::Flush)
             }
-            // Answered writes are durable. `Io::Flush` would also wait for others, such as those that wait for space.
+            // Acknowledged writes are durable. `Io::Flush` would also wait for pending ones, such as those that wait
+            // for space.
             FuseAction::Flush => {
                 self.open.send_one(&fuse_wire::done(asked.unique));
                 return Ok(true);

@@ -1,12 +1,12 @@
-//! Counts the NBD connections of a volume, and keeps two writers from it.
+//! Counts a volume's NBD connections, and keeps NBD writers and users of the FUSE file from writing at the same time.
 //!
-//! Clients such as file systems cache the volume, and do not see the writes of others. A writable mount and a
-//! detach are therefore refused while NBD clients may write, and the export is read-only while the volume is
-//! mounted or written as a file. That includes clients that reconnect after a restart of the daemon, which does not
-//! know them. Clients of a read-only export do not count.
+//! Clients such as file systems cache the volume, and do not see the writes of others. A writable mount and a detach
+//! are therefore rejected while NBD clients may write, and the export is read-only while the volume is mounted or
+//! written as a file. This also applies to clients that reconnect after a daemon restart, which the new daemon does not
+//! know. Clients of a read-only export do not count.
 //!
-//! A connection is counted before the file is checked, and a mount opens the file before it asks for the count, so
-//! that at least one of them sees the other.
+//! A connection is counted before the file is checked, and a mount opens the file before it reads the count, so at
+//! least one of them sees the other.
 
 use crate::export::fuse::is_open_for_writing;
 use crate::mount::outside;
@@ -19,8 +19,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
-/// Timeout for opening the volume's file, which its daemon answers within milliseconds, or after some seconds on a busy
-/// host. What a client is told then may hold for good.
+/// Timeout for opening the volume's file. Its daemon answers within milliseconds, or within seconds on a busy host. A
+/// client that is told "read-only" after a timeout may stay so permanently.
 const LOOK_WITHIN: Duration = Duration::from_secs(10);
 
 /// Connections that have completed their handshake, of all listeners.
@@ -37,11 +37,11 @@ struct ClientsState {
 #[derive(Debug, Default)]
 struct ClientCount {
     all: usize,
-    /// Who may write, by the number of the connection.
+    /// The peers that may write, by connection number.
     writers: BTreeMap<u64, String>,
     /// Number of the next connection.
     next: u64,
-    /// Those of them whose clients may send more requests. The others have only requests in progress.
+    /// Writers whose clients may send more requests. The others only have requests in progress.
     staying_writers: usize,
 }
 
@@ -50,7 +50,7 @@ struct ClientCount {
 pub(super) struct CountedConnection {
     clients: Clients,
     number: u64,
-    /// It writes, and has not left.
+    /// It is a writer, and its client has not disconnected.
     may_write_more: bool,
 }
 
@@ -61,13 +61,13 @@ impl Clients {
         Self(Arc::new(ClientsState { count: watch::Sender::default(), file }))
     }
 
-    /// Whether the volume's file is open for writing: by the loop device of a mount, or by a program such as a
-    /// virtual machine. None while nobody can tell, as when the daemon is ending and has unmounted the file.
+    /// Whether the volume's file is open for writing: by the loop device of a mount, or by a program such as a virtual
+    /// machine. None if unknown, for example when a stopping daemon has unmounted the file.
     pub(super) async fn is_written_as_file(&self) -> Option<bool> {
         let Some(file) = self.0.file.clone() else { return Some(false) };
         let (say, said) = oneshot::channel();
         let look = move || drop(say.send(outside(move || is_open_for_writing(&File::open(file)?))));
-        // On a thread that nobody joins: it hangs while the file is not served.
+        // On a detached thread: it hangs while the file is not served.
         let started = spawn_thread("client-lease", look);
         let looked = match started {
             Ok(_thread) => tokio::time::timeout(LOOK_WITHIN, said).await,
@@ -91,7 +91,7 @@ impl Clients {
                     Some(true)
                 }
             },
-            // It is so busy that somebody must be using it.
+            // The file is so busy that it must be in use.
             Ok(Err(_)) | Err(_) => Some(true),
         }
     }
@@ -108,7 +108,7 @@ impl Clients {
         self.0.count.borrow().writers.len()
     }
 
-    /// Who may write: processes of this host, or addresses.
+    /// The peers that may write: local processes, or addresses.
     #[must_use]
     pub fn names_of_writers(&self) -> Vec<String> {
         // Most clients have several connections.
@@ -142,7 +142,7 @@ impl Clients {
         tokio::time::timeout(within, none).await.is_ok()
     }
 
-    /// Counts a connection. `writer` is who may write over it; none if nobody may.
+    /// Counts a connection. `writer` names its peer if it may write; none if it is read-only.
     pub(super) fn connect(&self, writer: Option<String>) -> CountedConnection {
         let (mut number, writes) = (0, writer.is_some());
         self.0.count.send_modify(|count| {
@@ -195,7 +195,7 @@ mod tests {
     async fn a_file_that_a_busy_host_opens_late_is_not_taken_for_written() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("volume");
-        // A reader's open returns when a writer comes. There are no leases on it.
+        // Opening a FIFO for reading blocks until a writer opens it. FIFOs do not support leases.
         nix::unistd::mkfifo(&file, nix::sys::stat::Mode::S_IRWXU).unwrap();
         let clients = Clients::beside(Some(file.clone()));
         let late = async {

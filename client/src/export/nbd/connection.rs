@@ -1,8 +1,8 @@
-//! One NBD connection after its handshake: takes requests and sends replies.
+//! One NBD connection after its handshake: receives requests and sends replies.
 //!
-//! When the server ends, requests in progress are answered first. What cannot be carried out any more stays
-//! unanswered, and the connection is closed: clients that connect again repeat such requests, while an error would
-//! reach the programs behind them.
+//! When the server stops, requests in progress are answered first. Those that can no longer be executed stay
+//! unanswered, and the connection is closed: clients retry them after reconnecting, whereas an error would reach their
+//! applications.
 
 #[cfg(test)]
 mod tests;
@@ -32,26 +32,25 @@ use tokio_util::sync::CancellationToken;
 const REQUESTS_MAX: usize = 512;
 /// Limit of bytes in progress for one connection (payloads of writes, results of reads).
 const BYTES_MAX: usize = 64 << 20;
-/// Bytes of one loan.
+/// Bytes per loan from the shared write budget.
 const LOAN_BYTES: usize = 52 << 20;
-/// More room for writes, shared by all connections of the process. Requests come in order, so nothing else would be read
-/// behind 256 writes of 1 MiB that wait for space.
+/// Extra write budget, shared by all connections of the process. Requests arrive in order, so without it nothing would
+/// be read behind 256 writes of 1 MiB that wait for space.
 static LOANS: Semaphore = Semaphore::const_new(LOANS_MAX);
 const LOANS_MAX: usize = 4;
 
-// With all loans, and the largest request on top, a connection still leaves room in its volume.
+// With all loans plus the largest request, a connection still stays below its volume's limit.
 const _: () = assert!(
     BYTES_MAX + LOANS_MAX * LOAN_BYTES + (PAYLOAD_BYTES_MAX as usize) < BYTES_IN_PROGRESS_MAX
 );
 
-/// Longest range of one block status reply, from whose end the client asks again. It takes some tens of requests to
-/// nodes.
+/// Longest range of one block status reply; the client continues from its end. It takes a few dozen requests to nodes.
 const STATUS_BYTES_MAX: u32 = 1 << 30;
-/// Most extents in one reply: 64 KiB.
+/// Maximum number of extents per reply: 64 KiB.
 const EXTENTS_MAX: usize = 8 << 10;
 /// How long requests in progress may take after a stop.
 const FINISH_WITHIN: Duration = Duration::from_secs(10);
-/// Part of the tag of a request for zeroes that take space.
+/// Tag bit that marks a request for allocated zeroes.
 const TAKES_SPACE: u64 = 1 << 63;
 
 /// Serves the client until it disconnects, or until its requests are answered after `stop` was cancelled.
@@ -114,12 +113,12 @@ struct NbdConnection {
     /// Of these, the payloads of writes.
     write_bytes: usize,
     loans: Vec<SemaphorePermit<'static>>,
-    /// Takes no more requests, and ends once those in progress are answered: the client has sent NBD_CMD_DISC or
-    /// closed its side, or the server or the device ends.
+    /// Accepts no more requests, and ends once those in progress are answered: the client has sent NBD_CMD_DISC or
+    /// closed its side, or the server or the device is stopping.
     leaving: bool,
 }
 
-/// Where completions go. It knows from the tag what a request for zeroes wants.
+/// The sink for completions. The tag tells it whether a zeroing allocates space.
 #[derive(Debug)]
 struct CompletionSink(Arc<ChannelSink>);
 
@@ -177,7 +176,8 @@ impl NbdConnection {
         }
     }
 
-    /// Answers what is done when the connection ends, as far as the socket takes the replies at once.
+    /// When the connection ends, sends the replies of completed requests, as far as the socket accepts them without
+    /// blocking.
     fn send_last_replies(
         &mut self,
         socket: &Socket,
@@ -200,7 +200,7 @@ impl NbdConnection {
         self.open.len < REQUESTS_MAX && self.bytes - lent + self.replies.bytes < BYTES_MAX
     }
 
-    /// Borrows for the writes beyond half of the connection's own room, and gives back what it needs no more.
+    /// Borrows budget for writes beyond half of the connection's own limit, and returns what it no longer needs.
     fn settle_loans(&mut self) {
         self.loans.truncate(self.loans_wanted());
         if self.loans.len() < self.loans_wanted() {
@@ -234,7 +234,7 @@ impl NbdConnection {
                 self.leaving = true;
                 return None;
             }
-            // Answered writes are durable. `Io::Flush` would also wait for unanswered ones, and on a full disk these
+            // Acknowledged writes are durable. `Io::Flush` would also wait for pending ones, and on a full disk these
             // wait for a trim that a guest sends only after its flush.
             NbdCommand::Flush => {
                 self.replies.head(&simple_reply(request.cookie, 0));
@@ -277,7 +277,7 @@ impl NbdConnection {
             self.settle_loans();
             let cookie = request.cookie;
             match (completion.result, request.wanted) {
-                // The client repeats it on its next connection.
+                // The client retries it on its next connection.
                 (Err(IoError::Closed), _) => self.leaving = true,
                 (Ok(content), ReplyKind::Content { offset, one_piece }) => {
                     self.answer_read(cookie, offset, one_piece, content);

@@ -1,8 +1,8 @@
-//! One address for many volumes: a client says by name which one it wants.
+//! One address for many volumes: a client selects one by name.
 //!
-//! Each volume has a daemon of its own. The front answers what can be asked before that (lists, sizes), and
-//! then gives the client's socket to the daemon (`handover.rs`). It keeps nothing: connections go on when it
-//! ends, and it may be started again at any time.
+//! Each volume has its own daemon. The front answers the options that precede the selection (lists, sizes), then hands
+//! the client's socket to the daemon (`handover.rs`). It is stateless: connections survive its exit, and it may be
+//! restarted at any time.
 
 use super::handover;
 use super::{
@@ -15,16 +15,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
-/// A volume that others serve.
+/// A volume served by an attach daemon.
 #[derive(Clone, Debug)]
 pub struct Offer {
-    /// What clients are told of it.
+    /// The export as described to clients.
     pub export: Export,
-    /// Where its daemon takes clients.
+    /// The socket on which its daemon accepts clients.
     pub daemon: PathBuf,
 }
 
-/// Takes NBD clients until `stop`. `offers` is asked for each of them: volumes come and go.
+/// Accepts NBD clients until `stop`. `offers` is called for each client, because volumes come and go.
 ///
 /// # Errors
 /// When a socket file cannot be removed.
@@ -37,7 +37,7 @@ pub async fn serve_front(
     let each = |client, refusal| {
         let offers = offers.clone();
         async move {
-            // Files of this host: read away from the others' connections.
+            // Reads local files, so run it on another thread, where it cannot block other connections.
             let offers = tokio::task::spawn_blocking(move || offers()).await.unwrap_or_default();
             let greeting = greet(&client, &offers, refusal);
             let greeted = tokio::time::timeout(HANDSHAKE_WITHIN, greeting).await;
@@ -59,7 +59,7 @@ async fn greet(
     loop {
         match next_step(client, &mut handshake, (&mut input, &mut out)).await? {
             HandshakeStep::More | HandshakeStep::Again | HandshakeStep::Closed => return Ok(()),
-            // Not from a front.
+            // A front's handshake never returns this.
             HandshakeStep::Transmission(_) => return Err(ConnectionError::DeviceGone),
             HandshakeStep::HandOver(id, greeted) => {
                 let chosen = offers.iter().find(|offer| offer.export.id == id);

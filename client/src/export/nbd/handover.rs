@@ -1,9 +1,7 @@
-//! A client that changes hands: from the front that it has dialled to the daemon of the volume that it has
-//! chosen.
+//! Hands a client over from the front to the daemon of the volume that it selected.
 //!
-//! The daemon gets the socket itself, so nothing that the client reads or writes passes through the front.
-//! Over the daemon's socket file go one line of JSON with the descriptor, then what the client had sent
-//! and nobody has looked at, then the end.
+//! The daemon gets the socket itself, so no client I/O passes through the front. The front sends one line of JSON with
+//! the descriptor over the daemon's socket file, then the client's unprocessed input, then end of file.
 
 use super::{ConnectionError, HANDSHAKE_WITHIN, READ_BYTES, Socket};
 use ashlar_client_core::nbd_wire::{NegotiatedOptions, OPTION_BYTES_MAX};
@@ -20,21 +18,21 @@ use tokio::net::{TcpStream, UnixStream};
 const VERSION: u32 = 1;
 /// Longest first line.
 const LINE_BYTES_MAX: usize = 16 << 10;
-/// Most that a client may have sent before it changes hands.
+/// Maximum input that a client may have sent before the handover.
 const INPUT_BYTES_MAX: u64 = OPTION_BYTES_MAX as u64 + 2 * READ_BYTES as u64;
 
 /// The first line.
 #[derive(Debug, Serialize, Deserialize)]
 struct HandoverHead {
     version: u32,
-    /// The socket is one of the network.
+    /// The client's socket is a TCP socket.
     tcp: bool,
     no_zeroes: bool,
     structured: bool,
     allocation_of: Option<Vec<u8>>,
 }
 
-/// Gives a client to the daemon that listens there.
+/// Hands a client over to the daemon that listens at this path.
 pub(super) async fn give(
     client: &Socket,
     greeted: NegotiatedOptions,
@@ -54,13 +52,13 @@ pub(super) async fn give(
         Ok(sendmsg::<()>(fd, &bytes, &with, MsgFlags::MSG_NOSIGNAL, None)?)
     });
     let sent = sent.await?;
-    // The descriptor is over there: from here on the client is the daemon's, whatever happens.
+    // The descriptor has been sent: from here on the daemon owns the client, whatever happens.
     let behind = line.split_off(sent.min(line.len()));
     stream.write_all(&behind).await?;
     stream.write_all_buf(input).await
 }
 
-/// Takes a client from a front.
+/// Receives a client from a front.
 pub(super) async fn take(
     front: Socket,
 ) -> Result<(Socket, NegotiatedOptions, BytesMut), ConnectionError> {
@@ -107,7 +105,7 @@ fn receive(front: &UnixStream, bytes: &mut [u8]) -> io::Result<(usize, Option<Ow
         if let ControlMessageOwned::ScmRights(descriptors) = with {
             for descriptor in descriptors {
                 #[allow(unsafe_code, reason = "a descriptor that comes by a socket is a number")]
-                // SAFETY: the kernel has just made it for this process, and nobody else knows of it.
+                // SAFETY: the kernel has just created the descriptor for this process, and nothing else owns it.
                 let owned = unsafe { OwnedFd::from_raw_fd(descriptor) };
                 received = Some(owned);
             }

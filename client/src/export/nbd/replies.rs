@@ -5,10 +5,10 @@ use bytes::{Buf, Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io;
 
-/// Data from this size on is sent from where it lies; less is copied behind its head.
+/// Data of at least this size is sent without copying; smaller data is copied after its header.
 const COPY_BELOW: usize = 16 << 10;
 
-/// Replies that wait for the socket: heads and small data in one buffer, large data by reference.
+/// Replies queued for the socket: headers and small data in one buffer, large data by reference.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
     slices: VecDeque<Bytes>,

@@ -1,4 +1,4 @@
-//! Where NBD clients come from: a socket file, or an address on the network.
+//! NBD listeners and client sockets: Unix or TCP.
 
 use crate::connection::end_when_silent;
 use crate::mount::name_of_process;
@@ -12,12 +12,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// A client whose host says nothing for so long is gone, and so is one that takes none of the replies that wait for
-/// it: until then it counts as one that may write. Many clients do not connect again, so a network may be away for
-/// a while.
+/// A client is considered dead if its host is silent for this long, or if it reads none of its pending replies. Until
+/// then it counts as a writer. Many clients do not reconnect, so this tolerates a short network outage.
 const SILENT_HOST_MILLIS: i32 = 60_000;
 
-/// A place where clients may connect.
+/// A listener for NBD clients.
 #[derive(Debug)]
 pub enum Listener {
     /// A socket file; removed at the end.
@@ -27,11 +26,10 @@ pub enum Listener {
 }
 
 impl Listener {
-    /// Makes a socket file. A stale one of an earlier process is replaced. Only the user of this
-    /// process may connect.
+    /// Creates a socket file, replacing a stale one. Only the user of this process may connect.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// It cannot be created.
     pub fn unix(path: &Path) -> io::Result<Self> {
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -42,11 +40,11 @@ impl Listener {
         Ok(Self::Unix(listener, path.to_owned()))
     }
 
-    /// Listens on an address. Whoever reaches it may use what is exported, so one that the world reaches
-    /// must be meant (`insecure`). Call within a runtime.
+    /// Listens on an address. Anyone who can reach it may use the exports, so a public address requires `insecure`.
+    /// Call within a runtime.
     ///
     /// # Errors
-    /// When it is not, or the host does not let it.
+    /// The address is public and `insecure` is not set, or it cannot be bound.
     pub fn tcp(address: SocketAddr, insecure: bool) -> io::Result<Self> {
         if !insecure && !is_private(address.ip()) {
             let why = "whoever reaches it may read and write, and nothing is encrypted: name a loopback or \
@@ -67,10 +65,10 @@ impl Listener {
         }
     }
 
-    /// The next client.
+    /// Accepts the next client.
     ///
     /// # Errors
-    /// What the host says; the next one may come all the same.
+    /// The OS error; a later call may still succeed.
     pub(super) async fn accept(&self) -> io::Result<Socket> {
         match self {
             Self::Unix(listener, _) => Ok(Socket::Unix(listener.accept().await?.0)),
@@ -84,7 +82,7 @@ impl Listener {
         }
     }
 
-    /// Nobody is listened to any more.
+    /// Stops listening.
     ///
     /// # Errors
     /// When the socket file cannot be removed.
@@ -116,7 +114,7 @@ impl AsRawFd for Socket {
 }
 
 impl Socket {
-    /// Who is at the other end: a process of this host, or an address.
+    /// Describes the peer: a local process, or an address.
     pub(super) fn peer(&self) -> String {
         match self {
             Self::Unix(stream) => {
@@ -160,7 +158,7 @@ impl Socket {
         }
     }
 
-    /// Waits for bytes and takes what is there; 0: the client has closed its side.
+    /// Waits for bytes and reads what has arrived; 0: the client has closed its side.
     pub(super) async fn read(&self, input: &mut BytesMut) -> io::Result<usize> {
         loop {
             self.readable().await?;

@@ -1,8 +1,8 @@
 //! Finds the loop devices of a file.
 //!
 //! They are recognised by the device number of the FUSE file system (`st_dev`), which is the same in all mount
-//! namespaces; paths are not. A loop device is asked for that number while it is open: a device that is not may be
-//! reused for another file at any moment.
+//! namespaces; paths are not. A loop device is held open while it is queried, because otherwise it may be reused for
+//! another file at any time.
 
 use super::super::{MountError, filesystem};
 use super::{DETACH_WITHIN, HeldLoopDevice, LOOK_EVERY, backing_file, status, wait_free};
@@ -17,8 +17,8 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Timeout for a device to report its backing file. The kernel may ask the FUSE server of that file, which may not
-/// answer; ours does.
+/// Timeout for a device to report its backing file. The kernel may ask that file's FUSE server, which may hang unless
+/// it is ours.
 const STATUS_WITHIN: Duration = Duration::from_millis(500);
 /// The same where a wrong guess could damage the volume: another daemon may have to start before it can answer.
 const SPEAKS_WITHIN: Duration = Duration::from_secs(10);
@@ -100,12 +100,12 @@ struct SameNameDevice {
     held: Result<HeldLoopDevice, MountError>,
     /// Path of its backing file.
     behind: PathBuf,
-    /// Whether that is our file; an error if the device did not tell.
+    /// Whether that is our file; an error if the query failed.
     is_over: io::Result<bool>,
 }
 
 impl SameNameDevice {
-    /// The device, if it is over this file. If it did not tell, the path decides.
+    /// The device, if it is backed by this file. If the query failed, the path decides.
     fn guess(self, file: &Path) -> Option<Result<HeldLoopDevice, MountError>> {
         self.is_over.unwrap_or(self.behind == file).then_some(self.held)
     }
@@ -147,8 +147,8 @@ fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevi
     })
 }
 
-/// Opens all loop devices of this file, whichever mount namespace uses them. A busy host may take `within` for that.
-/// Devices of volumes that do not answer cost no more than a moment.
+/// Opens all loop devices of this file, whichever mount namespace uses them. On a busy host this may take `within`.
+/// Devices of unresponsive volumes add only a short delay.
 pub(in super::super) fn hold_over(
     file: &Path,
     within: Duration,
@@ -172,7 +172,7 @@ pub(in super::super) fn devices_over(file: &Path) -> Vec<PathBuf> {
     namesakes(file, STATUS_WITHIN).filter_map(|found| name(found.guess(file)?)).collect()
 }
 
-/// The name of a device, also if it could not be opened: a busy host may need longer than others can wait.
+/// The name of a device, even if it could not be opened: a busy host may take longer than callers can wait.
 fn name(held: Result<HeldLoopDevice, MountError>) -> Option<PathBuf> {
     match held {
         Ok(HeldLoopDevice { device, .. }) | Err(MountError::Detach { device, .. }) => Some(device),
@@ -200,8 +200,7 @@ fn hold_surely_over(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
 
 /// Opens the loop device of this file, if there is one. `opened` is the caller's descriptor of the file.
 pub(super) fn the_one(file: &Path, opened: &File) -> Result<Option<HeldLoopDevice>, MountError> {
-    // If nobody else has the file open, it has no loop device, and no device need be asked: those of other volumes
-    // may hang.
+    // If nothing else has the file open, it has no loop device, so skip the queries: devices of other volumes may hang.
     if matches!(is_open_by_others(opened), Ok(false)) {
         return Ok(None);
     }

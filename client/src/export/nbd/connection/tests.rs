@@ -1,4 +1,4 @@
-//! What a server that ends says about requests in progress: success or nothing, never an error.
+//! A stopping server answers requests in progress with success or not at all, never with an error.
 
 use super::*;
 use crate::device::DeviceInfo;
@@ -37,8 +37,7 @@ fn write(cookie: u64) -> Vec<u8> {
     request
 }
 
-/// Everything that a client with two writes in progress is told when the server ends before the device answers
-/// with these results.
+/// All that a client with two writes in progress receives if the server stops before the device returns these results.
 async fn told_at_the_end(results: [Result<Content, IoError>; 2]) -> Vec<u8> {
     let (device, mut submissions) = device();
     let (mut client, socket) = UnixStream::pair().unwrap();
@@ -52,7 +51,7 @@ async fn told_at_the_end(results: [Result<Content, IoError>; 2]) -> Vec<u8> {
             taken.extend(commands.into_iter().map(|command| (sink.clone(), command.tag)));
         }
         stop.cancel();
-        // The connection notices it before it has the results.
+        // The connection sees the stop before it gets the results.
         tokio::task::yield_now().await;
         for ((sink, tag), result) in taken.into_iter().zip(results) {
             sink.complete(&mut vec![Completion { tag, result }]);
@@ -115,8 +114,8 @@ async fn a_trim_is_read_behind_256_writes_of_a_mib_that_wait() {
     }
 }
 
-/// The daemon unmounts the volume's file before it ends the export. A disk of QEMU that connects again in between
-/// would stay read-only at the next daemon too.
+/// The daemon unmounts the volume's file before it stops the export. A QEMU disk that reconnects in between would stay
+/// read-only with the next daemon too.
 #[tokio::test]
 async fn a_client_that_comes_at_the_end_is_sent_away_and_not_told_that_it_may_only_read() {
     let folder = tempfile::tempdir().unwrap();
@@ -133,7 +132,7 @@ async fn a_client_that_comes_at_the_end_is_sent_away_and_not_told_that_it_may_on
     assert!(matches!(served, Err(ConnectionError::WrittenAsFile)), "{served:?}");
 }
 
-/// What the device is asked for by a client that writes zeroes, and whether these are to take space.
+/// The device request for a client's write-zeroes, and whether it allocates space.
 async fn zeroes_asked_for(flags: u8) -> (Io, bool) {
     let (device, mut submissions) = device();
     let (mut client, socket) = UnixStream::pair().unwrap();
