@@ -51,7 +51,7 @@ const ASKED_MAX: usize = 64;
 /// The folder of this host's attachments.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct AttachFolder {
-    /// Folder of this host's attachments (default: in the `dev` cluster, or /var/lib/ashlar/attach).
+    /// Folder for this host's attachments (default: inside the `dev` cluster, or /var/lib/ashlar/attach).
     #[arg(long, env = FOLDER_VARIABLE, value_name = "FOLDER")]
     state: Option<PathBuf>,
 }
@@ -67,40 +67,39 @@ pub(crate) struct AttachArgs {
     /// Path of the NBD socket (default: in the attachment's folder).
     #[arg(long, value_name = "SOCKET")]
     nbd: Option<PathBuf>,
-    /// Serve NBD clients at this address too, a loopback or private one. There is no authentication. `ashlar
-    /// nbd` serves all volumes of this host at one address.
+    /// Also serve NBD on this loopback or private address, without authentication. To serve all of this host's volumes
+    /// on one address, use `ashlar nbd`.
     #[arg(long, value_name = "ADDRESS:PORT")]
     nbd_listen: Option<SocketAddr>,
-    /// With --nbd-listen: allow a public address, although there is neither encryption nor authentication.
+    /// Allow a public address for --nbd-listen. Connections are neither encrypted nor authenticated.
     #[arg(long, requires = "nbd_listen")]
     insecure: bool,
     /// Do not export the volume as a FUSE file.
     #[arg(long)]
     no_fuse: bool,
-    /// Only read, while another client may have the volume attached. Reads show every write that was
-    /// acknowledged to it.
+    /// Attach read-only, even if another client has the volume attached. Reads see all of its acknowledged writes.
     #[arg(long, conflicts_with_all = ["force", "old_client_fenced"])]
     pub(crate) read_only: bool,
-    /// Take the volume from the client that has it attached, which is fenced. Readers are not affected.
+    /// Take over the volume and fence its current client. Readers are not affected.
     #[arg(long)]
     force: bool,
-    /// State that the former client will never write again, because its host is off or cut off from the nodes.
-    /// The attachment then does not wait for nodes to confirm it. The statement is recorded with your name.
+    /// Assert that the old client will never write again, because its host is off or cut off from the nodes. Skips
+    /// waiting for the nodes to confirm this. Recorded with your name.
     #[arg(long)]
     old_client_fenced: bool,
-    /// Fail requests that have waited for this long, for example 30s, or never (default: the volume's policy).
+    /// Fail blocked requests after this time, for example 30s, or `never` (default: the volume's policy).
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     error_after: Option<u64>,
     /// Run the attach daemon in the foreground, until Ctrl-C or `ashlar detach`.
     #[arg(long)]
     foreground: bool,
-    /// No supervisor runs this daemon, so its holder starts it again when it dies.
+    /// Have the holder restart the daemon if it dies; for daemons without a supervisor.
     #[arg(long, hide = true)]
     unattended: bool,
-    /// Resume the attachment that this host keeps, or exit.
+    /// Resume this host's saved attachment, or exit if there is none.
     #[arg(long, hide = true)]
     resume: bool,
-    /// Check whether the volume could be attached, and from which client it would be taken, but change nothing.
+    /// Check whether the volume can be attached and show which client would be fenced, but change nothing.
     #[arg(long, conflicts_with = "foreground")]
     dry_run: bool,
 }

@@ -30,7 +30,7 @@ const DETACHED_AT_ONCE: usize = 32;
 /// Options of `ashlar bench`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BenchArgs {
-    /// Volume to measure, by id or name; must not be attached elsewhere. Several share random operations.
+    /// Volumes to benchmark, by id or name; must not be attached elsewhere. Random operations are spread across them.
     #[arg(required = true, value_name = "VOLUME", add = completion::volumes())]
     volumes: Vec<String>,
     /// Access pattern.
@@ -39,19 +39,19 @@ pub(crate) struct BenchArgs {
     /// Percentage of reads.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: u8,
-    /// Size of an operation, a multiple of 4KiB, at most 1MiB.
+    /// I/O size: a multiple of 4KiB, at most 1MiB.
     #[arg(long, default_value = "4KiB", value_parser = size::parse)]
     block: u64,
     /// Operations in flight.
     #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(1..=1024))]
     depth: u32,
-    /// Flush all volumes after each write; both count as one operation.
+    /// Flush all volumes after each write; write and flush count as one operation.
     #[arg(long)]
     flush: bool,
     /// Duration in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Use only this much of each volume, from its start (default: the size of the smallest).
+    /// Use only the first part of each volume, up to this size (default: the size of the smallest volume).
     #[arg(long, value_parser = size::parse)]
     span: Option<u64>,
     /// Seed of the random offsets.
@@ -60,8 +60,7 @@ pub(crate) struct BenchArgs {
     /// Allow writes, which overwrite the volume's content.
     #[arg(long)]
     overwrite: bool,
-    /// Write everything once before the measurement. Reads of blocks that were never written cost less than
-    /// reads of data.
+    /// Write all blocks once before measuring. Unwritten blocks are cheaper to read than data.
     #[arg(long, requires = "overwrite")]
     fill: bool,
 }

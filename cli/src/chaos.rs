@@ -43,50 +43,47 @@ const COMPOSE_FILE: &str = "chaos-compose.jsonl";
 pub(crate) enum ChaosCommand {
     /// List the scenarios.
     List,
-    /// Run a scenario on a running region: exit code 0 if it copes, 1 if not.
+    /// Run a fault scenario against a running region. Exits with 0 if it passes, 1 if not.
     ///
-    /// Creates a volume, reads and writes it while the faults strike, heals everything, and deletes
-    /// the volume. Other volumes of the zone feel the same faults. Scenarios about a full zone, such as
-    /// april-2011, start a region of their own if none runs in `--dir`.
+    /// Creates a volume, runs I/O on it while injecting faults, reverts the faults, and deletes the volume. The faults
+    /// also affect the zone's other volumes. Full-zone scenarios, such as april-2011, start their own region if none is
+    /// running in `--dir`.
     Run(ChaosRunArgs),
-    /// Run a scenario on a region that people use, within limits: exit code 0 if it copes, 1 if not, or
-    /// if the drill was aborted.
+    /// Run a scenario against a region in use, with safety limits. Exits with 0 if it passes, 1 if it fails or is
+    /// aborted.
     ///
-    /// Strikes the named nodes and members only, and only if the zone is healthy. Aborts and heals
-    /// everything within 2 s as soon as a limit is passed: the time is used up, a request waits for too
-    /// long, a volume takes no writes, another node or zone fails, the control plane is silent, or you
-    /// press Ctrl-C.
+    /// Targets only the named nodes and members, and only if the zone is healthy. Aborts and reverts all faults within
+    /// 2 s if the time limit is reached, a request stalls for too long, a volume stops accepting writes, another node
+    /// or zone fails, the control plane stops responding, or you press Ctrl-C.
     Drill(drill::DrillArgs),
-    /// Run drawn scenarios for hours: exit code 0 if the region copes with all, 1 at the first that
-    /// fails.
+    /// Run random scenarios for hours. Exits with 0 if all pass, 1 at the first failure.
     ///
-    /// Each round is a run of its own, at a drawn moment, on the same region. Ctrl-C ends it at once,
-    /// heals everything, and shows the rounds up to then.
+    /// Each round is a separate run, started at a random time on the same region. Ctrl-C stops immediately, reverts all
+    /// faults, and shows the rounds so far.
     Soak(soak::SoakArgs),
-    /// Do again what a report says was done, and show both verdicts: exit code 0 if the region copes
-    /// now, 1 if not.
+    /// Replay the run in a report and show both verdicts. Exits with 0 if the replay passes, 1 if not.
     ///
-    /// The same faults strike at the same offsets, and the load has the same seed. Targets are roles:
-    /// another node may be the primary by now.
+    /// Injects the same faults at the same offsets, with the same workload seed. Targets are roles, so the primary may
+    /// now be a different node.
     Replay(replay::ChaosReplayArgs),
-    /// Undo what a killed run has left: its faults and its volume.
+    /// Clean up after a killed run: revert its faults and delete its volume.
     Clean {
-        /// Kind of region (default: each where a run was killed).
+        /// Kind of region (default: all that have a killed run).
         #[arg(long, value_enum)]
         backend: Option<BackendArg>,
-        /// Folder of the region of `ashlar dev`.
+        /// Folder of the `ashlar dev` region.
         #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
         dir: PathBuf,
-        /// Wait for the end of the input first: for the process that guards a drill.
+        /// Wait for EOF on standard input first; used by a drill's cleanup process.
         #[arg(long, hide = true)]
         after_input: bool,
     },
-    /// Serve a disk of `ashlar dev --disks`, which starts this.
+    /// Serve a fault-injection disk; started by `ashlar dev --disks`.
     #[command(hide = true)]
     Disk {
-        /// The file with its content.
+        /// Image file of the disk.
         image: PathBuf,
-        /// Where it is mounted.
+        /// Mount point.
         folder: PathBuf,
     },
 }
@@ -94,39 +91,38 @@ pub(crate) enum ChaosCommand {
 /// Options of `ashlar chaos run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChaosRunArgs {
-    /// Scenario, as in `ashlar chaos list`.
+    /// Scenario name; see `ashlar chaos list`.
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     name: Option<String>,
-    /// File with a scenario of your own.
+    /// Custom scenario file.
     #[arg(long, value_name = "SCENARIO.toml")]
     file: Option<PathBuf>,
     #[command(flatten)]
     place: RegionArgs,
-    /// Zone to hit (default: the first).
+    /// Target zone (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
     /// Repeat the scenario until this time has passed.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=3600))]
     seconds: u64,
-    /// Longest time that a request may take, in seconds (default: set by the scenario).
+    /// Maximum request latency, in seconds (default: set by the scenario).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     stall_max: Option<u64>,
-    /// Write the result to this file too: as a page with plots, or for `ashlar chaos replay` if it
-    /// ends in .json.
+    /// Also write a report to this file: HTML with plots, or JSON for `ashlar chaos replay` if the name ends in .json.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
-    /// Damage a block, which must fail the verdict.
+    /// Corrupt a block, to test that the run then fails.
     #[arg(long, hide = true)]
     wrong_block: bool,
 }
 
-/// Which region is meant.
+/// Options that select the region.
 #[derive(Debug, Clone, clap::Args)]
 pub(crate) struct RegionArgs {
     /// Kind of region.
     #[arg(long, value_enum, default_value_t = BackendArg::Processes)]
     backend: BackendArg,
-    /// Folder of the region of `ashlar dev`.
+    /// Folder of the `ashlar dev` region.
     #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
     dir: PathBuf,
 }

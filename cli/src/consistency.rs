@@ -8,8 +8,7 @@ use crate::failure;
 /// Options of all commands that read the state of zones.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 pub(crate) struct ReadOptions {
-    /// Read from any member, even if the zone has no leader. The answer may be outdated; a warning
-    /// shows by how much.
+    /// Read from any member, even if the zone has no leader. The result may be stale; a warning shows its age.
     #[arg(long)]
     stale: bool,
 }

@@ -31,7 +31,7 @@ pub(crate) enum ControlPlaneCommand {
     /// List the members of a zone's control plane.
     #[command(aliases = ["ls", "list"])]
     Members {
-        /// Zone (default: the zone of the member that answers first).
+        /// Zone (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
         #[command(flatten)]
@@ -39,10 +39,10 @@ pub(crate) enum ControlPlaneCommand {
     },
     /// Add a member and print the configuration to start it with.
     Add {
-        /// Address of its services.
+        /// gRPC address of the new member.
         #[arg(value_name = "IP:PORT")]
         address: String,
-        /// Zone (default: the zone of the member that answers first).
+        /// Zone (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
         /// Validate, but change nothing.
@@ -52,21 +52,20 @@ pub(crate) enum ControlPlaneCommand {
     /// Remove a member permanently; its number is never reused.
     #[command(alias = "rm")]
     Remove {
-        /// Number of the member.
+        /// Member number.
         #[arg(add = completion::members())]
         member: u64,
-        /// Zone (default: the zone of the member that answers first).
+        /// Zone (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
-        /// Remove it even if the remaining members that are reachable are no majority.
+        /// Remove the member even if the remaining reachable members do not form a quorum.
         #[arg(long)]
         force: bool,
         /// Validate, but change nothing.
         #[arg(long)]
         dry_run: bool,
     },
-    /// Recover the control plane from a single member after the others are lost for good
-    /// (docs/rescue.md).
+    /// Recover the control plane from one member after all others are permanently lost; see docs/recovery.md.
     Rescue(rescue::RescueArgs),
 }
 

@@ -29,8 +29,8 @@ pub(crate) struct DetachArgs {
     volume: String,
     #[command(flatten)]
     place: AttachFolder,
-    /// End the attachment on whatever host it is, and fence it. On this host that takes at most 10 s, even if
-    /// the volume is stuck or in use: it is unmounted, and writes that were not acknowledged fail.
+    /// End and fence the attachment, on any host. On this host it takes at most 10 s, even if the volume is stuck or in
+    /// use: the volume is unmounted and unacknowledged writes fail.
     #[arg(long)]
     force: bool,
     /// Check whether the volume could be detached, but change nothing.

@@ -27,7 +27,7 @@ pub(crate) struct EventsArgs {
     /// Show only this zone.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Keep running and print events as they happen, until Ctrl-C.
+    /// Stream events until Ctrl-C.
     #[arg(short, long, alias = "watch")]
     follow: bool,
 }

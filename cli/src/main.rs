@@ -64,12 +64,12 @@ struct GlobalArgs {
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
     output: Format,
-    /// Addresses of control-plane members in any zone, separated by commas (default: the cluster of
-    /// `ashlar dev` in $ASHLAR_DEV_DIR or ./.dev, then `endpoint` in $ASHLAR_CONFIG,
-    /// ~/.config/ashlar/config.toml or /etc/ashlar/config.toml).
+    /// Comma-separated addresses of control-plane members in any zone (default: the `ashlar dev` cluster in
+    /// $ASHLAR_DEV_DIR or ./.dev, then `endpoint` in $ASHLAR_CONFIG, ~/.config/ashlar/config.toml or
+    /// /etc/ashlar/config.toml).
     #[arg(long, global = true, env = "ASHLAR_ENDPOINT", value_name = "ADDRESS[,...]")]
     endpoint: Option<String>,
-    /// Time limit of the command, in seconds.
+    /// Command timeout, in seconds.
     #[arg(long, global = true, value_name = "SECONDS", default_value_t = 10)]
     timeout: u64,
 }
@@ -82,14 +82,14 @@ enum TopCommand {
     Dev(dev::DevArgs),
     /// Show an overview of all zones.
     Status(status::StatusArgs),
-    /// Check this host, configuration files and all zones, and say how to fix problems.
+    /// Check this host, configuration files and all zones, and suggest fixes.
     Doctor(doctor::DoctorArgs),
     /// Show overall health and any problems.
     Health(doctor::health::HealthArgs),
-    /// Show what has happened: nodes that died or came back, writes that waited, missing replicas.
+    /// Show recent events, such as node failures and recoveries, blocked writes and missing replicas.
     ///
-    /// The leader of a zone's control plane remembers the last 1,024 events from when it led. A new
-    /// leader begins with what is not well.
+    /// Each zone's leader keeps the last 1,024 events since its election. A new leader starts with the current
+    /// problems.
     Events(events::EventsArgs),
     /// Manage volumes.
     #[command(subcommand, aliases = ["vol", "volumes"])]
@@ -98,7 +98,7 @@ enum TopCommand {
     Attach(attach::AttachArgs),
     /// Detach a volume from this host.
     Detach(detach::DetachArgs),
-    /// Serve all attached volumes of this host at one NBD address, by name.
+    /// Serve all volumes attached to this host on one NBD address, exported by name.
     Nbd(nbd::NbdArgs),
     /// Mount a volume's file system; attaches the volume if necessary.
     Mount(mount::MountArgs),
@@ -108,7 +108,7 @@ enum TopCommand {
     /// Run and manage storage nodes.
     #[command(subcommand, alias = "nodes")]
     Node(node::NodeCommand),
-    /// Say where replicas go, and why.
+    /// Explain replica placement.
     #[command(subcommand)]
     Place(place::PlaceCommand),
     /// Show replicas that are missing or being filled.
@@ -125,7 +125,7 @@ enum TopCommand {
     Sim(sim::SimCommand),
     /// Measure the performance of a volume.
     Bench(bench::BenchArgs),
-    /// Inject faults into a running region, and judge how it copes.
+    /// Inject faults into a running region and check its behaviour.
     #[command(subcommand)]
     Chaos(chaos::ChaosCommand),
     /// Print a completion script for a shell.
@@ -141,7 +141,7 @@ enum TopCommand {
     /// Print the version, as --version does.
     #[command(hide = true)]
     Version,
-    /// Keep a mounted volume while its daemon is down; started by the daemon.
+    /// Keep a mount alive while its attach daemon is down; started by the daemon.
     #[command(hide = true)]
     Hold,
     /// Print the command-line reference (docs/cli.md).

@@ -26,7 +26,7 @@ use stall::StallTimer;
 /// Interval of checks whether the process that unmounts has ended.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What to mount where.
+/// Arguments of `ashlar mount`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MountArgs {
     /// Id or name of the volume.
@@ -34,34 +34,33 @@ pub(crate) struct MountArgs {
     volume: String,
     /// Mount point; created if it does not exist.
     folder: PathBuf,
-    /// Create this file system first, unless the volume has it. Only a volume that was never written, or has
-    /// nothing but zeros, is formatted. The file system is prepared in a file on this host, which takes up to 2
-    /// GiB for a large xfs. An interrupted format is resumed as long as the volume stays attached to this host
-    /// and keeps its size. A volume that is longer than a file of this host can be (16 TiB on ext4) needs
-    /// --overwrite then.
+    /// Create this file system first, unless the volume already has it. Formats only volumes that are unwritten or all
+    /// zeros. Stages the file system in a local file, which takes up to 2 GiB for a large xfs. An interrupted format
+    /// can be resumed while the volume stays attached to this host and keeps its size. Resuming needs --overwrite if
+    /// the volume exceeds this host's maximum file size (16 TiB on ext4).
     #[arg(long, value_enum)]
     mkfs: Option<MakeFileSystem>,
-    /// With --mkfs: format the volume even if it has content, which is erased.
+    /// With --mkfs: format the volume even if it contains data. The data is erased.
     #[arg(long, requires = "mkfs")]
     overwrite: bool,
-    /// Mount this partition of a volume that has the content of a whole disk. Without this option such a volume is
-    /// refused with a list of its partitions. One partition of a volume can be mounted at a time.
+    /// Partition to mount, if the volume holds a whole-disk image. Without this option, such a volume is rejected and
+    /// its partitions are listed. Only one partition per volume can be mounted at a time.
     #[arg(long, value_name = "NUMBER", conflicts_with = "mkfs")]
     partition: Option<u32>,
-    /// Mount read-only. A volume that is not attached to this host is read while another client may write it.
-    /// Its journal is not replayed then, and the command says so.
+    /// Mount read-only. If the volume is not attached to this host, another client may be writing to it; the journal is
+    /// then not replayed, and the command reports this.
     #[arg(long)]
     read_only: bool,
     #[command(flatten)]
     place: AttachFolder,
 }
 
-/// File systems that can be made.
+/// File systems that `--mkfs` can create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum MakeFileSystem {
-    /// The file system of most Linux installations.
+    /// The default on most Linux systems.
     Ext4,
-    /// The file system for large files and parallel work.
+    /// Suited to large files and parallel I/O.
     Xfs,
 }
 
@@ -70,8 +69,8 @@ enum MakeFileSystem {
 pub(crate) struct UnmountArgs {
     /// Mount point.
     folder: PathBuf,
-    /// Unmount even if programs use the folder or the volume is stuck. Pending writes fail, and the attachment
-    /// ends and is fenced, so that none of them can arrive later.
+    /// Unmount even if the folder is busy or the volume is stuck. Pending writes fail, and the attachment is ended and
+    /// fenced so that they cannot arrive later.
     #[arg(long)]
     force: bool,
     /// Unmount in this process, without a timeout.

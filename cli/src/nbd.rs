@@ -22,7 +22,7 @@ pub(crate) struct NbdArgs {
     /// Listen on this address, which must be loopback or private.
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
-    /// Listen on this Unix socket, for clients of this host and user.
+    /// Listen on this Unix socket, for local clients of the same user.
     #[arg(long, value_name = "SOCKET")]
     socket: Option<PathBuf>,
     #[command(flatten)]

@@ -32,10 +32,10 @@ pub(crate) mod room;
 mod wait;
 mod watch;
 
-/// Which node is meant.
+/// Arguments that select a node.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeSelector {
-    /// Node as shown by `node list` (node-1), with its zone (a-node-1), or by number.
+    /// Node name as in `node list` (node-1), zone-qualified name (a-node-1), or number.
     #[arg(add = completion::nodes())]
     node: String,
     /// Zone of the node, if several zones have a node with that number.
@@ -63,11 +63,10 @@ pub(crate) enum NodeCommand {
         /// Configuration file (TOML).
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Folder of a store, instead of those in the configuration; repeat it for each disk.
+        /// Store folder; overrides the configuration. Repeat for each disk.
         #[arg(long = "store", value_name = "DIR")]
         stores: Vec<PathBuf>,
-        /// Rack label, instead of the one in the configuration. Replicas of a chunk are placed in
-        /// different racks if possible.
+        /// Rack label; overrides the configuration. Replicas of a chunk are placed in different racks if possible.
         #[arg(long, value_name = "LABEL")]
         rack: Option<String>,
     },
@@ -79,11 +78,11 @@ pub(crate) enum NodeCommand {
         zone: Option<String>,
         #[command(flatten)]
         options: ReadOptions,
-        /// Keep running and print each node again when it changes, until Ctrl-C.
+        /// Watch for changes and print each changed node, until Ctrl-C.
         #[arg(long, conflicts_with = "stale")]
         watch: bool,
     },
-    /// Show a node and its stores: space, replicas, progress of scrubs.
+    /// Show a node and its stores: space, replicas and scrub progress.
     #[command(aliases = ["info", "inspect"])]
     Show {
         #[command(flatten)]
@@ -91,23 +90,22 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         options: ReadOptions,
     },
-    /// Move all replicas of a node to other nodes, so that it can be shut down.
+    /// Move all replicas off a node so that it can be shut down.
     ///
-    /// Volumes stay available: each replica is in sync on another node before the old one is removed.
-    /// The node takes no new replicas until the drain is cancelled. `node show`, `node list` and
-    /// `status` show the progress.
+    /// Volumes stay available: each new replica is in sync before the old one is removed. The node accepts no new
+    /// replicas until the drain is cancelled. Follow the progress with `node show`, `node list` or `status`.
     Drain(drain::DrainArgs),
-    /// Check that the disks of a node that has failed can be emptied.
+    /// Check whether a failed node's disks are safe to wipe. Changes nothing.
     ///
-    /// Until every chunk that it held has all its replicas, the node is quarantined: other nodes come first for new
-    /// replicas, and its disks may be needed. The command fails then, and names these chunks. It also fails for a node
-    /// that is in use again. It changes nothing.
+    /// The node is quarantined until every chunk it held is fully replicated: placement prefers other nodes, and its
+    /// disks may still be needed. During quarantine the command fails and lists these chunks. It also fails if the node
+    /// is back in use.
     Reuse(reuse::ReuseArgs),
-    /// Remove a node that is shut down for good.
+    /// Permanently remove a node that has been shut down.
     ///
-    /// It must be dead and hold no replicas, so drain it before you shut it down. The zone never admits
-    /// its disks again; with empty ones, a node can be added under the same number. All members of the
-    /// control plane must run and be upgraded: one that does not know this command would end.
+    /// The node must be dead and hold no replicas, so drain it before shutting it down. The zone never accepts its
+    /// disks again, but a node with empty disks can reuse the number. All control-plane members must be running and
+    /// upgraded: a member that does not support this command would exit.
     #[command(alias = "rm")]
     Remove(remove::RemoveArgs),
 }

@@ -12,13 +12,13 @@ use crate::node::room::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns};
 use crate::{GlobalArgs, completion, process, size};
 
-/// Commands about places of replicas.
+/// Commands for replica placement.
 #[derive(Debug, Subcommand)]
 pub(crate) enum PlaceCommand {
-    /// Say of each node why it holds a replica of a chunk, would get the next one, or would not.
+    /// Explain why each node holds a replica of a chunk, would get the next one, or would not.
     ///
-    /// With --size instead of a volume: which nodes a new volume of that size would get, and why no
-    /// others. Nothing is changed or reserved.
+    /// With --size instead of a volume, show which nodes a new volume of that size would use, and why others would not
+    /// be used. Changes and reserves nothing.
     Explain {
         /// Volume, by id or name.
         #[arg(
@@ -27,7 +27,7 @@ pub(crate) enum PlaceCommand {
             conflicts_with_all = ["size", "copies", "zone"]
         )]
         volume: Option<String>,
-        /// Number of the chunk, as shown by `volume status`.
+        /// Chunk number, as shown by `volume status`.
         #[arg(default_value_t = 0)]
         chunk: u32,
         /// Size of a new volume, for example 10GiB.
@@ -36,7 +36,7 @@ pub(crate) enum PlaceCommand {
         /// Number of replicas of the new volume, 1 to 5.
         #[arg(long, default_value_t = COPIES_USUAL)]
         copies: u32,
-        /// Zone of the new volume (default: the zone of the member that answers first).
+        /// Zone of the new volume (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
     },

@@ -26,7 +26,7 @@ const EACH_ZONE_WITHIN: Duration = Duration::from_secs(3);
 /// Pages that are asked for: 20,000 chunks. In a large failure the leader has more urgent work.
 const PAGES_MAX: usize = 20;
 
-/// Commands about replicas that are missing.
+/// Commands for missing replicas.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RemirrorCommand {
     /// List chunks that lack replicas or are being filled, grouped by volume and cause.
@@ -35,23 +35,23 @@ pub(crate) enum RemirrorCommand {
         /// List only this zone.
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
-        /// Keep running and print each row again when it changes, until Ctrl-C.
+        /// Watch for changes and print each changed row, until Ctrl-C.
         #[arg(long)]
         watch: bool,
     },
-    /// Show how fast missing replicas are made again, and what limits that.
+    /// Show the rebuild rate of missing replicas and what limits it.
     ///
-    /// Searches for places on other nodes are limited in a large interruption. FOUND WITHIN says how
-    /// long they took, since the nodes started.
+    /// Placement searches are rate-limited during a large interruption. FOUND WITHIN shows how long searches have taken
+    /// since the nodes started.
     Budget {
         /// Show only this zone.
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
     },
-    /// Limit how missing replicas are made again, until you change or clear the limit.
+    /// Throttle the rebuilding of missing replicas, until you change or clear the limits.
     ///
-    /// Each call replaces all limits of the zone. Writes, elections and the return of former replicas go on. A zone
-    /// limits itself, so this is for emergencies. All members of the control plane must be upgraded.
+    /// Each call replaces all of the zone's limits. Writes, elections and the return of former replicas are not
+    /// affected. For emergencies only: zones throttle themselves. All control-plane members must be upgraded.
     Limit(limit::LimitArgs),
     /// Show each chunk of a volume that lacks replicas or is being filled.
     #[command(aliases = ["info", "inspect"])]
@@ -59,7 +59,7 @@ pub(crate) enum RemirrorCommand {
         /// Volume, by id or name.
         #[arg(add = completion::volumes())]
         volume: String,
-        /// Keep running and print each chunk again when it changes, until Ctrl-C.
+        /// Watch for changes and print each changed chunk, until Ctrl-C.
         #[arg(long)]
         watch: bool,
     },

@@ -42,10 +42,9 @@ pub(crate) enum SimCommand {
         #[command(flatten)]
         what: SimulationOptions,
     },
-    /// Run a range of seeds to the end even if some fail; show progress and how to replay each
-    /// failure.
+    /// Run a range of seeds, continuing after failures; show progress and how to replay each failure.
     Sweep {
-        /// Range of seeds, without the last number, as in 0..1000.
+        /// Range of seeds (end exclusive), for example 0..1000.
         #[arg(long, value_parser = seed_range)]
         seeds: std::ops::Range<u64>,
         /// Number of seeds to run in parallel.
@@ -54,7 +53,7 @@ pub(crate) enum SimCommand {
         #[command(flatten)]
         what: SimulationOptions,
     },
-    /// Replay the outage of April 2011 in a zone, with and without the protections that AWS named.
+    /// Simulate the April 2011 outage in one zone, with and without the protections that AWS named.
     #[command(name = APRIL)]
     April(april::AprilArgs),
     /// List the scenarios.
@@ -69,13 +68,13 @@ pub(crate) enum SimCommand {
         /// Print only events up to this simulated time, for example 2.5s.
         #[arg(long, value_parser = span)]
         until: Option<Duration>,
-        /// Print after each event what it changed on the hosts.
+        /// Print the host state changes after each event.
         #[arg(long)]
         diff: bool,
-        /// Stop before every event, and show what each changed. Enter `?` for help.
+        /// Pause before each event and show its changes. Enter `?` for help.
         #[arg(long, conflicts_with_all = ["log", "diff", "shrink"])]
         step: bool,
-        /// Reduce a failing run, and show how to replay the result.
+        /// Minimize a failing run and show how to replay the result.
         #[arg(long)]
         shrink: bool,
         #[command(flatten)]
@@ -86,25 +85,24 @@ pub(crate) enum SimCommand {
 /// Options that define the simulation, except for the seed.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct SimulationOptions {
-    /// Cluster and load: `busy` (4 nodes, a full queue), `zone` (5 nodes, 50 writes per second) or
-    /// `region` (three zones of 4 nodes with such a load and calls between them; faults affect one
-    /// zone).
+    /// Cluster and workload: `busy` (4 nodes, a full queue), `zone` (5 nodes, 50 writes per second) or `region` (three
+    /// zones of 4 nodes with the same workload, plus cross-zone calls; faults affect one zone).
     #[arg(long, default_value_t = Topology::Busy)]
     scene: Topology,
-    /// Kinds of faults to inject, separated by commas; `all` or `none`.
+    /// Comma-separated kinds of faults to inject, or `all` or `none`.
     #[arg(long, default_value_t = Kinds::ALL, value_name = "KINDS")]
     faults: Kinds,
     /// Simulated time during which faults are injected, for example 10s or 1500ms (default: set by
     /// the scene).
     #[arg(long, value_parser = span)]
     storm: Option<Duration>,
-    /// Largest number of requests in flight (default: set by the scene).
+    /// Maximum requests in flight (default: set by the scene).
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
     depth: Option<u16>,
-    /// Cause one failure per seed that exceeds the guarantees, and require a clean refusal.
+    /// Inject one failure per seed that exceeds the guarantees, and require a clean rejection.
     #[arg(long, conflicts_with_all = ["scenario", "pair"])]
     beyond: bool,
-    /// Nodes know what their networks carry: so little that data often waits.
+    /// Configure nodes with network bandwidth limits so low that data often queues.
     #[arg(long, conflicts_with_all = ["scenario", "pair"])]
     ceilings: bool,
     /// Stores per node; a disk fault affects one of them.
@@ -112,12 +110,12 @@ pub(crate) struct SimulationOptions {
     #[arg(value_parser = clap::value_parser!(u32).range(1..=8))]
     #[arg(conflicts_with = "scenario")]
     stores: u32,
-    /// Run a scenario instead: its name (see `ashlar sim scenarios`), or a `.toml` file. `sim run` also takes
+    /// Run a scenario instead, by name (see `ashlar sim scenarios`) or from a `.toml` file. `sim run` also accepts
     /// april-2011, with 100 nodes and 10,000 volumes.
     #[arg(long, value_name = "NAME|FILE", value_parser = scenario)]
     #[arg(conflicts_with_all = ["faults", "storm", "scene", "depth"])]
     scenario: Option<ScenarioArg>,
-    /// Inject only two kinds of faults, within a second and in this order.
+    /// Inject only these two kinds of faults, in this order and within one second.
     #[arg(long, value_parser = pair, value_name = "KIND,KIND")]
     #[arg(conflicts_with_all = ["faults", "storm", "scenario", "scene"])]
     pair: Option<(FaultKind, FaultKind)>,

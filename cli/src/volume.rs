@@ -41,12 +41,12 @@ const PAGE_VOLUMES: u32 = 1_000;
 pub(crate) enum VolumeCommand {
     /// Create a volume.
     ///
-    /// It takes space on disks only as it is written, but its whole size is reserved on its nodes.
+    /// Disk space is allocated on write, but the full size is reserved on the volume's nodes.
     Create {
-        /// Name, unique in its zone; without one the volume is identified by its id only.
+        /// Name, unique in its zone. An unnamed volume is identified by its id only.
         #[arg(default_value = "")]
         name: String,
-        /// Zone of the new volume (default: the zone of the member that answers first).
+        /// Zone of the new volume (default: that of the first member to respond).
         #[arg(long, add = completion::zones())]
         zone: Option<String>,
         /// Size, for example 10GiB, 1.5TiB or 10GB (powers of ten).
@@ -58,17 +58,16 @@ pub(crate) enum VolumeCommand {
         /// Chunk size, a power of two (default: chosen by the zone, at least 64MiB).
         #[arg(long, value_parser = size::parse)]
         chunk_size: Option<u64>,
-        /// Time after which blocked requests fail with an error, for example 30s: 5s to 24h
-        /// (default: never, they wait).
+        /// Fail blocked requests after this time, from 5s to 24h, for example 30s (default: never).
         #[arg(long, value_name = "TIME", value_parser = duration::parse)]
         error_after: Option<u64>,
-        /// Token that makes a repeated command the same call (default: a new one for each command).
+        /// Idempotency token, for safely retrying the command (default: a new token).
         #[arg(long)]
         client_token: Option<String>,
         /// Validate and place the volume, but do not create it.
         #[arg(long)]
         dry_run: bool,
-        /// Wait until the volume is available, at most for --timeout.
+        /// Wait up to --timeout for the volume to become available.
         #[arg(long, conflicts_with = "dry_run")]
         wait: bool,
     },
@@ -86,7 +85,7 @@ pub(crate) enum VolumeCommand {
         filter: Option<String>,
         #[command(flatten)]
         options: ReadOptions,
-        /// Keep running and print each volume again when it changes, until Ctrl-C.
+        /// Watch for changes and print each changed volume, until Ctrl-C.
         #[arg(long, conflicts_with_all = ["filter", "stale"])]
         watch: bool,
     },
@@ -98,7 +97,7 @@ pub(crate) enum VolumeCommand {
         volume: String,
         #[command(flatten)]
         options: ReadOptions,
-        /// Keep running and print it again when it changes, until it is deleted or Ctrl-C.
+        /// Watch for changes until Ctrl-C or until the volume is deleted.
         #[arg(long, conflicts_with = "stale")]
         watch: bool,
     },
@@ -110,26 +109,23 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         options: ReadOptions,
     },
-    /// Write a volume's content to a file or to standard output.
+    /// Export a volume to a file or standard output.
     ///
-    /// If the volume is attached to this host, programs go on writing, and the file has the content of
-    /// the moment when the export began, as after a power cut: what was synced is there, and its file
-    /// system repairs itself when it is mounted. Such an export cannot be resumed.
+    /// If the volume is attached to this host, programs can keep writing. The file is a crash-consistent image from the
+    /// start of the export: it includes all synced data, and its file system recovers when mounted. Such a live export
+    /// cannot be resumed.
     ///
-    /// The file is verified at the end. Run the same command again to resume an interrupted export of
-    /// a detached volume, unless another client has attached it meanwhile: then the content may have
-    /// changed.
+    /// The file is verified at the end. To resume an interrupted export of a detached volume, rerun the command. This
+    /// is not possible if another client has attached the volume since, because the content may have changed.
     Export(export::ExportArgs),
-    /// Create a volume with the content of a file or of standard input.
+    /// Create a volume from a file or standard input.
     ///
-    /// The volume is verified at the end. Run the same command again to resume an interrupted
-    /// import.
+    /// The volume is verified at the end. To resume an interrupted import, rerun the command.
     Import(import::ImportArgs),
-    /// Grow a volume; it may be in use.
+    /// Grow a volume, even while it is in use.
     ///
-    /// Attached clients notice the new size within seconds, and the device of a mount grows with
-    /// it; then enlarge the file system with resize2fs or xfs_growfs. NBD clients see the new size
-    /// when they reconnect.
+    /// Attached clients and mounted devices pick up the new size within seconds. Then grow the file system with
+    /// resize2fs or xfs_growfs. NBD clients see the new size when they reconnect.
     #[command(aliases = ["resize", "extend"])]
     Grow(grow::GrowArgs),
     /// Delete a volume and all of its replicas.
@@ -138,18 +134,17 @@ pub(crate) enum VolumeCommand {
         /// Volume, by id or name.
         #[arg(add = completion::volumes())]
         volume: String,
-        /// Delete it even while attached; its client is fenced.
+        /// Delete the volume even if it is attached, and fence its client.
         #[arg(long)]
         force: bool,
         /// Validate, but delete nothing.
         #[arg(long)]
         dry_run: bool,
-        /// Wait until all replicas are erased, at most for --timeout. If you interrupt the command,
-        /// erasing continues.
+        /// Wait up to --timeout for all replicas to be erased. Erasing continues if you interrupt the command.
         #[arg(long, conflicts_with = "dry_run")]
         wait: bool,
     },
-    /// Recover chunks that lost all in-sync replicas from stale ones; see docs/salvage.md.
+    /// Recover chunks from stale replicas after all in-sync replicas are lost; see docs/recovery.md.
     Salvage(salvage::SalvageArgs),
 }
 

@@ -22,37 +22,37 @@ use crate::{completion, connect, logging, process};
 /// Options of `ashlar chaos drill`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DrillArgs {
-    /// Scenario, as in `ashlar chaos list`.
+    /// Scenario name; see `ashlar chaos list`.
     #[arg(required_unless_present = "file", conflicts_with = "file")]
     name: Option<String>,
-    /// File with a scenario of your own.
+    /// Custom scenario file.
     #[arg(long, value_name = "SCENARIO.toml")]
     file: Option<PathBuf>,
-    /// Nodes that may be struck, such as node-1,node-2. No others ever are.
+    /// Nodes that may be targeted, for example node-1,node-2. Other nodes are never targeted.
     #[arg(long, value_delimiter = ',', required_unless_present = "members")]
     #[arg(add = completion::nodes())]
     nodes: Vec<String>,
-    /// Members of the control plane that may be struck, such as member-1 (default: none).
+    /// Control-plane members that may be targeted, for example member-1 (default: none).
     #[arg(long, value_delimiter = ',', add = completion::members())]
     members: Vec<String>,
-    /// Volumes to watch, by name or id. They are never written.
+    /// Volumes to monitor, by id or name. The drill never writes to them.
     #[arg(long, value_delimiter = ',', required = true, add = completion::volumes())]
     volumes: Vec<String>,
-    /// Longest time of the drill.
+    /// Time limit of the drill, in minutes.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=60))]
     minutes: u64,
-    /// Longest time that a request may wait, in seconds (default: set by the scenario).
+    /// Maximum request latency, in seconds (default: set by the scenario).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     stall_max: Option<u64>,
-    /// Check everything and show what may be struck, but strike nothing.
+    /// Run the checks and show the possible targets, but inject no faults.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     place: RegionArgs,
-    /// Zone to hit (default: the first).
+    /// Target zone (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Write the result to this file too: as a page, or as JSON if it ends in .json.
+    /// Also write a report to this file: HTML, or JSON if the name ends in .json.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }

@@ -16,16 +16,16 @@ use crate::{connect, dev, logging};
 /// Options of `ashlar chaos replay`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChaosReplayArgs {
-    /// What `run` or `soak` printed with -o json, or wrote with --report FILE.json.
+    /// JSON report of `run` or `soak`, from -o json or --report FILE.json.
     #[arg(value_name = "REPORT.json")]
     report: PathBuf,
-    /// Only this round of a soak (default: all).
+    /// Replay only this round of a soak (default: all).
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     round: Option<u32>,
-    /// Kind of region (default: that of the report).
+    /// Kind of region (default: as in the report).
     #[arg(long, value_enum)]
     backend: Option<BackendArg>,
-    /// Folder of the region of `ashlar dev`.
+    /// Folder of the `ashlar dev` region.
     #[arg(long, env = dev::FOLDER_VARIABLE, default_value = dev::FOLDER)]
     dir: PathBuf,
 }

@@ -19,21 +19,21 @@ const HOURS: std::ops::RangeInclusive<f64> = 0.0003..=168.0;
 /// Options of `ashlar chaos soak`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct SoakArgs {
-    /// How long to go on, as in 8 or 0.5. A round that has begun is finished.
+    /// Duration in hours, for example 8 or 0.5. The last round runs to completion.
     #[arg(long, value_parser = hours)]
     hours: Duration,
-    /// Draw the rounds of an earlier soak again (default: others each time).
+    /// Seed of an earlier soak, to repeat its rounds (default: a new seed).
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
     place: RegionArgs,
-    /// Zone to hit (default: the first).
+    /// Target zone (default: the first).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Longest time that a request may take, in seconds (default: set by each scenario).
+    /// Maximum request latency, in seconds (default: set by each scenario).
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..=3600))]
     stall_max: Option<u64>,
-    /// Write the result to this file too: as a page, or for `ashlar chaos replay` if it ends in .json.
+    /// Also write a report to this file: HTML, or JSON for `ashlar chaos replay` if the name ends in .json.
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }

@@ -19,20 +19,19 @@ use crate::volume::node_number;
 /// Options of `ashlar controlplane rescue`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RescueArgs {
-    /// Configuration file (TOML) of the remaining member; its process must be stopped.
+    /// Configuration file (TOML) of the surviving member, which must be stopped.
     #[arg(long, value_name = "FILE")]
     config: PathBuf,
-    /// A lost member that will never run again. Repeat it for each of the others.
+    /// Lost member that will never run again. Repeat for every other member.
     #[arg(long = "lost", value_name = "MEMBER")]
     lost: Vec<u64>,
-    /// A lost node that will never run again with its present data: its stores are revoked
-    /// permanently. Repeatable.
+    /// Lost node that will never run again with its current data. Permanently revokes its stores. Repeatable.
     #[arg(long = "fenced", value_name = "NODE", value_parser = node_number)]
     fenced: Vec<u32>,
-    /// The same for a single store, by id. Repeatable.
+    /// Lost store that will never be used again, by id. Permanently revokes it. Repeatable.
     #[arg(long = "fenced-store", value_name = "STORE")]
     fenced_stores: Vec<StoreId>,
-    /// Name of the operator, for the record (default: the user on this host).
+    /// Operator name to record (default: the current user).
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
     /// Show what would be done, but change nothing.

@@ -30,7 +30,7 @@ pub(super) struct ComposeArgs {
     /// Number of zones, 1 to 3.
     #[arg(long, default_value_t = ZONES_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=3))]
     zones: u8,
-    /// Storage nodes per zone, 1 to 64, or a number for each zone, as in 12,4.
+    /// Storage nodes per zone, 1 to 64, or one count per zone, for example 12,4.
     #[arg(long, default_value_t = NODES_DEFAULT)]
     nodes: NodeCounts,
     /// Control-plane members per zone: 1, 3 or 5.
@@ -38,7 +38,7 @@ pub(super) struct ComposeArgs {
     members: u8,
     #[command(flatten)]
     equipment: ContainerOptions,
-    /// Write it to this file.
+    /// Output file.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
 }

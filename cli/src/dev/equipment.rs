@@ -15,14 +15,14 @@ const DATA: &str = "\"data:/var/lib/ashlar\"";
 /// What containers get.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(super) struct ContainerOptions {
-    /// Give each member and node a disk of its own, which `ashlar chaos` can hurt. The disks are in --dir, and stay
+    /// Give each member and node its own disk, for fault injection with `ashlar chaos`. The disks are in --dir and stay
     /// mounted until `ashlar dev unmount` (needs root, loop devices and FUSE).
     #[arg(long)]
     disks: bool,
-    /// Give each member and node clocks of its own, which `ashlar chaos` can turn or let drift (needs libfaketime).
+    /// Give each member and node its own clocks, which `ashlar chaos` can step or drift (needs libfaketime).
     #[arg(long)]
     clocks: bool,
-    /// The `ashlar` of another release, which `ashlar chaos` can let members and nodes run.
+    /// `ashlar` binary of another release, to which `ashlar chaos` can switch members and nodes.
     #[arg(long, value_name = "PROGRAM")]
     pub(super) other_release: Option<PathBuf>,
 }

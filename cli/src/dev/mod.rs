@@ -58,58 +58,57 @@ pub(crate) struct DevArgs {
     /// Number of zones, 1 to 3 (default: unchanged, or 3 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=3))]
     zones: Option<u8>,
-    /// Storage nodes per zone, 1 to 64, or a number for each zone, as in 12,4 (default: unchanged, or 4
-    /// in a new folder).
+    /// Storage nodes per zone, 1 to 64, or one count per zone, for example 12,4 (default: unchanged, or 4 in a new
+    /// folder).
     #[arg(long)]
     nodes: Option<NodeCounts>,
     /// Control-plane members per zone: 1, 3 or 5 (default: unchanged, or 3 in a new folder).
     #[arg(long)]
     members: Option<u8>,
-    /// Stores per node, each standing for a disk (default: unchanged, or 1 in a new folder). May be
-    /// increased at any start.
+    /// Stores (disks) per node; can be increased at any start (default: unchanged, or 1 in a new folder).
     #[arg(long, value_parser = clap::value_parser!(u8).range(1..=i64::from(config::STORES_MAX)))]
     stores: Option<u8>,
-    /// Give each store only 128 MiB, and let volumes have small chunks: a zone is full within seconds, as
-    /// `ashlar chaos run april-2011` needs it (for this run only).
+    /// Limit each store to 128 MiB and allow small chunks, so that a zone fills within seconds. Required by `ashlar
+    /// chaos run april-2011` (this run only).
     #[arg(long)]
     small: bool,
-    /// Run each process in its own network namespace, connected to a primary and a replication
-    /// network that can be cut like real ones (needs root; kept for later runs in the same folder).
+    /// Run each process in its own network namespace, with primary and replication networks that can be cut (needs
+    /// root; persists for this folder).
     #[arg(long)]
     netns: bool,
-    /// Give each member, and the first store of each node, a disk of its own, which `ashlar chaos` can stall, fill,
-    /// break, damage and switch off (needs root, loop devices and FUSE; kept for later runs in the same folder).
+    /// Give each member and each node's first store its own disk, which `ashlar chaos` can stall, fill, fail, corrupt
+    /// and power off (needs root, loop devices and FUSE; persists for this folder).
     #[arg(long)]
     disks: bool,
-    /// Give each process clocks of its own, which `ashlar chaos` can turn or let drift (needs libfaketime;
-    /// for this run only).
+    /// Give each process its own clocks, which `ashlar chaos` can step or drift (needs libfaketime; this run only).
     #[arg(long)]
     clocks: bool,
-    /// The `ashlar` of another release, which `ashlar chaos` can let members and nodes run (for this run only).
+    /// `ashlar` binary of another release, to which `ashlar chaos` can switch members and nodes (this run only).
     #[arg(long, value_name = "PROGRAM")]
     other_release: Option<PathBuf>,
     /// Attach the demo volume, but do not mount it.
     #[arg(long)]
     no_mount: bool,
-    /// Folder of the cluster; use the same one to continue it.
+    /// Cluster folder. Reuse it to restart the same cluster.
     #[arg(long, global = true, env = FOLDER_VARIABLE, default_value = FOLDER)]
     dir: PathBuf,
     #[command(subcommand)]
     command: Option<DevCommand>,
 }
 
-/// Commands for a running cluster, and for one in containers.
+/// Commands for a running cluster or a containerized one.
 #[derive(Debug, Subcommand)]
 enum DevCommand {
-    /// Stop processes and do not restart them (names as in the log folder: a-node-1, b-member-2).
+    /// Stop processes and keep them stopped.
     ///
-    /// `node-1` is enough if only one zone has such a process.
+    /// Use the names in the log folder, such as a-node-1 or b-member-2. `node-1` is enough if only one zone has such a
+    /// process.
     Stop {
         /// The processes.
         #[arg(required = true, add = completion::processes())]
         names: Vec<String>,
     },
-    /// Kill processes (SIGKILL) and do not restart them.
+    /// Kill processes (SIGKILL) and keep them stopped.
     Kill {
         /// The processes.
         #[arg(required = true, add = completion::processes())]
@@ -121,9 +120,9 @@ enum DevCommand {
         #[arg(required = true, add = completion::processes())]
         names: Vec<String>,
     },
-    /// Print a file for Docker Compose with a region of another size, or with disks and clocks for `ashlar chaos`.
+    /// Print a Docker Compose file for a region of a custom size, optionally with disks and clocks for `ashlar chaos`.
     Compose(compose::ComposeArgs),
-    /// Unmount the disks of containers that are down, and those that a killed `dev` has left.
+    /// Unmount the disks of stopped containers, and disks left by a killed `dev`.
     Unmount,
 }
 

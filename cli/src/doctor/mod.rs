@@ -26,14 +26,14 @@ mod zone;
 /// Options of `ashlar doctor`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DoctorArgs {
-    /// Configuration file of a node or member on this host; repeatable (default: those of the `dev`
-    /// cluster, if commands refer to it).
+    /// Configuration file of a node or member on this host; repeatable (default: the files of the `dev` cluster, if it
+    /// is the target).
     #[arg(long = "config", value_name = "FILE")]
     configs: Vec<PathBuf>,
     /// Check only this zone.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Show also the checks that found nothing. They are always in JSON and YAML.
+    /// Also show checks that passed. JSON and YAML output always includes them.
     #[arg(long)]
     all: bool,
 }

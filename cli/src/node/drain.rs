@@ -20,17 +20,16 @@ use crate::{GlobalArgs, size};
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     which: NodeSelector,
-    /// Wait until the node is empty, however long that takes. If you interrupt the command, the
-    /// drain continues.
+    /// Wait until the node is empty, with no timeout. The drain continues if you interrupt the command.
     #[arg(long, conflicts_with_all = ["dry_run", "cancel"])]
     wait: bool,
-    /// Cancel the drain: the node keeps its remaining replicas and takes new ones.
+    /// Cancel the drain. The node keeps its remaining replicas and accepts new ones.
     #[arg(long)]
     cancel: bool,
     /// Check whether the node can be drained and show what would move, but change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Token that makes a repeated command the same call (default: a new one for each command).
+    /// Idempotency token, for safely retrying the command (default: a new token).
     #[arg(long)]
     client_token: Option<String>,
 }

@@ -18,7 +18,7 @@ use crate::render::{Renderer, Show, bar, counted};
 pub(crate) struct ReuseArgs {
     #[command(flatten)]
     which: NodeSelector,
-    /// Wait until nothing holds the node back, however long that takes.
+    /// Wait until the disks are safe to wipe, with no timeout.
     #[arg(long)]
     wait: bool,
 }

@@ -16,14 +16,14 @@ const NAMED_MAX: usize = 5;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true).multiple(true))]
 pub(crate) struct LimitArgs {
-    /// Searches for space that each node may start per second. With 0 no missing replica goes to another node, even
-    /// if writes wait.
+    /// Maximum placement searches per node per second. With 0, no missing replica is rebuilt on another node, even if
+    /// writes are blocked.
     #[arg(long, group = "what", value_name = "N", value_parser = clap::value_parser!(u32).range(..=100))]
     searches: Option<u32>,
-    /// What all nodes together copy per second for chunks that have two replicas or more, for example 200MiB.
+    /// Maximum copy rate per second across all nodes, for example 200MiB. Applies to chunks with at least two replicas.
     #[arg(long, group = "what", value_name = "SIZE", value_parser = rate)]
     copy_rate: Option<u64>,
-    /// Nodes that get no new replicas, separated by commas. With `all`, only nodes get any that are added later.
+    /// Comma-separated nodes to close to new replicas. `all` closes all current nodes, but not nodes added later.
     #[arg(long, group = "what", value_name = "NODE,...", value_delimiter = ',', value_parser = closed)]
     close: Vec<CloseArg>,
     /// Remove all limits.
@@ -32,8 +32,8 @@ pub(crate) struct LimitArgs {
     /// Zone, if the region has several.
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
-    /// Go on although a member of the control plane does not answer. If it has an earlier release, it ends when it
-    /// returns, until it is upgraded.
+    /// Proceed even if a control-plane member is unreachable. If that member runs an older release, it exits on
+    /// rejoining until it is upgraded.
     #[arg(long)]
     force: bool,
     /// Validate, but change nothing.

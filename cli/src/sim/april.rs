@@ -27,39 +27,39 @@ pub(crate) struct AprilArgs {
     /// Seed of the run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Storage nodes of the zone.
+    /// Number of storage nodes.
     #[arg(long, default_value_t = April::USUAL.nodes, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(8..=255))]
     nodes: u32,
-    /// Volumes of the zone.
+    /// Number of volumes.
     #[arg(long, default_value_t = April::USUAL.volumes, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(40..=10_000))]
     volumes: u32,
     /// Simulated time for which a third of the nodes is cut off, for example 300s.
     #[arg(long, default_value = "120s", value_parser = super::span)]
     cut: Duration,
-    /// Simulated time for which the zone is watched after healing, 60s at least (default: until it has recovered, at
-    /// most 180s).
+    /// Simulated time to observe the zone after healing, at least 60s (default: until it recovers, at most 180s).
     #[arg(long, value_parser = super::span)]
     watch: Option<Duration>,
-    /// Protections to switch off, separated by commas.
+    /// Comma-separated protections to disable.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PROTECTION,...")]
     without: Vec<Protection>,
-    /// Run all combinations of protections instead, with each seed of a range, as in 0..10. Those of --without stay off.
+    /// Compare all combinations of protections over this range of seeds, for example 0..10. Protections in --without
+    /// stay disabled.
     #[arg(long, value_name = "SEEDS", value_parser = super::seed_range)]
     #[arg(conflicts_with = "seed")]
     compare: Option<Range<u64>>,
-    /// Of these combinations only: all on, each one off, and all off.
+    /// Compare only these combinations: all on, each one off, and all off.
     #[arg(long, requires = "compare")]
     one_by_one: bool,
-    /// Of these combinations only the eight of the three protections that AWS named: the search budget goes with the
-    /// backoff.
+    /// Compare only the eight combinations of the three protections that AWS named; the search budget is toggled with
+    /// the backoff.
     #[arg(long, requires = "compare", conflicts_with = "one_by_one")]
     three: bool,
-    /// Draw the stuck volumes over time into this file.
+    /// Plot stuck volumes over time to this file.
     #[arg(long, value_name = "FILE.svg")]
     plot: Option<PathBuf>,
-    /// Keep the result of each run in this folder, and use those that are there: a comparison that was interrupted goes on.
+    /// Cache each run's result in this folder, so that an interrupted comparison can resume.
     #[arg(long, value_name = "DIR")]
     keep: Option<PathBuf>,
 }
@@ -67,11 +67,11 @@ pub(crate) struct AprilArgs {
 /// Protections that can be switched off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Protection {
-    /// Searches for new replicas are limited for each node and in a large interruption.
+    /// Rate-limit placement searches, per node and during a large interruption.
     SearchBudget,
-    /// New volumes leave room to lost replicas.
+    /// Reserve free space for rebuilding lost replicas.
     Headroom,
-    /// Searches back off, and former replicas are preferred.
+    /// Back off searches and prefer former replicas.
     Backoff,
     /// Nodes can close any number of requests at once without crashing.
     SafeClose,

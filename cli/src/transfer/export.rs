@@ -32,11 +32,11 @@ const NOTES: &str = ".ashlar-export";
 /// Options of `ashlar volume export`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ExportArgs {
-    /// Volume to export, by id or name; detached, or attached to this host.
+    /// Volume to export, by id or name. Must be detached or attached to this host.
     #[arg(add = completion::volumes())]
     volume: String,
-    /// Output file; `-` for standard output. Unwritten blocks become holes. An interrupted export of
-    /// a detached volume is resumed with the help of FILE.ashlar-export.
+    /// Output file, or `-` for standard output. Unwritten blocks become holes. An interrupted export of a detached
+    /// volume resumes from FILE.ashlar-export.
     file: PathBuf,
     #[command(flatten)]
     place: AttachFolder,

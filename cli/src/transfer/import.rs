@@ -41,14 +41,13 @@ const FORM_IN_SUBJECT: usize = 5;
 /// Options of `ashlar volume import`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportArgs {
-    /// Input: a file, a block device, a pipe, or `-` for standard input. An interrupted import of a
-    /// file is resumed with the help of FILE.ashlar-import. A pipe is first copied to $TMPDIR or
-    /// /var/tmp, unless --size is given.
+    /// Input file, block device or pipe, or `-` for standard input. An interrupted file import resumes from
+    /// FILE.ashlar-import. A pipe is first copied to $TMPDIR or /var/tmp, unless --size is given.
     file: PathBuf,
     /// Name of the new volume, unique in its zone.
     #[arg(long)]
     name: String,
-    /// Zone of the new volume (default: the zone of the member that answers first).
+    /// Zone of the new volume (default: that of the first member to respond).
     #[arg(long, add = completion::zones())]
     zone: Option<String>,
     /// Size of the volume (default: size of the content, rounded up to 4 KiB).
@@ -57,11 +56,10 @@ pub(crate) struct ImportArgs {
     /// Number of replicas, 1 to 5.
     #[arg(long, default_value_t = COPIES_USUAL)]
     copies: u32,
-    /// Format of the file (default: zstd if it is that or its name ends in .zst, otherwise raw).
+    /// Format of the file (default: zstd if detected or if the name ends in .zst, otherwise raw).
     #[arg(long, value_enum)]
     form: Option<FileFormat>,
-    /// Import the bytes as they are, even if they are an image in another format or compressed;
-    /// the same as --form raw.
+    /// Import the bytes unchanged, even if they are compressed or in another image format. Same as --form raw.
     #[arg(long, conflicts_with = "form")]
     raw: bool,
 }

@@ -57,7 +57,7 @@ const ZSTD_LEVEL: i32 = 3;
 pub(crate) enum FileFormat {
     /// Raw content.
     Raw,
-    /// Compressed content; `zstd -d` restores it.
+    /// Compressed; decompress with `zstd -d`.
     Zstd,
 }
 

@@ -29,24 +29,24 @@ pub(crate) struct GrowArgs {
     /// Volume, by id or name.
     #[arg(add = completion::volumes())]
     volume: String,
-    /// New total size, for example 20GiB; or +10GiB for so much more.
+    /// New total size, for example 20GiB, or an increment, for example +10GiB.
     #[arg(
         value_parser = size::new_size,
         allow_hyphen_values = true,
         required_unless_present = "named_size"
     )]
     size: Option<NewSize>,
-    /// The same, as `create` takes it.
+    /// New size, given as an option as in `create`.
     #[arg(long = "size", value_name = "SIZE", value_parser = size::new_size, conflicts_with = "size")]
     named_size: Option<NewSize>,
     /// Validate and place the new chunks, but change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Wait until the volume has the new size, at most for --timeout, and its device on this host
-    /// too. If you interrupt the command, it continues to grow.
+    /// Wait up to --timeout for the volume, and its device on this host, to reach the new size. The volume keeps
+    /// growing if you interrupt the command.
     #[arg(long, conflicts_with = "dry_run")]
     wait: bool,
-    /// Token that makes a repeated command the same call (default: a new one for each command).
+    /// Idempotency token, for safely retrying the command (default: a new token).
     #[arg(long)]
     client_token: Option<String>,
 }

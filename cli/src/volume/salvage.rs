@@ -23,26 +23,26 @@ pub(crate) struct SalvageArgs {
     /// Index of a chunk to salvage; repeatable (default: all that need it).
     #[arg(long = "chunk", value_name = "N")]
     chunks: Vec<u32>,
-    /// A lost node that will never run again with its present data: its stores that were in sync
-    /// are revoked permanently. Repeatable.
+    /// Lost node that will never run again with its current data. Permanently revokes its stores that were in sync.
+    /// Repeatable.
     #[arg(long = "fenced", value_name = "NODE", value_parser = node_number, add = completion::nodes_of_one_zone())]
     fenced: Vec<u32>,
-    /// The same for a single store, by id. Repeatable.
+    /// Lost store that will never be used again, by id. Permanently revokes it. Repeatable.
     #[arg(long = "fenced-store", value_name = "STORE")]
     fenced_stores: Vec<String>,
-    /// Node whose stale replicas to use (default: for each chunk, the replica that lost least).
+    /// Node whose stale replicas to use (default: for each chunk, the replica with the least data loss).
     #[arg(long, value_name = "NODE", value_parser = node_number, add = completion::nodes_of_one_zone())]
     from: Option<u32>,
-    /// Name of the operator, for the record (default: the user on this host).
+    /// Operator name to record (default: the current user).
     #[arg(long, value_name = "NAME")]
     operator: Option<String>,
-    /// Token that makes a repeated command the same call (default: a new one for each command).
+    /// Idempotency token, for safely retrying the command (default: a new token).
     #[arg(long)]
     client_token: Option<String>,
     /// Show what would be done for each chunk, but change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Delete the record of possible losses, after you have checked the data.
+    /// Clear the record of possible data loss. Check the data first.
     #[arg(long, conflicts_with_all = ["chunks", "fenced", "fenced_stores", "from", "operator"])]
     acknowledge: bool,
 }
