@@ -38,14 +38,13 @@ const HOST_FOLDER: &str = "/var/lib/ashlar/attach";
 /// Environment variable that sets the folder of all attachments.
 const FOLDER_VARIABLE: &str = "ASHLAR_ATTACH_DIR";
 
-/// Timeout for a daemon in the background to serve; the attach call itself waits for nodes.
+/// Timeout for a background daemon to start serving; the attach call itself waits for nodes.
 const SERVES_WITHIN: Duration = Duration::from_secs(45);
 
-/// Interval of status requests meanwhile.
+/// Status polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Daemons that are asked for their status at once. Those that stand still usually do so together, and each takes
-/// seconds to be given up.
+/// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
 const ASKED_MAX: usize = 64;
 
 /// The folder of this host's attachments.
@@ -125,8 +124,8 @@ impl AttachArgs {
         }
     }
 
-    /// Command line of an unattended daemon with these arguments; does not depend on the working folder. With
-    /// `resume`, it takes the volume from no other client.
+    /// Command line of an unattended daemon with these arguments; independent of the working folder. With `resume`, it
+    /// never takes the volume from another client.
     fn of_daemon(&self, global: &GlobalArgs, resume: bool) -> Result<Vec<String>, Failure> {
         let absolute = |path: &Path| {
             let absolute = std::path::absolute(path).map(|path| path.display().to_string());
@@ -162,7 +161,7 @@ impl AttachArgs {
 }
 
 impl AttachFolder {
-    /// For commands without the option: where `attach` puts its folders by default.
+    /// The default location, for commands without the option.
     fn of_host() -> Self {
         let named = std::env::var_os(FOLDER_VARIABLE).filter(|folder| !folder.is_empty());
         Self { state: named.map(PathBuf::from) }
@@ -190,17 +189,17 @@ impl AttachFolder {
     }
 }
 
-/// Stands before the name of a volume that would hide its folder, or lead out of it. No name has it.
+/// Prefix for volume names that would make the folder hidden or escape its parent. Not valid in a volume name.
 const DOT_MARK: &str = "+";
 
-/// Name of the folder of a volume's attachment. Every name that a volume can have gives one.
+/// Name of a volume's attachment folder. Defined for every valid volume name.
 fn folder_name(volume: &str) -> Option<String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     let mark = if volume.starts_with('.') { DOT_MARK } else { "" };
     (!volume.is_empty() && volume.chars().all(plain)).then(|| format!("{mark}{volume}"))
 }
 
-/// The volume, as it was given, to whose attachment the folder belongs.
+/// The volume id or name, as the user gave it, that an attachment folder belongs to.
 pub(crate) fn volume_of(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy();
     name.strip_prefix(DOT_MARK).unwrap_or(&name).to_owned()
@@ -209,7 +208,7 @@ pub(crate) fn volume_of(folder: &Path) -> String {
 /// Attaches a volume.
 ///
 /// # Errors
-/// What the control plane or the host refused.
+/// Any error from the control plane or the host.
 pub(crate) fn attach(
     arguments: &AttachArgs,
     global: &GlobalArgs,
@@ -268,10 +267,10 @@ fn would_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAtta
     })
 }
 
-/// The status of the volume's daemon on this host, which is started if there is none.
+/// Returns the status of the volume's daemon on this host, starting one if necessary.
 ///
 /// # Errors
-/// What the control plane or the host refused.
+/// Any error from the control plane or the host.
 pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonStatus, Failure> {
     let folder = arguments.place.folder(global, &arguments.volume)?;
     if let Ok(status) = daemon::status(&folder) {
@@ -284,11 +283,11 @@ pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<Daem
     }
 }
 
-/// Waits for a daemon that another process is starting in the same folder, and which has locked the folder but does
-/// not answer yet. None if there is no such daemon, or it fails.
+/// Waits for a daemon that another process is starting, and that has locked the folder but does not respond yet. `None`
+/// if there is no such daemon, or it fails.
 fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
-    // Nobody listens yet, or the one before it is ending.
+    // The new daemon is not listening yet, or the previous one is exiting.
     let answers_later = |kind| {
         matches!(kind, NotFound | BrokenPipe | ConnectionRefused | ConnectionReset | UnexpectedEof)
     };
@@ -307,10 +306,10 @@ fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
     None
 }
 
-/// Waits for the holder of a dead daemon to start the next one.
+/// Waits for the holder to restart a dead daemon.
 ///
 /// # Errors
-/// There is no holder that starts it, or it does not serve in time.
+/// If no holder restarts it, or it does not serve in time.
 pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
     let name = volume_of(folder);
     let failed = |kind| Failure::new(kind, format!("restart the attach daemon of volume {name}"));
@@ -336,8 +335,7 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
     }
 }
 
-/// Whether a daemon that does not answer may soon: it is busy, has just been started, or is started again by the holder
-/// of its file.
+/// Whether an unresponsive daemon may respond soon: it is busy, has just started, or is being restarted by its holder.
 pub(crate) fn is_starting(folder: &Path) -> bool {
     let starts_again = |holder: Option<HolderStatus>| holder.is_some_and(|it| it.starts_again);
     daemon::is_locked(folder) || holder::status(folder).is_ok_and(starts_again)
@@ -366,12 +364,12 @@ pub(crate) struct SilentDaemon {
     pub(crate) cause: String,
 }
 
-/// The attachments of this host, as their daemons say, and those whose daemons say nothing.
+/// The status of each attachment on this host, and the attachments whose daemons do not respond.
 pub(crate) fn here(global: &GlobalArgs) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
     below(&AttachFolder::of_host().root(global))
 }
 
-/// The same for the attachments below a folder.
+/// Like `here`, for the attachments under `root`.
 fn below(root: &Path) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
     let ask = |(folder, volume, name): &(PathBuf, String, String)| {
         daemon::status(folder).map_err(|error| {
@@ -394,7 +392,7 @@ fn below(root: &Path) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
     (answers, silent)
 }
 
-/// What this host keeps of attachments, whether their daemons live or not: folder, id and name.
+/// Folder, id and name of each attachment saved on this host, whether or not its daemon is running.
 pub(crate) fn kept(global: &GlobalArgs) -> Vec<(PathBuf, String, String)> {
     daemon::list(&AttachFolder::of_host().root(global))
 }
@@ -423,8 +421,8 @@ fn config_of(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonConfig
     })
 }
 
-/// How the holder is started, which keeps the daemon's file between two daemons, and how the holder starts the next
-/// daemon.
+/// The commands that start the holder, which keeps the volume's file alive across daemon restarts, and with which the
+/// holder restarts the daemon.
 fn holder_command(arguments: &AttachArgs, global: &GlobalArgs) -> Result<HolderCommand, Failure> {
     let program = std::env::current_exe()
         .map_err(|error| Failure::new(FailureKind::Error, "find this program").because(error))?;
@@ -443,7 +441,8 @@ fn can_fuse() -> bool {
     open && (nix::unistd::geteuid().is_root() || helper())
 }
 
-/// Name of this client in a volume's status: its host alone, because an attachment outlives the daemon that made it.
+/// Name of this client in a volume's status. Only the host name, because an attachment outlives the daemon that created
+/// it.
 fn client_name() -> String {
     match fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim() {
         "" => "unknown host".to_owned(),
@@ -454,16 +453,16 @@ fn client_name() -> String {
 fn be_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = || format!("attach volume {}", arguments.volume);
     let config = config_of(arguments, global)?;
-    // A daemon that the holder starts has nobody who reads what it says first.
+    // If the holder started this daemon, no command is reading its startup output.
     let log_from_now = arguments.unattended.then_some(arguments.resume);
     let serve = || serve(config.clone(), log_from_now, &what());
     daemon::isolate(&config, serve)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?
 }
 
-/// Runs the daemon until it ends. A signal stops it in good order, a second one without waiting for the last writes
-/// of mounted file systems. `log_from_now` is for a daemon with a log file of its own: whether to look at its size now
-/// or later.
+/// Runs the daemon until it exits. The first signal stops it gracefully; a second one skips the final writes of mounted
+/// file systems. For a daemon with its own log file, `log_from_now` selects whether the first size check runs now or
+/// later.
 fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result<(), Failure> {
     connect::runtime()?.block_on(async {
         let folder = config.state_dir.clone();
@@ -507,7 +506,7 @@ fn in_background(
         check_volume(arguments, global)?;
     }
     fs::create_dir_all(folder).map_err(failed)?;
-    // Not worth a refusal.
+    // A failure here should not fail the attach.
     log::shorten(folder).ok();
     let log_path = folder.join(LOG);
     let log = OpenOptions::new().create(true).append(true).open(&log_path).map_err(failed)?;
@@ -515,7 +514,7 @@ fn in_background(
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(arguments.of_daemon(global, false)?);
     let mut child = command
-        // The working folder may be on a mount, which the daemon would keep in use.
+        // The working folder may be on a mount, which the daemon would keep busy.
         .current_dir("/")
         .env_remove(process::PARENT_VARIABLE)
         .env("NO_COLOR", "1")
@@ -529,8 +528,8 @@ fn in_background(
         .ok_or_else(|| ended(&what(), &mut child, &log_path, said_before))
 }
 
-/// Checks that the volume exists before a daemon is started for it, so that a wrong name or endpoint is reported at
-/// once. Not called for a kept attachment, which needs no control plane.
+/// Checks that the volume exists before starting a daemon, so that a wrong name or endpoint is reported immediately.
+/// Not called for a saved attachment, which needs no control plane.
 fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = format!("attach volume {}", arguments.volume);
     let found = ZoneClient::find(global)?.ask(&what, |channel| {
@@ -541,7 +540,7 @@ fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failu
     found.map(drop)
 }
 
-/// The daemon's status once it answers; none if it has ended, or takes too long.
+/// Waits for the daemon's status; `None` if it exits or times out.
 fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
     let deadline = Instant::now() + SERVES_WITHIN;
     while Instant::now() < deadline {
@@ -558,7 +557,7 @@ fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
     None
 }
 
-/// The error of a daemon in the background that failed to start, from its log.
+/// Reads the startup error of a background daemon from its log.
 fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     let next = format!("look at {}", log.display());
     let Ok(Some(status)) = child.try_wait() else {
@@ -576,7 +575,7 @@ fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
     if let Some((_, reason)) = first.strip_suffix(']').and_then(|line| line.rsplit_once('[')) {
         failure = failure.with_reason(reason);
     }
-    // The first line repeats what was to be done.
+    // The first line only repeats the failed operation.
     for line in words.lines().skip(1).filter(|line| !line.trim_start().starts_with("try: ")) {
         failure = failure.because(line.trim().trim_start_matches("why: "));
     }
@@ -604,7 +603,7 @@ pub(crate) fn from_daemon(what: &str, error: &DaemonError) -> Failure {
 struct WouldAttach {
     volume: String,
     name: String,
-    /// It would only be read.
+    /// The attachment would be read-only.
     read_only: bool,
     /// The client that has it attached and would be fenced.
     taken_from: Option<String>,
@@ -624,7 +623,7 @@ impl Show for WouldAttach {
     }
 }
 
-/// The generation of a daemon's attachment, or that it is a reader.
+/// Describes a daemon's access: its attachment's generation, or that it is a reader.
 pub(crate) fn right(status: &DaemonStatus) -> String {
     match status.generation {
         0 => "reads beside whoever has it attached".to_owned(),
@@ -693,7 +692,7 @@ mod tests {
             UnixListener::bind(folder.join("control.sock")).unwrap()
         });
         thread::spawn(move || {
-            // Each of them answers when the other one has been asked too.
+            // Each daemon responds only after the other one has received its request too.
             let callers = daemons.map(|daemon| BufReader::new(daemon.accept().unwrap().0));
             for mut caller in callers {
                 caller.read_line(&mut String::new()).unwrap();

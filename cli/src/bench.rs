@@ -21,10 +21,10 @@ use crate::failure::{Failure, FailureKind};
 use crate::render::{Renderer, Show, columns};
 use crate::{GlobalArgs, completion, dev, logging, process, size};
 
-/// Time limit at the end for requests in flight and for the detach call.
+/// Shutdown timeout for in-flight requests and the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);
 
-/// Detach calls at the same time.
+/// Maximum concurrent detach calls.
 const DETACHED_AT_ONCE: usize = 32;
 
 /// Options of `ashlar bench`.
@@ -66,7 +66,7 @@ pub(crate) struct BenchArgs {
 }
 
 impl BenchArgs {
-    /// The volumes, for people.
+    /// The volumes, formatted for display.
     fn names(&self) -> String {
         match self.volumes.as_slice() {
             [one] => one.clone(),
@@ -118,7 +118,7 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
     let sizes = devices.iter().map(|device| device.0.geometry().size_bytes());
     let mut each_bytes = sizes.chain(arguments.span).min().unwrap_or_default();
     if devices.len() > 1 {
-        // Or the blocks of the next volume would not be aligned.
+        // Keeps the next volume's blocks aligned.
         each_bytes -= each_bytes.checked_rem(arguments.block).unwrap_or_default();
     }
     let workload = Workload {
@@ -134,8 +134,8 @@ async fn measure(arguments: &BenchArgs, zone: &ZoneClient) -> Result<BenchReport
         span_bytes: each_bytes.saturating_mul(devices.len() as u64),
         seed: arguments.seed,
     };
-    // A task of its own: between its tasks and the future that it was started with, a runtime looks at all sockets,
-    // which would be twice more for each operation.
+    // Spawn a separate task: the runtime polls all sockets whenever it switches between its tasks and its main future,
+    // which would add two polls per operation.
     let (fill, joined) = (arguments.fill, ConcatDevice { devices, each_bytes });
     let load =
         spawn_named("bench", async move { (run_workload(&joined, &workload, fill).await, joined) });
@@ -166,7 +166,7 @@ async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<OfVolume>
     Ok(attached)
 }
 
-/// Returns the first failure; the other volumes are detached all the same.
+/// Returns the first failure, but still detaches the other volumes.
 async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
     let detach = async |volume: OfVolume| {
         let what = format!("detach {}", volume.0.id());
@@ -176,7 +176,7 @@ async fn detach_all(volumes: Vec<OfVolume>) -> Result<(), Failure> {
     each.collect::<Vec<_>>().await.into_iter().collect()
 }
 
-/// Fills the device first, if wanted, which is not measured.
+/// Optionally fills the device first; the fill is not measured.
 async fn run_workload(
     device: &ConcatDevice<OfVolume>,
     workload: &Workload,
@@ -216,7 +216,7 @@ impl Device for OfVolume {
     }
 }
 
-/// The report in a form that can be printed.
+/// Printable view of the report.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct BenchView(BenchReport);

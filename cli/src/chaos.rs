@@ -1,7 +1,7 @@
-//! `ashlar chaos`: injects faults into a running region, and judges how it copes.
+//! `ashlar chaos`: injects faults into a running region and checks its behaviour.
 //!
-//! Faults, load and verdict are in `chaos/`. This file finds the region, shows the progress, and
-//! prints the result; those of several runs are in `soak.rs` and `replay.rs`, those of drills in `drill.rs`.
+//! Faults, workload and verdict are in `chaos/`. This file finds the region, shows progress and prints the result of a
+//! single run. See `soak.rs` and `replay.rs` for multiple runs, and `drill.rs` for drills.
 
 use std::fs;
 use std::io::{self, IsTerminal};
@@ -35,7 +35,7 @@ mod soak;
 
 use own_region::OwnRegion;
 
-/// State file of the runs on containers.
+/// State file for runs against containers.
 const COMPOSE_FILE: &str = "chaos-compose.jsonl";
 
 /// Commands for failure injection.
@@ -162,7 +162,7 @@ impl BackendArg {
 /// Runs a command.
 ///
 /// # Errors
-/// If there is no region or scenario, or the region does not cope.
+/// If there is no region or scenario, or the run fails.
 pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failure> {
     match command {
         ChaosCommand::List => {
@@ -184,7 +184,7 @@ pub(crate) fn run(command: &ChaosCommand, output: &Renderer) -> Result<(), Failu
     }
 }
 
-/// Undoes what is left on each backend; a failure on one does not keep the others from it.
+/// Cleans up each backend, continuing after a failure.
 fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(), Failure> {
     let (mut cleaned, mut outcome) = (CleanView::default(), Ok(()));
     for backend in to_clean(backend, dir) {
@@ -203,7 +203,7 @@ fn clean(backend: Option<BackendArg>, dir: &Path, output: &Renderer) -> Result<(
     outcome
 }
 
-/// The backend that is named; otherwise each whose state file is there.
+/// The given backend, or else every backend that has a state file.
 fn to_clean(backend: Option<BackendArg>, dir: &Path) -> Vec<BackendArg> {
     let files = [(BackendArg::Processes, dev::CHAOS_FILE), (BackendArg::Compose, COMPOSE_FILE)];
     let left = files.into_iter().filter(|(_, file)| dir.join(file).exists());
@@ -227,7 +227,7 @@ impl RegionArgs {
         Ok(region)
     }
 
-    /// Undoes what a killed run has left.
+    /// Cleans up after a killed run.
     fn clean(&self) -> Result<UndoLog, Failure> {
         let region = self.region()?;
         let left = connect::runtime()?.block_on(ashlar_chaos::clean(&region));
@@ -308,7 +308,7 @@ fn run_scenario(arguments: &ChaosRunArgs, output: &Renderer) -> Result<(), Failu
     let outcome = connect::runtime()?.block_on(async {
         let mut signals = StopSignals::new()?;
         let mut place = arguments.place.clone();
-        // Ends with this block, when everything is undone.
+        // The region stops at the end of this block, after cleanup.
         let _own = match own_region::wanted(&scenario, &place)? {
             Some(wanted) => {
                 let folder = own_region::folder(&place.dir, &scenario.name);
@@ -325,7 +325,7 @@ fn run_scenario(arguments: &ChaosRunArgs, output: &Renderer) -> Result<(), Failu
     });
     bar.finish_and_clear();
     let view = ChaosView(outcome?);
-    // The result comes first: it took minutes, and the file may have no place.
+    // Print the result first: it took minutes, and writing the file may fail.
     let shown = output.show(&view);
     let file = arguments.report.as_deref();
     let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
@@ -342,7 +342,7 @@ fn scenario(file: Option<&Path>, name: Option<&str>) -> Result<Scenario, Failure
     scenario.map_err(|error| invalid(&error))
 }
 
-/// Writes a result, as JSON if the file is called so, and as a page otherwise.
+/// Writes a report: JSON if the file name ends in `.json`, otherwise HTML.
 fn write_report(
     file: &Path,
     report: &impl Serialize,
@@ -357,7 +357,7 @@ fn is_data(file: &Path) -> bool {
     file.extension().is_some_and(|extension| extension == "json")
 }
 
-/// A failed verdict is the greater failure; a page that could not be written is named with it.
+/// A failed verdict takes precedence; a report write error is appended to it.
 fn conclude(verdict: Result<(), Failure>, written: Result<(), String>) -> Result<(), Failure> {
     match (verdict, written) {
         (verdict, Ok(())) => verdict,
@@ -369,7 +369,7 @@ fn conclude(verdict: Result<(), Failure>, written: Result<(), String>) -> Result
     }
 }
 
-/// A failed verdict is the failure of the command.
+/// Converts a failed verdict into a command failure.
 fn verdict(report: &RunReport) -> Result<(), Failure> {
     if report.passed {
         return Ok(());
@@ -382,7 +382,7 @@ fn verdict(report: &RunReport) -> Result<(), Failure> {
     }))
 }
 
-/// A run takes minutes: refuse a report that could not be written then.
+/// Rejects an unwritable report path up front, because a run takes minutes.
 fn check_file(file: &Path) -> Result<(), Failure> {
     if file.is_dir() {
         return Err(Failure::new(FailureKind::Usage, format!("write {}", file.display()))
@@ -409,7 +409,7 @@ fn invalid(error: &ScenarioError) -> Failure {
     }
 }
 
-/// Shows the load; hidden if the output is for programs or not a terminal.
+/// Progress display for the workload; hidden if the output is machine-readable or not a terminal.
 fn progress(format: Format) -> ProgressBar {
     let is_shown = format == Format::Table && io::stderr().is_terminal();
     if is_shown { ProgressBar::new_spinner() } else { ProgressBar::hidden() }
@@ -419,7 +419,7 @@ fn show(bar: &ProgressBar, notice: RunNotice) {
     match notice {
         RunNotice::Event(line) => bar.println(line),
         RunNotice::Load(load) => bar.set_message(load_text(load)),
-        // Only several runs have them.
+        // Only multi-run commands have rounds.
         RunNotice::Round { .. } => {}
     }
 }
@@ -428,13 +428,13 @@ fn load_text(load: LoadStatus) -> String {
     format!("{} requests, the oldest waits {:.1} s", load.requests, load.waits.as_secs_f64())
 }
 
-/// A scenario in a form that can be printed.
+/// Printable view of a scenario.
 #[derive(Debug, Serialize)]
 struct ScenarioView {
     name: String,
     about: String,
     backends: Vec<RegionKind>,
-    /// Options of `ashlar dev` for the region that it needs for itself; absent if it runs beside others.
+    /// `ashlar dev` options for the dedicated region it needs; absent if it can share a region.
     #[serde(skip_serializing_if = "Option::is_none")]
     own_region: Option<String>,
     /// Its region needs `--other-release`.
@@ -492,7 +492,7 @@ impl Show for CleanView {
     }
 }
 
-/// A report in a form that can be printed.
+/// Printable view of a report.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct ChaosView(RunReport);

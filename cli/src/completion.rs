@@ -150,15 +150,14 @@ pub(crate) fn zones() -> ArgValueCandidates {
     })
 }
 
-/// Completes nodes of all zones, so that each name means one node.
+/// Completes nodes of all zones, with unambiguous names.
 pub(crate) fn nodes() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         node_names(&all_nodes()).into_iter().map(CompletionCandidate::new).collect()
     })
 }
 
-/// Completes nodes of the zone that the command is about anyway. Numbers used in several zones
-/// appear once.
+/// Completes nodes for a command that already targets one zone. Numbers used in several zones appear once.
 pub(crate) fn nodes_of_one_zone() -> ArgValueCandidates {
     ArgValueCandidates::new(|| {
         let mut numbers: Vec<u32> = all_nodes().iter().map(|node| node.id).collect();
@@ -177,7 +176,7 @@ fn all_nodes() -> Vec<v1::Node> {
     answer.unwrap_or_default().nodes
 }
 
-/// Names that the commands for nodes accept: with the zone if several zones have such a number.
+/// Names that node commands accept: zone-qualified if several zones use the number.
 fn node_names(nodes: &[v1::Node]) -> Vec<String> {
     let name = |node: &v1::Node| match nodes.iter().filter(|other| other.id == node.id).count() {
         1 => format!("node-{}", node.id),

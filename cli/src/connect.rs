@@ -1,8 +1,8 @@
-//! Asks the control plane, any member of any zone: which addresses, how often, how long, and what its errors mean here.
+//! Control-plane client for commands: endpoints, retries, timeouts and error mapping.
 //!
-//! Any member answers, so addresses are tried in turn until one does or the deadline passes. Every
-//! call carries the deadline of its try; those that change something carry a client token made once per
-//! command, so a second try is the same call. gRPC codes become exit codes in one place.
+//! Any member of any zone can serve a call, so endpoints are tried in turn until one responds or the deadline passes.
+//! Each attempt carries its own deadline. Mutating calls carry a client token generated once per command, so retries
+//! are idempotent. gRPC codes are mapped to exit codes in one place.
 
 use std::future::Future;
 use std::time::Duration;
@@ -26,32 +26,32 @@ use crate::dev;
 use crate::failure::{self, Failure, FailureKind};
 use crate::settings::Settings;
 
-/// How long one address may take to accept a connection.
+/// Connect timeout per endpoint.
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
-/// How long a zone that another one cannot reach is expected back: it may be electing a leader.
+/// How long to retry a zone that another zone reports as unreachable: it may be electing a leader.
 const ZONE_BACK_WITHIN: Duration = Duration::from_secs(3);
 
-/// With less time left another try would bring no answer.
+/// Minimum remaining time for another attempt to be useful.
 const WORTH_ASKING: Duration = Duration::from_millis(500);
 
-/// How addresses of the control plane are written.
+/// Example of the endpoint syntax.
 const EXAMPLE: &str = "addresses with their ports, as in 10.1.0.11:7100,10.1.0.12:7100";
 
-/// The control plane, as a command sees it: members of one zone or of several.
+/// A command's client for the control plane: members of one or more zones.
 #[derive(Debug, Clone)]
 pub(crate) struct ZoneClient {
     endpoints: Vec<String>,
-    /// How long one command tries in all. A member election takes about a second.
+    /// Overall timeout of a command, including retries. A leader election takes about a second.
     within: Duration,
 }
 
 impl ZoneClient {
-    /// From `--endpoint`, the environment, the `dev` cluster of the current folder, or the settings of the
-    /// host.
+    /// Takes the endpoints from `--endpoint`, the environment, the `dev` cluster in the current folder, or the host's
+    /// settings.
     ///
     /// # Errors
-    /// When none of them names a control plane.
+    /// If none of them names a control plane.
     pub(crate) fn find(global: &GlobalArgs) -> Result<Self, Failure> {
         let within = Duration::from_secs(global.timeout);
         if let Some(text) = &global.endpoint {
@@ -72,12 +72,12 @@ impl ZoneClient {
         }
     }
 
-    /// The given addresses, for callers that say for each call how long to try.
+    /// A client for these endpoints, for callers that pass a timeout with each call.
     pub(crate) fn of(endpoints: Vec<String>) -> Self {
         Self { endpoints, within: Duration::ZERO }
     }
 
-    /// How long one command tries in all.
+    /// Overall timeout of a command, including retries.
     pub(crate) fn within(&self) -> Duration {
         self.within
     }
@@ -117,8 +117,7 @@ impl ZoneClient {
         Ok(Self { endpoints, within })
     }
 
-    /// Makes one call and waits for its answer; for commands, which have nothing else to do. Waits a moment for a zone
-    /// that does not answer.
+    /// Makes one blocking call. Briefly retries an unreachable zone.
     ///
     /// # Errors
     /// As [`ZoneClient::call`].
@@ -130,10 +129,10 @@ impl ZoneClient {
         runtime()?.block_on(self.try_call(what, self.within, ZONE_BACK_WITHIN, call))
     }
 
-    /// Tries every address in turn until one answers.
+    /// Tries each endpoint in turn until one responds.
     ///
     /// # Errors
-    /// What the control plane refused, or unavailable when no member answered within `within`.
+    /// The control plane's error, or unavailable if no member responded within `within`.
     pub(crate) async fn call<T, F, R>(
         &self,
         what: &str,
@@ -163,7 +162,7 @@ impl ZoneClient {
         let members = members
             .map_err(|error| Failure::new(FailureKind::Usage, what.to_owned()).because(error))?;
         let limits = CallLimits { within, each: EachWithin::HalfOfRest };
-        // If the time is up before it has passed, this says more than that no member answered.
+        // The last transient error. On timeout it is more informative than "no member answered".
         let mut passing = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
             let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
@@ -207,7 +206,7 @@ impl ZoneClient {
 }
 
 impl ZoneClient {
-    /// The zones of the region, as the member that answers first knows them.
+    /// The zones of the region, according to the first member to respond.
     ///
     /// # Errors
     /// As [`ZoneClient::call`].
@@ -217,8 +216,8 @@ impl ZoneClient {
         })
     }
 
-    /// The zone that a command means: the one it names, or that of the member that answers first.
-    /// Named in the call, so that all its tries go to the same zone.
+    /// Resolves a command's target zone: the given one, or that of the first member to respond. The call then names it,
+    /// so that all retries go to the same zone.
     ///
     /// # Errors
     /// As [`ZoneClient::call`].
@@ -227,43 +226,43 @@ impl ZoneClient {
     }
 }
 
-/// Whether a zone that answers says that another one does not.
+/// Whether the error is one zone reporting another as unreachable.
 fn is_of_a_zone(status: &Status) -> bool {
     let error = ApiError::from_status(status);
     error.is_some_and(|e| matches!(e.reason, Reason::ZoneUnreachable | Reason::ZoneShedding))
 }
 
-/// What lasts for longer is said at once.
+/// Conditions expected to last longer are reported immediately.
 const PASSES_WITHIN: Duration = Duration::from_secs(60);
 
-/// Whether a call is refused for what passes by itself, so that it is worth making again.
+/// Whether the error is transient, so that the call is worth retrying.
 fn may_pass(status: &Status, awaits_zone: bool) -> bool {
     let Some(error) = ApiError::from_status(status) else { return false };
     match error.reason {
         Reason::ZoneUnreachable | Reason::ZoneShedding => awaits_zone,
-        // A volume is being created, or grows; a replica gets what it has missed.
+        // A volume is being created or grown, or a replica is catching up.
         Reason::IncorrectState | Reason::CopiesAtRisk => error.retry_after.is_some(),
-        // Time alone makes no room, unless nodes are giving some back.
+        // Waiting helps only if nodes are currently freeing space.
         Reason::InsufficientVolumeCapacity => error.awaits_room(),
-        // A zone that has taken all calls of a day says in how many hours it takes more.
+        // A zone that has reached its daily call limit returns a retry delay of hours.
         Reason::Throttled => error.retry_after.is_none_or(|wait| wait <= PASSES_WITHIN),
         _ => false,
     }
 }
 
-/// Whether another member, or the same one later, may answer what this one did not.
+/// Whether a retry may succeed, on another member or later on the same one.
 fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
-    // One zone's fault, as another one says: asking a third helps nobody.
+    // Another zone reported the target zone as unreachable; asking a third would not help.
     if is_of_a_zone(status) {
         return false;
     }
-    // A member that ends, or is killed, breaks the connection before it answers.
+    // A member that exits or is killed drops the connection without responding.
     let gone = status.code() == Code::Unavailable || is_broken(status);
-    // It had a part of the time, and the next try is the same call.
+    // The attempt had only part of the total timeout, and the retry is idempotent.
     gone || (status.code() == Code::DeadlineExceeded && left > WORTH_ASKING)
 }
 
-/// Asks for the status of a zone. It has every volume, and may be longer than gRPC allows by default.
+/// Fetches a zone's status. It lists every volume, so it may exceed gRPC's default message size limit.
 pub(crate) async fn status(
     channel: BoundedChannel,
     request: v1::GetStatusRequest,
@@ -272,10 +271,10 @@ pub(crate) async fn status(
     client.max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX).get_status(request).await
 }
 
-/// A runtime for a command or a daemon whose work is one task.
+/// A runtime for a single-task command or daemon.
 ///
 /// # Errors
-/// When the host gives no event queue.
+/// If the event queue cannot be created.
 pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -283,23 +282,23 @@ pub(crate) fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
         .map_err(|error| Failure::new(FailureKind::Error, "start a runtime").because(error))
 }
 
-/// A token that makes the tries of one command one call.
+/// Generates the token that makes a command's retries idempotent.
 pub(crate) fn client_token() -> String {
     format!("cli-{}", uuid::Uuid::now_v7().simple())
 }
 
-/// Milliseconds since 1970, by the clock of this host.
+/// Unix time in milliseconds, by this host's clock.
 pub(crate) fn unix_millis() -> u64 {
     SystemClock.wall_millis()
 }
 
-/// Random bits for spreading retries; nothing depends on their quality.
+/// Random bits for retry jitter; their quality does not matter.
 pub(crate) fn jitter() -> u64 {
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     high ^ low
 }
 
-/// What a refusal of the control plane means to the user of a command.
+/// Converts a control-plane error into a command failure.
 fn from_status(what: &str, status: &Status) -> Failure {
     let kind = FailureKind::from_exit_code(exit_code(status.code()));
     let failure = Failure::new(kind, what.to_owned()).because(status.message());
@@ -309,7 +308,7 @@ fn from_status(what: &str, status: &Status) -> Failure {
     }
 }
 
-/// What an error of the client library's own calls means to the user of a command.
+/// Converts an error from the client library's control-plane calls into a command failure.
 pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
     let failed = |kind| Failure::new(kind, what.to_owned());
     match error {
@@ -329,17 +328,17 @@ pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
     }
 }
 
-/// Adds everything that the control plane said about its refusal.
+/// Adds all details of the control plane's error.
 fn explain(failure: Failure, error: &ApiError) -> Failure {
     let mut failure = failure.with_reason(error.reason.text());
     for (key, value) in &error.metadata {
-        // Most messages have it, a list perhaps with a remedy behind each item.
+        // Most messages already include the value; list items may each be followed by a remedy.
         if !value.split("; ").all(|item| names(&error.message, item)) {
             failure = failure.because(format!("{key}: {value}"));
         }
     }
     for (subject, problem) in error.fields.iter().chain(&error.quotas) {
-        // Most messages have it, and so has the metadata of a refusal that names nodes.
+        // Most messages already include the problem, as does the metadata of an error that names nodes.
         if !failure.says(problem) {
             failure = failure.because(format!("{subject}: {problem}"));
         }
@@ -354,7 +353,7 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
     }
 }
 
-/// Whether a text has these words, and not as a part of others: node-1 is not in node-12.
+/// Whether `text` contains `words` as whole words: node-1 does not match node-12.
 fn names(text: &str, words: &str) -> bool {
     let is_part = |next: Option<char>| next.is_some_and(char::is_alphanumeric);
     text.match_indices(words).any(|(at, _)| {
@@ -473,7 +472,7 @@ mod tests {
         assert_eq!((outcome.is_ok(), tries.get()), (true, 2));
     }
 
-    /// Asks for a growth that is refused so many times.
+    /// Requests a volume growth that is rejected `refusals` times.
     fn grow(refusals: u32, within: Duration) -> Result<(), Failure> {
         let growing = ApiError::new(Reason::IncorrectState, "it is growing")
             .retry_after(Duration::from_secs(1));

@@ -151,7 +151,7 @@ fn ask(
     }
 }
 
-/// A member in a form that can be printed.
+/// Printable view of a member.
 #[derive(Debug, Serialize)]
 pub(crate) struct MemberView {
     id: u64,
@@ -199,7 +199,7 @@ impl MemberView {
         [id, self.address.clone(), self.role.to_owned(), state.to_owned()]
     }
 
-    /// Why a member does not take part, and what to do about it.
+    /// Why a member is not participating, and how to fix it.
     pub(crate) fn problem_sentence(&self) -> Option<String> {
         (!self.forgetful.is_empty()).then(|| {
             format!(

@@ -1,9 +1,9 @@
 //! `ashlar detach`: ends the attachment of a volume.
 //!
-//! Without `--force` the daemon first carries out pending requests; if it cannot, it reports what waits and nothing
-//! changes. With `--force` it ends within a limited time even if the volume is stuck or in use; this command
-//! reports what was lost, and what to do if the control plane did not answer. If there is no daemon, the command
-//! itself removes mounts and loop devices.
+//! Without `--force`, the daemon first completes pending requests; if it cannot, it reports what is blocked and nothing
+//! changes. With `--force`, the attachment ends within a bounded time even if the volume is stuck or in use; this
+//! command reports what was lost, and what to do if the control plane did not respond. If there is no daemon, the
+//! command itself removes mounts and loop devices.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -38,10 +38,10 @@ pub(crate) struct DetachArgs {
     dry_run: bool,
 }
 
-/// Gives a volume back.
+/// Detaches a volume.
 ///
 /// # Errors
-/// Its file is in use, requests wait, or the control plane refuses.
+/// If its file is in use, requests are blocked, or the control plane rejects the call.
 pub(crate) fn detach(
     arguments: &DetachArgs,
     global: &GlobalArgs,
@@ -113,7 +113,7 @@ fn would_end(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
     }
 }
 
-/// Ends the attachment of a folder of this host.
+/// Ends the local attachment in `folder`.
 fn end_here(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Result<Ended, Failure> {
     let asked = if force {
         daemon::stop_by_force(folder)
@@ -122,11 +122,11 @@ fn end_here(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Resu
     };
     match asked {
         Ok(ended) => Ok(ended),
-        // It may still do what it was asked to, and refuse that because the volume is in use.
+        // The daemon may still process the request, and reject it because the volume is in use.
         Err(error) if !force && is_silent(&error) => {
             Err(Failure::new(FailureKind::Timeout, what).because(error))
         }
-        // Programs wait for the next daemon, and an unmount would too: start that one, and stop it.
+        // I/O is blocked until the daemon restarts, and an unmount would block too. Restart the daemon, then stop it.
         Err(DaemonError::Ask { .. }) if !force && is_kept(folder) => {
             attach::follow(folder)?;
             daemon::stop(folder, true)
@@ -135,7 +135,7 @@ fn end_here(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Resu
         }
         Err(DaemonError::Ask { .. }) => end_kept(what, folder, force, global),
         Err(error @ DaemonError::Refused(_)) => {
-            // Programs that have the volume's file open, and not a file system on it.
+            // Programs have the volume's file open directly, not through a file system.
             let failure = from_daemon(what, &error);
             Err(match folder.canonicalize() {
                 Ok(folder) => crate::mount::used_by(failure, &folder.join("fuse")),
@@ -146,13 +146,13 @@ fn end_here(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Resu
     }
 }
 
-/// Whether the daemon lives, but did not answer in time.
+/// Whether the daemon is alive but timed out.
 fn is_silent(error: &DaemonError) -> bool {
     use io::ErrorKind::{TimedOut, WouldBlock};
     matches!(error, DaemonError::Ask { cause, .. } if matches!(cause.kind(), TimedOut | WouldBlock))
 }
 
-/// Whether a holder keeps the file of a dead daemon for the next one.
+/// Whether a holder is keeping a dead daemon's file alive for a restart.
 fn is_kept(folder: &Path) -> bool {
     matches!(holder::status(folder), Ok(Some(_)))
 }
@@ -164,7 +164,7 @@ fn end_kept(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Resu
     if force {
         let failed =
             |error: io::Error| Failure::new(FailureKind::Error, what.to_owned()).because(error);
-        // The holder first, because it would start the daemon again.
+        // Stop the holder first, because it would restart the daemon.
         holder::let_go(folder).map_err(failed)?;
         ended.held = mount::abandon(&file);
         daemon::kill_silent(folder).map_err(failed)?;
@@ -200,7 +200,7 @@ pub(crate) fn by_force(what: &str, file: &Path, global: &GlobalArgs) -> Result<(
     Ok(())
 }
 
-/// The error of an unmount that has made no progress for so long, because requests of the volume wait.
+/// The error for an unmount that has stalled for the given time because the volume's requests are blocked.
 pub(crate) fn stuck(what: &str, file: &Path, seconds: u64) -> Failure {
     let failure = Failure::new(FailureKind::Conflict, what)
         .with_reason("VOLUME_STUCK")

@@ -46,7 +46,7 @@ pub(crate) fn show(error_after_millis: u64) -> String {
     }
 }
 
-/// An age in the largest unit that shows it well.
+/// Formats an age in the largest suitable unit.
 pub(crate) fn age(millis: u64) -> String {
     let seconds = millis / 1_000;
     match seconds {

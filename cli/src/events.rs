@@ -1,7 +1,7 @@
-//! `ashlar events`: what has happened in each zone, as the leaders of its control plane noticed it.
+//! `ashlar events`: each zone's events, as observed by its control-plane leaders.
 //!
-//! A leader remembers what it noticed while it led. Where a stream goes on after an interruption, the last events come
-//! again; those that were printed are not repeated.
+//! A leader keeps only the events it observed while leading. A reopened stream replays recent events; those already
+//! printed are skipped.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -18,7 +18,7 @@ use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, StreamEvent, WatchUpdate};
 use crate::{GlobalArgs, completion, process};
 
-/// Printed events of a zone that are kept: as many as a leader remembers.
+/// Printed events kept per zone for deduplication: as many as a leader keeps.
 const PRINTED_MAX: usize = 1_024;
 
 /// Options of `ashlar events`.
@@ -32,10 +32,10 @@ pub(crate) struct EventsArgs {
     follow: bool,
 }
 
-/// Prints what has happened.
+/// Prints the events.
 ///
 /// # Errors
-/// If the control plane refuses the call, or the only zone does not answer.
+/// If the control plane rejects the call, or the only zone does not respond.
 pub(crate) fn run(
     arguments: EventsArgs,
     global: &GlobalArgs,
@@ -59,11 +59,11 @@ pub(crate) fn run(
     output.show(&list)
 }
 
-/// What the leader of a zone remembers.
+/// Fetches the event history from a zone's leader.
 fn remembered(control: &ZoneClient, zone: &str) -> Result<Vec<v1::Event>, Failure> {
     let what = format!("list the events of zone {zone}");
     let open = |channel| open(channel, zone.to_owned(), 0);
-    // The first message has them all.
+    // The first message contains the whole history.
     let whole = |message: v1::WatchEventsResponse| {
         let is_whole = message.revision.is_some();
         is_whole.then_some(message.events)
@@ -117,12 +117,12 @@ fn read(message: v1::WatchEventsResponse) -> WatchUpdate<v1::Event> {
     WatchUpdate { changed, gone: Vec::new(), revision: message.revision }
 }
 
-/// A row whose columns stand below those of the row before, whatever comes next.
+/// Formats a row with fixed column widths, so that streamed rows stay aligned.
 fn line([time, zone, event, what]: &[String; 4]) -> String {
     format!("{time:23}  {zone:8}  {event:17}  {what}")
 }
 
-/// An event in a form that can be printed.
+/// Printable view of an event.
 #[derive(Debug, Serialize)]
 struct EventView {
     zone: String,

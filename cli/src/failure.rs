@@ -143,7 +143,7 @@ impl Failure {
         self
     }
 
-    /// Whether a cause says this already.
+    /// Whether a cause already contains this text.
     pub(crate) fn says(&self, why: &str) -> bool {
         self.why.iter().any(|said| said.contains(why))
     }
@@ -241,7 +241,7 @@ fn format_in(words: &[String]) -> Format {
     found
 }
 
-/// A mistake in the arguments. Clap describes it in paragraphs: the mistake, tips, and the usage.
+/// Converts a usage error. Clap formats it as paragraphs: the error, tips and the usage.
 fn misused(error: &clap::Error) -> Failure {
     let failure = Failure::new(FailureKind::Usage, "read the command line");
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {

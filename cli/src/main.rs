@@ -172,7 +172,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Gives a verb of volumes that was typed without its noun the right tip, and not one that merely looks alike.
+/// If a `volume` subcommand was typed without `volume`, suggests that instead of a similarly spelled command.
 fn with_noun(mut error: clap::Error) -> clap::Error {
     let typed = match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(typed)) => typed.clone(),
@@ -181,7 +181,7 @@ fn with_noun(mut error: clap::Error) -> clap::Error {
     let all = Cli::command();
     let volume = all.find_subcommand("volume");
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
-    // The usage is that of the command in which the word is unknown.
+    // The usage line belongs to the command that did not recognise the word.
     if usage.contains("ashlar [OPTIONS] <COMMAND>")
         && volume.is_some_and(|volume| volume.find_subcommand(&typed).is_some())
     {

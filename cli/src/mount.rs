@@ -23,7 +23,7 @@ mod stall;
 
 use stall::StallTimer;
 
-/// Interval of checks whether the process that unmounts has ended.
+/// Polling interval for the exit of the unmount process.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Arguments of `ashlar mount`.
@@ -81,7 +81,7 @@ pub(crate) struct UnmountArgs {
 /// Mounts a volume.
 ///
 /// # Errors
-/// What the control plane or the host refused.
+/// Any error from the control plane or the host.
 pub(crate) fn mount(
     arguments: &MountArgs,
     global: &GlobalArgs,
@@ -90,7 +90,7 @@ pub(crate) fn mount(
     process::end_on_broken_pipe();
     logging::start("warn");
     let what = || format!("mount volume {} on {}", arguments.volume, arguments.folder.display());
-    // Checked before the volume is attached, so that a host that cannot mount stays as it was.
+    // Check before attaching, so that a host that cannot mount is left unchanged.
     mount::possible().map_err(|error| from_mount(&what(), &error))?;
     let mut made = CreatedByMount::before(arguments, global);
     made.make_folder(&arguments.folder)
@@ -132,7 +132,7 @@ pub(crate) fn mount(
     })
 }
 
-/// What a mount has made beside itself, which a refused one takes back.
+/// Side effects of a mount command, rolled back if it fails.
 #[derive(Debug)]
 struct CreatedByMount {
     attachment: bool,
@@ -161,8 +161,9 @@ impl CreatedByMount {
         }
     }
 
-    /// Detaches the volume and removes the folder, if there was neither. The volume stays attached after a format that
-    /// has begun: only so can it be resumed. `error` is that of the mount, if it came so far.
+    /// Detaches the volume and removes the folder, if this command attached or created them. Once a format has begun,
+    /// the volume stays attached so that the format can be resumed. `error` is the mount's error, if the mount was
+    /// attempted.
     fn take_back(
         &self,
         arguments: &MountArgs,
@@ -184,14 +185,14 @@ impl CreatedByMount {
     }
 }
 
-/// The folder, if a daemon that died together with its holder has left a mount there.
+/// The folder, if it has a stale mount from a daemon that died together with its holder.
 fn dead_mount(folder: &Path) -> Option<PathBuf> {
-    // A dead XFS cannot even be looked at.
+    // A dead XFS mount fails even on `stat`.
     let place = folder.canonicalize().or_else(|_| std::path::absolute(folder));
     place.ok().filter(|place| mount::is_dead(place))
 }
 
-/// Unmounts what a daemon has left in the folder that died together with its holder.
+/// Removes a stale mount left by a daemon that died together with its holder.
 fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
     let Some(place) = dead_mount(folder) else { return Ok(()) };
     match mount::unmount(&place) {
@@ -208,7 +209,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Adds the next step to the error of a refused mount.
+/// Adds the next step to the error of a failed mount.
 fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
     let next = match error {
         MountError::NotEmpty { .. } => {
@@ -219,7 +220,7 @@ fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failur
             "`ashlar attach {}` names a file with the content of the volume, for `losetup` and other tools",
             arguments.volume
         ),
-        // Otherwise it is the folder that is taken, by a device or whatever is mounted there.
+        // Otherwise the folder itself is occupied, by a device or another mount.
         MountError::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
             "ashlar umount {} first: a volume is mounted once, and of its partitions one at a time",
             quoted(&place.to_string_lossy())
@@ -229,7 +230,7 @@ fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failur
     failure.try_next(next)
 }
 
-/// Adds the next step for a folder that is no mount point of a volume: it may be the name of one.
+/// Adds the next step for a path that is not a volume's mount point: it may be a volume name.
 fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonStatus]) -> Failure {
     let is_meant =
         |one: &&DaemonStatus| given == Path::new(&one.name) || given == Path::new(&one.volume);
@@ -269,7 +270,7 @@ pub(crate) fn unmount(
     if arguments.force {
         return output.show(&unmount_by_force(&what(), folder, &mounted.file, global)?);
     }
-    // Without a daemon its last writes would wait: start the next one.
+    // Without a daemon the final writes would block, so restart it.
     if let Some(attachment) = detach::folder_of(&mounted.file)
         && let Ok(Some(holder)) = holder::status(&attachment)
         && !holder.is_served
@@ -279,7 +280,7 @@ pub(crate) fn unmount(
     output.show(&unmount_within(&what(), &folder, &mounted.file, global)?)
 }
 
-/// Adds to the refusal of a mount or unmount what uses the folder or the volume's file.
+/// Adds the users of the folder or the volume's file to a mount or unmount error.
 fn name_users(failure: Failure, error: &MountError) -> Failure {
     match error {
         MountError::InUse(place) | MountError::UsedAsFile(place) => used_by(failure, place),
@@ -287,7 +288,7 @@ fn name_users(failure: Failure, error: &MountError) -> Failure {
     }
 }
 
-/// Adds what uses a folder or a file, if anything does.
+/// Adds the users of a folder or file, if any.
 pub(crate) fn used_by(failure: Failure, place: &Path) -> Failure {
     match mount::users_of(place) {
         users if users.is_empty() => failure,
@@ -318,8 +319,8 @@ fn unmount_by_force(
     Ok(UnmountedView::of(folder, unmounted))
 }
 
-/// Unmounts the folder in another process: one that waits for a stuck volume cannot be killed, and this command
-/// must be able to end. It does so when the last writes have stood still for as long as `--timeout` says.
+/// Unmounts the folder in a child process, because a process blocked on a stuck volume cannot be killed and this
+/// command must be able to exit. Gives up once the final writes have stalled for `--timeout`.
 fn unmount_within(
     what: &str,
     folder: &Path,

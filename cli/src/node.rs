@@ -44,7 +44,7 @@ pub(crate) struct NodeSelector {
 }
 
 impl NodeSelector {
-    /// Asks for the node; `verb` is for the error message.
+    /// Looks up the node; `verb` is for the error message.
     fn find(
         self,
         verb: &str,
@@ -210,13 +210,13 @@ fn run_node(path: &Path, stores: Vec<PathBuf>, rack: Option<String>) -> Result<(
         config = config.with_rack(label).map_err(usage)?;
     }
     ashlar_node::run_blocking(&config).map_err(|error| {
-        // The unit of docs/install.md does not start it again after that exit code.
+        // The systemd unit in docs/install.md does not restart the node after this exit code.
         let kind = if error.is_copy() { FailureKind::Conflict } else { FailureKind::Error };
         Failure::new(kind, what()).because(error)
     })
 }
 
-/// A store in a form that can be printed.
+/// Printable view of a store.
 #[derive(Debug, Serialize)]
 struct StoreView {
     id: String,
@@ -266,7 +266,7 @@ impl StoreView {
     }
 }
 
-/// A node in a form that can be printed.
+/// Printable view of a node.
 #[derive(Debug, Serialize)]
 pub(crate) struct NodeView {
     zone: String,
@@ -278,9 +278,9 @@ pub(crate) struct NodeView {
     replication_address: String,
     capacity_bytes: u64,
     used_bytes: u64,
-    /// What new volumes can have: less than what is unused, because volumes are thin.
+    /// Space available to new volumes; less than the unused space, because volumes are thin.
     free_bytes: u64,
-    /// What is free beside that, and kept for lost replicas.
+    /// Additional free space, reserved for rebuilding lost replicas.
     headroom_bytes: u64,
     replicas: u32,
     primaries: u32,
@@ -296,7 +296,7 @@ pub(crate) struct NodeView {
     promised_bytes: u64,
     /// Present while rebalancing moves replicas from or to it.
     balance: Option<BalanceView>,
-    /// Present if the node knows what its networks carry.
+    /// Present if the node knows the bandwidth of its networks.
     #[serde(skip_serializing_if = "Option::is_none")]
     network_use: Option<NetworkUses>,
     /// Present while chunks that it held when it failed lack replicas.

@@ -1,4 +1,4 @@
-//! `ashlar place`: says why each node of a zone holds a replica of a chunk, would get the next one, or would not.
+//! `ashlar place`: explains why each node of a zone holds a replica of a chunk, would get the next one, or would not.
 
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -45,7 +45,7 @@ pub(crate) enum PlaceCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(crate) fn run(
     command: PlaceCommand,
     global: &GlobalArgs,
@@ -81,12 +81,12 @@ pub(crate) fn run(
     })
 }
 
-/// The answer in a form that can be printed.
+/// Printable view of the answer.
 #[derive(Debug, Serialize)]
 struct ExplanationView {
-    /// Why there is no place; empty: there is one.
+    /// Why placement fails; empty if it succeeds.
     problem: String,
-    /// What one replica of the chunk can hold.
+    /// Size of one replica of the chunk.
     copy_bytes: u64,
     nodes: Vec<CandidateView>,
     revision: Option<RevisionView>,

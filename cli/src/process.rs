@@ -67,10 +67,10 @@ pub(crate) fn clock_state() -> std::io::Result<ClockState> {
     Ok(ClockState { synchronised, error_micros: u64::try_from(answer.maxerror).unwrap_or(0) })
 }
 
-/// Lets the clock of this member or node drift, if `ashlar chaos` has asked for that.
+/// Applies the clock drift that `ashlar chaos` has requested for this member or node, if any.
 ///
 /// # Errors
-/// If the variable has no drift.
+/// If the variable is not a valid drift.
 pub(crate) fn drift_if_asked() -> Result<(), Failure> {
     let Some(text) = std::env::var_os(DRIFT_VARIABLE) else { return Ok(()) };
     let percent = text.to_str().and_then(|text| text.parse::<i8>().ok());
@@ -186,13 +186,13 @@ impl StopSignals {
     }
 }
 
-/// Keeps Ctrl-Z from suspending this process from now on. Call it within a runtime.
+/// Prevents Ctrl-Z from suspending this process. Call it within a runtime.
 ///
 /// # Errors
-/// If the host refuses.
+/// If the signal handler cannot be installed.
 pub(crate) fn ignore_suspension() -> Result<(), Failure> {
     let kind = unix::SignalKind::from_raw(Signal::SIGTSTP as libc::c_int);
-    // Once it is handled, the signal never has its usual effect again.
+    // Installing a handler permanently disables the signal's default action.
     let handled = unix::signal(kind).map(drop);
     handled.map_err(|error| Failure::new(FailureKind::Error, "listen for signals").because(error))
 }

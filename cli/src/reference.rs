@@ -1,7 +1,7 @@
-//! The command line described from its own definition: `docs/cli.md` and man pages; and `docs/configuration.md`.
+//! Generates `docs/cli.md`, the man pages and `docs/configuration.md`.
 //!
-//! The first two are made from what clap parses, so neither can name an option that there is not. The pages in
-//! `docs/` are written by `cargo xtask reference`; `cargo xtask tidy` fails while one of them differs.
+//! The first two come from the clap definition, so they cannot name a nonexistent option. `cargo xtask reference`
+//! writes the pages in `docs/`; `cargo xtask tidy` fails if one is out of date.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -83,7 +83,7 @@ impl Show for ManPages {
     }
 }
 
-/// The page of the command line.
+/// Renders the command-line reference.
 fn page() -> String {
     let mut root = Cli::command().disable_help_subcommand(true);
     root.build();
@@ -128,7 +128,7 @@ fn describe(text: &mut String, command: &mut Command, path: &str) {
     }
 }
 
-/// Whether readers are to know of it: `--help` and `--version` they do.
+/// Whether to document the argument. `--help` and `--version` need no entry.
 fn is_shown(argument: &Arg) -> bool {
     let is_usual = matches!(argument.get_id().as_str(), "help" | "version");
     !argument.is_hide_set() && !is_usual
@@ -147,7 +147,7 @@ fn add_arguments(text: &mut String, command: &Command, wanted: impl Fn(&Arg) -> 
     }
 }
 
-/// As it is written on a command line.
+/// The argument's command-line syntax.
 fn spelling(argument: &Arg) -> String {
     let names = argument.get_value_names().unwrap_or_default();
     let values: Vec<String> = names.iter().map(|name| format!("<{name}>")).collect();
@@ -160,7 +160,7 @@ fn spelling(argument: &Arg) -> String {
     format!("{} {value}{several}", option.join(", ")).trim().to_owned()
 }
 
-/// Its help, with what may be said, what holds if it is not said, and what says it otherwise.
+/// The argument's help, with its possible values, default and environment variable.
 fn meaning(argument: &Arg) -> String {
     let help = argument.get_long_help().or_else(|| argument.get_help());
     let mut text = help.map(ToString::to_string).unwrap_or_default().replace("\n\n", " ");

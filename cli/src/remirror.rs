@@ -1,6 +1,6 @@
-//! `ashlar remirror`: chunks that lack replicas, or in which one is being filled, with the cause and what happens next.
+//! `ashlar remirror`: lists chunks with missing or filling replicas, with the cause and what happens next.
 //!
-//! A zone answers in pages. Chunks of a volume that wait for the same are one row, whichever pages they are on.
+//! Responses are paginated. Chunks of a volume with the same cause are merged into one row, across pages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) mod summary;
 
 /// Longest wait for one zone if there are several.
 const EACH_ZONE_WITHIN: Duration = Duration::from_secs(3);
-/// Pages that are asked for: 20,000 chunks. In a large failure the leader has more urgent work.
+/// Maximum pages to fetch: 20,000 chunks. In a large failure the leader has more urgent work.
 const PAGES_MAX: usize = 20;
 
 /// Commands for missing replicas.
@@ -68,7 +68,7 @@ pub(crate) enum RemirrorCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call, or the only zone does not answer.
+/// If the control plane rejects the call, or the only zone does not answer.
 pub(crate) fn run(
     command: RemirrorCommand,
     global: &GlobalArgs,
@@ -111,7 +111,7 @@ pub(crate) fn run(
     })
 }
 
-/// Asks for each of these; a zone that does not answer is named.
+/// Queries each target, and records the zones that do not respond.
 fn read(
     control: &ZoneClient,
     requests: &[v1::ListRemirrorsRequest],
@@ -160,7 +160,7 @@ fn read_all(
     Ok(())
 }
 
-/// One row for chunks that wait for the same; `alone`: one for each chunk.
+/// Merges chunks with the same cause into one row; with `alone`, returns one row per chunk.
 fn merged(zone: &str, alone: bool, all: impl Iterator<Item = v1::Remirror>) -> Vec<RemirrorView> {
     let mut rows: Vec<RemirrorView> = Vec::new();
     let mut known: BTreeMap<String, usize> = BTreeMap::new();
@@ -175,7 +175,7 @@ fn merged(zone: &str, alone: bool, all: impl Iterator<Item = v1::Remirror>) -> V
     rows
 }
 
-/// Chunks of a volume that wait for the same, in a form that can be printed.
+/// Printable view of a volume's chunks that share a cause.
 #[derive(Debug, Serialize)]
 struct RemirrorView {
     zone: String,
@@ -189,7 +189,7 @@ struct RemirrorView {
     /// waiting, returning, searching, filling, parked or unknown.
     state: &'static str,
     cause: String,
-    /// For how long at most; absent with --watch.
+    /// Longest time in this state; absent with --watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     since_millis: Option<u64>,
     /// Estimate, if there is one: until other nodes get replicas (waiting, parked), or until the last replica is
@@ -200,7 +200,7 @@ struct RemirrorView {
     next_action: String,
     /// Bytes that the replicas being filled have received.
     copied_bytes: u64,
-    /// What they can hold; 0: unknown. One that returns gets only what it lacks.
+    /// Total size of those replicas; 0 if unknown. A returning replica receives only what it lacks.
     size_bytes: u64,
 }
 
@@ -217,7 +217,7 @@ impl RemirrorView {
             v1::RemirrorState::Filling => "filling",
             v1::RemirrorState::Parked => "parked",
         };
-        // A zone names them in the order in which each chunk has them.
+        // The zone lists these nodes in a different order for each chunk.
         let blocked_on: BTreeSet<u32> = one.blocked_on.into_iter().collect();
         Self {
             zone: zone.to_owned(),
@@ -236,11 +236,11 @@ impl RemirrorView {
         }
     }
 
-    /// What makes it a row of its own.
+    /// The key that identifies this row.
     fn key(&self) -> String {
         let Self { volume_id, chunk, state, cause, blocked_on, next_action, .. } = self;
         match chunk {
-            // Its cause may change, and it is the same chunk.
+            // A chunk keeps its key when its cause changes.
             Some(chunk) => format!("{volume_id}/{chunk}"),
             None => {
                 let nodes = blocked_on.join(" ");
@@ -311,7 +311,7 @@ impl Watched for RemirrorView {
 #[derive(Debug, Default, Serialize)]
 struct RemirrorList {
     remirrors: Vec<RemirrorView>,
-    /// There are more chunks than were asked for.
+    /// There are more chunks than were fetched.
     has_more: bool,
     /// Zones that did not answer; their chunks are missing.
     unreachable_zones: Vec<MissingZone>,

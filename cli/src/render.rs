@@ -111,7 +111,7 @@ pub(crate) fn bar(done: u64, all: u64) -> String {
     format!("[{:-<WIDTH$}]", "#".repeat(usize::try_from(full).unwrap_or(WIDTH)))
 }
 
-/// An argument as a shell takes it.
+/// Quotes an argument for the shell.
 pub(crate) fn quoted(text: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-+,:@%=".contains(letter);
     if !text.is_empty() && text.chars().all(is_plain) {
@@ -120,7 +120,7 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }
 
-/// A number with the words that agree with it, those for 1 first: `1 node is`, `2 nodes are`.
+/// A number with its singular or plural words: `1 node is`, `2 nodes are`.
 pub(crate) fn counted<N: Display + PartialEq + From<u8>>(
     number: N,
     one: &str,
@@ -130,10 +130,10 @@ pub(crate) fn counted<N: Display + PartialEq + From<u8>>(
     format!("{number} {words}")
 }
 
-/// A time as tables have it, in UTC: `2026-12-24 08:47:56 UTC`.
+/// Formats a time for tables, in UTC: `2026-12-24 08:47:56 UTC`.
 pub(crate) fn date(unix_millis: u64) -> String {
     let seconds = unix_millis / 1_000;
-    // Counted from the 1st of March of the year 0: leap days are the last of their years then.
+    // Count from 1 March of year 0, so that a leap day is the last day of its year.
     let days = seconds / 86_400 + 719_468;
     let (era, day) = (days / 146_097, days % 146_097);
     let year = (day - day / 1_460 + day / 36_524 - day / 146_096) / 365;

@@ -22,7 +22,7 @@ mod run_cache;
 mod step;
 mod sweep;
 
-/// Most runs that reducing a failing seed may take: a minute at most.
+/// Maximum runs for minimizing a failing seed: a minute at most.
 const SHRINKING_RUNS_MAX: usize = 50;
 
 /// Name of the command and of the scenario that replay April 2011.
@@ -317,7 +317,7 @@ fn seed_failure(options: SimOptions, outcome: &ashlar_sim::SimOutcome) -> Failur
     failure.try_next(format!("{} --log", options.replay_command()))
 }
 
-/// A successful replay in a form that can be printed.
+/// Printable view of a successful replay.
 #[derive(Debug, Serialize)]
 struct SimReplayView {
     seed: u64,

@@ -1,8 +1,7 @@
-//! Sizes as people type them: `10GiB`, `1.5 TiB`, `512m`, `10GB`. What this file prints, it reads.
+//! Parses and prints sizes: `10GiB`, `1.5 TiB`, `512m`, `10GB`. Every printed size can be parsed.
 //!
-//! `G`, `Gi` and `GiB` are powers of two, as block devices have them; only `GB` and its like are
-//! powers of ten, as disks are sold. A part of a byte counts as a whole one, so that nobody gets less
-//! than was asked for.
+//! `G`, `Gi` and `GiB` are powers of two, as for block devices; only `GB` and the like are powers of ten, as for disks
+//! on sale. Fractional bytes are rounded up, so the result is never smaller than requested.
 
 use ashlar_types::ByteSize;
 
@@ -32,19 +31,19 @@ const UNITS: &[(&str, u64)] = &[
     ("pb", 1_000_000_000_000_000),
 ];
 
-/// Scripts give sizes as plain numbers of bytes, but who types `10` means gigabytes. From this on a plain
-/// number is one of bytes in any case.
+/// Scripts give sizes in plain bytes, but a user who types `10` means gigabytes. From this value up, a plain number
+/// always means bytes.
 const PLAIN_VOLUME_BYTES_MIN: u64 = 1 << 20;
 
-/// Below that, whole blocks are: nobody means so many gigabytes.
+/// Below that threshold, a multiple of this also means bytes: it is implausible as gigabytes.
 const BLOCK_BYTES: u64 = 4096;
 
-/// The size that a volume is to have.
+/// The requested size of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewSize {
     /// In all.
     Total(u64),
-    /// More than it has.
+    /// An increment to the current size.
     More(u64),
 }
 
@@ -81,12 +80,12 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
 /// Parses the size of a volume.
 ///
 /// # Errors
-/// See [`parse`]; also if it is a small number without a unit, which may mean anything.
+/// See [`parse`]; also if it is a small number without a unit, which is ambiguous.
 pub(crate) fn of_volume(text: &str) -> Result<u64, String> {
     let bytes = parse(text)?;
     let number = text.trim();
     let is_plain = number.bytes().all(|byte| byte.is_ascii_digit());
-    // Nothing is the same in every unit, and is a multiple.
+    // Zero is the same in every unit, and passes as a multiple.
     if is_plain && bytes < PLAIN_VOLUME_BYTES_MIN && !bytes.is_multiple_of(BLOCK_BYTES) {
         return Err(format!(
             "`{number}` has no unit: do you mean {number}GiB or {number}MiB? A number of bytes must \
@@ -96,10 +95,10 @@ pub(crate) fn of_volume(text: &str) -> Result<u64, String> {
     Ok(bytes)
 }
 
-/// Parses the new size of a volume: `20GiB`, or `+10GiB` for so much more.
+/// Parses the new size of a volume: `20GiB`, or an increment such as `+10GiB`.
 ///
 /// # Errors
-/// See [`of_volume`]; also if it is `-10GiB`.
+/// See [`of_volume`]; also for a decrement such as `-10GiB`.
 pub(crate) fn new_size(text: &str) -> Result<NewSize, String> {
     if text.trim().strip_prefix('-').is_some_and(|less| parse(less).is_ok()) {
         return Err("volumes do not shrink; copy what is needed to a smaller one".to_owned());
@@ -110,7 +109,7 @@ pub(crate) fn new_size(text: &str) -> Result<NewSize, String> {
     }
 }
 
-/// Prints `bytes` as the control plane's messages have them.
+/// Formats `bytes` as the control plane's messages do.
 pub(crate) fn show(bytes: u64) -> String {
     ByteSize(bytes).to_string()
 }

@@ -1,8 +1,8 @@
 //! `ashlar status`: an overview of all zones.
 //!
-//! Shows members, nodes, volumes and stuck chunks, each with the cause and what happens next.
-//! Everything comes from one call to the leader of each zone. A zone that does not answer is listed
-//! as missing. How a zone is in one word follows from the checks of `ashlar health`.
+//! Shows members, nodes, volumes and stuck chunks, each with the cause and what happens next. Everything comes from one
+//! call to the leader of each zone. A zone that does not respond is listed as missing. A zone's one-word health comes
+//! from the checks of `ashlar health`.
 
 use std::time::Duration;
 
@@ -82,7 +82,7 @@ pub(crate) fn run(
     output.show(&view)
 }
 
-/// A member answered and named the zones, but the zone itself gives no status.
+/// Explains a zone that returns no status although a member responded and listed the zones.
 fn explain(zone: &str, failure: Failure) -> Failure {
     if !matches!(failure.kind(), FailureKind::Timeout | FailureKind::Unavailable) {
         return failure;
@@ -94,7 +94,7 @@ fn explain(zone: &str, failure: Failure) -> Failure {
             "probably fewer than a majority of the zone's members run; mounted volumes go on",
         )
     } else {
-        // That the time was up is only the consequence.
+        // The timeout is only a symptom.
         failure.with_reason(Reason::NoQuorum.text()).only_because(format!(
             "the control plane of zone {zone} has no leader: fewer than a majority of its members run and \
              reach each other; mounted volumes go on"
@@ -118,7 +118,7 @@ async fn status_of(
         .await
 }
 
-/// All zones in a form that can be printed.
+/// Printable view of all zones.
 #[derive(Debug, Default, Serialize)]
 struct RegionView {
     zones: Vec<StatusView>,
@@ -146,14 +146,14 @@ impl Show for RegionView {
     }
 }
 
-/// A zone in a form that can be printed.
+/// Printable view of a zone.
 #[derive(Debug, Serialize)]
 struct StatusView {
     zone: String,
     health: &'static str,
     /// Checks that warn of a risk, although nothing is wrong now.
     risks: Vec<&'static str>,
-    /// Checks that fail, so that `ashlar health` does, although no write is blocked.
+    /// Checks that fail `ashlar health`, although no write is blocked.
     #[serde(skip)]
     failures: Vec<&'static str>,
     leader: u64,
@@ -166,12 +166,12 @@ struct StatusView {
     /// Networks that are slow or lossy, if any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     poor_networks: Vec<PoorNetworkView>,
-    /// Of each network, the node that uses most of its ceiling.
+    /// For each network, the node closest to its ceiling.
     #[serde(skip)]
     busiest: Vec<String>,
-    /// Largest new volume with 3 replicas that has room. Only the leader knows.
+    /// Largest new volume with 3 replicas that fits. Known only to the leader.
     new_volume_bytes_max: Option<u64>,
-    /// Free bytes that are kept for lost replicas; each node has its part.
+    /// Free bytes reserved for rebuilding lost replicas; each node holds a share.
     #[serde(skip)]
     headroom_bytes: u64,
     /// Stores that are nearly full, if any.
@@ -184,12 +184,12 @@ struct StatusView {
     /// Present while replicas are missing or being filled.
     #[serde(skip_serializing_if = "Option::is_none")]
     remirror: Option<RemainingWork>,
-    /// Present while an operator limits how replicas are made again.
+    /// Present while an operator throttles rebuilding.
     #[serde(skip_serializing_if = "Option::is_none")]
     remirror_limit: Option<LimitView>,
     /// Present while many nodes are lost, and for some time after.
     interruption: Option<InterruptionView>,
-    /// What the table says of `stuck`.
+    /// `stuck`, as shown in the table.
     #[serde(skip)]
     blocked: StuckChunks,
 }
@@ -234,7 +234,7 @@ impl From<&v1::GetStatusResponse> for StatusView {
     fn from(answer: &v1::GetStatusResponse) -> Self {
         let (health, risks) = health::of_zone(answer);
         let blocked = StuckChunks::of(answer, connect::unix_millis());
-        // To a follower, all nodes are silent and have no room.
+        // A follower sees no heartbeats or free space for any node.
         let told: &[v1::Node] =
             if health::knows_nodes(answer) { answer.nodes.as_slice() } else { &[] };
         let room = || room::largest_volume(told, COPIES_USUAL);
@@ -334,7 +334,7 @@ impl Show for StatusView {
 }
 
 impl StatusView {
-    /// What is wrong, a line for each thing; what stops writes comes first.
+    /// One line per problem; those that block writes come first.
     fn problems(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if !self.failures.is_empty() {

@@ -1,8 +1,7 @@
-//! Chunks whose writes are blocked, in one line for all that wait for the same. `status`, `health` and
-//! `doctor` say it alike.
+//! Describes chunks with blocked writes, one line per cause. Shared by `status`, `health` and `doctor`.
 //!
-//! A fail-over blocks writes for about a second, and the chunks of a new volume have no primary at
-//! first. Neither is called stuck here, because nobody has to do anything.
+//! A failover blocks writes for about a second, and the chunks of a new volume initially have no primary. Neither
+//! counts as stuck here, because neither needs any action.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,15 +9,15 @@ use ashlar_proto::v1;
 
 use crate::render::counted;
 
-/// Writes that are blocked for longer are no ordinary fail-over.
+/// Writes blocked for longer than this indicate more than a normal failover.
 pub(crate) const AFTER_MILLIS: u64 = 2_000;
 
 /// Creating a volume takes about a second if all nodes answer.
 const CREATING_MAX_MILLIS: u64 = 60_000;
 
-/// Whether the volume is being created, and not for too long.
+/// Whether the volume is being created and is not overdue.
 pub(crate) fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
-    // The zone's clock may be years ahead: the volume would be new until then.
+    // The zone's clock may be years ahead, which would make the volume count as new until then.
     let age_millis = now_unix_millis.abs_diff(volume.created_unix_millis);
     volume.state() == v1::VolumeState::Creating && age_millis <= CREATING_MAX_MILLIS
 }
@@ -26,25 +25,25 @@ pub(crate) fn is_being_made(volume: &v1::Volume, now_unix_millis: u64) -> bool {
 /// The stuck chunks of a zone.
 #[derive(Debug, Default)]
 pub(crate) struct StuckChunks {
-    /// All of them; a zone describes only the first ones.
+    /// The total; a zone lists details only for the first ones.
     pub(crate) count: u32,
     pub(crate) groups: Vec<StuckGroup>,
     unlisted: u32,
 }
 
-/// Chunks that wait for the same.
+/// Chunks that are blocked for the same reason.
 #[derive(Debug)]
 pub(crate) struct StuckGroup {
-    /// Which chunks, for how long at most, and why.
+    /// Which chunks, the longest wait, and why.
     pub(crate) found: String,
     blocked_on: String,
-    /// What happens next, and by whom.
+    /// What happens next, and who acts.
     pub(crate) next: String,
     volumes: BTreeSet<String>,
 }
 
 impl StuckChunks {
-    /// The chunks that are stuck by this answer of a zone.
+    /// The stuck chunks in a zone's status.
     pub(crate) fn of(status: &v1::GetStatusResponse, now_unix_millis: u64) -> Self {
         let made = status.volumes.iter().filter(|volume| is_being_made(volume, now_unix_millis));
         let made: BTreeMap<&str, u32> = made
@@ -52,7 +51,7 @@ impl StuckChunks {
             .collect();
         let listed = u32::try_from(status.stuck.len()).unwrap_or(u32::MAX);
         let all = status.chunks.unwrap_or_default().stuck.max(listed);
-        // Members of earlier releases list any of them, the others the oldest ones.
+        // Older releases list arbitrary stuck chunks; newer ones list the oldest.
         let has_oldest = listed == all || status.erasing_stalled_millis.is_some();
         let all = all.saturating_sub(made.values().sum());
         let others = status.stuck.iter().filter(|stuck| !made.contains_key(volume_of(stuck)));
@@ -65,7 +64,7 @@ impl StuckChunks {
         let unlisted = count.saturating_sub(u32::try_from(old.len()).unwrap_or(u32::MAX));
         let mut groups: BTreeMap<_, Vec<&v1::StuckChunk>> = BTreeMap::new();
         for stuck in old {
-            // A zone names them in the order in which each chunk has them.
+            // The zone lists these nodes in a different order for each chunk.
             let nodes: BTreeSet<u32> = stuck.blocked_on.iter().copied().collect();
             groups.entry((&stuck.cause, nodes, &stuck.next_action)).or_default().push(stuck);
         }
@@ -90,7 +89,7 @@ impl StuckChunks {
 }
 
 impl StuckGroup {
-    /// `nodes`: what they wait for.
+    /// `nodes`: the nodes that the chunks wait for.
     fn of(
         alike: &[&v1::StuckChunk],
         nodes: &BTreeSet<u32>,
@@ -121,7 +120,7 @@ impl StuckGroup {
         })
     }
 
-    /// What was found, with the nodes that tell it from groups with the same cause.
+    /// The finding, with the nodes that distinguish it from other groups with the same cause.
     pub(crate) fn with_nodes(&self) -> String {
         match self.blocked_on.as_str() {
             "" => self.found.clone(),

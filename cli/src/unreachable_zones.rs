@@ -13,7 +13,7 @@ pub(crate) struct MissingZone {
 }
 
 impl MissingZone {
-    /// A zone whose answer is this failure.
+    /// A zone whose call ended in this failure.
     pub(crate) fn new(zone: &str, failure: &Failure) -> Self {
         Self { zone: zone.to_owned(), cause: failure.why_in_one_line() }
     }

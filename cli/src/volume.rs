@@ -33,7 +33,7 @@ mod watch;
 
 /// Interval between checks whether a deleted volume is erased, which is not available as a stream.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Volumes asked for at a time: as many as a page may have.
+/// Volumes per request: the maximum page size.
 const PAGE_VOLUMES: u32 = 1_000;
 
 /// Commands for volumes.
@@ -151,7 +151,7 @@ pub(crate) enum VolumeCommand {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(crate) fn run(
     command: VolumeCommand,
     global: &GlobalArgs,
@@ -249,11 +249,11 @@ impl Show for CreatePlanView {
     }
 }
 
-/// Adds what works instead to the refusal of a volume that would begin with too many chunks.
+/// Adds a working alternative to the error for a new volume with too many chunks.
 fn advise(failure: Failure, size_bytes: u64, chunk_bytes: u64) -> Failure {
     let chunks = Geometry::new(size_bytes, chunk_bytes).map_or(0, Geometry::chunk_count);
     let are_too_many = u64::from(chunks) > CHUNKS_AT_CREATION_MAX;
-    // Smaller ones are refused however few they are.
+    // Smaller chunks are rejected regardless of their number.
     if !are_too_many || chunk_bytes < CHUNK_BYTES_MIN || !failure.says("chunk_bytes") {
         return failure;
     }
@@ -358,7 +358,7 @@ fn delete(
     output.show(&DeleteView { volume_id, dry_run, erasing_replicas })
 }
 
-/// A volume in a form that can be printed.
+/// Printable view of a volume.
 #[derive(Debug, Serialize)]
 pub(crate) struct VolumeView {
     id: String,
@@ -380,7 +380,7 @@ pub(crate) struct VolumeView {
     chunks_at_risk: u32,
     /// These chunks one by one; only if a single volume is shown.
     at_risk: Vec<RiskView>,
-    /// Other nodes are just taking over; nothing is wrong yet with the chunks that count as stuck.
+    /// A failover is in progress, so the chunks counted as stuck are not a problem yet.
     #[serde(skip)]
     takes_over: bool,
 }
@@ -394,7 +394,7 @@ struct AttachmentView {
     waits: Option<WaitsView>,
     /// Operator who stated that the previous client will never write again.
     old_client_fenced_by: String,
-    /// Since the client was last heard from; absent: not by the present leader.
+    /// Time since the client's last contact; absent if it has not contacted the current leader.
     heard_millis_ago: Option<u64>,
     #[serde(skip)]
     unheard_millis: u64,
@@ -462,7 +462,7 @@ impl ChunksView {
         }
     }
 
-    /// The numbers as a sentence. Of the chunks that count as stuck only so many are.
+    /// The counts as a sentence. Only `stuck` of the chunks counted as stuck are really stuck.
     pub(crate) fn sentence(&self, stuck: u32) -> String {
         let Self { total, whole, degraded, .. } = self;
         let moving = match self.stuck.saturating_sub(stuck) {
@@ -504,13 +504,13 @@ impl From<&v1::Volume> for VolumeView {
 }
 
 impl VolumeView {
-    /// The same, with what is known of the zone's stuck chunks.
+    /// The same view, refined with the zone's stuck chunks.
     pub(crate) fn beside(self, stuck: &StuckChunks) -> Self {
         let takes_over = self.chunks.stuck > 0 && !stuck.concerns(&self.id);
         Self { takes_over, ..self }
     }
 
-    /// Whether all is well with it, so that a long list can do without it.
+    /// Whether the volume is healthy, so that a long list can omit it.
     pub(crate) fn is_well(&self) -> bool {
         matches!(self.copies(), "whole" | "unknown")
             && self.chunks_at_risk == 0

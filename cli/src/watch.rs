@@ -25,7 +25,7 @@ use crate::render::{Format, Renderer, Show, date, document};
 /// s.
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
-/// Pause between two questions where there is no stream.
+/// Polling interval where no stream is available.
 const ASK_EVERY: Duration = Duration::from_secs(2);
 
 /// Delays between attempts to open a stream.
@@ -99,7 +99,7 @@ pub(crate) fn zones(control: &ZoneClient, named: Option<String>) -> Result<Vec<S
 /// stream of a zone from a revision.
 ///
 /// # Errors
-/// If the zone refuses the call, or the only zone does not answer.
+/// If the zone rejects the call, or the only zone does not answer.
 pub(crate) fn run<T, M, F, R>(
     control: &ZoneClient,
     zones: &[String],
@@ -119,7 +119,7 @@ where
     })
 }
 
-/// Hands what the streams of these zones say to `take`, until that returns true.
+/// Passes the stream events of these zones to `take`, until it returns true.
 ///
 /// # Errors
 /// See [`run`]; also if `take` fails.
@@ -156,14 +156,14 @@ where
     })
 }
 
-/// Everything that there is, by zone and name.
+/// All current objects, by zone and name.
 pub(crate) type WatchedObjects<T> = Vec<(String, Vec<(String, T)>)>;
 
-/// The same for what has no stream: `ask` is asked again and again for everything that there is, by zone. A
-/// zone that is missing in an answer stays as it was.
+/// Watches objects that have no stream, by polling `ask` for the full state of each zone. A zone missing from a
+/// response keeps its previous state.
 ///
 /// # Errors
-/// If `ask` fails at first, or for good; if the result cannot be printed.
+/// If `ask` fails on the first call or permanently, or the result cannot be printed.
 pub(crate) fn poll<T: Watched>(
     output: &Renderer,
     mut ask: impl FnMut() -> Result<WatchedObjects<T>, Failure>,
@@ -195,7 +195,7 @@ pub(crate) fn poll<T: Watched>(
     Ok(())
 }
 
-/// Whether the same question may be answered later.
+/// Whether the failure is transient.
 fn may_pass(failure: &Failure) -> bool {
     matches!(
         failure.kind(),

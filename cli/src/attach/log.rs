@@ -1,7 +1,7 @@
-//! The log file of a daemon in the background, which is kept short.
+//! Log rotation for a background daemon.
 //!
-//! The daemon, its holder, and the daemons that the holder starts write to the same open file. It is therefore copied
-//! and emptied, not renamed. A line that is written meanwhile may be lost.
+//! The daemon, its holder and restarted daemons share one open file, so rotation copies and truncates it instead of
+//! renaming it. A line written during rotation may be lost.
 
 use std::convert::Infallible;
 use std::fs::{self, OpenOptions};
@@ -13,13 +13,13 @@ use std::time::Duration;
 pub(super) const LOG: &str = "daemon.log";
 /// Its former part.
 const FORMER: &str = "daemon.log.1";
-/// Size above which a log becomes the former part.
+/// Size above which the log is rotated.
 const BYTES_MAX: u64 = 8 << 20;
-/// Interval of looks at its size. The rate of log lines is limited.
+/// Interval between size checks. Logging is rate-limited.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
 
-/// Keeps the log short as long as the daemon runs. With `at_once` it first looks now: otherwise the command that has
-/// started the daemon may still be reading.
+/// Rotates the log periodically while the daemon runs. `at_once` runs the first check immediately; otherwise it is
+/// deferred, because the command that started the daemon may still be reading the log.
 pub(super) async fn keep_short(folder: PathBuf, at_once: bool) -> Infallible {
     let mut wait = if at_once { Duration::ZERO } else { LOOK_EVERY };
     loop {
@@ -33,10 +33,10 @@ pub(super) async fn keep_short(folder: PathBuf, at_once: bool) -> Infallible {
     }
 }
 
-/// Makes a log that is too long the former part, in place of the one before it.
+/// Rotates the log if it is too large, replacing the previous rotated log.
 ///
 /// # Errors
-/// What the host says, for example that the disk is full; the log stays as it is then.
+/// Any I/O error, such as a full disk. The log is then unchanged.
 pub(super) fn shorten(folder: &Path) -> io::Result<()> {
     let (log, former) = (folder.join(LOG), folder.join(FORMER));
     match fs::metadata(&log) {
@@ -46,7 +46,7 @@ pub(super) fn shorten(folder: &Path) -> io::Result<()> {
         Err(error) => return Err(error),
     }
     if let Err(error) = fs::copy(&log, &former) {
-        // A part of it would only take room.
+        // A partial copy would only waste space.
         fs::remove_file(&former).ok();
         return Err(error);
     }

@@ -1,7 +1,7 @@
-//! A process that heals everything if a drill is killed.
+//! A process that reverts all faults if a drill is killed.
 //!
-//! It waits at one end of a pipe. The kernel closes the other end however the drill ends. A drill that
-//! ends in order heals by itself, and ends this process first.
+//! It blocks on a pipe whose other end the kernel closes however the drill exits. A drill that exits normally reverts
+//! its own faults, and kills this process first.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -13,13 +13,13 @@ use clap::ValueEnum;
 use super::RegionArgs;
 use crate::failure::{Failure, FailureKind};
 
-/// Time for the region to be free: a program that the drill was starting may still have its state file.
+/// Timeout for the region to become free: a child that the drill was spawning may still hold the state file.
 const FREE_WITHIN: Duration = Duration::from_secs(10);
 
 /// Interval between tries.
 const TRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The running process; ends when this value is dropped.
+/// The running process; killed on drop.
 #[derive(Debug)]
 pub(super) struct CleanupProcess(Child);
 
@@ -42,7 +42,7 @@ impl CleanupProcess {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // Ctrl-C in the terminal is for the drill alone.
+            // Ctrl-C in the terminal must reach only the drill.
             .process_group(0)
             .spawn();
         child.map(Self).map_err(failed)
@@ -51,18 +51,18 @@ impl CleanupProcess {
 
 impl Drop for CleanupProcess {
     fn drop(&mut self) {
-        // If it has ended, nobody is left to be ended.
+        // The process may already have exited.
         self.0.kill().ok();
         self.0.wait().ok();
     }
 }
 
-/// In that process: waits for the end of the input, and then calls `clean` until it succeeds.
+/// Runs in the cleanup process: waits for EOF on standard input, then retries `clean` until it succeeds.
 ///
 /// # Errors
-/// The last one of `clean`.
+/// The last error from `clean`.
 pub(super) fn clean_after_input(clean: impl Fn() -> Result<(), Failure>) -> Result<(), Failure> {
-    // An input that cannot be read has ended, too.
+    // Treat a read error as EOF.
     io::copy(&mut io::stdin().lock(), &mut io::sink()).ok();
     let deadline = Instant::now() + FREE_WITHIN;
     loop {
@@ -70,7 +70,7 @@ pub(super) fn clean_after_input(clean: impl Fn() -> Result<(), Failure>) -> Resu
         if outcome.is_ok() || Instant::now() >= deadline {
             return outcome;
         }
-        // `clean` refuses a state file that is in use; it does not wait for it.
+        // `clean` fails instead of waiting if the state file is in use.
         std::thread::sleep(TRY_INTERVAL);
     }
 }

@@ -1,4 +1,4 @@
-//! `ashlar chaos drill`: a scenario on a region that people use, within limits.
+//! `ashlar chaos drill`: runs a scenario against a region in use, with safety limits.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -85,9 +85,9 @@ impl DrillArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If the drill may not begin, is aborted, or the region does not cope.
+/// If the drill cannot start, is aborted, or fails.
 pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failure> {
-    // A log goes to the terminal too, which may stand still. The report says what went wrong.
+    // Logs also go to the terminal, which may block. The report records what went wrong.
     logging::start("error");
     let scenario = super::scenario(arguments.file.as_deref(), arguments.name.as_deref())?;
     if let Some(file) = &arguments.report {
@@ -107,7 +107,7 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     let notices = Notices::start(move |notice| match notice {
         Some(RunNotice::Event(line)) => progress.say(&line),
         Some(RunNotice::Load(load)) => progress.change(&load_text(load)),
-        // Only several runs have them.
+        // Only multi-run commands have rounds.
         Some(RunNotice::Round { .. }) => {}
         None => progress.end(),
     });
@@ -117,7 +117,7 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     let guardian = CleanupProcess::start(&arguments.place)?;
     let report = runtime.block_on(async {
         let mut signals = StopSignals::new()?;
-        // Nobody would watch the region meanwhile.
+        // A suspended drill could not monitor the region.
         process::ignore_suspension()?;
         let stop = signals.wait();
         let drill = ashlar_chaos::drill::drill(&region, &scenario, preview.0, &notice, stop);
@@ -126,7 +126,7 @@ pub(super) fn run(arguments: &DrillArgs, output: &Renderer) -> Result<(), Failur
     drop(guardian);
     notices.end();
     let view = DrillView(report?);
-    // The result comes first, as that of a run.
+    // Print the result first, as for a run.
     let shown = output.show(&view);
     let file = arguments.report.as_deref();
     let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
@@ -153,7 +153,7 @@ fn judge(report: &DrillReport, place: &RegionArgs) -> Result<(), Failure> {
     })
 }
 
-/// What may be struck, in a form that can be printed.
+/// Printable view of the possible targets.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct PreviewView(Preview);
@@ -195,7 +195,7 @@ impl Show for PreviewView {
     }
 }
 
-/// How many other volumes the drill concerns.
+/// How many other volumes the drill affects.
 fn others(preview: &Preview) -> String {
     let others = format!("{} other volumes have replicas there", preview.other_volumes);
     match preview.unknown_volumes {
@@ -204,7 +204,7 @@ fn others(preview: &Preview) -> String {
     }
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct DrillView(DrillReport);

@@ -1,7 +1,7 @@
-//! Shows what happens during a drill, in a thread of its own.
+//! Prints drill progress from a separate thread.
 //!
-//! A terminal can stand still: after Ctrl-S, or when the connection to it hangs. A program that writes to it waits
-//! then. If that was the drill, its faults would last until the terminal goes on.
+//! Writes to a terminal can block, after Ctrl-S or when its connection hangs. If the drill itself blocked, its faults
+//! would stay active until the terminal resumed.
 
 use std::io;
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -10,7 +10,7 @@ use std::thread::JoinHandle;
 use ashlar_chaos::RunNotice;
 use ashlar_env::task::spawn_thread;
 
-/// Most notices that wait to be shown. More are left out: the report has them.
+/// Maximum queued notices. Further ones are dropped; they are still in the report.
 const WAITING_MAX: usize = 1_024;
 
 /// The running thread.
@@ -21,10 +21,10 @@ pub(super) struct Notices {
 }
 
 impl Notices {
-    /// Starts the thread. `show` gets each notice, and then `None`.
+    /// Starts the thread. `show` receives each notice, then `None`.
     ///
     /// # Errors
-    /// If the host refuses another thread.
+    /// If the thread cannot be spawned.
     pub(super) fn start(show: impl FnMut(Option<RunNotice>) + Send + 'static) -> io::Result<Self> {
         let (queue, waiting) = sync_channel(WAITING_MAX);
         let thread = spawn_thread("drill-notices", move || {
@@ -33,15 +33,15 @@ impl Notices {
         Ok(Self { queue, thread })
     }
 
-    /// Shows a notice soon. Never waits.
+    /// Queues a notice. Never blocks.
     pub(super) fn tell(&self, notice: RunNotice) {
         self.queue.try_send(notice).ok();
     }
 
-    /// Waits until all of them are shown.
+    /// Waits until all queued notices are printed.
     pub(super) fn end(self) {
         drop(self.queue);
-        // One that has panicked has ended this process.
+        // A panic in the thread would already have aborted this process.
         self.thread.join().ok();
     }
 }
@@ -56,7 +56,7 @@ mod tests {
         let (goes_on, stands_still) = channel::<()>();
         let (shown, seen) = channel();
         let notices = Notices::start(move |notice| {
-            // Until the other end is gone.
+            // Blocks until the sender is dropped.
             stands_still.recv().ok();
             shown.send(notice.is_none()).ok();
         });

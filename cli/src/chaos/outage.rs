@@ -1,11 +1,11 @@
-//! The part of a result that is about a whole zone: its stuck volumes over time, what its nodes did, and April 2011.
+//! The zone-wide part of a result: stuck volumes over time, node activity, and the comparison with April 2011.
 
 use ashlar_chaos::{AprilMilestone, NodeWork, OutageReport, StuckSample};
 
 use crate::render::columns;
 use crate::size;
 
-/// Seconds that one row is about.
+/// Seconds covered by one row.
 const ROW_SECONDS: f64 = 10.0;
 
 /// The tables.
@@ -28,7 +28,7 @@ pub(super) fn tables(outage: &OutageReport) -> String {
     if outage.april.is_empty() {
         return whole;
     }
-    // One below the other: beside each other they are wider than a terminal.
+    // Stacked, because side by side they are wider than a terminal.
     let both = |moment: &AprilMilestone| {
         let then = [moment.when.to_owned(), moment.then.to_owned()];
         [then, [String::new(), format!("now: {}", moment.now)]]

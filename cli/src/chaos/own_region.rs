@@ -1,7 +1,7 @@
-//! A region of the run's own, for scenarios that need a special one: `ashlar dev` in a folder beside `--dir`.
+//! A dedicated region for scenarios that need a special setup: `ashlar dev` in a folder next to `--dir`.
 //!
-//! It ends with the run, and its folder is deleted. If the run is killed, the next one deletes what is left. A folder
-//! that no run has made is left alone.
+//! The region is stopped and its folder deleted when the run ends. If the run is killed, the next run deletes the
+//! leftovers. A folder that was not created by a run is never touched.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,30 +23,30 @@ use crate::dev;
 use crate::failure::{Failure, FailureKind};
 use crate::process::PARENT_VARIABLE;
 
-/// File in the folder with all that `dev` says.
+/// File in the folder that captures the output of `dev`.
 const SAID: &str = "dev.txt";
 
-/// Begins the last line that `dev` prints when everything is up.
+/// Prefix of the last line that `dev` prints once everything is up.
 const READY: &str = "Ctrl-C stops everything";
 
-/// Time for a region to start and to end, on a host that is busy.
+/// Timeouts for a region to start and to stop on a busy host.
 const STARTED_WITHIN: Duration = Duration::from_secs(180);
 const ENDED_WITHIN: Duration = Duration::from_secs(60);
 
-/// Interval between looks whether it has started.
+/// Polling interval while the region starts.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Lines of `dev` that are shown if it fails.
 const LINES_SHOWN: usize = 4;
 
-/// The running region; ends when this value is dropped.
+/// The running region; stopped on drop.
 #[derive(Debug)]
 pub(super) struct OwnRegion {
     dev: Child,
     folder: PathBuf,
 }
 
-/// Arguments of `ashlar dev` for a region of the scenario's own; `None` if it needs none, or one runs already.
+/// `ashlar dev` arguments for the scenario's dedicated region; `None` if it needs none, or a region is already running.
 ///
 /// # Errors
 /// If the region in the folder cannot be read.
@@ -64,10 +64,10 @@ pub(super) fn wanted<'a>(
 }
 
 impl OwnRegion {
-    /// Starts it, and waits until it is ready, or until `stop` ends.
+    /// Starts the region and waits until it is ready or `stop` completes.
     ///
     /// # Errors
-    /// What `dev` says, that the user has stopped it, or that something else is in the folder.
+    /// If `dev` fails, the user interrupts it, or the folder contains something else.
     pub(super) async fn start(
         folder: PathBuf,
         arguments: &str,
@@ -95,7 +95,7 @@ impl OwnRegion {
         ready.map(|()| region).map_err(failed)
     }
 
-    /// Where commands find it.
+    /// Arguments that select this region.
     pub(super) fn place(&self) -> RegionArgs {
         RegionArgs { backend: BackendArg::Processes, dir: self.folder.clone() }
     }
@@ -113,7 +113,7 @@ impl OwnRegion {
                 let last = lines.get(lines.len().saturating_sub(LINES_SHOWN)..);
                 return Err(last.unwrap_or_default().join("\n     "));
             }
-            // What it says goes to a file, which cannot be waited for as a pipe can.
+            // Poll, because the output goes to a file rather than a pipe.
             sleep(LOOK_INTERVAL).await;
         }
     }
@@ -135,11 +135,11 @@ impl Drop for OwnRegion {
     }
 }
 
-/// Waits until a child has ended, for [`ENDED_WITHIN`] at most.
+/// Waits up to [`ENDED_WITHIN`] for a child to exit.
 fn wait_for_end(child: Pid) {
     let (tell, told) = sync_channel(1);
     let waiting = move || {
-        // The child is not reaped here, so that its id stays its own.
+        // Do not reap the child here, so that its PID cannot be reused.
         waitid(Id::Pid(child), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT).ok();
         tell.send(()).ok();
     };
@@ -163,12 +163,12 @@ fn spawn(folder: &Path, arguments: &str) -> io::Result<Child> {
         .stdin(Stdio::null())
         .stdout(said.try_clone()?)
         .stderr(said)
-        // Ctrl-C in the terminal is for the run alone, which heals and ends the region.
+        // Ctrl-C in the terminal must reach only the run, which reverts the faults and stops the region.
         .process_group(0)
         .spawn()
 }
 
-/// The folder of a region for this scenario: beside that of other regions, with the scenario in its name.
+/// The folder of this scenario's region: next to `dir`, with the scenario in its name.
 pub(super) fn folder(dir: &Path, scenario: &str) -> PathBuf {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let scenario = Path::new(scenario).file_stem().unwrap_or_default().to_string_lossy();

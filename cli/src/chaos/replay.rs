@@ -1,4 +1,4 @@
-//! `ashlar chaos replay`: does again what a report says was done, and shows both verdicts.
+//! `ashlar chaos replay`: replays the runs in a report and shows both verdicts.
 
 use std::fs;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ pub(crate) struct ChaosReplayArgs {
 }
 
 impl ChaosReplayArgs {
-    /// The runs that are meant.
+    /// The runs selected for replay.
     fn reruns(&self) -> Result<Vec<Rerun>, Failure> {
         let refused =
             || Failure::new(FailureKind::Usage, format!("replay {}", self.report.display()));
@@ -53,7 +53,7 @@ impl ChaosReplayArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If the report lacks something, there is no region, a run fails, or the user stops it.
+/// If the report is incomplete, there is no region, a run fails, or the user interrupts it.
 pub(super) fn run(arguments: &ChaosReplayArgs, output: &Renderer) -> Result<(), Failure> {
     logging::start("warn");
     let reruns = arguments.reruns()?;
@@ -79,7 +79,7 @@ pub(super) fn run(arguments: &ChaosReplayArgs, output: &Renderer) -> Result<(), 
     view.0.rounds.iter().try_for_each(|round| verdict(&round.now.report))
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct ChaosReplayView(ReplayReport);

@@ -1,4 +1,4 @@
-//! Shows how several runs go on: one line that changes, and one that stays for each that has ended.
+//! Progress display for multiple runs: one live status line, plus a permanent line per finished run.
 
 use std::cell::RefCell;
 use std::io::{self, Write};
@@ -21,13 +21,13 @@ pub(super) struct RoundsProgress {
 }
 
 impl RoundsProgress {
-    /// Begins to show it, if the output is for people.
+    /// Starts the display, unless the output is machine-readable.
     pub(super) fn new(format: Format) -> Self {
         let (bar, began) = (super::progress(format), Instant::now());
         Self { bar, format, began, round: RefCell::default() }
     }
 
-    /// Prints a line that stays, in a log as well as in a terminal.
+    /// Prints a permanent line, to a log or a terminal.
     pub(super) fn say(&self, line: &str) {
         if !self.bar.is_hidden() {
             self.bar.println(line);
@@ -56,12 +56,12 @@ impl RoundsProgress {
         }
     }
 
-    /// Changes the line that does not stay.
+    /// Updates the status line.
     pub(super) fn change(&self, what: &str) {
         self.bar.set_message(what.to_owned());
     }
 
-    /// Takes the changing line away.
+    /// Clears the status line.
     pub(super) fn end(&self) {
         self.bar.finish_and_clear();
     }

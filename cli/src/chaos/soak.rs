@@ -1,4 +1,4 @@
-//! `ashlar chaos soak`: drawn scenarios for hours, with a row for each in the result.
+//! `ashlar chaos soak`: runs random scenarios for hours, and reports one row per round.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::process::StopSignals;
 use crate::render::{Renderer, Show, columns};
 use crate::{completion, connect, logging};
 
-/// Hours of a soak: from about a second to a week.
+/// Allowed duration in hours: from about a second to a week.
 const HOURS: std::ops::RangeInclusive<f64> = 0.0003..=168.0;
 
 /// Options of `ashlar chaos soak`.
@@ -77,7 +77,7 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
         return ended.and(Err(none));
     }
     let view = SoakView(report);
-    // The result comes first, as that of a single run.
+    // Print the result first, as for a single run.
     let shown = output.show(&view);
     let file = arguments.report.as_deref();
     let written = file.map_or(Ok(()), |file| write_report(file, &view.0, || view.0.html()));
@@ -85,7 +85,7 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
     conclude(ended.and_then(|()| judge(&view.0, file)), written)
 }
 
-/// The last round is the only one that can have failed; that is the failure of the command.
+/// Only the last round can have failed; if so, the command fails.
 fn judge(report: &SoakReport, file: Option<&Path>) -> Result<(), Failure> {
     let Some(last) = report.rounds.last() else { return Ok(()) };
     let again = match file.filter(|file| is_data(file)) {
@@ -97,7 +97,7 @@ fn judge(report: &SoakReport, file: Option<&Path>) -> Result<(), Failure> {
     verdict(&last.report).map_err(|failure| failure.try_next(again))
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 struct SoakView(SoakReport);

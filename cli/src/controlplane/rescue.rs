@@ -1,4 +1,4 @@
-//! `ashlar controlplane rescue`: shows what one member knows, and lets the zone continue with it
+//! `ashlar controlplane rescue`: shows one member's state, and restarts the zone's control plane from that member
 //! alone.
 //!
 //! It works directly on the member's folder, because there is no control plane to call.
@@ -59,7 +59,7 @@ pub(super) fn run(arguments: RescueArgs, output: &Renderer) -> Result<(), Failur
     output.show(&RescueView::new(&rescued, arguments.dry_run, request.at_millis))
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct RescueView {
     dry_run: bool,

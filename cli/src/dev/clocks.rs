@@ -1,7 +1,7 @@
-//! Wall clocks of the processes' own (`ashlar dev --clocks`), which `ashlar chaos` can turn.
+//! Per-process wall clocks (`ashlar dev --clocks`), which `ashlar chaos` can step.
 //!
-//! A file for each process says how far its clock is ahead. At each start all are right; without the
-//! option there are none.
+//! One file per process holds its clock offset. Offsets are reset at each start; without the option there are no such
+//! clocks.
 
 use std::ffi::OsString;
 use std::fs;
@@ -21,10 +21,10 @@ fn place(layout: &Layout, process: &str) -> ClockControl {
     ClockControl { file: layout.clocks().join(process) }
 }
 
-/// Gives every process a clock of its own if that is `wanted`, and takes those of earlier runs away.
+/// Removes the clocks of earlier runs, and gives each process its own clock if `wanted`.
 ///
 /// # Errors
-/// If this host lacks what it takes, or a file cannot be written.
+/// If this host lacks a prerequisite, or a file cannot be written.
 pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> Result<(), Failure> {
     match fs::remove_dir_all(layout.clocks()) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -36,10 +36,10 @@ pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> R
     }
 }
 
-/// Gives a process a clock that is right.
+/// Gives a process its own clock, with no offset.
 ///
 /// # Errors
-/// If this host lacks what it takes, or a file cannot be written.
+/// If this host lacks a prerequisite, or a file cannot be written.
 pub(super) fn give(layout: &Layout, process: &str) -> Result<ClockControl, Failure> {
     let what = "give each process a clock of its own";
     if let Some(missing) = ClockControl::missing() {
@@ -53,12 +53,12 @@ pub(super) fn give(layout: &Layout, process: &str) -> Result<ClockControl, Failu
     Ok(clock)
 }
 
-/// Environment variables that give a process its clock; none if it has that of the host.
+/// Environment variables that give a process its own clock; empty if it uses the host's.
 pub(super) fn environment(layout: &Layout, process: &str) -> Vec<(&'static str, OsString)> {
     clock_of(layout, process).map_or_else(Vec::new, |clock| clock.environment())
 }
 
-/// Deletes what a process with a clock has left in memory, if it was killed.
+/// Deletes the shared memory that a killed process with its own clock left behind.
 pub(super) fn clean_up_after(layout: &Layout, process: &str) {
     let pid = fs::read_to_string(layout.pid(process)).ok();
     if let Some(pid) = pid.and_then(|text| text.trim().parse().ok()) {

@@ -1,8 +1,8 @@
-//! `ashlar dev compose`: a region of any size as a file for Docker Compose.
+//! `ashlar dev compose`: generates a Docker Compose file for a region of any size.
 //!
-//! The definition is the repository's own `docker-compose.yml`, which is part of this build. Only what depends on the
-//! size is written anew: members, nodes, and the lists of them. No zone needs a profile as it does there, because there
-//! may be no `.env` beside the file that names it.
+//! The template is the repository's `docker-compose.yml`, embedded in this build. Only the size-dependent parts are
+//! regenerated: members, nodes and their lists. Unlike in the template, no zone needs a profile, because there may be
+//! no `.env` next to the file to enable it.
 
 use std::io::Write as _;
 use std::path::PathBuf;
@@ -17,11 +17,10 @@ use crate::render::quoted;
 /// The repository's file.
 const DEFINITION: &str = include_str!("../../../docker-compose.yml");
 
-/// The paragraph that ties the zones behind the first one to a profile.
+/// The template section that assigns a profile to all zones but the first.
 const PROFILE: &str = "x-other-zone:";
 
-/// A member's number is this much less than the last part of its address; that of a node is the same
-/// (`docker/entry.sh`).
+/// The last address octet is the member number plus this offset; for nodes it is the node number (`docker/entry.sh`).
 const MEMBER_FIRST: u8 = 100;
 
 /// Options of `ashlar dev compose`.
@@ -43,10 +42,10 @@ pub(super) struct ComposeArgs {
     file: Option<PathBuf>,
 }
 
-/// Prints the file, or writes it where it is wanted. Disks and clocks are made in the folder of `layout`.
+/// Prints the Compose file or writes it to the requested path. Disks and clocks are created in the folder of `layout`.
 ///
 /// # Errors
-/// If a control plane cannot have so many members, the host cannot give disks or clocks, or the file cannot be written.
+/// If the member count is invalid, the host cannot provide disks or clocks, or the file cannot be written.
 pub(super) fn run(wanted: &ComposeArgs, layout: &Layout) -> Result<(), Failure> {
     super::check_members(Some(wanted.members))?;
     if let Some(other) = &wanted.equipment.other_release {
@@ -76,7 +75,7 @@ impl ComposeArgs {
         for paragraph in definition.split("\n\n").filter(|text| !text.starts_with(PROFILE)) {
             let begins = |zone: &&str| paragraph.starts_with(&format!("  {zone}-member-1:\n"));
             match ZONE_NAMES.iter().position(begins) {
-                // All zones take the place of the first one.
+                // Replace the template's first zone with all generated zones.
                 Some(0) => {
                     for zone in (1..).zip(self.zones()) {
                         paragraphs.push(self.zone(zone, layout)?);
@@ -134,7 +133,7 @@ impl ComposeArgs {
         Ok(lines.join("\n"))
     }
 
-    /// A paragraph of the definition with the lists that depend on the size.
+    /// A template section with its size-dependent lists regenerated.
     fn in_this_size(&self, paragraph: &str) -> String {
         let line = |line: &str| match line.trim_start().split_once(": ") {
             Some(("ASHLAR_ZONES", _)) => {
@@ -171,7 +170,7 @@ mod tests {
         plain.text(&Layout::new("/nonexistent".as_ref())).unwrap()
     }
 
-    /// What follows the comment at the head.
+    /// The text after the header comment.
     fn body(text: &str) -> &str {
         text.split_once("\nx-part:").unwrap().1
     }

@@ -19,7 +19,7 @@ const JOURNAL_BYTES: u64 = 32 << 20;
 /// Capacity of a node in bytes. Volumes are thin, so the host needs only the space that is written.
 pub(super) const CAPACITY_BYTES: u64 = 16 << 30;
 
-/// The same of small stores (`--small`): what is written into all of them within seconds.
+/// Capacity of a small store (`--small`), chosen so that all stores fill within seconds.
 const SMALL_CAPACITY_BYTES: u64 = 128 << 20;
 
 /// Largest number of stores per node in a `dev` cluster.
@@ -29,7 +29,7 @@ pub(crate) const STORES_MAX: u8 = 8;
 /// this value for `dev`): long enough for a manual restart, short enough to watch.
 const READOPT_WINDOW_SECONDS: u64 = 30;
 
-/// How often a node reads all blocks whose disk `ashlar chaos` may damage: a run waits for the repair.
+/// Scrub cycle of a node whose disk `ashlar chaos` may corrupt; a run waits for the repair.
 const SCRUB_CYCLE_SECONDS: u64 = 20;
 
 /// Written for `ashlar_controlplane::MemberSettings`.
@@ -41,7 +41,7 @@ struct MemberConfig<'a> {
     listen: String,
     /// Set for the first start of a zone, when an empty folder does not mean lost data.
     bootstrap: bool,
-    /// A small store has room for few chunks of the usual size.
+    /// A small store fits only a few chunks of the default size.
     small_chunks: bool,
     peers: BTreeMap<String, String>,
     /// All zones with the addresses of their members.
@@ -65,8 +65,8 @@ struct NodeConfig<'a> {
     scrub_cycle_seconds: Option<u64>,
 }
 
-/// Writes all configuration files. `stores` is the smallest number of stores per node, and `small` says whether
-/// they have little room.
+/// Writes all configuration files. `stores` is the minimum number of stores per node; `small` selects the small
+/// capacity.
 ///
 /// # Errors
 /// If a file cannot be written.

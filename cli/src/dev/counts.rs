@@ -1,15 +1,15 @@
-//! How many nodes each zone of a `dev` cluster has, as the command line says it: `4` for every zone, `12,4` for
-//! the first and the others.
+//! Node counts per zone of a `dev` cluster, in command-line syntax: `4` for every zone, or `12,4` for the first zone
+//! and the rest.
 
 use std::fmt;
 use std::str::FromStr;
 
 use super::layout::ZONE_NAMES;
 
-/// Most zones of a cluster.
+/// Maximum zones per cluster.
 const ZONES_MAX: usize = ZONE_NAMES.len();
 
-/// Most nodes of a zone.
+/// Maximum nodes per zone.
 const NODES_MAX: u8 = 64;
 
 /// A number of nodes for each zone.
@@ -22,7 +22,7 @@ impl NodeCounts {
         Self([nodes; ZONES_MAX])
     }
 
-    /// The number of the zone at this position, from 0 on.
+    /// The node count of the zone at this zero-based position.
     pub(crate) fn of_zone(self, position: usize) -> u8 {
         self.0.get(position).copied().unwrap_or_default()
     }
@@ -31,7 +31,7 @@ impl NodeCounts {
 impl FromStr for NodeCounts {
     type Err = String;
 
-    /// Zones that are not named have as many as the last one that is.
+    /// The last count also applies to all remaining zones.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wrong = || {
             format!(
@@ -54,7 +54,7 @@ impl FromStr for NodeCounts {
 }
 
 impl fmt::Display for NodeCounts {
-    /// As briefly as the command line can say it.
+    /// The shortest equivalent command-line form.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(counts) = self;
         let differs = counts.iter().rposition(|count| Some(count) != counts.last());

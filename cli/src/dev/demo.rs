@@ -30,7 +30,7 @@ pub(crate) const PROCESS: &str = "attach-demo";
 /// Size of the volume, and of its chunks, which the zone chooses.
 const SIZES: (u64, u64) = (1 << 30, 0);
 
-/// The same where stores are small.
+/// The sizes for small stores.
 const SMALL_SIZES: (u64, u64) = (32 << 20, 4 << 20);
 
 /// File system of the volume.
@@ -42,17 +42,16 @@ const CALL_WITHIN: Duration = Duration::from_secs(10);
 /// Time limit for the attach daemon to start serving; the attach call waits for nodes.
 const SERVES_WITHIN: Duration = Duration::from_secs(45);
 
-/// How long the last writes before an unmount may stand still. A healthy zone needs far less than a second for all of
-/// them.
+/// How long the final writes of an unmount may stall. A healthy zone completes them in well under a second.
 const UNMOUNT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Interval between status checks of the attach daemon.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Creates the volume in the first zone, unless it exists. It is `small` where stores are.
+/// Creates the volume in the first zone, unless it exists. `small` is set if the stores are small.
 ///
 /// # Errors
-/// If the control plane refuses.
+/// If the control plane rejects the call.
 pub(crate) async fn ensure_volume(
     layout: &Layout,
     cluster: &ClusterSpec,

@@ -1,8 +1,8 @@
-//! Disks of the processes' own (`ashlar dev --disks`), which `ashlar chaos` can hurt one by one.
+//! Per-process disks (`ashlar dev --disks`), into which `ashlar chaos` can inject faults individually.
 //!
-//! Each is a file system in a sparse file, for the first store of a node or the folder of a member. The usual folder is
-//! a link into it, not the place where it is mounted: while the disk is away, the process must not find an empty
-//! folder, in which it would begin anew.
+//! Each is a file system in a sparse file, and holds a node's first store or a member's folder. The usual data folder
+//! is a symlink into it rather than the mount point: while the disk is unmounted, the process must not find an empty
+//! folder and reinitialize it.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -16,13 +16,13 @@ use super::config::CAPACITY_BYTES;
 use super::layout::{ClusterSpec, Layout, ZoneEntry};
 use crate::failure::{Failure, FailureKind};
 
-/// Size of a disk: what a store needs for its capacity, and some more (docs/disk.md).
+/// Size of a disk: what a store needs for its capacity, plus a margin (docs/disk.md).
 const DISK_BYTES: u64 = CAPACITY_BYTES + CAPACITY_BYTES / 8;
 
 /// Allocates loop devices.
 const LOOP_CONTROL: &str = "/dev/loop-control";
 
-/// Leads to the write cache of a disk.
+/// Needed for a disk's write cache.
 const FUSE: &str = "/dev/fuse";
 
 /// Mounted disks; unmounted when they are dropped.
@@ -30,8 +30,7 @@ const FUSE: &str = "/dev/fuse";
 pub(super) struct Disks(Vec<FaultyDisk>);
 
 impl Disks {
-    /// Lets every disk go on that `ashlar chaos` has stalled. Until then its process cannot end, not
-    /// even by SIGKILL.
+    /// Resumes all disks that `ashlar chaos` has stalled. A process on a stalled disk cannot exit, even on SIGKILL.
     pub(super) fn resume(&self) {
         for disk in &self.0 {
             if let Err(error) = disk.resume() {
@@ -60,10 +59,10 @@ fn place(layout: &Layout, process: &str) -> FaultyDisk {
     FaultyDisk::at(layout.disks().join(process))
 }
 
-/// Mounts the disks of all processes that have one. `wanted`: every process gets one.
+/// Mounts the disks of all processes that have one. If `wanted`, every process gets one.
 ///
 /// # Errors
-/// If this host cannot mount them, or a process has data without a disk of its own.
+/// If this host cannot mount them, or a process already has data but no disk of its own.
 pub(super) fn mount_all(
     layout: &Layout,
     cluster: &ClusterSpec,
@@ -89,7 +88,7 @@ pub(super) fn mount_all(
     Ok(disks)
 }
 
-/// The processes of a zone, each with its link, as seen from the cluster's folder.
+/// The processes of a zone, each with its symlink path relative to the cluster's folder.
 fn links(layout: &Layout, zone: &ZoneEntry) -> Vec<(String, PathBuf)> {
     let data = |process: &str| within(layout, &layout.data(process));
     let nodes = zone.nodes.iter().map(|node| zone.node_name(node));
@@ -102,7 +101,7 @@ fn within(layout: &Layout, path: &Path) -> PathBuf {
     path.strip_prefix(layout.root()).unwrap_or(path).to_owned()
 }
 
-/// Makes a disk if there is none, and mounts it anew.
+/// Creates the disk if necessary, and remounts it.
 fn prepare(disk: &FaultyDisk) -> anyhow::Result<()> {
     let what = || format!("create {}", disk.store().display());
     fs::create_dir_all(disk.folder.parent().unwrap_or(&disk.folder)).with_context(what)?;
@@ -123,7 +122,7 @@ fn make_link(layout: &Layout, link: &Path, disk: &FaultyDisk) -> anyhow::Result<
     made.with_context(|| format!("create {}", path.display()))
 }
 
-/// The disk of a container, mounted until [`unmount_all`]. One that works stays as it is: it may be in use.
+/// Mounts a container's disk until [`unmount_all`]. A working mount is left as is, because it may be in use.
 ///
 /// # Errors
 /// If this host cannot mount it.
@@ -136,10 +135,10 @@ pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<Faul
     Ok(disk)
 }
 
-/// `ashlar dev unmount`: the disks of containers, and those that a killed `dev` has left.
+/// `ashlar dev unmount`: unmounts the disks of containers, and those left by a killed `dev`.
 ///
 /// # Errors
-/// If one stays mounted; the others do not.
+/// If a disk cannot be unmounted; the others still are.
 pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
     let of_containers = FaultyDisk::all_in(&layout.of_containers().disks()).into_iter();
     let (in_use, mut all): (Vec<FaultyDisk>, Vec<FaultyDisk>) =
@@ -160,7 +159,7 @@ pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
         .try_next("`docker-compose down` first"))
 }
 
-/// Refuses early if this process cannot mount disks.
+/// Fails early if this process cannot mount disks.
 fn check_host(what: &str) -> Result<(), Failure> {
     let missing = match (geteuid().is_root(), Path::new(LOOP_CONTROL).exists()) {
         (true, true) if !Path::new(FUSE).exists() => "this host has no FUSE (/dev/fuse)",

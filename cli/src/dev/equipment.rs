@@ -1,4 +1,4 @@
-//! Disks, clocks and another release for containers (options of `ashlar dev compose`), as lines of their services.
+//! Compose service lines that give containers disks, clocks and another release (options of `ashlar dev compose`).
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use super::layout::Layout;
 use super::{clocks, disks, releases};
 use crate::failure::Failure;
 
-/// What every part has mounted (`docker-compose.yml`).
+/// The volume that every service mounts (`docker-compose.yml`).
 const DATA: &str = "\"data:/var/lib/ashlar\"";
 
 /// What containers get.
@@ -28,23 +28,23 @@ pub(super) struct ContainerOptions {
 }
 
 impl ContainerOptions {
-    /// Its options, each behind a blank.
+    /// The command-line options, each preceded by a space.
     pub(super) fn options(&self) -> String {
         let release = (self.other_release.is_some(), " --other-release PROGRAM");
         let all = [(self.disks, " --disks"), (self.clocks, " --clocks"), release].into_iter();
         all.filter_map(|(is_given, option)| is_given.then_some(option)).collect()
     }
 
-    /// Makes it for a container. Returns the lines with which its service finds it.
+    /// Sets up the equipment for a container. Returns the lines to add to its service.
     ///
     /// # Errors
-    /// If this host cannot give it.
+    /// If this host cannot provide it.
     pub(super) fn give(&self, layout: &Layout, service: &str) -> Result<Vec<String>, Failure> {
         let (mut lines, mut mounts) = (Vec::new(), Vec::new());
         if self.clocks {
             let clock = clocks::give(layout, service)?;
             for (name, value) in clock.environment() {
-                // `docker/entry.sh` loads it into the member or node alone.
+                // `docker/entry.sh` preloads it only into the member or node.
                 let name = if name == "LD_PRELOAD" { "ASHLAR_PRELOAD" } else { name };
                 lines.push(format!("      {name}: {}", text(Path::new(&value))));
             }
@@ -76,7 +76,7 @@ fn bind(source: &Path, target: &Path, read_only: bool) -> String {
     format!("      - {{type: bind, source: {source}, target: {target}, read_only: {read_only}}}")
 }
 
-/// A path as a string of YAML in which Compose finds no variable.
+/// A path as a YAML string, escaped against Compose variable interpolation.
 fn text(path: &Path) -> String {
     Value::from(path.to_string_lossy().replace('$', "$$")).to_string()
 }

@@ -57,14 +57,14 @@ pub(super) const NODES_DEFAULT: NodeCounts = NodeCounts::each(4);
 /// Longest path of a Unix socket (108 bytes including the terminating zero, unix(7)).
 const SOCKET_PATH_BYTES_MAX: usize = 107;
 
-/// How long the lock of the folder is waited for.
+/// Timeout for acquiring the folder's lock.
 const LOCKED_WITHIN: Duration = Duration::from_secs(2);
 const LOCK_RETRY: Duration = Duration::from_millis(10);
 
 /// First port to try.
 const PORT_FIRST: u16 = 10_240;
 
-/// Upper limit, from which on Linux uses ports for outgoing connections.
+/// Upper limit; Linux uses higher ports for outgoing connections.
 const PORT_LAST: u16 = 32_000;
 
 /// A member of the control plane.
@@ -181,7 +181,7 @@ impl ClusterSpec {
         ]
     }
 
-    /// Whether it is as large as is wanted.
+    /// Whether the cluster has the requested size.
     fn has(&self, wanted: Sizes) -> bool {
         let [zones, members, _] = self.sizes();
         let is = |wanted: Option<u8>, kept: usize| {
@@ -194,7 +194,7 @@ impl ClusterSpec {
         is(wanted.zones, zones) && is(wanted.members, members) && wanted.nodes.is_none_or(has_nodes)
     }
 
-    /// Members and nodes of its zones, for people.
+    /// Member and node counts of its zones, formatted for display.
     pub(crate) fn members_and_nodes(&self) -> String {
         let [zones, members, nodes] = self.sizes();
         let each = if zones == 1 { "" } else { " each" };
@@ -284,7 +284,7 @@ impl Layout {
 
     /// Whether a `dev` is running in this folder.
     pub(crate) fn is_held(&self) -> bool {
-        // Shared, so that two who look do not take each other for `dev`.
+        // A shared lock, so that two concurrent probes do not mistake each other for `dev`.
         File::open(self.root.join("lock"))
             .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
     }
@@ -383,7 +383,7 @@ impl Layout {
         self.root.join("run").join(format!("{process}.pid"))
     }
 
-    /// Writes the PID file of a process that was started. Nobody reads a part of it.
+    /// Atomically writes the PID file of a started process.
     pub(crate) fn note_pid(&self, process: &str, pid: u32) -> std::io::Result<()> {
         let new = self.root.join("run").join(format!("{process}.new"));
         fs::write(&new, pid.to_string())?;
@@ -395,7 +395,8 @@ impl Layout {
         self.root.join("hold").join(process)
     }
 
-    /// Exists from `dev stop` until the process has ended, which may be after `dev start`: its end is no crash.
+    /// Marks the next exit as intended, not a crash. Exists from `dev stop` until the process exits, which may be after
+    /// `dev start`.
     pub(crate) fn signalled(&self, name: &str) -> PathBuf {
         self.hold(name).with_extension("signalled")
     }
@@ -431,7 +432,8 @@ impl Layout {
         self.root.join("disks")
     }
 
-    /// Where containers have their disks and clocks. They have the same names as processes here.
+    /// The layout for containers' disks and clocks, kept apart because containers have the same names as local
+    /// processes.
     pub(crate) fn of_containers(&self) -> Self {
         Self::new(&self.root.join("compose"))
     }
@@ -469,8 +471,8 @@ impl Layout {
     }
 }
 
-/// Takes the lock of a folder. Commands that look whether a `dev` runs hold it for an instant, and a killed `dev` until
-/// the kernel has cleaned up. So it tries for a while, with pauses: flock(2) has no time limit.
+/// Locks a folder. Commands that probe for a running `dev` hold the lock briefly, as does a killed `dev` until the
+/// kernel has cleaned up. So this retries for a while; flock(2) has no timeout.
 fn take_lock(file: &File, mut pause: impl FnMut()) -> Result<(), TryLockError> {
     let deadline = Instant::now() + LOCKED_WITHIN;
     loop {

@@ -44,7 +44,7 @@ pub(crate) const FOLDER: &str = ".dev";
 /// Environment variable that sets the folder.
 pub(crate) const FOLDER_VARIABLE: &str = "ASHLAR_DEV_DIR";
 
-/// Printed when everything is up, after what another terminal needs. Scripts wait for the last line.
+/// Printed once everything is up, after the setup lines for another terminal. Scripts wait for the last line.
 const WHAT_TO_TRY: &str = "  ashlar status                      all zones on one screen
   ashlar dev kill NODE               the volume stays available; `ashlar dev start NODE` brings it back
   ashlar volume create scratch --size 1GiB
@@ -157,7 +157,7 @@ fn run_cluster(arguments: &DevArgs) -> Result<(), Failure> {
     clocks::prepare(&layout, &cluster, arguments.clocks)?;
     releases::prepare(&layout, arguments.other_release.as_deref())?;
     let runtime = connect::runtime()?;
-    // From here on a signal must not end this process at once, which would leave disks and networks behind.
+    // From here on a signal must not kill this process immediately, which would leak disks and networks.
     let stop = {
         let _context = runtime.enter();
         StopSignals::new()?
@@ -334,10 +334,10 @@ pub(crate) fn process_names(folder: &Path) -> Vec<String> {
     Layout::new(folder).processes()
 }
 
-/// Deletes a cluster that does not run, with what a `dev` that was killed has left of it on this host.
+/// Deletes a stopped cluster, including anything that a killed `dev` left on this host.
 ///
 /// # Errors
-/// If it runs, or its folder cannot be deleted.
+/// If it is running, or its folder cannot be deleted.
 pub(crate) fn delete(folder: &Path) -> Result<(), Failure> {
     let folder = &absolute(folder)?;
     let (layout, what) = (Layout::new(folder), format!("delete {}", folder.display()));
@@ -366,8 +366,8 @@ pub(crate) fn processes(folder: &Path) -> Vec<u32> {
     Layout::new(folder).running()
 }
 
-/// What to try in a terminal of any folder: `program` may be in no search path, and commands look for the
-/// cluster in their own folder.
+/// Suggested commands that work from any folder: `program` may not be in `PATH`, and commands look for the cluster in
+/// their working folder.
 fn what_to_try(program: &Path, cluster: &Path) -> String {
     let mut text = "what to try, in another terminal:".to_owned();
     if program.components().count() > 1

@@ -44,7 +44,7 @@ pub(crate) struct DevNetworks {
     range: u8,
 }
 
-/// Networks that exist; removed when they are dropped. The processes have ended by then, or lose them.
+/// Removes the networks on drop. Any process still running then loses its network.
 #[derive(Debug)]
 pub(crate) struct NetworkGuard<'a>(&'a DevNetworks);
 
@@ -84,7 +84,7 @@ impl DevNetworks {
         format!("ashlar-{}-{process}", self.tag)
     }
 
-    /// Name of the namespace in which all cables end.
+    /// Name of the switch namespace, where all veth pairs terminate.
     pub(crate) fn switch(&self) -> String {
         self.namespace("switch")
     }
@@ -102,7 +102,8 @@ impl DevNetworks {
         let what = "create the cluster's networks";
         self.remove();
         let own = IpAddr::V4(ip(self.range, 0, 1));
-        // Both were created while the other one did not run. Commands for one would reach the other.
+        // Two clusters can pick the same range if each was created while the other was stopped. Commands for one would
+        // reach the other.
         if way_to(own) == Some(own) {
             return Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("another cluster or network gives this host {own} already"))
@@ -177,7 +178,7 @@ impl DevNetworks {
     }
 }
 
-/// Name of the switch's interface for the cable between a process and a network.
+/// Name of the switch-side interface that connects a process to a network.
 pub(crate) fn plug(network: &str, process: &str) -> String {
     // Interface names have at most 15 characters.
     format!("{}-{process}", network.get(..1).unwrap_or_default())
@@ -214,7 +215,7 @@ fn is_used(range: u8) -> bool {
     way_to(ip(range, 0, 1).into()) != way_to(Ipv4Addr::new(192, 0, 2, 1).into())
 }
 
-/// The local address of the route to an address: the same one, if it is this host's own.
+/// The source address of the route to `address`; equal to `address` if that is local.
 fn way_to(address: IpAddr) -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     // This sends nothing; it only looks up the route.
@@ -233,7 +234,7 @@ fn ip_command(arguments: &[&str], input: Option<&str>) -> anyhow::Result<()> {
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
-        // Ctrl-C in the terminal is for this process alone, which removes the networks with `ip`.
+        // Ctrl-C in the terminal must reach only this process, which needs `ip` to remove the networks.
         .process_group(0)
         .spawn()
         .context("run `ip`")?;
@@ -247,7 +248,7 @@ fn ip_command(arguments: &[&str], input: Option<&str>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses early if this process cannot create namespaces.
+/// Fails early if this process cannot create namespaces.
 ///
 /// # Errors
 /// If this process does not run as root.

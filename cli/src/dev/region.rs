@@ -1,5 +1,5 @@
-//! The cluster as a region for `ashlar chaos`: its processes, and the files through which they are
-//! held and killed.
+//! Presents the cluster to `ashlar chaos` as a region: its processes, and the files used to kill them and keep them
+//! stopped.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

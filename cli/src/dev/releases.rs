@@ -1,6 +1,6 @@
-//! Another release for the processes (`ashlar dev --other-release`), which `ashlar chaos` can let them run.
+//! A second release (`ashlar dev --other-release`), to which `ashlar chaos` can switch processes.
 //!
-//! At each start all run this one.
+//! At each start, all processes run the current release.
 
 use std::fs;
 use std::io;
@@ -22,10 +22,10 @@ fn place(layout: &Layout, process: &str) -> Release {
     Release { mark: layout.releases().join(process) }
 }
 
-/// The program that a process is to run now.
+/// The binary that a process should run now.
 ///
 /// # Errors
-/// If this one cannot be found.
+/// If the current executable cannot be found.
 pub(super) fn program(layout: &Layout, process: &str) -> anyhow::Result<PathBuf> {
     match release_of(layout, process).filter(|release| release.mark.exists()) {
         Some(release) => Ok(release.program()),
@@ -33,10 +33,10 @@ pub(super) fn program(layout: &Layout, process: &str) -> anyhow::Result<PathBuf>
     }
 }
 
-/// Keeps a copy of this program as the other release, which no process runs yet. Without one, there is none.
+/// Copies `other` as the second release, which no process runs yet. Without `other`, there is no second release.
 ///
 /// # Errors
-/// If that is no program of Ashlar, or a file cannot be written.
+/// If `other` is not an Ashlar binary, or a file cannot be written.
 pub(super) fn prepare(layout: &Layout, other: Option<&Path>) -> Result<(), Failure> {
     if let Some(other) = other {
         let what = format!("use {} as the other release", other.display());
@@ -48,7 +48,7 @@ pub(super) fn prepare(layout: &Layout, other: Option<&Path>) -> Result<(), Failu
     kept.map_err(|error| Failure::new(FailureKind::Error, "keep the other release").because(error))
 }
 
-/// The folder stays, because containers may have it mounted. `other` may be the copy of the last run.
+/// Keeps the folder, because containers may have it mounted. `other` may be the previous run's copy.
 fn keep(layout: &Layout, other: Option<&Path>) -> io::Result<()> {
     let (folder, program) = (layout.releases(), place(layout, "any").program());
     if let Some(other) = other {

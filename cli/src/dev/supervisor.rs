@@ -35,7 +35,7 @@ const STEADY_AFTER: Duration = Duration::from_secs(10);
 /// Time between SIGTERM and SIGKILL.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
-/// While the cluster starts, a process that fails this often in a row is given up.
+/// During cluster startup, give up on a process after this many consecutive failures.
 const FAILURES_AT_START_MAX: u32 = 4;
 
 /// Number of log lines shown for a failed process.
@@ -52,7 +52,7 @@ struct SupervisedProcess {
     started: Instant,
     start_again_at: Option<Instant>,
     wait: Duration,
-    /// Number of consecutive ends within [`STEADY_AFTER`].
+    /// Number of consecutive exits within [`STEADY_AFTER`].
     failures: u32,
 }
 
@@ -90,7 +90,7 @@ impl Supervisor {
             wait: RESTART_WAIT_FIRST,
             failures: 0,
         };
-        // Of an earlier `dev` that was killed: the number may be that of any process now.
+        // Stale PID file of a killed `dev`: the PID may have been reused.
         drop(fs::remove_file(self.layout.pid(name)));
         if !self.layout.hold(name).exists() {
             process.spawn(&self.layout)?;
@@ -138,12 +138,12 @@ impl Supervisor {
 }
 
 impl SupervisedProcess {
-    /// The command that it runs, which is the same for all nodes of all zones.
+    /// The subcommand that the process runs; the same for all nodes of all zones.
     fn kind(&self) -> &str {
         self.arguments.first().map_or("", String::as_str)
     }
 
-    /// Deletes what belongs to a process that has ended.
+    /// Cleans up after a process that has exited.
     fn forget(&self, layout: &Layout) {
         clocks::clean_up_after(layout, &self.name);
         drop(fs::remove_file(layout.pid(&self.name)));
@@ -151,7 +151,7 @@ impl SupervisedProcess {
     }
 
     fn spawn(&mut self, layout: &Layout) -> anyhow::Result<()> {
-        // A `dev` that was killed has left it.
+        // Clean up leftovers of a killed `dev`.
         self.forget(layout);
         let log = OpenOptions::new()
             .create(true)
@@ -188,7 +188,7 @@ impl SupervisedProcess {
             .with_context(|| format!("start {}", self.name))?;
         // For users and tests that want to send signals; the supervisor does not need it.
         drop(layout.note_pid(&self.name, child.id()));
-        // Whoever stopped it before that, or wanted it to start otherwise, has not found it.
+        // A stop or a change of release requested before the PID file existed has missed this process.
         if layout.hold(&self.name).exists() || wanted().ok() != Some((program, environment)) {
             drop(child.kill());
         }

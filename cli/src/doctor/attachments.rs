@@ -11,9 +11,9 @@ use super::DoctorCheck;
 use crate::render::counted;
 use crate::{GlobalArgs, attach, stuck};
 
-/// How long a daemon may take to answer that has just been started, or is started again.
+/// Response timeout for a daemon that is starting or restarting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
-/// Interval of questions to it.
+/// Polling interval during that wait.
 const ASK_EVERY: Duration = Duration::from_millis(100);
 /// Folder of the memory controller of cgroup v1.
 const MEMORY_GROUPS: &str = "/sys/fs/cgroup/memory";
@@ -54,13 +54,13 @@ pub(super) fn checks(global: &GlobalArgs) -> Vec<DoctorCheck> {
     checks
 }
 
-/// What the daemon of a folder says, or why it says nothing.
+/// The status of the daemon in `folder`, or why it does not respond.
 fn status_of(folder: &Path) -> Result<DaemonStatus, DaemonError> {
     let until = Instant::now() + ANSWERS_WITHIN;
     loop {
         match daemon::status(folder) {
             Err(_) if Instant::now() < until && attach::is_starting(folder) => {
-                // Nothing tells when the next daemon answers.
+                // Poll: there is no notification when the restarted daemon is ready.
                 thread::sleep(ASK_EVERY);
             }
             answer => return answer,
@@ -129,7 +129,7 @@ fn connected(about: &str, status: &DaemonStatus) -> DoctorCheck {
     DoctorCheck::warning(code, about, format!("no connection to {}", down.join(", ")), remedy)
 }
 
-/// A fail-over blocks requests for about a second, and nobody has to do anything.
+/// A failover blocks requests for about a second and needs no action.
 fn stuck(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let code = "ATTACHED_STUCK";
     let requests = counted(status.requests, "request in progress", "requests in progress");
@@ -184,10 +184,9 @@ fn flusher(about: &str, stat: &str) -> DoctorCheck {
     }
 }
 
-/// Whether programs under the same memory limit as the daemon can use it up with dirty pages that
-/// only the daemon can write; the daemon then cannot even open a connection. cgroup v2 makes such
-/// programs wait earlier. `groups` are those of the process; `read` returns a file of a cgroup v1
-/// memory group.
+/// Whether programs that share the daemon's memory limit can exhaust it with dirty pages that only the daemon can write
+/// back; the daemon then cannot even open a connection. cgroup v2 throttles such programs earlier. `groups` are the
+/// process's cgroups; `read` returns a file of a cgroup v1 memory group.
 fn limited(about: &str, groups: &str, read: impl Fn(&Path) -> Option<String>) -> DoctorCheck {
     let code = "ATTACHED_MEMORY_LIMIT";
     let group = groups.lines().find_map(|line| line.split_once(":memory:")).map(|(_, path)| path);

@@ -74,7 +74,7 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
     let text = ashlar_env::text::read(path).map_err(|error| error.to_string())?;
     let table: toml::Table = toml::from_str(&text).map_err(|error| error.to_string())?;
     let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-    // Another letter case is refused by the reader of the file, with the right one.
+    // The parser rejects a key in the wrong case, and suggests the correct spelling.
     let has = |wanted: &str| table.keys().any(|key| key.eq_ignore_ascii_case(wanted));
     if has("node") {
         let config = ashlar_node::NodeSettings::load(path).map_err(|error| error.to_string())?;

@@ -17,8 +17,8 @@ use crate::{GlobalArgs, completion, process};
 /// This check is about the host, not the zone.
 const OF_THIS_HOST: &str = "ZONE_REACHED_FROM_HERE";
 
-/// Checks whose warning alone says that the zone would stand the next fault badly, or is busy; not that
-/// something is wrong now.
+/// Checks whose warning means only that the zone is busy or at risk from the next fault, not that something is wrong
+/// now.
 const OF_RISKS: &[&str] = &[
     "ZONE_QUORUM",
     "ZONE_HEARTBEATS",
@@ -28,7 +28,7 @@ const OF_RISKS: &[&str] = &[
     "ZONE_SCRUB",
 ];
 
-/// Checks of what nodes tell the leader alone.
+/// Checks based on data that nodes report only to the leader.
 const OF_NODES: &[&str] = &[
     "ZONE_NODES_UP",
     "ZONE_NETWORKS",
@@ -41,12 +41,12 @@ const OF_NODES: &[&str] = &[
     "ZONE_ERASED",
 ];
 
-/// Whether the answer has what nodes tell the leader. That of a follower, for `--stale`, has not.
+/// Whether the response includes the data that nodes report to the leader. A follower's response (`--stale`) does not.
 pub(crate) const fn knows_nodes(answer: &v1::GetStatusResponse) -> bool {
     answer.chunks.is_some()
 }
 
-/// The checks that this answer of a zone allows.
+/// The checks that can be run on this status response.
 fn checks_of(answer: &v1::GetStatusResponse) -> Vec<DoctorCheck> {
     let mut checks = zone::of_answer(answer);
     checks.retain(|check| knows_nodes(answer) || !OF_NODES.contains(&check.code));
@@ -60,8 +60,8 @@ pub(crate) fn failures(answer: &v1::GetStatusResponse) -> Vec<&'static str> {
     failed.map(|check| check.code).collect()
 }
 
-/// How a zone is, in one word for `ashlar status`, and the checks that warn of a risk. Both come from the
-/// checks that `ashlar health` and `ashlar doctor` make. `impaired` says that writes are blocked now.
+/// A zone's one-word health for `ashlar status`, and the checks that warn of a risk. Both come from the checks of
+/// `ashlar health` and `ashlar doctor`. `impaired` means that writes are currently blocked.
 pub(crate) fn of_zone(answer: &v1::GetStatusResponse) -> (&'static str, Vec<&'static str>) {
     let checks = checks_of(answer);
     let is_risk = |check: &DoctorCheck| {

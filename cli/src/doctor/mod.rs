@@ -127,7 +127,7 @@ struct DoctorReport {
     failures: usize,
     skipped: usize,
     checks: Vec<DoctorCheck>,
-    /// Whether the table has the checks that are ok.
+    /// Whether the table includes checks that passed.
     #[serde(skip)]
     all: bool,
 }
@@ -148,7 +148,7 @@ impl DoctorReport {
 
 impl Show for DoctorReport {
     fn table(&self) -> String {
-        // Problems first, the worst of them on top.
+        // Sort by severity, worst first.
         let order =
             [CheckOutcome::Failure, CheckOutcome::Warning, CheckOutcome::Skipped, CheckOutcome::Ok];
         let order = order.into_iter().filter(|outcome| self.all || *outcome != CheckOutcome::Ok);

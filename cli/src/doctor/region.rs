@@ -78,7 +78,7 @@ pub(super) fn ask(control: &ZoneClient, only: Option<&str>, global: &GlobalArgs)
     })
 }
 
-/// Why a zone gave no status. Members that answer by themselves hold such a call while they have no leader.
+/// Why a zone returned no status. Reachable members block this call while they have no leader.
 fn why_unanswered(
     zone: &str,
     failure: &Failure,
@@ -181,7 +181,7 @@ fn reach(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     judge("REGION_ZONES_REACHED", &faults, "all members reach all zones".to_owned(), remedy)
 }
 
-/// The map is configured per member, so one file may be outdated and lead calls nowhere.
+/// The zone map is configured per member, so an outdated file may misroute calls.
 fn zone_map(reports: &BTreeMap<&str, &MemberReport>) -> DoctorCheck {
     let mut faults = Vec::new();
     let names = |report: &MemberReport| -> Vec<String> {

@@ -27,7 +27,7 @@ const HEARTBEAT_MAX_MILLIS: u64 = 1_500;
 /// Time limit for a connection to a node.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Nodes erase something every few seconds, however much there is.
+/// Nodes make erase progress every few seconds, regardless of the backlog.
 const ERASING_STALLED_MAX_MILLIS: u64 = 5 * 60_000;
 
 /// Number of groups of stuck chunks that are described.
@@ -64,7 +64,7 @@ fn is_up(node: &v1::Node) -> bool {
     node.state() == v1::NodeState::Up
 }
 
-/// Nodes that were not heard for a moment, or not yet by a new leader.
+/// Nodes that have briefly missed heartbeats, or have not yet reported to a new leader.
 fn silent(status: &v1::GetStatusResponse) -> usize {
     status.nodes.iter().filter(|node| node.state() == v1::NodeState::Unknown).count()
 }
@@ -197,8 +197,8 @@ impl CheckedZone {
         self.judge("ZONE_NODES_UP", &found, &fine, &next.join("; "))
     }
 
-    /// Whether the nodes that are configured on this host are those that run under their numbers. A node with copied
-    /// folders is refused and ends; this says why to whoever looks at its host.
+    /// Whether the nodes configured on this host are the ones registered under their numbers. A node with copied
+    /// folders is rejected and exits; this check explains why on its host.
     fn nodes_here(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
         let mut elsewhere = Vec::new();
         for NamedConfig { name, config } in &configs.nodes {
@@ -209,7 +209,7 @@ impl CheckedZone {
             let Ok(there) = node.primary_address.parse::<SocketAddr>() else { continue };
             let mut here = config.primary_address;
             if here.port() == 0 {
-                // The host chooses one at each start.
+                // The host picks a port at each start.
                 here.set_port(there.port());
             }
             if here != there {
@@ -301,8 +301,8 @@ impl CheckedZone {
     fn headroom(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_HEADROOM";
         let up: Vec<&v1::Node> = status.nodes.iter().filter(|node| is_up(node)).collect();
-        // As for a new replica: each counts at its full size, however little is written. What new volumes
-        // leave free is for these replicas.
+        // As in placement, each replica counts at its full size, however little is written. The headroom is available
+        // to these replicas.
         let taken = |node: &v1::Node| node.used_bytes.max(node.promised_bytes);
         let free = |node: &v1::Node| node.capacity_bytes.saturating_sub(taken(node));
         let Some(fullest) = up.iter().max_by_key(|node| taken(node)) else {
@@ -407,7 +407,7 @@ impl CheckedZone {
     fn interruption(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_INTERRUPTION";
         if let Some(limit) = LimitView::of(status) {
-            // It is easily forgotten once the emergency is over.
+            // A limit is easily forgotten once the emergency is over.
             return DoctorCheck::warning(code, &self.about, limit.words(), LimitView::REMEDY);
         }
         match &status.interruption {
@@ -429,7 +429,7 @@ impl CheckedZone {
         }
     }
 
-    /// Nodes erase within seconds what was deleted. One that is away does so when it returns.
+    /// Nodes erase deleted data within seconds. A node that is down does so when it returns.
     fn erasing(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_ERASED";
         let found = match status.erasing_replicas {
@@ -450,7 +450,7 @@ impl CheckedZone {
                     let found = format!("{found}, and none was for {} min", millis / 60_000);
                     DoctorCheck::warning(code, &self.about, found, remedy)
                 }
-                // A leader of an earlier release does not say whether it goes on.
+                // A leader on an older release does not report whether erasing makes progress.
                 None => DoctorCheck::warning(code, &self.about, found, remedy),
             };
         }

@@ -11,8 +11,8 @@ use tracing_subscriber::fmt::FmtContext;
 use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
 use tracing_subscriber::registry::LookupSpan;
 
-/// Most lines of one log statement within [`WINDOW`]: more than anyone reads, and about 3 KiB/s for
-/// messages that remote clients can trigger.
+/// Maximum lines per log statement within [`WINDOW`]: more than anyone reads, and about 3 KiB/s for messages that
+/// remote clients can trigger.
 const LINES_MAX: u32 = 200;
 const WINDOW: Duration = Duration::from_secs(10);
 

@@ -1,11 +1,11 @@
-//! How long the last writes of a mount have made no progress. A slow volume may need any time for them, but one that is
-//! stuck answers none.
+//! Measures how long a mount's final writes have stalled. A slow volume may take arbitrarily long, but a stuck one
+//! completes no requests.
 
 use std::time::{Duration, Instant};
 
 use ashlar_client::daemon::DaemonStatus;
 
-/// Interval between questions to the attach daemon.
+/// Polling interval for the attach daemon's status.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// Time without progress.
@@ -13,7 +13,7 @@ const ASK_EVERY: Duration = Duration::from_millis(250);
 pub(super) struct StallTimer {
     since: Instant,
     asked: Instant,
-    /// The oldest request in progress, as the daemon said last.
+    /// The oldest in-flight request, as last reported by the daemon.
     oldest: Option<u64>,
 }
 
@@ -23,7 +23,7 @@ impl StallTimer {
         Self { since: now, asked: now, oldest: None }
     }
 
-    /// How long it has lasted. `ask` gets the daemon's status, if it answers.
+    /// The duration of the stall. `ask` returns the daemon's status, if it responds.
     pub(super) fn lasts(
         &mut self,
         now: Instant,

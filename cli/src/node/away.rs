@@ -1,5 +1,5 @@
-//! Nodes that are not simply up: since when, why, and what happens next. `status`, `health` and `doctor`
-//! say it alike.
+//! Describes nodes that are not fully up: since when, why, and what happens next. Shared by `status`, `health` and
+//! `doctor`.
 
 use std::collections::BTreeMap;
 
@@ -8,27 +8,27 @@ use serde::Serialize;
 
 use crate::duration;
 
-/// A node that is away, or that others do not reach.
+/// A node that is down, or unreachable from other nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct AwayNode {
     /// The node with its state, since when, and the cause.
     pub(crate) found: String,
-    /// What happens next, and by whom.
+    /// What happens next, and who acts.
     pub(crate) next: String,
     #[serde(skip)]
     node: u32,
-    /// What nodes that are alike have in common: state, cause, and whether they hold replicas.
+    /// Grouping key for similar nodes: state, cause, and whether they hold replicas.
     #[serde(skip)]
     kind: (&'static str, String, bool),
 }
 
-/// Of more nodes that are alike only the first one is described.
+/// In a larger group of similar nodes, only the first is described.
 const DESCRIBED_MAX: usize = 3;
 
-/// Of the others so many are named.
+/// Maximum number of the remaining nodes to list by name.
 const NAMED_MAX: usize = 10;
 
-/// Whether the node was drained and is empty, so that it may be off for good.
+/// Whether the node is drained and empty, and so may have been shut down permanently.
 pub(crate) fn is_retired(node: &v1::Node) -> bool {
     node.drain.as_ref().is_some_and(|drain| drain.replicas == 0 && drain.erasing == 0)
 }
@@ -41,7 +41,7 @@ impl AwayNode {
         nodes.iter().filter_map(|node| Self::of(node, window)).collect()
     }
 
-    /// `window`: how long other nodes wait for replicas that are away, if they say it.
+    /// `window`: how long other nodes wait for missing replicas to return, if reported.
     fn of(node: &v1::Node, window: Option<u64>) -> Option<Self> {
         let is_well = node.state() == v1::NodeState::Up && node.cause.is_empty();
         if is_well || is_retired(node) {
@@ -61,7 +61,7 @@ impl AwayNode {
                 ("silent", "within seconds it is heard again or declared dead")
             }
         };
-        // 0: none has come since this member leads.
+        // 0: no heartbeat since this member became leader.
         let since = match node.heartbeat_millis_ago / 1000 {
             0 => String::new(),
             seconds => format!(", last heard {seconds} s ago"),
@@ -72,7 +72,7 @@ impl AwayNode {
         Some(Self { found, next: next.to_owned(), node: node.id, kind })
     }
 
-    /// The same nodes, with one standing for many that are alike.
+    /// Collapses each large group of similar nodes into one entry.
     pub(crate) fn in_short(all: &[Self]) -> Vec<Self> {
         let mut short = Vec::new();
         for away in all {
@@ -95,7 +95,7 @@ impl AwayNode {
         Self { found, ..self.clone() }
     }
 
-    /// One sentence for all with the same next step.
+    /// One sentence per group of nodes with the same next step.
     pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
         let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         let all = Self::in_short(all);
@@ -106,19 +106,19 @@ impl AwayNode {
     }
 }
 
-/// What happens if no node says how long it waits.
+/// The next step if no node reports its wait window.
 const UNKNOWN_WINDOW: &str = "start it; if it stays away for `readopt_window_seconds` (600, unless \
     the nodes are configured otherwise), its replicas are made anew on other nodes";
 
-/// What happens once they have waited for long enough.
+/// The next step once the wait window has expired.
 const WINDOW_OVER: &str = "start it; meanwhile other nodes with room get its replicas (`ashlar \
     remirror list`)";
 
-/// When other nodes get the replicas of a dead one. A large interruption can delay that.
+/// When a dead node's replicas will be rebuilt on other nodes. A large interruption can delay that.
 fn replicas_anew(silent_millis: u64, window: Option<u64>) -> String {
     match window {
         None => UNKNOWN_WINDOW.to_owned(),
-        // It was not heard since this member leads.
+        // No heartbeat since this member became leader.
         Some(window) if silent_millis == 0 => {
             let window = duration::age(window);
             format!("start it; if it stays away for {window}, other nodes get its replicas")

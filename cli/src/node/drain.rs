@@ -37,7 +37,7 @@ pub(crate) struct DrainArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn run(
     arguments: DrainArgs,
     global: &GlobalArgs,
@@ -72,7 +72,7 @@ fn wait_drained(node: NodeView, global: &GlobalArgs) -> Result<NodeView, Failure
     })
 }
 
-/// Whether the drain has ended well.
+/// Whether the drain has completed successfully.
 fn is_over(node: &NodeView) -> Result<bool, Failure> {
     node.drain.as_ref().map(DrainView::is_done).ok_or_else(|| {
         Failure::new(FailureKind::Conflict, format!("drain {}", node.id))
@@ -85,7 +85,7 @@ fn is_over(node: &NodeView) -> Result<bool, Failure> {
 #[derive(Debug, Serialize)]
 pub(crate) struct DrainView {
     since_unix_millis: u64,
-    /// The node is empty and has erased everything, so it can be shut down. One that is dead erases nothing.
+    /// The node is empty and has erased everything, so it can be shut down. A dead node erases nothing.
     done: bool,
     #[serde(skip)]
     is_dead: bool,
@@ -155,7 +155,7 @@ impl DrainView {
     }
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct DrainResultView {
     node: NodeView,

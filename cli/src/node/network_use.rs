@@ -1,4 +1,4 @@
-//! What nodes send over their networks, and how much of what they may: for nodes that know what a network carries.
+//! Network throughput of nodes relative to their ceilings, for nodes that know their bandwidth.
 
 use ashlar_proto::v1;
 use serde::Serialize;
@@ -11,7 +11,7 @@ use crate::size;
 struct NetworkUseView {
     /// In the last whole second.
     bytes_per_second: u64,
-    /// Most bytes in a second.
+    /// The ceiling, in bytes per second.
     ceiling_bytes_per_second: u64,
 }
 
@@ -29,7 +29,7 @@ impl NetworkUseView {
     }
 }
 
-/// Both networks of a node, as far as it knows what they carry.
+/// A node's usage of each network whose bandwidth it knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(super) struct NetworkUses {
     primary: Option<NetworkUseView>,
@@ -37,7 +37,7 @@ pub(super) struct NetworkUses {
 }
 
 impl NetworkUses {
-    /// None if it knows nothing.
+    /// `None` if the node knows neither bandwidth.
     pub(super) fn of(node: &v1::Node) -> Option<Self> {
         let primary = node.primary_use.map(NetworkUseView::from);
         let replication = node.replication_use.map(NetworkUseView::from);
@@ -60,7 +60,7 @@ impl NetworkUses {
     }
 }
 
-/// Of each network, the node that uses most of its ceiling.
+/// For each network, the node closest to its ceiling.
 pub(crate) fn busiest(nodes: &[v1::Node]) -> Vec<String> {
     let most = |network: &str, of: fn(&v1::Node) -> Option<v1::NetworkUse>| {
         let all = nodes.iter().filter_map(|node| Some((NetworkUseView::from(of(node)?), node.id)));

@@ -1,5 +1,5 @@
-//! Networks that are slow or lossy: which one, at which node, how much, since when, and what to do.
-//! `status`, `health` and `doctor` say it alike.
+//! Describes slow or lossy networks: which one, at which node, how badly, since when, and what to do. Shared by
+//! `status`, `health` and `doctor`.
 
 use ashlar_proto::v1;
 use ashlar_types::limit::{LOSSY_PERMILLE, SLOW_ROUND_TRIP_MILLIS};
@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::duration;
 
-/// More than these are only counted.
+/// Maximum networks listed; the rest are only counted.
 const NAMED_MAX: usize = 5;
 
 /// A network that is up, but slow or lossy.
@@ -15,7 +15,7 @@ const NAMED_MAX: usize = 5;
 pub(crate) struct PoorNetworkView {
     /// `primary` or `replication`.
     network: &'static str,
-    /// Where; `None`: at all nodes.
+    /// The affected node; `None` for all nodes.
     node: Option<String>,
     /// 0: it is not slow.
     round_trip_millis: u32,
@@ -58,7 +58,7 @@ impl From<&v1::PoorNetwork> for PoorNetworkView {
 }
 
 impl PoorNetworkView {
-    /// All that this answer of a zone names.
+    /// All slow or lossy networks in a zone's status.
     pub(crate) fn all(status: &v1::GetStatusResponse) -> Vec<Self> {
         status.poor_networks.iter().map(Self::from).collect()
     }
@@ -93,12 +93,12 @@ impl PoorNetworkView {
         )
     }
 
-    /// A line for each of the first ones.
+    /// One line per network, up to the limit.
     pub(crate) fn findings(all: &[Self]) -> Vec<String> {
         lines(all, Self::found)
     }
 
-    /// The same with what to do.
+    /// Like `findings`, with the suggested action.
     pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
         lines(all, |one| format!("{}; next: {}", one.found(), one.next_action))
     }
@@ -107,7 +107,7 @@ impl PoorNetworkView {
 fn lines(all: &[PoorNetworkView], line: impl Fn(&PoorNetworkView) -> String) -> Vec<String> {
     let mut lines: Vec<String> = all.iter().take(NAMED_MAX).map(line).collect();
     if all.len() > NAMED_MAX {
-        // A node may have two of them.
+        // A node may have two poor networks.
         lines.push(format!("more networks that are slow or lossy: {}", all.len() - NAMED_MAX));
     }
     lines

@@ -1,4 +1,4 @@
-//! `ashlar node remove`: removes a node that is shut down for good from its zone.
+//! `ashlar node remove`: permanently removes a shut-down node from its zone.
 
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -24,7 +24,7 @@ pub(crate) struct RemoveArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn run(
     arguments: RemoveArgs,
     global: &GlobalArgs,
@@ -45,7 +45,7 @@ pub(super) fn run(
     output.show(&RemoveView { zone: known.zone, node: known.id, dry_run: answer.dry_run })
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct RemoveView {
     zone: String,

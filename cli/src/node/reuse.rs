@@ -1,7 +1,7 @@
-//! `ashlar node reuse`: says whether a node that has failed may have its disks emptied.
+//! `ashlar node reuse`: checks whether a failed node's disks are safe to wipe.
 //!
-//! The zone ends a quarantine by itself (`controlplane/core/src/quarantine.rs`). This command changes nothing: scripts
-//! put it before whatever would destroy what the node has.
+//! The zone lifts a quarantine automatically (`controlplane/core/src/quarantine.rs`). This command changes nothing;
+//! scripts run it before any step that would destroy the node's data.
 
 use ashlar_proto::v1;
 use serde::Serialize;
@@ -26,7 +26,7 @@ pub(crate) struct ReuseArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If chunks hold the node back, or that is not known.
+/// If chunks may still need the node's data, or that is unknown.
 pub(super) fn run(
     arguments: ReuseArgs,
     global: &GlobalArgs,
@@ -47,12 +47,12 @@ pub(super) fn run(
     output.show(&ReuseView { zone, node: id, state })
 }
 
-/// Whether it has replicas that no wait takes away, or may get some at any moment.
+/// Whether the node is in service, so that waiting would not help: it keeps its replicas and may get more at any time.
 fn is_in_use(node: &NodeView) -> bool {
     node.state == "up" && node.quarantine.is_none() && node.drain.is_none()
 }
 
-/// What holds a node back, if anything does.
+/// Why the node cannot be reused yet, if so.
 fn refusal(node: &NodeView) -> Option<Failure> {
     let failure = |kind| Failure::new(kind, format!("reuse {}", node.id));
     if let Some(quarantine) = &node.quarantine {
@@ -67,7 +67,7 @@ fn refusal(node: &NodeView) -> Option<Failure> {
         let cause = "it is empty, but may get replicas at any moment";
         return Some(failure(FailureKind::Conflict).because(cause).try_next(next));
     }
-    // Also what a control plane of an earlier release says of a dead node.
+    // An older control plane also reports a dead node this way.
     (node.replicas > 0).then(|| {
         let cause = format!("it has {}", counted(node.replicas, "replica", "replicas"));
         let next = format!("`ashlar node drain {} --wait` moves them away", node.id);
@@ -75,7 +75,7 @@ fn refusal(node: &NodeView) -> Option<Failure> {
     })
 }
 
-/// What holds a node back.
+/// The chunks that keep a node quarantined.
 #[derive(Debug, Serialize)]
 pub(super) struct QuarantineView {
     chunks: u32,
@@ -109,7 +109,7 @@ impl QuarantineView {
     }
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct ReuseView {
     zone: String,

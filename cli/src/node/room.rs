@@ -1,12 +1,12 @@
-//! Room on nodes: stores that are nearly full, and what a new volume can have. `ashlar status`,
-//! `ashlar health` and `ashlar doctor` report full stores the same way, before writes have to wait.
+//! Free space on nodes: nearly full stores, and the space available to a new volume. `ashlar status`, `ashlar health`
+//! and `ashlar doctor` report full stores the same way, before writes block.
 
 use ashlar_proto::v1;
 use ashlar_types::Geometry;
 use ashlar_types::limit::{CHUNK_BYTES_MIN, VOLUME_BYTES_MAX, is_short_of_space};
 use serde::Serialize;
 
-/// Replicas of a volume for which nobody asks for another number.
+/// Default number of replicas of a volume.
 pub(crate) const COPIES_USUAL: u32 = 3;
 
 /// Warn above this usage of a store, while there is still time to act.
@@ -19,8 +19,8 @@ pub(crate) const URGENT_PERCENT: u64 = 95;
 pub(crate) const REMEDY: &str = "add nodes or stores, delete volumes, or free unused blocks of \
                                  file systems on them with fstrim";
 
-/// Bytes that new volumes can have on a node. Each replica counts at its full size, however little is written; room
-/// that is kept for lost replicas is none; and a node that is away, cut off or drained takes no replicas.
+/// Bytes available to new volumes on a node. Each replica counts at its full size, however little is written. Excludes
+/// headroom. A node that is down, cut off or drained accepts no replicas.
 pub(crate) fn free_bytes(node: &v1::Node) -> u64 {
     let takes_copies =
         node.state() == v1::NodeState::Up && node.cause.is_empty() && node.drain.is_none();
@@ -28,13 +28,12 @@ pub(crate) fn free_bytes(node: &v1::Node) -> u64 {
     if takes_copies { node.capacity_bytes.saturating_sub(taken) } else { 0 }
 }
 
-/// Bytes that are free on these nodes, and kept for lost replicas.
+/// Free bytes on these nodes that are reserved for rebuilding lost replicas.
 pub(crate) fn headroom_bytes(nodes: &[v1::Node]) -> u64 {
     nodes.iter().map(|node| node.headroom_bytes).sum()
 }
 
-/// The largest new volume that has room on these nodes: each of its chunks needs as many of them as it
-/// has replicas.
+/// The largest new volume that fits on these nodes; each chunk needs one node per replica.
 pub(crate) fn largest_volume(nodes: &[v1::Node], copies: u32) -> u64 {
     let copies = u64::from(copies);
     let mut chunk_bytes = CHUNK_BYTES_MIN;
@@ -49,7 +48,7 @@ pub(crate) fn largest_volume(nodes: &[v1::Node], copies: u32) -> u64 {
             if fits(chunks) { most = chunks } else { too_many = chunks }
         }
         let bytes = most * chunk_bytes;
-        // A larger volume has larger chunks, which leave more room unused.
+        // A larger volume has larger chunks, which leave more space unused.
         match Geometry::for_new_volume(bytes) {
             Ok(geometry) if geometry.chunk_bytes() > chunk_bytes => chunk_bytes *= 2,
             _ => return bytes,

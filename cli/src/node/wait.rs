@@ -1,4 +1,4 @@
-//! Waits for something that takes a node long, and shows the progress.
+//! Waits for a long-running node operation, and shows its progress.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::failure::Failure;
 /// Interval between two checks of the progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Asks for a node again and again, until `progress` has no more text for it; returns its final state.
+/// Polls a node until `progress` returns no text; returns the node's final state.
 ///
 /// # Errors
-/// Those of `progress`, or if the control plane does not answer.
+/// Any error from `progress`, or if the control plane does not respond.
 pub(super) fn with_progress(
     mut node: NodeView,
     global: &GlobalArgs,

@@ -1,7 +1,7 @@
 //! `docs/configuration.md`: every key of the files that Ashlar reads.
 //!
-//! Nodes and members list their keys beside the code that reads them; those of the command line are here. The tests
-//! hold each list to the file's real keys and defaults.
+//! Nodes and members list their keys next to the code that reads them; the command line's keys are here. Tests check
+//! each list against the file's real keys and defaults.
 
 use ashlar_types::setting::Setting;
 
@@ -19,7 +19,7 @@ so restart it after a change. Unknown and missing keys are refused all at once, 
 `ashlar doctor --config FILE` looks for more.
 ";
 
-/// Variables of the environment that are no option of a command; `docs/cli.md` has the others.
+/// Environment variables that have no command-line option; `docs/cli.md` lists the others.
 const VARIABLES: &[(&str, &str)] = &[
     ("ASHLAR_LOG", "What is logged: `error`, `warn`, `info`, `debug` or `trace`."),
     ("ASHLAR_CONFIG", "Another place for the file of commands. Empty: none is read."),
@@ -89,7 +89,7 @@ mod tests {
         listen = "127.0.0.1:2"
     "#;
 
-    /// The keys that a file may have: what the refusal of an unknown one names.
+    /// The valid keys of a file, extracted from the error for an unknown key.
     fn keys<T: serde::de::DeserializeOwned>(table: &str) -> BTreeSet<String> {
         let (head, prefix) = match table {
             "" => (String::new(), String::new()),

@@ -1,4 +1,4 @@
-//! `ashlar remirror budget`: how fast each zone makes missing replicas again, and what limits that.
+//! `ashlar remirror budget`: each zone's rebuild rate for missing replicas, and what limits it.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::{duration, watch};
 /// Asks this zone, or all, and prints the answers.
 ///
 /// # Errors
-/// If the control plane refuses the call, or the only zone does not answer.
+/// If the control plane rejects the call, or the only zone does not answer.
 pub(super) fn run(
     control: &ZoneClient,
     zone: Option<String>,
@@ -38,7 +38,7 @@ pub(super) fn run(
 }
 
 fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::RemirrorBudget, Failure> {
-    // The answer has it beside the chunks, of which one is enough here.
+    // The budget comes with the chunk list, so request only one chunk.
     let request =
         v1::ListRemirrorsRequest { zone: zone.to_owned(), page_size: 1, ..Default::default() };
     let what = format!("show how fast zone {zone} makes missing replicas again");
@@ -51,31 +51,31 @@ fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::Remirro
     })
 }
 
-/// A zone in a form that can be printed.
+/// Printable view of a zone.
 #[derive(Debug, Serialize)]
 struct BudgetView {
     zone: String,
-    /// Chunks that lack replicas, or in which one is being filled.
+    /// Chunks with a missing or filling replica.
     chunks: u32,
-    /// Of these, the ones in which one is being filled, or waits for its turn.
+    /// Of these, the chunks whose fill is running or queued.
     filling: u32,
     /// Chunks that got all their replicas within the last minute.
     restored: u32,
-    /// How long the rest takes at that rate; absent if none was restored.
+    /// Estimated time remaining at that rate; absent if no chunk was restored.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_millis: Option<u64>,
-    /// Searches for another node that each node may start per second.
+    /// Placement searches allowed per node per second.
     searches_per_second: u32,
     /// Only chunks with one replica left, or with blocked writes, may search.
     only_urgent: bool,
-    /// Searches wait because no node has room, or what is left is kept for such chunks.
+    /// Searches are blocked because no node has free space, or the remaining space is reserved for urgent chunks.
     lacks_room: bool,
-    /// What an operator has set.
+    /// The limits set by an operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<LimitView>,
-    /// Searches that found a place, since the nodes started.
+    /// Successful searches since the nodes started.
     searches: u64,
-    /// How long half of them took at most, and 99 of 100; absent if there were none.
+    /// Median and 99th percentile of their duration; absent if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
     found_within_millis: Option<FoundWithin>,
 }
@@ -92,7 +92,7 @@ impl FoundWithin {
     }
 }
 
-/// The time within which so many percent of all searches found a place.
+/// The given percentile of the duration of successful searches.
 fn percentile(times: &[v1::SearchTime], percent: u64) -> Option<u32> {
     let wanted = (count(times) * percent).div_ceil(100);
     let mut found = 0;

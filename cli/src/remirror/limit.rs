@@ -1,4 +1,4 @@
-//! `ashlar remirror limit`: limits how a zone makes missing replicas again.
+//! `ashlar remirror limit`: throttles the rebuilding of missing replicas in a zone.
 
 use ashlar_proto::v1;
 use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::render::{Renderer, Show, counted};
 use crate::{completion, size};
 
-/// Closed nodes that a sentence names.
+/// Maximum closed nodes listed by name.
 const NAMED_MAX: usize = 5;
 
 /// Options of `ashlar remirror limit`.
@@ -60,7 +60,7 @@ fn closed(text: &str) -> Result<CloseArg, String> {
     }
 }
 
-/// The API takes 0 for no limit, which is the opposite of what somebody means who types it.
+/// Rejects 0: to the API it means unlimited, the opposite of what the user intends.
 fn rate(text: &str) -> Result<u64, String> {
     let bytes = size::parse(text.trim().trim_end_matches("/s"))?;
     if bytes < 1 << 20 {
@@ -73,7 +73,7 @@ fn rate(text: &str) -> Result<u64, String> {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn run(
     control: &ZoneClient,
     arguments: LimitArgs,
@@ -111,12 +111,12 @@ fn all_nodes(control: &ZoneClient, zone: &str) -> Result<Vec<u32>, Failure> {
     Ok(answer.nodes.iter().map(|node| node.id).collect())
 }
 
-/// A limit in a form that can be printed.
+/// Printable view of a limit.
 #[derive(Debug, Serialize)]
 pub(crate) struct LimitView {
-    /// Of each node; null: the zone decides.
+    /// Per node; null if the zone decides.
     searches_per_second: Option<u32>,
-    /// Of all nodes together; null: any amount.
+    /// Across all nodes; null if unlimited.
     copy_bytes_per_second: Option<u64>,
     closed_nodes: Vec<String>,
 }
@@ -132,15 +132,15 @@ impl From<&v1::RemirrorLimit> for LimitView {
 }
 
 impl LimitView {
-    /// How a limit ends.
+    /// How to clear a limit.
     pub(crate) const REMEDY: &str = "`ashlar remirror limit --clear` ends that";
 
-    /// That of a zone, if it has one.
+    /// The zone's limit, if any.
     pub(crate) fn of(status: &v1::GetStatusResponse) -> Option<Self> {
         status.remirror_budget.as_ref()?.limit.as_ref().map(Self::from)
     }
 
-    /// What it allows, in words.
+    /// Describes the limit.
     pub(crate) fn words(&self) -> String {
         let searches = self.searches_per_second.map(|searches| match searches {
             0 => "no node searches for space".to_owned(),
@@ -158,13 +158,13 @@ impl LimitView {
         format!("limited by an operator: {}", parts.join("; "))
     }
 
-    /// The same, and how it ends.
+    /// Describes the limit and how to clear it.
     pub(crate) fn sentence(&self) -> String {
         format!("{}; {}", self.words(), Self::REMEDY)
     }
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct LimitResultView {
     limit: Option<LimitView>,

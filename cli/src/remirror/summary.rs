@@ -1,4 +1,4 @@
-//! What `status` says of a zone in which replicas are missing or being filled: how many, and how long that takes.
+//! The rebuild summary in `status`: how many chunks have missing or filling replicas, and the time remaining.
 
 use ashlar_proto::v1;
 use serde::Serialize;
@@ -9,17 +9,17 @@ use crate::render::counted;
 /// What is left to do in a zone.
 #[derive(Debug, Serialize)]
 pub(crate) struct RemainingWork {
-    /// Chunks that lack replicas, or in which one is being filled.
+    /// Chunks with a missing or filling replica.
     chunks: u32,
-    /// Of these, the ones in which one is being filled, or waits for its turn.
+    /// Of these, the chunks whose fill is running or queued.
     filling: u32,
-    /// How long it takes at the rate of the last minute; absent if no chunk got all its replicas then.
+    /// Estimated time remaining at the last minute's rate; absent if no chunk was restored in that minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_millis: Option<u64>,
 }
 
 impl RemainingWork {
-    /// By the answer of a zone; `None`: nothing is left, or the member does not know.
+    /// Built from a zone's status; `None` if no work remains, or the member does not know.
     pub(crate) fn of(status: &v1::GetStatusResponse) -> Option<Self> {
         let budget = status.remirror_budget.as_ref().filter(|budget| budget.chunks > 0)?;
         let left_millis = Some(budget.left_millis).filter(|left| *left > 0);
@@ -30,7 +30,7 @@ impl RemainingWork {
     pub(crate) fn sentence(&self) -> String {
         let Self { chunks, filling, left_millis } = self;
         let next = match left_millis {
-            // While none is being filled, the rate at which others were says nothing.
+            // While no fill is running, the earlier rate predicts nothing.
             Some(left) if *filling > 0 => format!("about {} left", duration::age(*left)),
             Some(_) | None => "next: `ashlar remirror list` says what they wait for".to_owned(),
         };

@@ -1,6 +1,6 @@
-//! `ashlar sim april-2011`: replays the outage of April 2011 once and shows what became of the zone.
+//! `ashlar sim april-2011`: simulates the April 2011 outage once and reports its effect on the zone.
 //!
-//! `compare.rs` runs all combinations of protections, `curves.rs` draws.
+//! `compare.rs` runs all combinations of protections; `curves.rs` plots them.
 
 use std::cell::Cell;
 use std::fs::{self, File};
@@ -100,7 +100,7 @@ impl AprilArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If a rule was broken, such as an acknowledged write that was lost, or the drawing cannot be written.
+/// If an invariant was violated, such as by a lost acknowledged write, or the plot cannot be written.
 pub(crate) fn run(arguments: &AprilArgs, output: &Renderer) -> Result<(), Failure> {
     arguments.plot.as_deref().map_or(Ok(()), try_file)?;
     sweep::name_case_on_panic();
@@ -127,7 +127,7 @@ pub(crate) fn run(arguments: &AprilArgs, output: &Renderer) -> Result<(), Failur
 /// `ashlar sim run --scenario april-2011`: a large zone with all protections.
 ///
 /// # Errors
-/// If a rule was broken, or a promise not kept.
+/// If an invariant was violated or a guarantee not met.
 pub(super) fn run_large(seed: u64, output: &Renderer) -> Result<(), Failure> {
     sweep::name_case_on_panic();
     let report = begin(seed, April::LARGE);
@@ -136,7 +136,7 @@ pub(super) fn run_large(seed: u64, output: &Renderer) -> Result<(), Failure> {
     verdict(&[view.report])
 }
 
-/// Between two lines of progress.
+/// Interval between progress lines.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs it once.
@@ -174,7 +174,7 @@ const fn named(protections: Protections) -> [(&'static str, bool); 4] {
     ]
 }
 
-/// Those that are off.
+/// The disabled protections.
 pub(super) fn off(protections: Protections) -> Vec<&'static str> {
     let all = named(protections).into_iter();
     all.filter(|(_, is_on)| !is_on).map(|(name, _)| name).collect()
@@ -184,7 +184,7 @@ pub(super) const fn on_or_off(on: bool) -> &'static str {
     if on { "on" } else { "off" }
 }
 
-/// Whether no rule was broken, and with all protections every promise kept.
+/// Checks that no invariant was violated, and that runs with all protections met every guarantee.
 fn verdict(runs: &[AprilReport]) -> Result<(), Failure> {
     let rules = |run: &AprilReport| [run.broken.clone(), run.missed()].concat();
     let broken = runs.iter().flat_map(|run| rules(run).into_iter().map(|rule| (run.seed, rule)));
@@ -195,7 +195,7 @@ fn verdict(runs: &[AprilReport]) -> Result<(), Failure> {
     }
 }
 
-/// A run takes minutes: refuses a file that could not be written then. Until then it keeps its content.
+/// Rejects an unwritable file up front, because a run takes minutes. Leaves the file's content intact.
 fn try_file(file: &Path) -> Result<(), Failure> {
     let opened = File::options().create(true).append(true).open(file);
     opened.map(drop).map_err(|error| not_written(file, &error))
@@ -209,7 +209,7 @@ fn not_written(file: &Path, error: &io::Error) -> Failure {
     Failure::new(FailureKind::Error, format!("write {}", file.display())).because(error)
 }
 
-/// Times that a drawing marks.
+/// Times to mark in a plot.
 fn moments(report: &AprilReport) -> [(u64, &'static str); 3] {
     [
         (report.shifted_at, "traffic shifted"),
@@ -234,18 +234,18 @@ pub(super) fn curve_of(runs: &[&AprilReport]) -> Curve {
     Curve { name, values: (0..=last.unwrap_or(0)).map(at).collect() }
 }
 
-/// What a run came to, or several on average.
+/// The results of a run, or the average of several.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Figures {
-    /// Part of the volumes that was stuck while the nodes were cut off, on average.
+    /// Average percentage of volumes stuck while the nodes were cut off.
     pub(super) stuck_percent_while_cut: f64,
     /// The same a minute after the networks were back.
     pub(super) stuck_percent_minute_later: f64,
     /// The same at the end of the run.
     pub(super) stuck_percent_in_the_end: f64,
-    /// Searches for new replicas in the first minute after the cut, for each node and second.
+    /// Placement searches per node per second in the first minute after the cut.
     pub(super) searches_per_node_second: f64,
-    /// All searches, for each volume that lacked a replica at the worst moment.
+    /// Total searches per volume that was degraded at the worst moment.
     pub(super) searches_per_degraded_volume: f64,
     /// Copied to restore replicas.
     pub(super) copied_mib: f64,
@@ -255,11 +255,11 @@ pub(super) struct Figures {
     pub(super) crashes: f64,
     /// Calls in other zones that failed.
     pub(super) other_zones_failed: f64,
-    /// The slowest hundredth of calls in other zones takes so long, before the outage and since.
+    /// 99th-percentile latency of calls in other zones, before the outage and since.
     pub(super) other_zones_p99_millis: (f64, f64),
-    /// How often the API of 2011, which all zones shared, would have had no free thread.
+    /// How often the 2011 API, shared by all zones, would have run out of threads.
     pub(super) shared_api_outages: f64,
-    /// Runs in which a rule was broken, such as an acknowledged write that was lost.
+    /// Runs that violated an invariant, such as by losing an acknowledged write.
     pub(super) runs_with_a_broken_rule: usize,
 }
 
@@ -318,7 +318,7 @@ const fn as_f64(number: u64) -> f64 {
     number as f64
 }
 
-/// One run in a form that can be printed.
+/// Printable view of one run.
 #[derive(Debug, Serialize)]
 struct AprilView {
     figures: Figures,
@@ -326,7 +326,7 @@ struct AprilView {
 }
 
 impl AprilView {
-    /// The zone every ten seconds, and when something happened.
+    /// The zone's state every ten seconds, and at each notable event.
     fn timeline(&self) -> String {
         let report = &self.report;
         let what = |second| {

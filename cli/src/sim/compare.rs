@@ -14,7 +14,7 @@ use super::curves::Curve;
 use super::run_cache::RunCache;
 use crate::render::{Show, columns};
 
-/// The combinations that have no more protections than `most`: all, or only those with one fewer and that with none.
+/// Combinations of the protections in `most`: all of them, or only all on, each one off, and all off.
 pub(super) fn combinations(most: Protections, one_by_one: bool) -> Vec<Protections> {
     let always = off(most);
     let is_wanted = |protections: &Protections| {
@@ -64,7 +64,7 @@ fn show_progress(done: usize, all: usize) {
     }
 }
 
-/// The runs with some protections.
+/// The runs with the given protections.
 fn with(protections: Protections, runs: &[AprilReport]) -> Vec<&AprilReport> {
     runs.iter().filter(|run| run.protections == protections).collect()
 }
@@ -79,7 +79,7 @@ pub(super) fn curves(runs: &[AprilReport]) -> Vec<Curve> {
     tried(runs).map(|protections| curve_of(&with(protections, runs))).collect()
 }
 
-/// The comparison in a form that can be printed.
+/// Printable view of the comparison.
 #[derive(Debug, Serialize)]
 pub(super) struct CompareView {
     first_seed: u64,

@@ -1,5 +1,5 @@
-//! Draws stuck volumes over time as SVG: what AWS published, and beside it a curve for each case, with a legend and
-//! marked moments.
+//! Plots stuck volumes over time as SVG: AWS's published figures next to one curve per case, with a legend and event
+//! markers.
 
 /// Size of the drawing, and of the two plots in it.
 const WIDTH: f64 = 1_280.0;
@@ -16,14 +16,14 @@ const BOTTOM: f64 = 420.0;
 const THEN: [(f64, f64); 5] = [(0.0, 0.0), (11.3, 13.0), (25.2, 13.0), (35.7, 2.2), (83.7, 1.04)];
 const THEN_HOURS: f64 = 96.0;
 
-/// Colours of the curves, in order; the next curves have them again, with other dashes.
+/// Curve colours, in order; further curves reuse them with another dash pattern.
 const COLOURS: [&str; 8] =
     ["#1a5fb4", "#c64600", "#26a269", "#a51d2d", "#613583", "#986a44", "#e5a50a", "#241f31"];
 /// Dashes and gaps of the curves.
 const DASHES: [&str; 2] = ["none", "6 3"];
 /// Upper ends of the scale, in percent.
 const TOPS: [f64; 3] = [25.0, 50.0, 100.0];
-/// Seconds between two marks of the time, and most marks.
+/// Candidate tick intervals of the time axis in seconds, and the maximum number of ticks.
 const MARK_SECONDS: [f64; 6] = [10.0, 30.0, 60.0, 120.0, 300.0, 600.0];
 const MARKS_MAX: f64 = 12.0;
 
@@ -61,7 +61,7 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
     for second in seconds().map(|mark| mark * step).take_while(|second| *second <= end) {
         drawing.push_str(&text(x(second), HEIGHT - 20.0, "middle", &format!("{second} s")));
     }
-    // In two rows, because moments may be close to each other.
+    // Alternate between two rows, because markers may be close together.
     for ((at, name), above) in moments.iter().zip([22.0, 8.0].into_iter().cycle()) {
         let at = x(f64::from(u32::try_from(*at).unwrap_or(u32::MAX)));
         drawing.push_str(&line((at, TOP), (at, BOTTOM), "#999"));
@@ -82,7 +82,7 @@ pub(super) fn svg(curves: &[Curve], moments: &[(u64, &str)]) -> String {
     drawing
 }
 
-/// The plot of 2011, on the same scale of percent.
+/// The 2011 plot, on the same percent scale.
 fn published(y: impl Fn(f64) -> f64) -> String {
     let x = |hours: f64| THEN_LEFT + (THEN_RIGHT - THEN_LEFT) * hours / THEN_HOURS;
     let points = THEN.map(|(hours, percent)| format!("{:.1},{:.1}", x(hours), y(percent)));
@@ -111,7 +111,7 @@ fn line(from: (f64, f64), to: (f64, f64), colour: &str) -> String {
     )
 }
 
-/// None of the texts has a character that SVG reserves.
+/// No escaping needed: none of the texts contains a character that SVG reserves.
 fn text(x: f64, y: f64, anchor: &str, words: &str) -> String {
     format!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{words}</text>\n")
 }

@@ -1,4 +1,4 @@
-//! `ashlar sim april-2011 --keep`: results of runs in a folder. A comparison of large zones takes hours.
+//! `ashlar sim april-2011 --keep`: caches run results in a folder, because a comparison of large zones takes hours.
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,7 +14,7 @@ use crate::failure::{Failure, FailureKind};
 pub(super) struct RunCache(Option<PathBuf>);
 
 impl RunCache {
-    /// Creates the folder, and finds out before the first run whether it takes files.
+    /// Creates the folder, and checks before the first run that it is writable.
     pub(super) fn open(folder: Option<&Path>) -> Result<Self, Failure> {
         if let Some(folder) = folder {
             let trial = folder.join(format!("trial-{}", std::process::id()));
@@ -29,7 +29,7 @@ impl RunCache {
         Ok(Self(folder.map(Path::to_owned)))
     }
 
-    /// The result of a run: the one that is kept, or a new one. A file that was cut short is made anew.
+    /// Returns a run's cached result, or runs it. A truncated cache file is regenerated.
     pub(super) fn run(&self, seed: u64, april: April) -> AprilReport {
         let Some(folder) = &self.0 else { return begin(seed, april) };
         let April { nodes, volumes, cut, .. } = april;
@@ -47,7 +47,7 @@ impl RunCache {
         let report = begin(seed, april);
         let bytes = serde_json::to_vec(&report).map_err(io::Error::from);
         if let Err(error) = bytes.and_then(|bytes| fs::write(&file, bytes)) {
-            // The result is shown all the same.
+            // The result is still shown.
             writeln!(io::stderr(), "warning: {} is not kept: {error}", file.display()).ok();
         }
         report

@@ -6,7 +6,7 @@
 use std::io::{BufRead, Write};
 use std::time::Duration;
 
-/// What a person may type between two events.
+/// The commands available between events.
 const HELP: &str = "Enter: next event; a number: that many events; a time (4.5s): run until then; \
                     a word (node-2, chunk 0): run until a line contains it; q: quit";
 

@@ -79,7 +79,7 @@ pub(super) fn name_on_panic(command: &str) {
     name_case_on_panic();
 }
 
-/// This thread begins a run that this command replays.
+/// Records the command that replays the run this thread is starting.
 pub(super) fn begin_case(command: String) {
     CASE.set(Some(command));
 }
@@ -193,7 +193,7 @@ impl Totals {
     }
 }
 
-/// A successful sweep in a form that can be printed.
+/// Printable view of a successful sweep.
 #[derive(Debug, Serialize)]
 struct SweepView {
     first_seed: u64,

@@ -26,7 +26,7 @@ use crate::failure::{self, Failure, FailureKind};
 use crate::render::{Format, Renderer, Show, quoted};
 use crate::{GlobalArgs, completion, logging, size};
 
-/// Ending of the notes beside a file.
+/// Suffix of the state file.
 const NOTES: &str = ".ashlar-export";
 
 /// Options of `ashlar volume export`.
@@ -124,7 +124,7 @@ async fn export(
     let what = format!("export volume {volume}");
     let found = ownership::find(zone, &what, volume).await?;
     let form = FileFormat::of(arguments.form, file);
-    // Notes are of an export that had the volume for itself.
+    // A state file belongs to an export that attached the volume itself.
     if is_pipe(file) || !beside(file, NOTES).exists() {
         let there = format!("ashlar volume export {volume} {}", quoted(&file.to_string_lossy()));
         if let Some(attached) = live::find(&what, attachments, &found, &there)? {
@@ -194,7 +194,7 @@ async fn export_detached(
     });
     let copied = copied.await;
     if copied.is_err() {
-        // The notes stay: if the volume could not be given back, they say whose it is.
+        // Keep the state file: if the detach failed, it identifies the attachment as ours.
         discard(file, state.take(), false);
     }
     let crcs = copied?;
@@ -219,14 +219,14 @@ async fn export_detached(
     })
 }
 
-/// The refusal of a file that is there.
+/// The error for an output file that already exists.
 pub(super) fn exists_already(what: &str, file: &Path) -> Failure {
     Failure::new(FailureKind::Conflict, what)
         .because(format!("{} already exists", file.display()))
         .try_next("choose another file, or delete this one")
 }
 
-/// Opens the notes beside the file. A file without notes is not of an export that can be resumed.
+/// Opens the state file next to the output file. An output file without one cannot be resumed.
 fn open_notes(what: &str, file: &Path, subject: Vec<String>) -> Result<TransferState, Failure> {
     let notes = beside(file, NOTES);
     if file.exists() && !notes.exists() {
@@ -304,7 +304,7 @@ pub(super) struct PieceSink {
     out: Out,
     /// Set if the content is compressed.
     compressor: Option<Compressor<'static>>,
-    /// A compressed piece without data, once there was one: most of a large volume is that.
+    /// Cached compressed form of an all-zero piece; most pieces of a large volume are holes.
     hole: Vec<u8>,
     /// Bytes written so far, after compression.
     end: u64,
@@ -340,7 +340,7 @@ impl PieceSink {
         Ok(Self { out, compressor, hole: Vec::new(), end, data_bytes: 0 })
     }
 
-    /// The piece in a frame of its own, so that the file can be truncated after any of them.
+    /// Compresses the piece into its own frame, so that the file can be truncated after any piece.
     fn packed(&mut self, piece: &TransferPiece) -> io::Result<Option<Vec<u8>>> {
         let Some(compressor) = &mut self.compressor else { return Ok(None) };
         let is_hole = piece.parts.is_empty() && piece.len == PIECE_BYTES;

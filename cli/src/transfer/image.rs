@@ -1,7 +1,7 @@
-//! Recognises files that are no raw disks: images of virtual machines, compressed files, archives.
+//! Recognises files that are not raw disks: VM images, compressed files and archives.
 //!
-//! Their bytes would become a volume in which a guest finds no disk. Formats of which `zstd` is not
-//! one are left to the tools that know them; a refusal names the command.
+//! Imported unchanged, they would not be a usable disk for a guest. All formats except `zstd` are left to external
+//! tools; the error names the command to run.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use super::FileFormat;
 use crate::failure::{Failure, FailureKind};
 use crate::render::quoted;
 
-/// Bytes at the beginning that are enough to recognise a format.
+/// Leading bytes needed to recognise a format.
 pub(super) const HEAD_BYTES: usize = 512;
 
-/// The same for the end: a footer takes one sector.
+/// Trailing bytes needed; a footer takes one sector.
 pub(super) const TAIL_BYTES: usize = 512;
 
 /// Whether these are the first bytes of a frame of zstd (RFC 8878, section 3.1.1), or of a skippable one (section
@@ -21,16 +21,16 @@ pub(super) fn is_zstd(head: &[u8]) -> bool {
     matches!(head, [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..])
 }
 
-/// A file that is no raw disk.
+/// The format of a file that is not a raw disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForeignFormat {
-    /// An image of a virtual machine: what people call it, and what `qemu-img` does.
+    /// A VM image: its common name, and its `qemu-img` format name.
     Image(&'static str, &'static str),
     /// A compressed file, and the command that writes its content to standard output.
     Packed(&'static str, &'static str),
-    /// A file with disks in it: what it is, and the command that unpacks it, up to its name and behind it.
+    /// An archive of disks: its description, and the parts of the unpack command before and after the file name.
     Archive(&'static str, &'static str, &'static str),
-    /// Something else that people take for a disk: what it is, and how they get the disk.
+    /// Another format often mistaken for a disk: its description, and how to get the disk.
     Other(&'static str, &'static str),
 }
 
@@ -55,7 +55,7 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     (0, b"KDMV", Image("VMDK", "vmdk")),
     (0, b"COWD", Image("VMDK", "vmdk")),
     (0, b"# Disk DescriptorFile", Image("VMDK", "vmdk")),
-    // Virtual Hard Disk Image Format Specification of Microsoft: a copy of the footer, if it grows.
+    // Microsoft's Virtual Hard Disk Image Format Specification: dynamic images start with a copy of the footer.
     (0, b"conectix", Image("VHD", "vpc")),
     // [MS-VHDX] of Microsoft, section 2.2.1.
     (0, b"vhdxfile", Image("VHDX", "vhdx")),
@@ -70,24 +70,23 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     (0, b"\x1f\x8b\x08", Packed("gzip", "gzip -dc")),
     // The .xz File Format 1.2.1, section 2.1.1.1.
     (0, b"\xfd7zXZ\0", Packed("xz", "xz -dc")),
-    // No specification of the author; the magic numbers of file and block in `compress.c` of bzip2,
-    // with the level between them.
+    // No official specification; the file and block magic numbers in bzip2's `compress.c`, with the level between them.
     (4, b"1AY&SY", Packed("bzip2", "bzip2 -dc")),
     // LZ4 Frame Format Description 1.6, with its legacy frame.
     (0, b"\x04\x22\x4d\x18", Packed("lz4", "lz4 -dc")),
     (0, b"\x02\x21\x4c\x18", Packed("lz4", "lz4 -dc")),
-    // The format lzma has no magic number: the usual properties, and a dictionary of whole 64 KiB. As code of a boot
-    // sector they make no sense.
+    // lzma has no magic number, so match the usual properties and a dictionary size that is a multiple of 64 KiB. These
+    // bytes make no sense as boot sector code.
     (0, b"\x5d\0\0", Packed("lzma", "xz -dc")),
     (0, b"LZIP\x01", Packed("lzip", "lzip -dc")),
     // With codes of up to 16 bits, in blocks.
     (0, b"\x1f\x9d\x90", Packed("compress", "gzip -dc")),
-    // APPNOTE.TXT 6.3 of PKWARE, section 4.3.7. Not through a pipe, in which all its files would be one.
+    // PKWARE's APPNOTE.TXT 6.3, section 4.3.7. Do not suggest a pipe, which would concatenate all files.
     (0, b"PK\x03\x04", Archive("a zip archive", "unzip", "")),
     // 7zFormat.txt of 7-Zip.
     (0, b"7z\xbc\xaf\x27\x1c", Archive("a 7z archive", "7z x", "")),
     (0, b"Rar!\x1a\x07", Archive("a RAR archive", "unrar x", "")),
-    // No specification of the author; what `lzop` writes first.
+    // No official specification; the first bytes that `lzop` writes.
     (0, b"\x89LZO\0\r\n\x1a\n", Packed("lzop", "lzop -dc")),
     // POSIX.1-2017, pax, "ustar Interchange Format".
     (257, b"ustar", TAR),
@@ -104,7 +103,7 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     (0, b"EVF\t\r\n\xff\0", Archive("an image in the format EWF", "ewfexport -f raw", "")),
     (0, b"rbd image v2\n", OF_CEPH),
     (0, b"rbd diff v", OF_CEPH),
-    // What a download brings in place of the image.
+    // A web page downloaded instead of the image.
     (0, b"<!DOCTYPE html", WEB_PAGE),
     (0, b"<!doctype html", WEB_PAGE),
     (0, b"<!DOCTYPE HTML", WEB_PAGE),
@@ -117,7 +116,7 @@ const AT_THE_END: [(usize, &[u8], ForeignFormat); 3] = [
     // The specification of VHD: the footer, which is one byte shorter in old files.
     (0, b"conectix", Image("VHD", "vpc")),
     (1, b"conectix", Image("VHD", "vpc")),
-    // No specification of Apple; `block/dmg.c` of QEMU finds images by this trailer.
+    // No specification from Apple; QEMU's `block/dmg.c` detects images by this trailer.
     (0, b"koly", Image("DMG", "dmg")),
 ];
 
@@ -131,8 +130,8 @@ pub(super) fn by_head(head: &[u8]) -> Option<ForeignFormat> {
     find(&AT_THE_BEGINNING, head).or_else(|| is_old_tar(head).then_some(TAR))
 }
 
-/// The tar of Version 7 has no magic number, only the checksum that later headers have too: the sum of their bytes in
-/// octal digits, with blanks in its own place.
+/// Version 7 tar has no magic number, only the header checksum that later formats also have: the sum of the header
+/// bytes in octal, with the checksum field counted as spaces.
 fn is_old_tar(head: &[u8]) -> bool {
     let (Some(header), Some(field)) = (head.get(..512), head.get(148..156)) else { return false };
     let sum = |bytes: &[u8]| bytes.iter().copied().map(u32::from).sum::<u32>();
@@ -147,8 +146,8 @@ pub(super) fn by_tail(tail: &[u8]) -> Option<ForeignFormat> {
 }
 
 impl ForeignFormat {
-    /// Refuses an import, with the command that gets the disk out of the file. `file` is none if the
-    /// format was found in a pipe or in a compressed file; `form` is that of what was given.
+    /// Rejects an import, and suggests the command that extracts the disk. `file` is `None` if the format was found
+    /// inside a pipe or a compressed file; `form` is the input's format.
     pub(super) fn refuse(
         self,
         what: &str,

@@ -29,13 +29,13 @@ use crate::{completion, logging, size};
 /// Sizes of volumes are multiples of this.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Ending of the notes beside a file.
+/// Suffix of the state file.
 const NOTES: &str = ".ashlar-import";
 
-/// Where the name of the volume is in what identifies an import.
+/// Index of the volume name in an import's subject.
 const NAME_IN_SUBJECT: usize = 1;
 
-/// The same of the form.
+/// Index of the format in the subject.
 const FORM_IN_SUBJECT: usize = 5;
 
 /// Options of `ashlar volume import`.
@@ -178,12 +178,13 @@ async fn import(
     })
 }
 
-/// Removes the notes of an import under the same name whose volume was deleted since: there is nothing to resume.
+/// Removes the state file of an earlier import under the same name if its volume has been deleted: there is nothing to
+/// resume.
 async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
     let notes = beside(&arguments.file, NOTES);
     let is_same = |subject: &Vec<String>| subject.get(NAME_IN_SUBJECT) == Some(&arguments.name);
     let Some(subject) = TransferState::subject_at(&notes).filter(is_same) else { return };
-    // Whatever is wrong with them is said when the import opens them.
+    // Errors are reported later, when the import opens the state file.
     let Ok(state) = TransferState::open(&notes, subject, client_token()) else { return };
     if let Some(volume) = &state.volume
         && let Err(failure) = ownership::find(zone, what, volume).await
@@ -193,20 +194,20 @@ async fn forget_deleted(zone: &ZoneClient, what: &str, arguments: &ImportArgs) {
     }
 }
 
-/// Opens the source and determines the size of the volume. Refuses what is no raw disk.
+/// Opens the source and determines the volume size. Rejects content that is not a raw disk.
 fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source, u64), Failure> {
     let ImportArgs { file, name, size, form, raw, .. } = arguments;
     let failed = |error: io::Error| from_file(what, file, &error);
     let usage =
         |why: &str, next: &str| Failure::new(FailureKind::Usage, what).because(why).try_next(next);
     let round = |bytes: u64| bytes.div_ceil(BLOCK_BYTES).saturating_mul(BLOCK_BYTES);
-    // Whoever says the form knows what he has, and an import goes on as it began.
+    // An explicit format overrides detection, and a resumed import keeps its original format.
     let given = if *raw { Some(FileFormat::Raw) } else { form.or_else(|| noted_form(file)) };
     let wanted = size.map(round);
     let mut source = Source::open(file, given).map_err(failed)?;
-    // An image that was found within a pipe or a compressed file is not this file.
+    // An image found inside a pipe or a compressed file has no path of its own.
     let place = (source.has_place && source.form == FileFormat::Raw).then_some(file.as_path());
-    // A stream is unpacked when it is kept.
+    // Spooling a stream also decompresses it.
     let form = source.form;
     let check = |found: Option<ForeignFormat>| match found.filter(|_| given.is_none()) {
         Some(foreign) => Err(foreign.refuse(what, (place, form), name)),
@@ -239,7 +240,7 @@ fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source
     }
 }
 
-/// The form of an import that was interrupted. Earlier releases went by the name of the file alone.
+/// The format of an interrupted import. Older releases chose it by file name only.
 fn noted_form(file: &Path) -> Option<FileFormat> {
     let subject = TransferState::subject_at(&beside(file, NOTES))?;
     let name = subject.get(FORM_IN_SUBJECT)?;
@@ -247,8 +248,8 @@ fn noted_form(file: &Path) -> Option<FileFormat> {
 }
 
 impl ImportPlan<'_> {
-    /// Opens the notes beside the file. Without them an import cannot be resumed: that of a pipe or a
-    /// device, and of a file in a folder that cannot be written.
+    /// Opens the state file next to the input. Pipes, devices and files in read-only folders have none, so their import
+    /// cannot be resumed.
     fn notes(&self, source: &Source) -> Result<Option<TransferState>, Failure> {
         let file = &self.arguments.file;
         if !source.has_place {
@@ -396,7 +397,7 @@ impl ImportPlan<'_> {
 mod tests {
     use super::*;
 
-    /// The form in which a file would be imported, or the refusal.
+    /// The format in which a file would be imported, or the error.
     fn prepared(file: &Path, form: Option<FileFormat>) -> Result<FileFormat, String> {
         let arguments = ImportArgs {
             file: file.to_owned(),
@@ -411,7 +412,7 @@ mod tests {
         prepared.map(|(source, _)| source.form).map_err(|refused| refused.to_string())
     }
 
-    /// Writes what an export of a volume with such content does.
+    /// Writes the file that exporting a volume with this content would produce.
     fn backup(file: &Path, begin: &[u8]) {
         let mut content = begin.to_vec();
         content.resize(8192, 0);

@@ -1,12 +1,11 @@
-//! Exports a volume that is attached to this host, as it is at one moment, while programs write it.
+//! Exports a point-in-time image of a volume attached to this host, while programs keep writing.
 //!
-//! The attach daemon sends the content region by region, and those that are about to be written
-//! first (`client/src/daemon/copy.rs`). A raw file takes them in any order. For a compressed file
-//! and for a pipe, they go through a file without a name, in which only those stay that came before
-//! their turn.
+//! The attach daemon sends the content region by region, starting with regions about to be overwritten
+//! (`client/src/daemon/copy.rs`). A raw file accepts them in any order. For a compressed file or a pipe, they pass
+//! through an unnamed temporary file, which retains only regions that arrived early.
 //!
-//! The file has its name only when it is complete and verified. An interrupted export cannot be
-//! resumed, because that moment is over.
+//! The output gets its final name only when complete and verified. An interrupted export cannot be resumed, because
+//! that point in time is gone.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -59,14 +58,13 @@ pub(super) struct WriteTotals {
     pub(super) crc: u32,
 }
 
-/// An attachment of this host: its folder, and what its daemon says.
+/// An attachment on this host: its folder and its daemon's status.
 pub(super) type AttachedHere = (PathBuf, Arc<DaemonStatus>);
 
-/// Finds the volume's attachment, if this host has it. None if the volume is detached, or an earlier
-/// transfer has it.
+/// Finds the volume's attachment on this host. `None` if the volume is detached, or attached by an earlier transfer.
 ///
 /// # Errors
-/// It is attached to another host, where `command` would export it, or its daemon does not answer.
+/// If it is attached to another host, where `command` would export it, or its daemon does not respond.
 pub(super) fn find(
     what: &str,
     attachments: &Path,
@@ -77,7 +75,7 @@ pub(super) fn find(
     let refused = |why: String| Failure::new(FailureKind::Conflict, what).because(why);
     if let Some(folder) = daemon::find(attachments, &found.id) {
         match daemon::status(&folder) {
-            // A reader's daemon, or one that was fenced, is beside the attachment.
+            // The daemon of a reader or a fenced client does not own the current attachment.
             Ok(status) if status.generation != attachment.generation => {}
             Ok(status) => return Ok(Some((folder, Arc::new(status)))),
             Err(error) => {
@@ -102,10 +100,10 @@ impl LiveExport {
         Self { what: what.to_owned(), file: file.to_owned(), form, format, folder, status }
     }
 
-    /// Exports until done or interrupted. Then a thread may still be writing to a pipe.
+    /// Exports until done or interrupted. After an interruption, a thread may still be writing to a pipe.
     ///
     /// # Errors
-    /// The daemon, the file or a signal ended it; there is no file then.
+    /// On a daemon error, a file error or a signal. No output file is left.
     pub(super) async fn run(self) -> Result<WriteTotals, Failure> {
         let mut signals = StopSignals::new()?;
         let (what, part) = (self.what.clone(), PartFile::path_of(&self.file));
@@ -135,7 +133,7 @@ impl LiveExport {
         Ok(written)
     }
 
-    /// Writes the content to `path`, and compares it there.
+    /// Writes the content to `path`, and verifies it.
     fn write_to(&self, path: &Path) -> Result<WriteTotals, Failure> {
         let failed = |error: io::Error| from_file(&self.what, &self.file, &error);
         let is_in_order = is_pipe(path) || self.form != FileFormat::Raw;
@@ -164,7 +162,7 @@ impl LiveExport {
         Ok(WriteTotals { size_bytes: total, data_bytes, crc: whole_crc(&crcs, total) })
     }
 
-    /// Refuses a file on the volume itself: the file's writes would wait for the export.
+    /// Rejects an output file on the volume itself: its writes would wait for the export.
     fn check_place(&self, store: &File) -> Result<(), Failure> {
         let store = store.metadata().map_err(|error| from_file(&self.what, &self.file, &error))?;
         let is_on = |dir: &&PathBuf| std::fs::metadata(dir).is_ok_and(|d| d.dev() == store.dev());
@@ -176,7 +174,7 @@ impl LiveExport {
         }
     }
 
-    /// Has mounted file systems write what they have in memory, so that the copy has it.
+    /// Syncs mounted file systems, so that the export includes their cached writes.
     fn write_out(&self) {
         if let Some(file) = &self.status.fuse_file
             && let Err(error) = mount::flush(file)
@@ -185,8 +183,7 @@ impl LiveExport {
         }
     }
 
-    /// Takes the regions on another thread, and passes the pieces on in order. Returns their
-    /// checksums.
+    /// Receives regions on another thread, and emits the pieces in order. Returns their checksums.
     fn copy(
         &self,
         copy: VolumeCopy,
@@ -202,7 +199,7 @@ impl LiveExport {
             store: store.try_clone().map_err(failed)?,
             arrivals: arrivals.clone(),
         };
-        // Not joined: it ends when this function has failed and the process ends, or by itself.
+        // Not joined: the thread finishes by itself, or ends with the process if this function fails.
         let thread = spawn_thread("export-regions", move || receiver.run(copy));
         drop(thread.map_err(failed)?);
         let stored = store.try_clone().map_err(failed)?;
@@ -225,8 +222,7 @@ impl LiveExport {
     }
 }
 
-/// Makes a hole where the content was passed on. Some file systems have none: then it takes room
-/// until the end.
+/// Punches a hole over content already emitted. Without hole support, the space stays in use until the end.
 fn give_back(store: &File, at: u64, len: u64) {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     if let (Ok(at), Ok(len)) = (i64::try_from(at), i64::try_from(len))
@@ -236,7 +232,7 @@ fn give_back(store: &File, at: u64, len: u64) {
     }
 }
 
-/// Takes what the daemon sends.
+/// Receives regions from the daemon.
 struct Receiver {
     export: LiveExport,
     store: File,
@@ -253,7 +249,7 @@ impl Receiver {
                         break from_file(&self.export.what, &self.export.file, &error);
                     }
                 }
-                // Said only if a region is missing after all.
+                // Reported only if a region turns out to be missing.
                 Ok(None) => break self.failed("the attach daemon did not send everything"),
                 Err(error) => break self.failed(&error.to_string()),
             }
@@ -279,7 +275,7 @@ impl Receiver {
     }
 }
 
-/// Regions that have come.
+/// The regions received so far.
 #[derive(Debug)]
 struct ReceivedRegions {
     regions: Mutex<Regions>,
@@ -290,7 +286,7 @@ struct ReceivedRegions {
 struct Regions {
     /// Checksum of each region that is in the store.
     crcs: Vec<Option<u32>>,
-    /// Why no more will come.
+    /// Why no more regions will arrive.
     end: Option<Failure>,
 }
 
@@ -338,7 +334,7 @@ impl ReceivedRegions {
 }
 
 impl Regions {
-    /// Checksum of so many bytes from this region on, if all have come.
+    /// Checksum of `len` bytes starting at region `first`, if all have arrived.
     fn crc(&self, first: u64, len: u64) -> Option<u32> {
         let mut whole = 0;
         for number in 0..len.div_ceil(REGION_BYTES) {

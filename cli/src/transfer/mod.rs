@@ -169,8 +169,8 @@ async fn with_attached<T>(
     Ok(outcome)
 }
 
-/// Whether the control plane refused a call. After other failures it may have been executed, and a
-/// later run needs the notes to find that out.
+/// Whether the control plane rejected a call. After any other failure the call may have been executed, and a later run
+/// needs the state file to find out.
 fn is_refusal(failure: &Failure) -> bool {
     matches!(
         failure.kind(),

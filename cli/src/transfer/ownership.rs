@@ -14,8 +14,8 @@ use super::state::TransferState;
 use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
 
-/// Generations that one run may add without recording the last: it detached, and the next run was
-/// killed after it attached but before it recorded that.
+/// Maximum generation increase since the last recorded one: a run detached, and the next run was killed after attaching
+/// but before recording it.
 const UNNOTED_MAX: u64 = 2;
 
 /// How the next run may attach the volume.

@@ -1,7 +1,7 @@
-//! A file that gets its name when it is complete, and never replaces another one.
+//! An output file that gets its final name only when complete, and never replaces another file.
 //!
-//! Until then it is `FILE.ashlar-part`: the ending is ours, so what has it was left by a process that was
-//! killed.
+//! Until then it is `FILE.ashlar-part`. The suffix is ours, so an existing file with it is a leftover of a killed
+//! process.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -25,15 +25,15 @@ pub(super) struct PartFile {
 }
 
 impl PartFile {
-    /// Where the part of this file is.
+    /// The temporary path for this file.
     pub(super) fn path_of(file: &Path) -> PathBuf {
         beside(file, ENDING)
     }
 
-    /// Creates it, or empties the one that is left.
+    /// Creates the temporary file, or truncates a leftover one.
     ///
     /// # Errors
-    /// A conflict if the file exists, or another process is writing it.
+    /// A conflict if the final file exists, or another process is writing it.
     pub(super) fn open(what: &str, file: &Path) -> Result<Self, Failure> {
         let failed = |error: io::Error| from_file(what, file, &error);
         if file.exists() {
@@ -51,7 +51,7 @@ impl PartFile {
             Err(TryLockError::WouldBlock) => return Err(taken()),
             Err(TryLockError::Error(error)) => return Err(failed(error)),
         }
-        // That process may have finished since: then what is open here is its complete file.
+        // Another process may have finished meanwhile, in which case we opened its completed file.
         if !is_at(&locked, &path).map_err(failed)? {
             return Err(taken());
         }
@@ -63,10 +63,10 @@ impl PartFile {
         &self.path
     }
 
-    /// Gives the complete file its name.
+    /// Renames the completed file to its final name.
     ///
     /// # Errors
-    /// Something has that name by now, or it cannot be given. The content stays where it is.
+    /// If the name is now taken, or the rename fails. The temporary file is kept.
     pub(super) fn publish(self, what: &str, file: &Path) -> Result<(), Failure> {
         rename_new(&self.path, file).map_err(|error| {
             let part = self.path.display();
@@ -97,7 +97,7 @@ fn is_at(open: &File, path: &Path) -> io::Result<bool> {
 /// Renames a file unless the new name is taken.
 fn rename_new(from: &Path, to: &Path) -> io::Result<()> {
     match renameat2(AT_FDCWD, from, AT_FDCWD, to, RenameFlags::RENAME_NOREPLACE) {
-        // Not every file system has it, NFS for one.
+        // Some file systems, such as NFS, do not support this flag.
         Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => link_new(from, to),
         renamed => Ok(renamed?),
     }

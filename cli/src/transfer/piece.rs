@@ -13,7 +13,7 @@ const REQUEST_BYTES: u64 = 1 << 20;
 /// Granularity of holes: a block of a volume.
 const BLOCK_BYTES: usize = 4096;
 
-/// To compare with, which is many times as fast as a look at each byte.
+/// Comparing with this is many times faster than testing each byte.
 static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 /// A piece; everything between its parts is zero.

@@ -11,7 +11,7 @@ use nix::unistd::{Whence, lseek};
 use super::piece::TransferPiece;
 use super::{FileFormat, PIECE_BYTES};
 
-/// Largest window that `zstd --long` makes, as a power of two. Only a file that has it takes so much memory.
+/// Log2 of the largest window that `zstd --long` produces. Only files that use it need that much memory.
 const ZSTD_WINDOW_LOG_MAX: u32 = 31;
 
 /// The source of the pieces.
@@ -19,7 +19,7 @@ pub(super) struct Pieces {
     input: PieceInput,
     /// Number of bytes read so far.
     at: u64,
-    /// The next piece, if its beginning was looked at.
+    /// The next piece, if it was peeked at.
     ahead: Option<TransferPiece>,
 }
 
@@ -56,7 +56,7 @@ impl Pieces {
         }
     }
 
-    /// Reads what cannot be read twice.
+    /// Reads a stream that cannot be rewound.
     pub(super) fn of_stream(stream: impl Read + 'static, form: FileFormat) -> io::Result<Self> {
         let stream: Box<dyn Read> = match form {
             FileFormat::Raw => Box::new(stream),
@@ -69,7 +69,7 @@ impl Pieces {
         Ok(Self { input: PieceInput::Stream(stream), at: 0, ahead: None })
     }
 
-    /// The first bytes of the next piece, which stays the next one; empty if they are zero.
+    /// Peeks at the first bytes of the next piece; empty if they are zero.
     pub(super) fn head(&mut self) -> io::Result<Bytes> {
         if self.ahead.is_none() {
             self.ahead = self.read()?;

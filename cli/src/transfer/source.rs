@@ -1,4 +1,4 @@
-//! What is imported: a file, a block device, or a stream, which can be read only once.
+//! The source of an import: a file, a block device, or a stream that can be read only once.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Read, Seek, SeekFrom};
@@ -13,15 +13,15 @@ use super::image::{self, ForeignFormat};
 use super::pieces::Pieces;
 use super::{FileFormat, is_pipe};
 
-/// Paths of open files, which are not theirs: nothing can be written beside them.
+/// Paths that refer to open descriptors; no state file can be written next to them.
 const DESCRIPTORS: [&str; 3] = ["/dev/stdin", "/dev/fd", "/proc"];
 
 /// An open source.
 #[derive(Debug)]
 pub(super) struct Source {
-    /// Form of the file, whose content is what becomes the volume.
+    /// Format of the file; its decoded content becomes the volume.
     pub(super) form: FileFormat,
-    /// Whether it is a file at a path of its own, so that notes can be written beside it.
+    /// Whether it is a file with a real path, so that a state file can be written next to it.
     pub(super) has_place: bool,
     input: SourceInput,
 }
@@ -42,7 +42,7 @@ pub(super) struct SourceInfo {
 }
 
 impl Source {
-    /// Opens the file, or standard input. Without a given form the first bytes decide, then the name.
+    /// Opens the file, or standard input. If no format is given, detects it from the first bytes, then from the name.
     pub(super) fn open(path: &Path, given: Option<FileFormat>) -> io::Result<Self> {
         // The path of standard input cannot be opened if that is a socket.
         let mut file = if is_pipe(path) || path == Path::new("/dev/stdin") {
@@ -57,7 +57,7 @@ impl Source {
         if file.is_terminal() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "it is a terminal"));
         }
-        // Who has read a part of standard input means the rest.
+        // If standard input is partly consumed, import only the rest.
         let is_whole = (kind.is_file() || kind.is_block_device()) && file.stream_position()? == 0;
         let mut head = Vec::new();
         (&file).take(image::HEAD_BYTES as u64).read_to_end(&mut head)?;
@@ -76,7 +76,7 @@ impl Source {
         Ok(Self { form, has_place, input })
     }
 
-    /// Whether it can be read only once, and ends where it ends.
+    /// Whether it can be read only once and has no known length.
     pub(super) fn is_stream(&self) -> bool {
         matches!(self.input, SourceInput::Stream(_))
     }
@@ -85,7 +85,7 @@ impl Source {
     pub(super) fn pieces(&mut self) -> io::Result<Pieces> {
         match &mut self.input {
             SourceInput::Whole(file, len) => {
-                // Both descriptors have one position.
+                // Both descriptors share one file offset.
                 let mut file = file.try_clone()?;
                 file.rewind()?;
                 Pieces::of_open_file(file, *len, self.form)
@@ -96,7 +96,7 @@ impl Source {
         }
     }
 
-    /// What the content is, by its first bytes, if that is no raw disk.
+    /// The format detected from the first bytes, if it is not a raw disk.
     pub(super) fn foreign(&mut self) -> io::Result<Option<ForeignFormat>> {
         let head = match &mut self.input {
             SourceInput::Stream(Some(pieces)) => pieces.head()?,
@@ -113,8 +113,8 @@ impl Source {
         }
     }
 
-    /// Copies a stream into a file without a name: the size of a volume must be known before it is
-    /// created, and some formats can be recognised only at their end.
+    /// Spools a stream to an unnamed temporary file: the volume size must be known before creation, and some formats
+    /// can be recognised only by their footer.
     pub(super) fn keep(&mut self) -> io::Result<()> {
         let folder = temporary_folder();
         let mut pieces = self.pieces()?;
@@ -157,12 +157,12 @@ impl Source {
     }
 }
 
-/// Folder for content that has no place of its own.
+/// Folder for temporary files.
 pub(super) fn temporary_folder() -> PathBuf {
     std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from)
 }
 
-/// Creates a file that only this process can read, and that is gone when it ends.
+/// Creates an unnamed file that only this process can read, and that disappears when it exits.
 pub(super) fn nameless(folder: &Path) -> io::Result<File> {
     let path = folder.join(crate::connect::client_token());
     let mut options = OpenOptions::new();

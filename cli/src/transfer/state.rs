@@ -195,8 +195,8 @@ impl TransferState {
         std::fs::remove_file(&self.path)
     }
 
-    /// Deletes the file of a transfer that was refused. The refusal is the error to report, so
-    /// another one is only a warning.
+    /// Deletes the state file of a rejected transfer. The rejection is the error to report, so a failure here is only a
+    /// warning.
     pub(super) fn forget(self) {
         let path = self.path.clone();
         if let Err(error) = self.finish() {
@@ -205,8 +205,8 @@ impl TransferState {
     }
 }
 
-/// Removes the file of an export that has copied nothing, because it would look like a backup. Its
-/// notes go too, unless a later run may need them to take the volume back.
+/// Removes the output of an export that copied nothing, because it would look like a backup. Also removes the state
+/// file, unless a later run may need it to reclaim the attachment.
 pub(super) fn discard(file: &Path, state: Option<TransferState>, with_notes: bool) {
     let Some(state) = state.filter(|state| state.done.is_empty()) else { return };
     if let Err(error) = std::fs::remove_file(file)
@@ -299,7 +299,7 @@ mod tests {
     fn a_place_that_cannot_be_written_is_no_place_for_notes() {
         let folder = tempfile::tempdir().unwrap();
         assert!(TransferState::can_be_at(&folder.path().join("notes")));
-        // Even root creates no file there.
+        // Even root cannot create a file there.
         assert!(!TransferState::can_be_at(Path::new("/sys/kernel/notes-of-a-test")));
     }
 

@@ -1,6 +1,6 @@
-//! What an export is to be written to, if that is no plain new file.
+//! Validates an export's destination when it is not a plain new file.
 //!
-//! Only looks: nothing is opened or created here.
+//! Only inspects paths: nothing is opened or created here.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -14,7 +14,7 @@ use crate::render::quoted;
 /// Other names of standard output.
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
-/// Endings that promise a format which an export does not write.
+/// Extensions that imply a format which an export does not write.
 const OTHER_FORMATS: [&str; 17] = [
     "qcow", "qcow2", "vmdk", "vhd", "vhdx", "vdi", "gz", "tgz", "xz", "bz2", "lz4", "lzo", "zip",
     "7z", "tar", "zst", "zstd",
@@ -54,7 +54,7 @@ pub(super) fn check(what: &str, volume: &str, file: &Path) -> Result<PathBuf, Fa
     }
 }
 
-/// A warning if the name of the file promises another format than the raw disk that it gets without `--form`.
+/// A warning if the file name implies a format other than raw, which is what it gets without `--form`.
 pub(super) fn misleading_name(file: &Path, given: Option<FileFormat>) -> Option<String> {
     let ending = file.extension()?.to_str()?;
     let is_other = OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other));

@@ -1,25 +1,24 @@
-//! What is known of the client that has a volume attached, and what taking the volume from it would do.
+//! Describes the client that has a volume attached, and the effect of taking the volume from it.
 
 use super::AttachmentView;
 use crate::duration;
 
-/// Clients call the control plane every 5 s, also those that read and write nothing, and wait up to 4 s for its answer.
-/// Longer silence has a cause.
+/// Clients, even idle ones, call the control plane every 5 s with a timeout of 4 s. Longer silence indicates a problem.
 const SILENT_AFTER_MILLIS: u64 = 15_000;
 
-/// When the client was heard from, as the end of a sentence. Empty: the member that answered hears no clients.
+/// The client's last contact, as the end of a sentence. Empty if the responding member does not track clients.
 pub(super) fn heard(attachment: &AttachmentView) -> String {
     match (attachment.heard_millis_ago, attachment.unheard_millis) {
         (Some(millis), _) => format!(", last heard from {} ago", duration::age(millis)),
         (None, 0) => String::new(),
         (None, millis) if millis < SILENT_AFTER_MILLIS => ", not heard from yet".to_owned(),
-        // Since it attached, or since the present leader listens.
+        // Since the client attached, or since the current leader took over.
         (None, millis) => format!(", not heard from for {}", duration::age(millis)),
     }
 }
 
-/// What `--force` would do, in one line, and why the client is silent, if it is. `None`: the member that answered hears
-/// no clients.
+/// One line on what `--force` would do, and why the client is silent, if it is. `None` if the responding member does
+/// not track clients.
 pub(super) fn sentence(volume: &str, attachment: &AttachmentView) -> Option<String> {
     let client = &attachment.client_name;
     let silence = match (attachment.heard_millis_ago, attachment.unheard_millis) {

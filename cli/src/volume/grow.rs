@@ -18,9 +18,9 @@ use crate::render::{Renderer, Show, counted};
 use crate::size::{self, NewSize};
 use crate::{GlobalArgs, attach, completion};
 
-/// How long the device on this host may take to follow the volume. Its daemon asks for the size every 5 s.
+/// Timeout for the local device to pick up the new size. Its daemon polls the size every 5 s.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
-/// Interval of looks at it.
+/// Polling interval during that wait.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Options of `ashlar volume grow`.
@@ -54,7 +54,7 @@ pub(crate) struct GrowArgs {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn run(
     zone: &ZoneClient,
     arguments: GrowArgs,
@@ -119,8 +119,8 @@ fn wait_grown(
     })
 }
 
-/// Waits until the device of a volume that is attached to this host has its new size too: the next line of a script may
-/// be `resize2fs`. False if the volume is not served here.
+/// Waits until the local device also has the new size, because a script may run `resize2fs` next. Returns false if the
+/// volume is not served on this host.
 fn wait_here(what: &str, volume: &v1::Volume, global: &GlobalArgs) -> Result<bool, Failure> {
     let size_bytes = volume.geometry.unwrap_or_default().size_bytes;
     let kept = attach::kept(global).into_iter().find(|(_, id, _)| *id == volume.id);
@@ -128,7 +128,7 @@ fn wait_here(what: &str, volume: &v1::Volume, global: &GlobalArgs) -> Result<boo
     wait_followed(what, &folder, size_bytes)
 }
 
-/// The same for the attachment of a folder.
+/// Like `wait_here`, for the attachment in `folder`.
 fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Failure> {
     let until = Instant::now() + FOLLOWS_WITHIN;
     loop {
@@ -154,7 +154,7 @@ fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Fai
     }
 }
 
-/// The result in a form that can be printed.
+/// Printable view of the result.
 #[derive(Debug, Serialize)]
 struct GrowView {
     volume: VolumeView,

@@ -59,7 +59,7 @@ pub(crate) fn node_number(text: &str) -> Result<u32, String> {
 /// Runs the command.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn run(
     zone: &ZoneClient,
     arguments: SalvageArgs,
@@ -198,7 +198,7 @@ impl Show for SalvageView {
     }
 }
 
-/// A chunk that may lack writes, in a form that can be printed.
+/// Printable view of a chunk that may lack writes,.
 #[derive(Debug, Serialize)]
 pub(super) struct RiskView {
     index: u32,

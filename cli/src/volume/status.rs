@@ -35,7 +35,7 @@ struct ChunkView {
 /// Reads the volume's map from the zone.
 ///
 /// # Errors
-/// If the control plane refuses the call.
+/// If the control plane rejects the call.
 pub(super) fn read(
     zone: &ZoneClient,
     volume: &str,
