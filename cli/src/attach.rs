@@ -183,7 +183,7 @@ impl AttachFolder {
         }
         let name = folder_name(volume).ok_or_else(|| {
             Failure::new(FailureKind::Usage, format!("attach volume {volume}"))
-                .because("that is neither an id nor a valid name of a volume")
+                .because("not a valid volume id or name")
         })?;
         Ok(root.join(name))
     }
@@ -327,7 +327,7 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
         }
         if Instant::now() >= until {
             return Err(failed(FailureKind::Timeout)
-                .because("its attach daemon has died, and the next one does not serve in time")
+                .because("its attach daemon has died, and its restart timed out")
                 .try_next(format!("look at {}", folder.join(LOG).display())));
         }
         holder::hurry(folder).map_err(|error| failed(FailureKind::Error).because(error))?;

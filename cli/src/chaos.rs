@@ -268,7 +268,7 @@ impl RegionArgs {
                 failed(FailureKind::Usage).try_next("`ashlar dev --clocks` in the same folder")
             }
             ChaosError::Unequipped { equipment: Capabilities::Releases, .. } => failed(FailureKind::Usage)
-                .try_next("give `ashlar dev` or `ashlar dev compose` its program: --other-release PROGRAM"),
+                .try_next("pass --other-release PROGRAM to `ashlar dev` or `ashlar dev compose`"),
             ChaosError::Unequipped { equipment: Capabilities::Access, .. } => {
                 failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
             }

@@ -347,8 +347,9 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
         Some(wait) if error.reason != Reason::InsufficientVolumeCapacity || error.awaits_room() => {
             failure.try_next(format!("the same again in {wait:?}"))
         }
-        Some(_) => failure
-            .try_next("`ashlar status` shows how much room is left; add nodes, or delete volumes"),
+        Some(_) => {
+            failure.try_next("`ashlar status` shows the free space; add nodes, or delete volumes")
+        }
         None => failure,
     }
 }

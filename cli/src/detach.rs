@@ -189,9 +189,8 @@ fn end_kept(what: &str, folder: &Path, force: bool, global: &GlobalArgs) -> Resu
 /// # Errors
 /// As [`detach`].
 pub(crate) fn by_force(what: &str, file: &Path, global: &GlobalArgs) -> Result<(), Failure> {
-    let folder = folder_of(file).ok_or_else(|| {
-        Failure::new(FailureKind::NotFound, what).because("no attachment keeps it")
-    })?;
+    let folder = folder_of(file)
+        .ok_or_else(|| Failure::new(FailureKind::NotFound, what).because("it has no attachment"))?;
     let ended = end_here(what, &folder, true, global)
         .map_err(|failure| advise(failure, &attach::volume_of(&folder)))?;
     for device in ended.held {

@@ -69,8 +69,7 @@ fn remembered(control: &ZoneClient, zone: &str) -> Result<Vec<v1::Event>, Failur
         is_whole.then_some(message.events)
     };
     let events = watch::until(control, &what, open, whole)?;
-    let late =
-        || Failure::new(FailureKind::Timeout, what).because("its leader did not answer in time");
+    let late = || Failure::new(FailureKind::Timeout, what).because("its leader timed out");
     events.ok_or_else(late)
 }
 

@@ -204,7 +204,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
             Ok(())
         }
         Err(error) => Err(name_users(from_mount(what, &error), &error)
-            .because("its attach daemon has died, and nothing can be written there any more")
+            .because("its attach daemon has died, and the mount is no longer writable")
             .try_next(format!("ashlar umount --force {}, then mount it again", place.display()))),
     }
 }
@@ -213,8 +213,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
     let next = match error {
         MountError::NotEmpty { .. } => {
-            "the same command with --overwrite, if the content of the volume may be erased"
-                .to_owned()
+            "rerun with --overwrite, if the volume's content may be erased".to_owned()
         }
         MountError::Foreign(_) | MountError::ForeignPartition { .. } => format!(
             "`ashlar attach {}` names a file with the content of the volume, for `losetup` and other tools",

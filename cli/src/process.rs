@@ -77,7 +77,7 @@ pub(crate) fn drift_if_asked() -> Result<(), Failure> {
     let percent =
         percent.filter(|percent| percent.unsigned_abs() <= DRIFT_MAX).ok_or_else(|| {
             Failure::new(FailureKind::Usage, format!("read {DRIFT_VARIABLE}"))
-                .because(format!("it is no percentage from -{DRIFT_MAX} to {DRIFT_MAX}"))
+                .because(format!("not a percentage from -{DRIFT_MAX} to {DRIFT_MAX}"))
         })?;
     clock::drift(percent);
     tracing::warn!(percent, "injected fault: the clock of this process drifts ({DRIFT_VARIABLE})");

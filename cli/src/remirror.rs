@@ -140,7 +140,7 @@ fn read_all(
     let mut request = request.clone();
     let mut pages = Vec::new();
     while pages.len() < PAGES_MAX {
-        let asked = control.call("list replicas that are missing", within, |channel| {
+        let asked = control.call("list missing replicas", within, |channel| {
             let request = request.clone();
             async move { ClusterServiceClient::new(channel).list_remirrors(request).await }
         });

@@ -198,8 +198,8 @@ pub(crate) fn run(command: &SimCommand, output: &Renderer) -> Result<(), Failure
         | SimCommand::Replay { what, .. }
             if what.is_april() =>
         {
-            Err(Failure::new(FailureKind::Usage, "run april-2011 other than with one seed")
-                .because("it has a command of its own, for any seeds and sizes")
+            Err(Failure::new(FailureKind::Usage, "run april-2011 except as a single seed")
+                .because("it has its own command for other seeds and sizes")
                 .try_next("ashlar sim april-2011 --help"))
         }
         SimCommand::Run { seed, seeds, what } => {

@@ -58,7 +58,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
     let no_size = || format!("`{text}` is not a size; use for example 10GiB or 1.5TiB");
     if number.contains(',') {
         return Err(format!(
-            "`{text}` has a comma; write 1.5GiB with a point, and thousands without a mark"
+            "`{text}` has a comma; use a decimal point (1.5GiB) and no thousands separator"
         ));
     }
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));

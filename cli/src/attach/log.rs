@@ -28,7 +28,7 @@ pub(super) async fn keep_short(folder: PathBuf, at_once: bool) -> Infallible {
         let folder = folder.clone();
         let shortened = tokio::task::spawn_blocking(move || shorten(&folder)).await;
         if let Ok(Err(error)) = shortened {
-            tracing::warn!(%error, "cannot shorten the log");
+            tracing::warn!(%error, "cannot rotate the log");
         }
     }
 }

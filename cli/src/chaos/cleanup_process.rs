@@ -30,8 +30,7 @@ impl CleanupProcess {
     /// If the host refuses.
     pub(super) fn start(place: &RegionArgs) -> Result<Self, Failure> {
         let failed = |error: io::Error| {
-            Failure::new(FailureKind::Error, "start the process that heals if this one is killed")
-                .because(error)
+            Failure::new(FailureKind::Error, "start the drill's cleanup process").because(error)
         };
         let own = std::env::current_exe().map_err(failed)?;
         let backend = place.backend.to_possible_value();

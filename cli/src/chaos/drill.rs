@@ -147,7 +147,7 @@ fn judge(report: &DrillReport, place: &RegionArgs) -> Result<(), Failure> {
         }
         abort if !abort.is_in_time() => {
             let limit = HEALED_WITHIN.as_secs();
-            failure.because(format!("to heal every fault took longer than {limit} s"))
+            failure.because(format!("reverting the faults took more than {limit} s"))
         }
         _ => failure,
     })

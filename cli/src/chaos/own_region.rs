@@ -76,7 +76,7 @@ impl OwnRegion {
         let what = format!("start a region in {}", folder.display());
         if folder.exists() && !folder.join(SAID).exists() {
             return Err(Failure::new(FailureKind::Conflict, what)
-                .because("the folder exists, and was not made by such a run")
+                .because("the folder exists and is not from a chaos run")
                 .try_next("move it away, or name another folder with --dir"));
         }
         dev::delete(&folder)?;
@@ -144,7 +144,7 @@ fn wait_for_end(child: Pid) {
         tell.send(()).ok();
     };
     if let Err(error) = spawn_thread("chaos-region", waiting) {
-        tracing::warn!("cannot wait until the region has ended: {error}");
+        tracing::warn!("cannot wait for the region to stop: {error}");
     }
     // The caller kills it if it still runs.
     told.recv_timeout(ENDED_WITHIN).ok();

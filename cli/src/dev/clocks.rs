@@ -41,7 +41,7 @@ pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> R
 /// # Errors
 /// If this host lacks a prerequisite, or a file cannot be written.
 pub(super) fn give(layout: &Layout, process: &str) -> Result<ClockControl, Failure> {
-    let what = "give each process a clock of its own";
+    let what = "set up per-process clocks";
     if let Some(missing) = ClockControl::missing() {
         return Err(Failure::new(FailureKind::Usage, what)
             .because(missing)

@@ -45,7 +45,7 @@ pub(super) fn prepare(layout: &Layout, other: Option<&Path>) -> Result<(), Failu
         })?;
     }
     let kept = keep(layout, other);
-    kept.map_err(|error| Failure::new(FailureKind::Error, "keep the other release").because(error))
+    kept.map_err(|error| Failure::new(FailureKind::Error, "copy the other release").because(error))
 }
 
 /// Keeps the folder, because containers may have it mounted. `other` may be the previous run's copy.

@@ -188,7 +188,7 @@ impl SupervisedProcess {
             .with_context(|| format!("start {}", self.name))?;
         // For users and tests that want to send signals; the supervisor does not need it.
         drop(layout.note_pid(&self.name, child.id()));
-        // A stop or a change of release requested before the PID file existed has missed this process.
+        // A stop or a change of release or clock, requested before the PID file existed, missed this process.
         if layout.hold(&self.name).exists() || wanted().ok() != Some((program, environment)) {
             drop(child.kill());
         }

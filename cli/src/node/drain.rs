@@ -77,7 +77,7 @@ fn is_over(node: &NodeView) -> Result<bool, Failure> {
     node.drain.as_ref().map(DrainView::is_done).ok_or_else(|| {
         Failure::new(FailureKind::Conflict, format!("drain {}", node.id))
             .because("the drain was cancelled meanwhile")
-            .try_next("the same command again")
+            .try_next("rerun the command")
     })
 }
 

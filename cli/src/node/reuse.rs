@@ -63,7 +63,7 @@ fn refusal(node: &NodeView) -> Option<Failure> {
         return Some(failure(FailureKind::Conflict).because(quarantine.cause()).try_next(next));
     }
     if node.replicas == 0 && node.state != "dead" && node.drain.is_none() {
-        let next = format!("`ashlar node drain {} --wait` keeps them away", node.id);
+        let next = format!("`ashlar node drain {} --wait` prevents that", node.id);
         let cause = "it is empty, but may get replicas at any moment";
         return Some(failure(FailureKind::Conflict).because(cause).try_next(next));
     }

@@ -41,7 +41,7 @@ fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::Remirro
     // The budget comes with the chunk list, so request only one chunk.
     let request =
         v1::ListRemirrorsRequest { zone: zone.to_owned(), page_size: 1, ..Default::default() };
-    let what = format!("show how fast zone {zone} makes missing replicas again");
+    let what = format!("show the rebuild budget of zone {zone}");
     let asked = control.call(&what, within, |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).list_remirrors(request).await }

@@ -60,7 +60,7 @@ fn closed(text: &str) -> Result<CloseArg, String> {
     }
 }
 
-/// Rejects 0: to the API it means unlimited, the opposite of what the user intends.
+/// Requires at least 1 MiB. To the API, 0 means unlimited, the opposite of what the user intends.
 fn rate(text: &str) -> Result<u64, String> {
     let bytes = size::parse(text.trim().trim_end_matches("/s"))?;
     if bytes < 1 << 20 {

@@ -48,7 +48,7 @@ impl RunCache {
         let bytes = serde_json::to_vec(&report).map_err(io::Error::from);
         if let Err(error) = bytes.and_then(|bytes| fs::write(&file, bytes)) {
             // The result is still shown.
-            writeln!(io::stderr(), "warning: {} is not kept: {error}", file.display()).ok();
+            writeln!(io::stderr(), "warning: {} not cached: {error}", file.display()).ok();
         }
         report
     }

@@ -160,7 +160,7 @@ async fn import(
     let copied = copied.await;
     let (crcs, data_bytes) = match copied {
         Err(failure) if state.is_none() && failure.kind() != FailureKind::Usage => {
-            let next = format!("ashlar volume delete {made}, then the same command again");
+            let next = format!("ashlar volume delete {made}, then rerun the command");
             return Err(failure.try_next(next));
         }
         copied => copied?,

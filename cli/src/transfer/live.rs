@@ -179,7 +179,7 @@ impl LiveExport {
         if let Some(file) = &self.status.fuse_file
             && let Err(error) = mount::flush(file)
         {
-            failure::warn(&format!("what was written last may be missing in the export: {error}"));
+            failure::warn(&format!("the export may lack the latest writes: {error}"));
         }
     }
 
@@ -260,7 +260,7 @@ impl Receiver {
     fn failed(&self, why: &str) -> Failure {
         Failure::new(FailureKind::Error, &self.export.what)
             .because(why)
-            .try_next("run it again; an export of an attached volume begins anew")
+            .try_next("run it again; an export of an attached volume starts over")
     }
 
     fn keep(&self, region: CopiedRegion, hole_crc: &mut Option<u32>) -> io::Result<()> {

@@ -71,14 +71,14 @@ impl PartFile {
         rename_new(&self.path, file).map_err(|error| {
             let part = self.path.display();
             from_file(what, file, &error)
-                .try_next(format!("give {part} another name: it is complete and verified"))
+                .try_next(format!("rename {part}: it is complete and verified"))
         })?;
         // Some file systems cannot sync a folder.
         if let Err(error) = File::open(folder_of(file)).and_then(|folder| folder.sync_all())
             && error.kind() != io::ErrorKind::InvalidInput
         {
             let file = file.display();
-            failure::warn(&format!("{file} may be gone after a loss of power: {error}"));
+            failure::warn(&format!("{file} may not survive a power failure: {error}"));
         }
         Ok(())
     }
@@ -120,7 +120,7 @@ pub(super) fn remove(part: &Path) {
     if let Err(error) = std::fs::remove_file(part)
         && error.kind() != io::ErrorKind::NotFound
     {
-        failure::warn(&format!("{} is not complete and is left: {error}", part.display()));
+        failure::warn(&format!("cannot delete incomplete {}: {error}", part.display()));
     }
 }
 

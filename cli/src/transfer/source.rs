@@ -120,7 +120,7 @@ impl Source {
         let mut pieces = self.pieces()?;
         let failed = |error: io::Error| {
             let folder = folder.display();
-            let why = format!("cannot copy it to {folder}, which --size SIZE avoids: {error}");
+            let why = format!("cannot copy it to {folder} (--size SIZE avoids this): {error}");
             io::Error::new(error.kind(), why)
         };
         let file = nameless(&folder).map_err(failed)?;

@@ -70,7 +70,7 @@ pub(super) fn run(
         NewSize::Total(bytes) => bytes,
         NewSize::More(_) if token.is_some() => {
             return Err(Failure::new(FailureKind::Usage, what)
-                .because("`+` adds to the size at every call, so no token makes two of them one")
+                .because("`+` adds to the size on every call, so it cannot be idempotent")
                 .try_next("the new total size, or no --client-token"));
         }
         NewSize::More(bytes) => size_now(zone, &volume)?.saturating_add(bytes),

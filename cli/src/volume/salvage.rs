@@ -198,7 +198,7 @@ impl Show for SalvageView {
     }
 }
 
-/// Printable view of a chunk that may lack writes,.
+/// Printable view of a chunk that may lack writes.
 #[derive(Debug, Serialize)]
 pub(super) struct RiskView {
     index: u32,
