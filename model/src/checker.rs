@@ -1,9 +1,8 @@
-//! The client's history, reduced to what decides whether it is linearizable.
+//! The client's history, reduced to what the linearizability check needs.
 //!
-//! Every value is written once (a write that is sent again is the same operation), so a history is
-//! linearizable exactly if no two values precede each other: some operation on `a` ended before one
-//! on `b` began, and the other way round (Gibbons and Korach 1997; operations on a value are its
-//! write and the reads that returned it). A write that was never answered has no end and may take
+//! Every value is written once (a retry is the same operation), so a history is linearizable exactly if no two values
+//! precede each other: some operation on `a` ended before one on `b` began, and vice versa (Gibbons and Korach 1997;
+//! the operations on a value are its write and the reads that returned it). An unanswered write never ends and may take
 //! effect at any time.
 
 use crate::messages::{Lsn, VALUES, Value};
@@ -11,7 +10,7 @@ use crate::messages::{Lsn, VALUES, Value};
 /// The history of the client's operations.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct HistoryChecker {
-    /// A bit for each value that an operation on it has ended; the initial content counts as written.
+    /// One bit per value with a completed operation. The initial content counts as written.
     ended: u8,
     /// Bit `b` of `before[a]`: an operation on `a` ended before one on `b` began.
     before: [u8; VALUES],
@@ -36,7 +35,7 @@ impl HistoryChecker {
         checker
     }
 
-    /// The values of which an operation has ended by now, for an operation that begins.
+    /// The values with a completed operation, captured when a new operation begins.
     pub(crate) const fn now(&self) -> u8 {
         self.ended
     }

@@ -1,4 +1,4 @@
-//! Has the checker explore all states of a scene, breadth first, so that it finds a shortest counterexample.
+//! Explores all states of a scene breadth-first, to find a shortest counterexample.
 
 use crate::properties;
 use crate::scene::Scene;

@@ -13,19 +13,19 @@ use crate::node::NodeStep;
 pub(crate) struct Leases {
     /// Until when each node may use the lease granted to it.
     granted: [u8; NODES],
-    /// For each node, the epoch from which on it is no longer primary: grants do not cover it.
+    /// For each node, the first epoch in which it is no longer primary: grants do not cover it.
     except: [u8; NODES],
     /// When the last grant of an earlier process expires.
     earlier_end: u8,
     /// Adoptions are not confirmed before this time.
     pub(crate) confirm_at: u8,
-    /// The former primary and the epoch that replaced it, if the lease of no other one is waited for.
+    /// The former primary and the epoch that replaced it, if only its lease is awaited.
     only_for: Option<(NodeId, u8)>,
     /// Until when the lease of each granter is used.
     until: [u8; NODES],
     /// Start number of the process that granted it.
     start: [u8; NODES],
-    /// The epoch from which on it covers the chunk.
+    /// The first epoch in which the lease covers the chunk.
     from_epoch: [u8; NODES],
 }
 
@@ -41,8 +41,7 @@ impl Leases {
         from_epoch: [0; NODES],
     };
 
-    /// Resets times that have passed: they have no effect any more, so that states which differ only in them become
-    /// one.
+    /// Resets expired times, which have no effect, to merge states that differ only in them.
     pub(crate) fn forget_past(&mut self, clock: u8, mutation: Mutation) {
         let kept = mutation == Mutation::LeaseKept;
         let held = self.until.iter_mut().filter(|_| !kept);
@@ -78,7 +77,7 @@ impl NodeStep<'_> {
         leases.only_for = (waits && is_alone).then_some((former, config.epoch));
     }
 
-    /// This node is no longer the primary, and says so.
+    /// Announces that this node is no longer the primary.
     fn announce_step_down(&mut self, config: Config) {
         let me = self.me;
         let granters = (0..NODES).filter(|node| *node != me && config.in_sync.contains(*node));
@@ -108,7 +107,7 @@ impl NodeStep<'_> {
         leases.confirm_at = if opened { 0 } else { leases.earlier_end };
     }
 
-    /// Grants a lease, and tells from which epoch on it covers the chunk.
+    /// Grants a lease, with the first epoch in which it covers the chunk.
     pub(crate) fn on_beat(&mut self, from: NodeId, sent_at: u8, adopted: u8) {
         let leases = &mut self.node.leases;
         if adopted >= leases.except[from] {

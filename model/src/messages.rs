@@ -4,7 +4,7 @@
 /// Most nodes that a scene may have.
 pub(crate) const NODES: usize = 4;
 
-/// Content of the one block: the number of the write that made it, 0 at first.
+/// Content of the single block: the number of its last write, initially 0.
 pub(crate) type Value = u8;
 
 /// Most values a scene may write, the first content included.
@@ -90,9 +90,9 @@ pub(crate) struct Config {
     pub(crate) in_sync: Set,
     pub(crate) learners: Set,
     pub(crate) stale: Set,
-    /// Learners that were in sync once: given up, they turn stale and are not forgotten.
+    /// Learners that were once in sync. If dropped, they become stale instead of being forgotten.
     pub(crate) readopting: Set,
-    /// Which replica of each node: the epoch that added it.
+    /// Incarnation of each node's replica: the epoch that added it.
     pub(crate) incarnation: [u8; NODES],
 }
 
@@ -126,7 +126,7 @@ pub(crate) const CONTROL: NodeId = NODES;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Body {
-    /// Has the configuration of that epoch with it, as every message of a primary may.
+    /// Carries the configuration of that epoch, as any message from a primary may.
     Collect {
         epoch: u8,
         term: Term,
@@ -152,7 +152,7 @@ pub(crate) enum Body {
         committed: Lsn,
         value: Value,
     },
-    /// `base`: the stream of the learner that acknowledges; zero if it is no learner.
+    /// `base`: identifies the acknowledging learner's stream; zero if the sender is not a learner.
     MirrorAck {
         lsn: Lsn,
         start: u8,
@@ -193,7 +193,7 @@ pub(crate) enum Body {
         sent_at: u8,
         adopted: u8,
     },
-    /// `except`: the epoch from which on the lease covers the chunk; 0 if it always does.
+    /// `except`: the first epoch in which the lease covers the chunk; 0 if it always does.
     BeatReply {
         sent_at: u8,
         start: u8,

@@ -40,7 +40,7 @@ pub enum Mutation {
     OldOpeningRewinds,
     /// An acknowledgement counts for a fill although it does not come from the fill's stream.
     AckOutsideTheFill,
-    /// Copies are numbered from 1 in every fill, so that an old answer fits a new copy.
+    /// Copies are numbered from 1 in every fill, so an old reply matches a new copy.
     CopyNumbersReused,
     /// A replica is retired although fewer than `copies_wanted` have recorded ownership.
     RetirementBeforeOwnership,

@@ -1,7 +1,7 @@
 //! Scenes: the initial state of a run, and a budget for each kind of event.
 //!
-//! Within the budgets, events happen in every order. The scenes of CI are small enough for a debug build, and have one
-//! write and one read at most ([`Scene::brief`]); nightly runs have them whole, and larger ones.
+//! Within the budgets, events happen in every order. CI scenes are small enough for a debug build, with at most one
+//! write and one read ([`Scene::brief`]). Nightly runs use the full scenes and larger ones.
 
 use crate::messages::{Body, Config, Message, NodeId, Set};
 use crate::mutation::Mutation;
@@ -25,7 +25,7 @@ pub struct Scene {
     pub(crate) grant: u8,
     /// Values written.
     pub(crate) writes: u8,
-    /// If set, the client has one write in flight, and sends it again at most so often.
+    /// If set, the client has one write in flight, and retries it at most this many times.
     pub(crate) resends: Option<u8>,
     pub(crate) reads: u8,
     pub(crate) ticks: u8,
@@ -119,7 +119,7 @@ impl Scene {
         }
     }
 
-    /// A primary that is replaced stays in sync, with what it had not committed.
+    /// A replaced primary stays in sync, with its uncommitted writes.
     #[must_use]
     pub fn agreement(large: bool) -> Self {
         Self {
@@ -147,8 +147,8 @@ impl Scene {
         }
     }
 
-    /// One in sync leaves that nobody asked to leave, and the primary may hear of it late: around a
-    /// fail-over to one that stays.
+    /// An in-sync replica is released without a proposal, and the primary may learn of it late, around a failover to a
+    /// remaining replica.
     #[must_use]
     pub fn release(large: bool) -> Self {
         Self {
@@ -182,7 +182,7 @@ impl Scene {
         }
     }
 
-    /// A spare is added that nobody asked for, filled, and promoted; another leaves.
+    /// A spare is added without a proposal, filled and promoted; another replica leaves.
     #[must_use]
     pub fn spare(large: bool) -> Self {
         Self {
@@ -242,8 +242,8 @@ impl Scene {
         }
     }
 
-    /// A primary that holds leases of two others, two fail-overs: the second may come before
-    /// everybody has heard of the first.
+    /// A primary with leases from two other nodes, and two failovers. The second may happen before every node has
+    /// learned of the first.
     #[must_use]
     pub fn leases_of_three(large: bool) -> Self {
         Self {
@@ -346,7 +346,7 @@ pub(crate) const FAILED_OVER: &str = "a fail-over happens";
 pub(crate) const PROMOTED: &str = "a learner is promoted";
 /// A read was answered under leases.
 pub(crate) const LEASE_READ: &str = "a lease read happens";
-/// A read was answered after a question.
+/// A read was answered after a confirmation round.
 pub(crate) const READ: &str = "a read happens";
 /// A replica was erased.
 pub(crate) const RETIRED: &str = "a replica is retired";

@@ -1,5 +1,5 @@
 //! An in-sync secondary or a learner that follows a primary. Corresponds to `node/core/src/replica/secondary.rs`. Where
-//! that refuses a message, this ignores it: every message may arrive again.
+//! the real code rejects a message, the model ignores it, since every message may arrive again.
 
 use crate::messages::{Body, Lsn, Message, NodeId, Term};
 use crate::mutation::Mutation;

@@ -1,8 +1,8 @@
 //! The state of the model, and all events that may happen next.
 //!
 //! Messages are never consumed: each may arrive again, late or never, which covers loss, duplication and reordering.
-//! Messages that cannot have an effect any more are removed, so that states which differ only in them become one. A
-//! paused process is one without events for a while: some order of events contains it.
+//! Messages that can no longer have an effect are removed, to merge states that differ only in them. Pauses need no
+//! event: some orderings simply give a process no events for a while.
 
 use crate::checker::HistoryChecker;
 use crate::messages::{Body, CONTROL, Config, Lsn, Message, NODES, NodeId, Set, Term, Value};
@@ -444,7 +444,7 @@ fn is_acceptable(to: &Node, me: NodeId, body: &Body) -> bool {
     above && new
 }
 
-/// Whether the sender still waits for the answer to a question. Always true for messages that carry data.
+/// Whether the sender still awaits a reply to this request. Always true for messages that carry data.
 fn is_still_meant(from: &Node, message: &Message) -> bool {
     match message.body {
         Body::Collect { term, .. } => from.primary().is_some_and(|primary| {

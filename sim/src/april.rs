@@ -1,20 +1,19 @@
-//! The outage of April 2011 in the simulator, with the protections that AWS named afterwards and without them
-//! (docs/april-2011.md).
+//! Simulates the April 2011 outage, with and without the protections that AWS named afterwards (docs/april-2011.md).
 //!
 //! ```text
-//!  0 s            calm
-//! 10 s            a third of the nodes loses the primary network: their traffic takes the slow replication network
-//! 30 s            they lose that, too, and reach nobody; callers begin to create volumes, more than there is room for
+//!  0 s            normal operation
+//! 10 s            a third of the nodes lose the primary network and fall back to the slow replication network
+//! 30 s            they lose that too and are isolated; callers start creating more volumes than fit
 //! 30 s + `cut`    both networks are back
 //! ```
 //!
 //! | file | holds |
 //! |---|---|
-//! | `april/protections.rs` | what becomes of a zone whose protections are off; counts |
+//! | `april/protections.rs` | behaviour of a zone with protections off; counters |
 //! | `april/zone.rs` | volumes and their content, before the outage |
-//! | `april/outage.rs` | the steps above, and what is seen each second |
+//! | `april/outage.rs` | the steps above, and one sample per second |
 //! | `april/shared_api.rs` | what the run would have done to the control plane of 2011 |
-//! | `region/april.rs` | the run: this zone beside two others |
+//! | `region/april.rs` | the run: this zone and two others |
 
 mod outage;
 pub(crate) mod protections;
@@ -33,22 +32,23 @@ use std::time::Duration;
 
 /// When the traffic moves to the replication network, in seconds.
 pub(crate) const SHIFTED_AT: u64 = 10;
-/// When that is lost, too.
+/// When the replication network is lost too.
 pub(crate) const CUT_AT: u64 = 30;
-/// A zone that has recovered is watched for so many seconds after the outage, and no longer.
+/// Seconds for which a recovered zone is observed after the outage.
 const WATCHED_AT_LEAST: u64 = 60;
 
-/// Part of the zone's room that is promised to volumes at the beginning.
+/// Share of the zone's capacity that is promised to volumes at the start.
 const PROMISED_PERCENT: u64 = 85;
-/// Volumes that callers want to create during the outage, as a part of those that there are: more than fit.
+/// Volumes that callers try to create during the outage, in percent of the existing ones: more than fit.
 const CREATED_PERCENT: u64 = 20;
 /// Replicas of each volume.
 const COPIES: u64 = 3;
-/// Volumes that every zone of a region has: that of its first client, and one that callers look up by name.
+/// Volumes that every zone of a region has: its first client's, and one that callers look up by name.
 const OF_EVERY_ZONE: u32 = 2;
-/// Chunks that these have beyond one each.
+/// Extra chunks of those volumes, beyond one each.
 const MORE_CHUNKS: u64 = 2;
-/// One of so many volumes has a client, and at least so many have one. What clients write tells 2,000 of them apart.
+/// One in this many volumes has a client, and at least this many have one. Written content can distinguish 2,000
+/// clients.
 const USED_ONE_IN: u32 = 10;
 const USED_MIN: u32 = 20;
 
@@ -56,17 +56,17 @@ const USED_MIN: u32 = 20;
 pub(crate) const LOAD: ClientLoad =
     ClientLoad { depth: 4, reads: 20, per_second: Some(1), ..ClientLoad::USUAL };
 
-/// What AWS named as protections against a repetition. On is how Ashlar works; off is how the zone behaved that AWS
-/// described, and changes nothing else.
+/// The protections that AWS named against a recurrence. On is how Ashlar works; off reproduces the behaviour that AWS
+/// described and changes nothing else.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Protections {
-    /// Searches for new replicas are limited for each node, and in a large interruption more so.
+    /// Searches for new replicas are rate-limited per node, more strictly during a large interruption.
     pub search_budget: bool,
-    /// New volumes leave room to lost replicas.
+    /// New volumes leave headroom for rebuilding lost replicas.
     pub headroom: bool,
-    /// A primary prefers former replicas to new ones, and a search that found no room waits before the next.
+    /// A primary prefers former replicas to new ones, and backs off after a search that found no space.
     pub backoff: bool,
-    /// A node can close any number of requests for replication at once. Off, it crashes now and then.
+    /// A node can close any number of replication requests at once. If off, it occasionally crashes.
     pub safe_close: bool,
 }
 
@@ -89,18 +89,18 @@ impl Protections {
     }
 }
 
-/// A zone and its outage.
+/// Parameters of the zone and its outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct April {
-    /// Storage nodes, 8 at least: a third of fewer is no large interruption.
+    /// Storage nodes, at least 8: with fewer, losing a third is not a large interruption.
     pub nodes: u32,
-    /// Volumes, 40 at least. A zone has at most 10,000: with as many none can be created during the outage.
+    /// Volumes, at least 40. At the zone limit of 10,000, none can be created during the outage.
     pub volumes: u32,
-    /// How long a third of the nodes reaches nobody; a part of a second does not count.
+    /// How long a third of the nodes are isolated, truncated to whole seconds.
     pub cut: Duration,
     /// How long the zone is watched afterwards, unless it recovers earlier.
     pub watched: Duration,
-    /// It is watched for all that time, also if it recovers.
+    /// Watch for the full time even if the zone recovers.
     pub to_the_end: bool,
     /// Which protections are on.
     pub protections: Protections,
@@ -136,13 +136,13 @@ impl April {
         self.healed_at() + self.watched.as_secs().max(WATCHED_AT_LEAST)
     }
 
-    /// Whether there is nothing more to see.
+    /// Whether the run can end.
     pub(crate) fn is_over(self, seen: &Sample) -> bool {
         let is_whole = seen.stuck == 0 && seen.degraded == 0;
         is_whole && !self.to_the_end && seen.seconds >= self.healed_at() + WATCHED_AT_LEAST
     }
 
-    /// Volumes that callers have wanted to create by then.
+    /// Number of volume creations requested by that time.
     pub(crate) fn created_by(self, seconds: u64) -> u64 {
         let (passed, all) =
             (seconds.clamp(CUT_AT, self.healed_at()) - CUT_AT, self.healed_at() - CUT_AT);
@@ -155,35 +155,35 @@ impl April {
         promised * 100 / PROMISED_PERCENT / u64::from(self.nodes.max(1))
     }
 
-    /// Volumes with a client, and those without, beside those of every zone.
+    /// Number of volumes with and without a client, excluding those that every zone has.
     fn used_and_idle(self) -> (u32, u32) {
         let all = self.volumes.saturating_sub(OF_EVERY_ZONE);
         let used = (all / USED_ONE_IN).max(USED_MIN).min(all);
         (used, all - used)
     }
 
-    /// Durations and bounds of its nodes: those of the product.
+    /// Node timeouts and limits: the production values.
     pub(crate) fn timing(self) -> NodeTiming {
         NodeTiming { prefers_former: self.protections.backoff, ..NodeTiming::default() }
     }
 }
 
-/// The zone at one moment.
+/// A sample of the zone's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     /// Simulated time since the beginning.
     pub seconds: u64,
     /// Volumes.
     pub volumes: u64,
-    /// Those of which a write could not be acknowledged now.
+    /// Volumes that could not acknowledge a write now.
     pub stuck: u64,
-    /// Those with fewer replicas than wanted.
+    /// Volumes with fewer replicas than wanted.
     pub degraded: u64,
     /// Searches for new replicas since the beginning.
     pub searches: u64,
     /// Bytes sent to make replicas since the beginning.
     pub copied_bytes: u64,
-    /// Volumes that callers want to create and that are not created yet.
+    /// Pending volume creations.
     pub creates_waiting: u64,
     /// Nodes whose process is down.
     pub nodes_down: u64,
@@ -196,13 +196,13 @@ pub struct OtherZones {
     pub answered: u64,
     /// Calls that failed.
     pub failed: u64,
-    /// Of a hundred calls the slowest took so long before the outage, in microseconds.
+    /// p99 latency of calls before the outage, in microseconds.
     pub p99_micros_before: u64,
-    /// The same since the outage began.
+    /// p99 latency since the outage began.
     pub p99_micros_since: u64,
 }
 
-/// What was seen in one run.
+/// Results of one run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AprilReport {
     /// Seed of all random numbers.
@@ -219,25 +219,25 @@ pub struct AprilReport {
     pub healed_at: u64,
     /// The zone, second by second.
     pub timeline: Vec<Sample>,
-    /// Longest time that a write took, or had waited in the end, in milliseconds.
+    /// Highest write latency in milliseconds, including writes still pending at the end.
     pub longest_write_millis: u64,
     /// Nodes that crashed when they closed requests.
     pub crashes: u64,
     /// What callers of other zones noticed.
     pub other_zones: OtherZones,
-    /// Rules that were broken, such as an acknowledged write that was lost. A run ends with the first.
+    /// Rule violations, such as a lost acknowledged write. The first one ends the run.
     pub broken: Vec<String>,
 }
 
 impl AprilReport {
-    /// The zone at a time. After the end of the run it stays as it was.
+    /// The sample at a given time; the last sample if the run has ended by then.
     #[must_use]
     pub fn at(&self, seconds: u64) -> Sample {
         let seen = self.timeline.iter().rev().find(|sample| sample.seconds <= seconds);
         seen.copied().unwrap_or_default()
     }
 
-    /// What Ashlar promises with all its protections, and this run has not kept.
+    /// The guarantees of Ashlar with all protections on that this run violated.
     #[must_use]
     pub fn missed(&self) -> Vec<String> {
         let (soon, last) = (self.at(self.healed_at + WATCHED_AT_LEAST), self.at(u64::MAX));
@@ -270,7 +270,7 @@ impl AprilReport {
     }
 }
 
-/// Replays the outage. `progress` is shown each simulated second.
+/// Replays the outage. Calls `progress` once per simulated second.
 #[must_use]
 pub fn replay_april(seed: u64, april: April, progress: &dyn Fn(&Sample)) -> AprilReport {
     let usual = SimOptions::of_scene(Topology::Region, seed);
@@ -304,7 +304,7 @@ mod tests {
         }
     }
 
-    /// A run without protections, with so many stuck volumes and waiting creates of a thousand in each second.
+    /// A run without protections, with the given stuck volumes and pending creates (out of a thousand) per second.
     pub(super) fn report(seconds: &[(u64, u64)]) -> AprilReport {
         let sample = |(seconds, &(stuck, creates_waiting))| Sample {
             seconds,

@@ -1,21 +1,21 @@
-//! Checks what clients and the zone do against rules. Every violation has the name of its rule, and fails the run.
+//! Checks the behaviour of clients and the zone against rules. Each violation names its rule and fails the run.
 //!
-//! - `lost write`: a read returns an older write than one that was acknowledged, or read, before the read began
+//! - `lost write`: a read returns a write older than one that was acknowledged, or read, before the read began
 //!   (invariants 2 and 3). A salvage lowers that bound for its chunks (`operator/salvage.rs`).
-//! - `unknown content`: a read returns bytes that nobody wrote to that block.
-//! - `two writers`: a node acknowledges a write although a later term that lacks this write has acknowledged
-//!   others already (invariant 1). A primary that was paused may acknowledge late what was committed in time.
-//! - `stale read`: a node answers a read that began after another node had acknowledged a write of the chunk under
-//!   a later term (3).
+//! - `unknown content`: a read returns bytes that were never written to that block.
+//! - `two writers`: a node acknowledges a write after a later term that lacks this write has acknowledged others
+//!   (invariant 1). A paused primary may send a late acknowledgement for a write that was committed in time.
+//! - `stale read`: a node answers a read that began after another node had acknowledged a write of the chunk under a
+//!   later term (3).
 //! - `replicas differ`: after healing, in-sync replicas of a chunk are not byte-identical (6).
 //! - `logged`: an unexpected warning or error.
-//! - `a size before its chunks`: a client learns of a size before the new chunks have served.
-//! - `not writable`, `not whole`, `not grown`: after all faults have ended, requests, replicas or growths stay
-//!   unfinished (10).
+//! - `a size before its chunks`: a client sees a new size before the new chunks have served.
+//! - `not writable`, `not whole`, `not grown`: requests, replicas or growths stay unfinished after all faults have
+//!   ended (10).
 //!
-//! The client library orders a client's writes to a block, so the history of a block is a list of versions, and
-//! linearizability means two bounds for the version that a read returns. An unaligned write is a version of the
-//! cells that it fills, and of no others: the bounds are kept per cell.
+//! The client library orders a client's writes to a block. So a block's history is a list of versions, and
+//! linearizability reduces to a lower and an upper bound on the version that a read returns. An unaligned write creates
+//! a version only of the cells that it covers, so the bounds are kept per cell.
 
 pub(crate) mod bounds;
 pub(crate) mod ceilings;
@@ -64,7 +64,7 @@ impl fmt::Display for BlockKey {
     }
 }
 
-/// Parts of a block that one write fills or leaves alone.
+/// Cells per block. A write covers a cell completely or not at all.
 pub(crate) const CELLS: usize = 5;
 /// First byte of each cell, and the end of the last one.
 pub(crate) const CELL_BORDERS: [usize; CELLS + 1] = [0, 13, 512, 1_337, 4_083, BLOCK_SIZE];
@@ -91,7 +91,7 @@ pub(crate) struct Checker {
     pub(crate) violations: Vec<Violation>,
     pub(crate) writes_acknowledged: u64,
     pub(crate) reads_finished: u64,
-    /// Clocks drift by more than is promised: reads under leases may be stale (design.md section 12).
+    /// Clock drift exceeds the supported bound, so lease reads may be stale (design.md section 12).
     pub(crate) clocks_apart: bool,
     /// Number of stale reads since then.
     pub(crate) stale_reads: u64,
@@ -125,8 +125,7 @@ impl Checker {
         self.writes_acknowledged += 1;
     }
 
-    /// Lowers the bound for reads of a block, because a salvaged replica had no more. True if it was higher
-    /// before.
+    /// Lowers the read floor of a block to what a salvaged replica had. True if the floor was higher.
     pub(crate) fn may_be_older(&mut self, block: BlockKey, floor: &CellVersions) -> bool {
         let history = self.blocks.entry(block).or_default();
         let mut is_less = false;
@@ -150,7 +149,7 @@ impl Checker {
         self.blocks.get(&block).map_or([0; CELLS], |history| history.settled)
     }
 
-    /// Judges cells of a block that a read has returned. `shown` has their versions; `None`: content that the
+    /// Checks the cells of a block returned by a read. `shown` has their versions, or `None` for content that the
     /// client did not write.
     pub(crate) fn read_shows(
         &mut self,
@@ -169,8 +168,7 @@ impl Checker {
         }
     }
 
-    /// Judges the versions of cells that a read has returned. `floor` was [`Self::read_floor`] when the read
-    /// began.
+    /// Checks the cell versions returned by a read. `floor` was [`Self::read_floor`] when the read began.
     fn read_finished(
         &mut self,
         at: Time,

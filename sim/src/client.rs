@@ -1,4 +1,4 @@
-//! The simulated client: the real core of a volume's client under a random workload.
+//! The simulated client: the real client core under a random workload.
 
 pub(crate) mod attached;
 pub(crate) mod connections;
@@ -46,8 +46,7 @@ pub(crate) struct SimClient {
     number: usize,
     core: VolumeCore,
     rng: SeededRng,
-    /// Draws which requests begin or end within a block, and where. It is separate, so that all other random
-    /// numbers of a seed stay the same with and without such requests.
+    /// x
     cell_rng: SeededRng,
     settings: VolumeSettings,
     load: ClientLoad,
@@ -64,7 +63,7 @@ pub(crate) struct SimClient {
     took: Option<Vec<Duration>>,
     next_op: u64,
     content: WrittenContent,
-    /// It submits nothing more.
+    /// No further requests are submitted.
     pub(crate) resting: bool,
     /// The volume may be attached elsewhere by force: the client may be fenced.
     pub(crate) may_be_fenced: bool,
@@ -181,7 +180,7 @@ impl SimClient {
         next
     }
 
-    /// Longest time that a write has taken, or has waited until now.
+    /// Highest write latency, including pending writes.
     pub(crate) fn longest_write(&self, now: Time) -> Duration {
         let writes = self.pending.iter().filter(|(_, pending)| pending.is_write());
         let begun = writes.filter_map(|(op, _)| self.begun.get(op));
@@ -295,7 +294,7 @@ impl SimClient {
             .collect()
     }
 
-    /// The client's status and its requests in progress, for people.
+    /// Human-readable status of the client and its requests in flight.
     pub(crate) fn describe(&self) -> String {
         format!("{:?} {:?}", self.core.status(), self.pending)
     }
@@ -346,7 +345,7 @@ impl SimClient {
         }
     }
 
-    /// Draws whether a zeroing is a long one instead, and its blocks. Every other one begins with the hot blocks.
+    /// Draws whether a zeroing becomes a long trim, and its blocks. Half of them start at the hot blocks.
     fn draw_long_trim(&mut self) -> Option<CellSpan> {
         if self.load.long_trims == 0 || self.rng.below(100) >= self.load.long_trims {
             return None;
@@ -401,7 +400,7 @@ impl SimClient {
         (request, PendingIo::Write { span, versions, zeroes: false })
     }
 
-    /// Judges the answer to a request.
+    /// Checks the reply to a request.
     pub(crate) fn completed(
         &mut self,
         now: Time,

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 pub(crate) use event::ControlPlaneEvent;
 
-/// Time after which a process that has ended by itself is started again.
+/// Restart delay for a process that exited on its own.
 const RESTART: Duration = Duration::from_secs(1);
 /// Longest pause before a node dials a member again.
 const REDIAL_MAX: Duration = Duration::from_millis(100);
@@ -46,7 +46,7 @@ struct NodeStream {
     node_life: u64,
     member: u64,
     member_life: u64,
-    /// The leader has sent something: only then does the node use the stream.
+    /// The node uses the stream only after the leader's first message.
     spoken: bool,
 }
 
@@ -126,7 +126,7 @@ impl SimControl {
         self.members.get(&member).is_some_and(|m| m.process().is_some() && m.life == life)
     }
 
-    /// Counts the processes of a member.
+    /// A member's process counter.
     pub(crate) fn life_of(&self, member: u64) -> u64 {
         self.life(member)
     }
@@ -171,12 +171,12 @@ impl SimControl {
         self.members.iter().find(|(_, member)| leads(member)).map(|(id, _)| *id)
     }
 
-    /// From now on new volumes leave room to lost replicas.
+    /// Enables headroom: from now on, new volumes leave space for rebuilding lost replicas.
     pub(crate) fn keep_headroom(&mut self) {
         self.members.values_mut().for_each(SimMember::keep_headroom);
     }
 
-    /// The zone will have thousands of volumes. Has to be said before members start.
+    /// Prepares for thousands of volumes. Must be called before members start.
     pub(crate) fn expect_many_volumes(&mut self) {
         self.members.values_mut().for_each(|member| member.is_large = true);
     }
@@ -186,7 +186,7 @@ impl SimControl {
         self.member_mut(member).rot_log()
     }
 
-    /// Makes a member's disk full, or ends that.
+    /// Sets or clears a disk-full fault on a member.
     pub(crate) fn fill_log(&mut self, member: u64, full: bool) {
         self.member_mut(member).fill_disk(full);
     }
@@ -196,7 +196,7 @@ impl SimControl {
         self.member_mut(member).tear_log(rng);
     }
 
-    /// Makes a member unable to open files, or ends that.
+    /// Sets or clears a fault that keeps a member from opening files.
     pub(crate) fn refuse_files(&mut self, member: u64, refused: bool) {
         self.member_mut(member).refuse_files(refused);
     }
@@ -209,8 +209,8 @@ impl SimControl {
         }
     }
 
-    /// The same, also if clients do not know the leader: in reality any member forwards calls, and clients ask for
-    /// the members every few seconds.
+    /// Likewise, even if clients do not know the leader: in reality any member forwards calls, and clients refresh the
+    /// member list every few seconds.
     pub(crate) fn find_leader(&mut self) {
         if let Some(leader) = self.leader() {
             if !self.client_knows.contains(&leader) {
@@ -281,7 +281,7 @@ impl SimControl {
         ids
     }
 
-    /// The Raft status of each member, for people.
+    /// Human-readable Raft status of each member.
     pub(crate) fn describe(&self) -> String {
         let lines = self.members.iter().map(|(id, member)| match member.process() {
             Some(process) => format!("member {id}: {:?}", process.raft_status()),
@@ -520,7 +520,7 @@ impl World {
                 }
             }
             MemberOutput::Answer { call, result } if call.0 >= REGION_CALLS => {
-                // Nothing may be drawn from the zone's random numbers because of a call from elsewhere.
+                // A call from another zone must not consume this zone's random numbers.
                 self.control.region_answers.push((call, (*result).map(MemberReply::finish)));
             }
             MemberOutput::Answer { call, result } => {
@@ -570,8 +570,8 @@ impl World {
         }
     }
 
-    /// Delivers a Raft message, as the shell does: tells a removed member that it was removed, and passes on the
-    /// address of a sender that the receiver may not know.
+    /// Delivers a Raft message as the shell does: notifies a removed member of its removal, and passes on the sender's
+    /// address, which the receiver may not know.
     fn raft_arrives(&mut self, from: u64, to: u64, bytes: Bytes) {
         let receiver = self.control.members.get(&to).and_then(SimMember::process);
         if receiver.is_some_and(|process| process.state().is_removed(from)) {

@@ -1,4 +1,4 @@
-//! Everything that happens in a simulated zone, at a point in time.
+//! Timed events of a simulated zone.
 
 use crate::control::ControlPlaneEvent;
 use crate::faults::SimFault;

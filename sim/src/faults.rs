@@ -1,4 +1,4 @@
-//! Faults. Each heals by itself. A swarm of them stays within what Ashlar promises to survive: at least one
+//! Faults. Each heals by itself. A swarm of faults stays within what Ashlar guarantees to survive: at least one
 //! complete in-sync replica is never touched. `faults/swarm.rs` draws which ones occur.
 
 mod age;
@@ -28,7 +28,7 @@ use ashlar_types::message::data::Network;
 use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
 use std::time::Duration;
 
-/// Most thousandths that a clock may gain or lose before reads under leases may be stale (design.md section 12).
+/// Largest clock drift, in thousandths, at which lease reads cannot be stale (design.md section 12).
 pub(crate) const DRIFT_PROMISED: i64 = 100;
 
 /// A fault with all its parameters.
@@ -65,13 +65,13 @@ pub(crate) enum SimFault {
     Tear { node: NodeId, away: Duration },
     /// A member's machine loses power during one of the next writes to its log. Its supervisor starts it again.
     TearLog { member: u64 },
-    /// These wires deliver nothing for so long, then everything; if it `breaks` connections, TCP gives up before.
+    /// These wires hold back all messages for `length`, then deliver them. With `breaks`, TCP times out first.
     Clog { wires: Vec<SimWire>, length: Duration, breaks: bool },
-    /// A host's messages take so many times as long.
+    /// A host's message delay is multiplied by `factor`.
     Slow { host: SimHost, factor: u32, length: Duration },
-    /// These wires are slower or lossier than the rest for so long.
+    /// These wires are slower or lossier than the rest for `length`.
     Impair { wires: Vec<SimWire>, impairment: Impairment, length: Duration },
-    /// One message in so many is lost.
+    /// One message in `one_in` is lost.
     Lose { one_in: u64, length: Duration },
     /// A node is cut off, and its machine refuses connections.
     TurnAway { node: NodeId, length: Duration },
@@ -89,13 +89,13 @@ pub(crate) enum SimFault {
     RotEverywhere,
     /// A node's disk loses or misplaces its next write.
     SpoilWrite { node: NodeId, how: WriteFault },
-    /// Reads of a node's disk return the present content for so long, whatever is written.
+    /// For `length`, reads of a node's disk return the current content and ignore later writes.
     ShowOld { node: NodeId, length: Duration },
     /// A block of the first chunk gets other content with a valid checksum at a node.
     Differ { node: NodeId },
-    /// A node's disk is full for so long.
+    /// A node's disk is full for `length`.
     FillDisk { node: NodeId, length: Duration },
-    /// A node's disk is nearly full for so long.
+    /// A node's disk is nearly full for `length`.
     ShortOfSpace { node: NodeId, length: Duration },
     /// A node's disk has space again.
     SpaceAgain { node: NodeId },
@@ -103,11 +103,11 @@ pub(crate) enum SimFault {
     LoseRecords { node: NodeId, away: Duration },
     /// A member's process dies, and a synced byte of its log is corrupted.
     RotLog { member: u64, away: Duration },
-    /// A member's disk is full for so long.
+    /// A member's disk is full for `length`.
     FillLog { member: u64, length: Duration },
     /// A node's disk is replaced by an empty one; its process comes back after a while.
     NewDisk { node: NodeId, away: Duration },
-    /// The volume is attached elsewhere. The former client goes on writing for so long.
+    /// The volume is attached elsewhere. The former client keeps writing for `length`.
     Reattach { length: Duration },
     /// A client's process dies and is started again.
     RestartClient { client: usize },
@@ -117,21 +117,21 @@ pub(crate) enum SimFault {
     Salvage,
     /// An operator looks at the status.
     LookAtStatus,
-    /// An operator limits how replicas are made again.
+    /// An operator limits the rebuilding of replicas.
     Limit(crate::operator::limit::LimitRequest),
     /// An operator drains a node, or cancels that.
     Drain { node: NodeId, cancel: bool },
     /// An operator removes a node.
     RemoveNode { node: NodeId },
-    /// An operator grows the volume by so many chunks.
+    /// An operator grows the volume by `chunks`.
     Grow { chunks: u64 },
     /// A new node joins.
     Join { node: NodeId },
-    /// A member's wall clock is wrong by so many seconds for a while.
+    /// A member's wall clock is off by `seconds` for a while.
     JumpClock { member: u64, seconds: i64, length: Duration },
-    /// A node's clock gains so many thousandths from now on.
+    /// A node's clock gains `permille` thousandths from now on.
     Drift { node: NodeId, permille: i64 },
-    /// Another volume of so many chunks is created, and deleted after so long.
+    /// Another volume is created, and deleted after `length`.
     ShortLived { chunks: u64, length: Duration },
     /// A client's volume is deleted, and another one with the same name is created.
     NameAgain { client: usize },
@@ -139,7 +139,7 @@ pub(crate) enum SimFault {
     Beyond { loss: FatalLoss },
     /// This zone is cut off from the others.
     CutOff { length: Duration },
-    /// A process can open no further file descriptor for so long.
+    /// A process cannot open file descriptors for `length`.
     NoDescriptors { host: SimHost, length: Duration },
     /// A process can open descriptors again, unless another such fault lasts longer.
     Descriptors { host: SimHost },
@@ -395,7 +395,7 @@ impl World {
         }
     }
 
-    /// A node seems to be dead at once although it is alive.
+    /// Makes a live node appear dead immediately.
     fn turn_away(&mut self, node: NodeId, length: Duration) {
         self.net.turn_away(SimHost::Node(node), self.now + length);
         let mut wires = self.wires_to_servers(node);
@@ -499,7 +499,7 @@ impl World {
         }
     }
 
-    /// Every node's store has little room left for so long.
+    /// Leaves every node's store nearly full for `length`.
     pub(crate) fn fill_all(&mut self, length: Duration) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
@@ -540,8 +540,8 @@ impl World {
         self.control.configs().next().map(|config| config.chunk)
     }
 
-    /// A node that has another store goes on without one that has failed, and is started again after a
-    /// while, with all of them. False if it has no other.
+    /// Fails one store of a node. The node continues with its other stores, and later restarts with all of them. False
+    /// if it has no other store.
     fn fail_one_store(&mut self, node: NodeId, away: Duration) -> bool {
         let chunk = self.first_chunk();
         let mut failed = None;
@@ -554,7 +554,7 @@ impl World {
         true
     }
 
-    /// The disk of a node that a fault strikes.
+    /// Runs `act` on the node's store that faults target.
     fn with_store(&mut self, node: NodeId, act: impl FnOnce(&mut SimStore, &mut SeededRng)) {
         let chunk = self.first_chunk();
         self.with_node(node, |node, _, rng| {

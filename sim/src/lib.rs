@@ -1,9 +1,8 @@
-//! Simulates whole zones in one process, under a virtual clock, from one seed (design.md section 13).
+//! Deterministic simulation of whole zones in one process, under a virtual clock, from one seed (design.md section 13).
 //!
-//! The real cores of nodes, control-plane members and clients run here. What surrounds them (two networks, disks,
-//! crashes, time) is simulated. The same seed gives the same events and the same output. `world.rs` carries out
-//! events in order of time; `faults.rs` has the faults, `operator.rs` the actions of operators, `checker.rs` the
-//! rules that must hold.
+//! It runs the real cores of nodes, control-plane members and clients, and simulates their environment: two networks,
+//! disks, crashes and time. The same seed gives the same events and the same output. `world.rs` executes events in time
+//! order; `faults.rs` has the faults, `operator.rs` the operator actions, `checker.rs` the rules that must hold.
 //!
 //! Not simulated: the shells (sockets, gRPC, files). The tests in `tests/` run those for real.
 #![allow(

@@ -35,7 +35,7 @@ pub(crate) struct SimWire {
 }
 
 impl SimWire {
-    /// A number that wires are compared by: each message looks up several of them. Hosts have small numbers.
+    /// A numeric key for fast comparison: each message looks up several wires. Assumes small host numbers.
     fn code(self) -> u64 {
         let host = |host: SimHost| match host {
             SimHost::Node(node) => u64::from(node.0),
@@ -77,7 +77,7 @@ struct Link {
     last_delivery: Time,
     /// The same for beats, which have their own connection that breaks together with this one.
     last_beat: Time,
-    /// Beats that were sent, and how often TCP had to send one again.
+    /// Beats sent, and their TCP retransmissions.
     beats: (u32, u32),
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct NetworkConditions {
     pub(crate) loss_one_in: u64,
     /// Bytes per second that a host can send over the primary network. More is queued.
     pub(crate) bytes_per_second: u64,
-    /// The same of the replication network.
+    /// Likewise for the replication network.
     pub(crate) replication_bytes_per_second: u64,
 }
 
@@ -107,13 +107,13 @@ struct Clog {
 /// A wire that is slower or lossier than the rest.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Impairment {
-    /// Messages take so many times as long.
+    /// Multiplier for the message delay.
     pub(crate) factor: u32,
-    /// And so much longer.
+    /// Additional delay.
     pub(crate) delay: Duration,
     /// One message in so many is lost; 0: as on other wires.
     pub(crate) loss_one_in: u64,
-    /// One message in so many is lost and sent again, so that the connection holds; 0: none.
+    /// One message in this many is lost and retransmitted, without breaking the connection; 0: none.
     pub(crate) resent_one_in: u64,
     /// Bytes per second that get through; `None`: as many as the host sends.
     pub(crate) bytes_per_second: Option<u64>,
@@ -129,8 +129,7 @@ impl Impairment {
         bytes_per_second: None,
     };
 
-    /// How much later a message arrives because TCP has to send it again, and how often it does. Draws nothing on wires
-    /// that lose none.
+    /// Extra delay of a message from TCP retransmissions, and their number. Draws no random numbers on lossless wires.
     fn late_by_loss(self, rng: &mut dyn Rng) -> (Duration, u32) {
         let (mut late, mut wait, mut times) = (Duration::ZERO, RESENT_AFTER, 0);
         while self.resent_one_in > 0 && wait < PATIENCE && rng.chance(1, self.resent_one_in) {
@@ -144,7 +143,7 @@ impl Impairment {
 
 /// TCP's time-out: how long a connection waits for an acknowledgement.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
-/// How soon TCP sends again what is not acknowledged; each further time takes twice as long.
+/// Initial TCP retransmission timeout; it doubles with each retry.
 const RESENT_AFTER: Duration = Duration::from_millis(200);
 
 /// All connections.
@@ -160,7 +159,7 @@ pub(crate) struct SimNet {
     slow: BTreeMap<SimHost, u32>,
     /// Wires that are slower or lossier than the rest.
     impairments: ByWire<Impairment>,
-    /// When the last byte leaves that a host has queued on a network.
+    /// When a host's send queue on a network will be empty.
     queued: BTreeMap<(SimHost, Network), Time>,
     /// The same for wires that carry less than their host sends.
     queued_on: BTreeMap<SimWire, Time>,
@@ -168,7 +167,7 @@ pub(crate) struct SimNet {
     pub(crate) conditions: NetworkConditions,
 }
 
-/// How long so many bytes take.
+/// Transmission time for `bytes`.
 fn time_for(bytes: usize, per_second: u64) -> Duration {
     Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / per_second)
 }
@@ -312,7 +311,7 @@ impl SimNet {
         self.conditions.loss_one_in = 0;
     }
 
-    /// The present faults of the networks, for people.
+    /// Human-readable list of the current network faults.
     pub(crate) fn troubles(&self, now: Time) -> [(&'static str, String); 3] {
         let list = |of: &mut dyn Iterator<Item = String>| of.collect::<Vec<_>>().join(", ");
         let cuts: BTreeSet<&SimWire> = self.cuts.keys().collect();
@@ -351,7 +350,7 @@ impl SimNet {
         self.delay(rng) * of(wire.from).max(of(wire.to)).max(impairment)
     }
 
-    /// When the last byte of a message has left its host, and has got through if the wire is narrow.
+    /// When the last byte of a message has left its host and passed the wire's bandwidth limit, if any.
     fn leaves(&mut self, now: Time, wire: SimWire, bytes: usize) -> Time {
         let queue = self.queued.entry((wire.from, wire.network)).or_default();
         let rate = match wire.network {
@@ -433,7 +432,7 @@ mod tests {
         network: Network::Primary,
     };
 
-    /// When messages of 1,000 bytes arrive over a wire, of which a hundred are sent at once.
+    /// Arrival times of a hundred 1,000-byte messages sent at once over a wire.
     fn arrivals(impairment: Impairment) -> Vec<Time> {
         let delay = Duration::from_millis(1);
         let conditions = NetworkConditions {

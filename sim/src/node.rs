@@ -23,8 +23,8 @@ use std::time::Duration;
 /// Least difference of start numbers between two processes of a node: they come from the wall clock.
 const STARTS_PER_LIFE: u64 = 1_000;
 
-/// Inputs between two checks of the whole core, or as many as it has replicas; beats do not count. The replica that an
-/// input is for is checked after each.
+/// Inputs between two checks of the whole core, or its number of replicas if higher; beats do not count. The replica
+/// that an input targets is checked after every input.
 #[cfg(not(debug_assertions))]
 const CHECK_ALL_EVERY: u64 = 64;
 
@@ -54,7 +54,7 @@ const fn is_beat(input: &NodeInput) -> bool {
 #[derive(Debug)]
 pub(crate) struct SimNode {
     pub(crate) identity: NodeIdentity,
-    /// Counts its processes: events of an earlier process are ignored.
+    /// Process counter: events of an earlier process are ignored.
     pub(crate) life: u64,
     timing: NodeTiming,
     /// Its disks.
@@ -65,7 +65,7 @@ pub(crate) struct SimNode {
     backlog: Vec<NodeInput>,
     /// Until then reads take long, and return the content from when they were submitted.
     pub(crate) reads_late_until: Time,
-    /// Number of inputs but beats since everything was checked.
+    /// Inputs other than beats since the last full check.
     #[cfg(not(debug_assertions))]
     handled: u64,
     /// Position of each write that this process has journalled, by chunk and content.
@@ -345,7 +345,7 @@ impl SimNode {
         }
     }
 
-    /// Tells the core what TCP counts for the connection that carries beats to a peer.
+    /// Passes the TCP counters of a peer's beat connection to the core.
     pub(crate) fn count_packets(
         &mut self,
         now: Time,

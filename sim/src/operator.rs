@@ -1,4 +1,4 @@
-//! Actions of operators while a zone runs. Like commands, they repeat a call until it is answered.
+//! Operator actions on a running zone. Like CLI commands, they retry a call until it is answered.
 
 pub(crate) mod balance;
 pub(crate) mod drain;

@@ -1,18 +1,18 @@
-//! Several zones under one clock: each is a [`World`], and the gateways of their members are connected by
-//! simulated networks that have delays and can be cut.
+//! Several zones under one clock. Each is a [`World`], and their members' gateways are connected by simulated networks
+//! that have delays and can be cut.
 //!
-//! Zones share nothing: each has its own random numbers, and receives from others only the calls that gateways
-//! forward. So the events of a zone do not depend on faults of another one, as long as that zone does not call it.
-//! If it does, callers must not notice the faults (invariant 8, `region/checker.rs`). To check that, each seed runs
-//! twice: with the faults of the one zone that has any, and without.
+//! Zones share nothing: each has its own RNG, and receives from others only the calls that gateways forward. So a
+//! zone's events do not depend on faults in another zone unless that zone calls it. Even then, callers must not notice
+//! the faults (invariant 8, `region/checker.rs`). To check this, each seed runs twice: with faults in one zone, and
+//! without.
 //!
 //! | file | holds |
 //! |---|---|
-//! | `region/gateway.rs` | a member's gateway: bulkheads, tries, probes; calls to several zones |
-//! | `region/local.rs` | a call within the zone that it is for: the member asked, its leader |
-//! | `region/callers.rs` | who calls, what, and how often |
-//! | `region/checker.rs` | what a fault in one zone may not change in the others |
-//! | `region/april.rs` | April 2011 in one zone, and what callers of the others notice |
+//! | `region/gateway.rs` | a member's gateway: bulkheads, retries, probes; calls to several zones |
+//! | `region/local.rs` | a call inside its target zone: the receiving member and the leader |
+//! | `region/callers.rs` | the workload of API calls |
+//! | `region/checker.rs` | checks that a fault in one zone does not affect the others |
+//! | `region/april.rs` | April 2011 in one zone, and its effect on callers of the others |
 
 pub(crate) mod april;
 mod callers;
@@ -378,7 +378,7 @@ impl SimRegion {
     }
 }
 
-/// Whether so many calls would fill a zone without faults, too: then it has to be full from the beginning.
+/// Whether this many calls would also fill a zone without faults. If so, it has to start full.
 fn is_full(zone: usize, faults: bool, options: &SimOptions) -> bool {
     zone == STRUCK && !faults && options.scenario.is_some_and(|scenario| scenario.calls.is_some())
 }

@@ -1,4 +1,4 @@
-//! A run: builds a zone, lets faults occur, heals it, and judges the result.
+//! A run: builds a zone, injects faults, heals it, and checks the result.
 
 use crate::april::April;
 use crate::checker::Violation;
@@ -158,7 +158,7 @@ pub struct SimOptions {
     pub calm: Duration,
     /// Allowed kinds of faults. The seed draws which of them occur.
     pub kinds: Kinds,
-    /// Most requests that a client has in progress, if fewer than the scene says.
+    /// Limit on a client's requests in flight, if lower than the scene's.
     pub depth: usize,
     /// A scenario to run instead of a swarm.
     pub scenario: Option<&'static SimScenario>,
@@ -168,7 +168,8 @@ pub struct SimOptions {
     pub april: Option<April>,
     /// The seed has a loss beyond the promise, with the rules of `faults/beyond.rs`.
     pub beyond: bool,
-    /// Nodes know what their networks carry: in a scenario as much as these do, otherwise so little that data often waits.
+    /// Nodes know their network capacities: the true values in a scenario, otherwise values so low that data often
+    /// queues.
     pub ceilings: bool,
     /// A disabled rule.
     pub bug: InjectedBug,
@@ -272,7 +273,7 @@ impl SimOptions {
         SeededRng::stream(self.seed, "who asks whom").chance(1, 2)
     }
 
-    /// What nodes know of the bytes that their primary and their replication network carry in a second; 0: nothing.
+    /// The primary and replication network capacities given to nodes, in bytes per second; 0: unknown.
     fn capacities(&self, conditions: &NetworkConditions) -> (u64, u64) {
         if !self.ceilings {
             return (0, 0);
@@ -325,7 +326,7 @@ impl SimOptions {
 /// Chunks of at least this size are copied in pieces of the real size.
 const LARGE_CHUNK: u64 = 1 << 20;
 
-/// The least that a network can be said to carry.
+/// The lowest network capacity that can be configured.
 const CAPACITY_MIN: u64 = 1_250_000;
 /// Scrub rate in bytes per second, in scenarios with scrubbing.
 const SCRUB_RATE: u64 = 8 << 20;
@@ -339,7 +340,7 @@ pub struct SimOutcome {
     pub violations: Vec<Violation>,
     /// Blocks written and acknowledged.
     pub writes: u64,
-    /// Blocks read and judged.
+    /// Blocks read and checked.
     pub reads: u64,
     /// Number of events.
     pub events: u64,
@@ -447,7 +448,7 @@ pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
         readopt_window: readopt_window.unwrap_or(Duration::from_secs(3)),
         ended_asked: Duration::from_secs(3),
         copy_blocks,
-        // So that chunks wait for their turn, though there are few.
+        // Makes chunks queue even though there are few.
         openings_max: 1,
         primary_bytes_per_second: capacities.0,
         replication_bytes_per_second: capacities.1,
@@ -525,7 +526,7 @@ impl World {
         }
     }
 
-    /// After all faults have ended: waits until the zone has recovered, and judges the result.
+    /// After all faults have ended, waits for the zone to recover and checks the result.
     pub(crate) fn end_healed(&mut self, options: &SimOptions) {
         let writable = self.now + options.calm;
         self.run_until(writable, Self::is_writable);

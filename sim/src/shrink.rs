@@ -1,5 +1,5 @@
-//! Looks for a smaller run that breaks the same rule: with fewer kinds of faults, fewer requests at a time, and a
-//! shorter time with faults. It is easier to read. It is a different run, not a part of the original one.
+//! Searches for a smaller, more readable run that violates the same rule: fewer kinds of faults, fewer concurrent
+//! requests, and a shorter fault phase. The result is a different run, not a part of the original.
 
 use crate::run::{SimOptions, SimOutcome, run};
 use std::time::Duration;

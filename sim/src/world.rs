@@ -1,8 +1,7 @@
-//! The simulated world: carries out events in order of simulated time.
+//! The simulated world: executes events in order of simulated time.
 //!
-//! The order of events depends only on the seed: there is one queue, no thread, and one stream of random numbers
-//! per purpose. Events of the same time keep the order in which they were scheduled. Events for a paused process
-//! wait (`faults/pause.rs`).
+//! The order depends only on the seed: there is one queue, no threads, and one RNG per purpose. Simultaneous events
+//! keep the order in which they were scheduled. Events for a paused process wait (`faults/pause.rs`).
 
 use crate::april::protections::AprilZone;
 use crate::april::{April, Protections};
@@ -113,7 +112,7 @@ pub(crate) struct World {
     pub(crate) asked: BTreeMap<(u64, u64), SentRequest>,
     /// Number of reads and writes sent by clients, including repetitions.
     pub(crate) requests_sent: u64,
-    /// How many of them nodes have refused for now, so that they are sent again.
+    /// How many of them nodes rejected with a retryable error.
     pub(crate) requests_refused: u64,
     pub(crate) checker: Checker,
     pub(crate) bug: InjectedBug,
@@ -122,7 +121,7 @@ pub(crate) struct World {
     pub(crate) tally: Tally,
     /// Used space that each node reports: the scrub rate depends on it.
     pub(crate) used_bytes: u64,
-    /// What nodes know of their networks, and send over them.
+    /// Network capacities known to nodes, and the traffic sent.
     pub(crate) ceilings: Ceilings,
     /// Nodes whose stores are nearly full.
     pub(crate) short_of_space: BTreeSet<NodeId>,
@@ -369,7 +368,7 @@ impl World {
         self.logged(SimHost::Node(node), &text);
     }
 
-    /// Judges the lines that a member and its libraries have logged since the last call.
+    /// Checks the lines that a member and its libraries have logged since the last call.
     pub(crate) fn member_logged(&mut self, member: u64) {
         for line in self.lines.take() {
             self.logged(SimHost::Member(member), &line);

@@ -1,4 +1,4 @@
-//! The outage itself, step by step, and what is seen of the zone each second.
+//! The steps of the outage, and the per-second samples of the zone.
 
 use crate::april::zone::KEPT_FOR;
 use crate::april::{April, CUT_AT, SHIFTED_AT, Sample};
@@ -15,12 +15,12 @@ use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, VolumeId};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// What a path of the replication network carries while it has the traffic of both: 10 Mbit/s.
+/// Bandwidth of a replication network path while it carries the traffic of both networks: 10 Mbit/s.
 const SLOW: Impairment =
     Impairment { factor: 10, bytes_per_second: Some(1_250_000), ..Impairment::NONE };
 
 impl World {
-    /// Carries out what is due at this second since the beginning.
+    /// Executes the steps due at this second of the run.
     pub(crate) fn act_in_april(&mut self, april: April, second: u64) {
         let until_healed = Duration::from_secs(april.healed_at() - second.min(april.healed_at()));
         match second {
@@ -43,7 +43,7 @@ impl World {
         }
     }
 
-    /// Wires between the struck nodes and everyone, also among each other. Clients use the primary network alone.
+    /// All wires of the affected nodes, including those between them. Clients use only the primary network.
     fn wires_of_struck(&self, network: Network) -> Vec<SimWire> {
         let clients = self.client_hosts().filter(|_| network == Network::Primary);
         let all: Vec<SimHost> = self.aim(StepTarget::Peers, 0).into_iter().chain(clients).collect();
@@ -67,7 +67,7 @@ impl World {
         let mut stuck: BTreeSet<VolumeId> = BTreeSet::new();
         let mut degraded: BTreeSet<VolumeId> = BTreeSet::new();
         let state = self.control.state();
-        // What is just being created serves nobody yet.
+        // Skip chunks that are still being created.
         let is_ready = |config: &&ChunkConfig| {
             let volume = state.and_then(|state| state.volume(config.chunk.volume));
             volume.is_some_and(|volume| volume.ready)
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// Whether clients reach the primary of a chunk, and the primary all whose acknowledgement a write needs.
+    /// Whether clients reach the chunk's primary, and the primary reaches every replica that must acknowledge a write.
     fn would_acknowledge(&self, config: &ChunkConfig) -> bool {
         let primary = SimHost::Node(config.primary.node);
         let follows = |replica: ReplicaId| {
@@ -108,7 +108,7 @@ impl World {
             && config.secondaries().all(follows)
     }
 
-    /// Longest time that a write of any client has taken, or has waited until now.
+    /// Highest write latency of any client, including pending writes.
     pub(crate) fn longest_write(&self) -> Duration {
         let each = self.clients.iter().map(|known| known.client.longest_write(self.now));
         each.max().unwrap_or_default()

@@ -1,9 +1,9 @@
-//! What becomes of a zone whose protections are off, and counts of what they are for.
+//! Behaviour of a zone with protections off, and the related counters.
 //!
-//! The search budget, the headroom and the backoff are parts of Ashlar: the zone's members and nodes are told to go
-//! without (`control.rs`, `region/april.rs`, `april.rs`). The race when requests are closed is not: one task owns all
-//! state of a node. Without that protection the simulator itself lets nodes crash. In all other runs everything is on
-//! but the headroom (`control/member.rs`), and nothing is drawn.
+//! The search budget, headroom and backoff are Ashlar features, which are disabled in the zone's members and nodes
+//! (`control.rs`, `region/april.rs`, `april.rs`). The race on closing requests does not exist in Ashlar, where one task
+//! owns all state of a node, so with that protection off the simulator itself crashes nodes. All other runs enable
+//! everything except the headroom (`control/member.rs`), and draw no random numbers here.
 
 use crate::april::Protections;
 use crate::faults::SimFault;
@@ -17,14 +17,14 @@ use std::time::Duration;
 /// A budget that no node ever uses up.
 const NO_BUDGET: SearchBudget = SearchBudget::of_all(1_000_000);
 
-/// Of so many connections that break, one takes its node with it: "a very low probability", as AWS wrote.
+/// One in this many broken connections crashes its node: "a very low probability", as AWS wrote.
 const CRASH_PER_CONNECTION: u64 = 1_000;
-/// The same of searches. A request for replication ends with its answer, and there are many more of them.
+/// Likewise for searches. A replication request is closed by its reply, and they are far more frequent.
 const CRASH_PER_SEARCH: u64 = 50_000;
-/// How long a node is away that has crashed.
+/// Downtime of a crashed node.
 const CRASHED_FOR: Duration = Duration::from_secs(30);
 
-/// Protections of a zone, and what is counted there.
+/// A zone's protections and counters.
 #[derive(Debug)]
 pub(crate) struct AprilZone {
     pub(crate) protections: Protections,
@@ -32,9 +32,9 @@ pub(crate) struct AprilZone {
     pub(crate) searches: u64,
     /// Bytes sent to make replicas.
     pub(crate) copied_bytes: u64,
-    /// Nodes that crashed when they closed something.
+    /// Nodes that crashed while closing a connection or request.
     pub(crate) crashes: u64,
-    /// Members that ended by themselves. Nothing in this outage is a reason for that.
+    /// Members that exited on their own. Nothing in this outage should cause that.
     pub(crate) failed_members: u64,
     /// The nodes that lose their networks.
     pub(super) struck: Vec<SimHost>,
@@ -52,7 +52,7 @@ impl AprilZone {
         }
     }
 
-    /// An order as a node gets it.
+    /// The order as delivered to a node.
     pub(crate) fn pass_on(&self, order: Order) -> Order {
         if self.protections.search_budget || !matches!(order.message, ControlDown::Search(_)) {
             return order;

@@ -1,16 +1,16 @@
-//! What a run would have done to the API of 2011, whose threads served all zones of the region.
+//! Models the effect of a run on the 2011 API, whose thread pool served all zones of the region.
 //!
-//! Ashlar has no such pool, so this is a model beside the run: it reads the timeline, and changes nothing. As AWS
-//! described it, a call held a thread while it waited for space or for a writable primary. The numbers are ours.
+//! Ashlar has no such pool, so this model only reads the timeline and does not affect the run. As AWS described it, a
+//! call held a thread while it waited for space or for a writable primary. The numbers are our own.
 
 use super::AprilReport;
 use std::ops::Range;
 
 /// Threads, for each hundred volumes of the zone.
 const THREADS_PERCENT: u64 = 15;
-/// A volume holds a thread once it has been stuck for so many seconds: a fail-over that succeeds takes less.
+/// A volume holds a thread once it has been stuck for this many seconds. A successful failover takes less.
 const NEGOTIATES_FOR: u64 = 10;
-/// So many seconds after the API has failed, operators refuse all creates in the zone.
+/// Seconds after the API fails until operators reject all creates in the zone.
 const OPERATORS_AFTER: u64 = 10;
 
 impl AprilReport {

@@ -13,17 +13,17 @@ use std::time::Duration;
 const AT_ONCE: u32 = 500;
 /// How long that may take.
 const CREATED_WITHIN: Duration = Duration::from_secs(60);
-/// Between two looks at whether it is done.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Longer than any run: no volume is deleted.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// How long a caller waits whose volume was refused, as the refusal says.
+/// Retry delay after a rejected create, as given in the error.
 const TRIED_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 impl World {
     /// Creates all volumes.
     pub(crate) fn fill_zone(&mut self, april: April, options: &SimOptions) -> Result<(), String> {
-        // Whatever it logs is allowed: without protections there is enough to complain about.
+        // Allow all log lines: a zone without protections logs many warnings.
         self.lines_allowed.push(String::new());
         self.watch.rest(april.volumes.max(1).ilog2());
         let (used, mut idle) = april.used_and_idle();
@@ -55,8 +55,7 @@ impl World {
         Ok(())
     }
 
-    /// Gives content to volumes without a client, as if it had been written long ago: there has to be something to
-    /// copy.
+    /// Pre-fills volumes without a client, so that there is data to copy.
     fn fill_idle_volumes(&mut self) {
         let bytes = Bytes::from(vec![7; BLOCK_SIZE]);
         let content: Block = (crc32c::crc32c(&bytes), bytes);

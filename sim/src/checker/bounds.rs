@@ -1,4 +1,4 @@
-//! Bounds of queues and retries, whatever happens; and nothing may be left of requests that nobody waits for
+//! Checks that queues and retries stay bounded under any fault, and that abandoned requests leave no state behind
 //! (design.md section 12, invariant 7; I11).
 
 use crate::net::PATIENCE;
@@ -18,12 +18,12 @@ const WRITES_MAX: usize = UNCOMMITTED_RANGES_MAX / 3;
 /// the old one is stuck.
 const REST_WITHIN: Duration = Duration::from_secs(2).saturating_add(PATIENCE);
 
-/// How often each request of a full queue may be refused in a run by nodes that lost the chunk or are no longer
-/// primary, beside the share of all requests: eleven times were seen (seed 1472).
+/// Rejections allowed per run for each request of a full queue, by nodes that lost the chunk or are no longer primary,
+/// on top of the allowed share of all requests. Eleven were seen (seed 1472).
 const REFUSED_MAX: u64 = 15;
 
-/// Further refusals per second while a primary does not know for long that it is one (seed 3102): a client waits
-/// for 250 ms on average then.
+/// Extra rejections allowed per second while a new primary has not learned of its election (seed 3102). The client then
+/// backs off for 250 ms on average.
 const REFUSED_PER_SECOND_MAX: u64 = 5;
 
 /// A description of what exceeds the limits of a chunk's primary, if anything.
@@ -46,8 +46,8 @@ impl World {
         self.requests_sent += u64::from(counts);
     }
 
-    /// Clients back off when they are refused: at most one in ten of all requests sent may be refused, beside
-    /// those that were open when a chunk began to refuse.
+    /// Checks that clients back off: at most one in ten requests may be rejected, plus those in flight when a chunk
+    /// began to reject.
     pub(crate) fn check_retries(&mut self, most_open: usize) {
         let (sent, refused) = (self.requests_sent, self.requests_refused);
         let seconds = self.now.since(Time::ZERO).as_secs();

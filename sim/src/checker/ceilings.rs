@@ -1,7 +1,7 @@
-//! Measures what nodes send that know what their networks carry: how much data in a second, and over which network.
+//! Measures the traffic of nodes that know their network capacities: data per second, and the network used.
 //!
-//! These are counts for scenarios, and no rules: a clock that runs fast has shorter seconds, and a process that was
-//! restarted knows nothing of what the one before has sent.
+//! These are counters for scenarios, not rules: a fast clock has shorter seconds, and a restarted process does not know
+//! what its predecessor sent.
 
 use crate::net::{SimHost, SimWire};
 use crate::world::World;
@@ -17,7 +17,7 @@ const NETWORKS: [Network; 2] = [Network::Primary, Network::Replication];
 /// See the module.
 #[derive(Debug, Default)]
 pub(crate) struct Ceilings {
-    /// Bytes that the primary and the replication network carry in a second; 0: nodes do not know it.
+    /// Capacity of the primary and replication networks in bytes per second; 0: unknown to nodes.
     capacities: (u64, u64),
     /// Data of the last second, by node and network.
     sent: BTreeMap<(NodeId, Network), VecDeque<(Time, u64)>>,
@@ -37,7 +37,7 @@ impl Ceilings {
         }
     }
 
-    /// Adds a message; returns the data of the last second, in percent of what the network carries.
+    /// Adds a message; returns the data of the last second in percent of the network's capacity.
     fn note(&mut self, now: Time, sender: (NodeId, Network), bytes: usize) -> u64 {
         let capacity = self.capacity(sender.1);
         let sent = self.sent.entry(sender).or_default();
@@ -81,7 +81,7 @@ impl World {
         }
     }
 
-    /// Tells a node what TCP counts for the connections that carry its beats.
+    /// Passes the TCP counters of its beat connections to a node.
     pub(crate) fn count_packets(&mut self, id: NodeId) {
         if self.ceilings.capacities == (0, 0) {
             return;

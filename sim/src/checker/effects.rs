@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(crate) struct Effects {
     /// Writes to the first chunk were possible at some time.
     served: bool,
-    /// Since when they are not possible.
+    /// Since when the first chunk has been unwritable.
     unserved_since: Option<Time>,
     /// Writes with data that the client has sent.
     sent: BTreeSet<(ChunkId, WriteMark)>,
@@ -63,7 +63,7 @@ fn millis(time: Duration) -> u64 {
 }
 
 impl World {
-    /// Notes whether a node could have writes to the first chunk acknowledged now.
+    /// Records whether any node could acknowledge writes to the first chunk now.
     pub(crate) fn note_service(&mut self, possible: bool) {
         if self.script.is_none() {
             return;
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Counts learners that a change gives up, and those that it promotes before the load ends.
+    /// Counts learners that a change drops, and those that it promotes before the load ends.
     pub(crate) fn note_learners(&mut self, known: &ChunkConfig, config: &ChunkConfig) {
         if self.script.is_none() {
             return;
@@ -158,7 +158,7 @@ impl World {
         core.and_then(|core| core.durable(chunk)).map(|known| known.term).unwrap_or_default()
     }
 
-    /// Counts reads of a store that are answered when their node has lost the chunk and is its primary again.
+    /// Counts store reads that complete after their node lost the chunk and became its primary again.
     pub(crate) fn note_late_read(&mut self, id: NodeId, (chunk, term): (ChunkId, Term)) {
         let core = self.nodes.get(&id).and_then(SimNode::core);
         let config = core.and_then(|core| core.config(chunk));
@@ -249,7 +249,7 @@ impl World {
         }
     }
 
-    /// A member cannot start, or cannot go on.
+    /// Counts a member that fails to start or exits with an error.
     pub(crate) fn note_member_failed(&mut self, id: u64) {
         self.april.failed_members += 1;
         if self.has_no_descriptors(SimHost::Member(id)) {

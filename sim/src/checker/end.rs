@@ -1,5 +1,5 @@
-//! Checks at the end of a run, after all faults have ended: everything is writable and complete, all replicas are
-//! the same, and they have the acknowledged content.
+//! Final checks, after all faults have ended: everything is writable and fully replicated, and all replicas are
+//! identical and hold the acknowledged content.
 
 use crate::checker::CellVersions;
 use crate::client::SimClient;
@@ -129,10 +129,10 @@ impl World {
         self.check_content();
     }
 
-    /// Checks that all acknowledged and read content is there, also in blocks that nobody has read since.
+    /// Checks that all acknowledged or read content is present, including blocks not read since.
     pub(crate) fn check_content(&mut self) {
         let (mut looked_at, mut lost) = (0, Vec::new());
-        // The newest configurations ever committed: where most members are lost, the others may lag behind.
+        // Use the newest configurations ever committed: if most members are lost, the survivors may lag.
         for config in self.watch.configs() {
             let Some((_, client)) = self.client_of(config.chunk.volume) else { continue };
             // After a rescue it may be erased, as all later replicas are lost.

@@ -1,5 +1,5 @@
-//! Checks that no replica is given up before enough later owners are confirmed (design.md section 12, invariant
-//! 5), and that no erased replica comes back.
+//! Checks that no replica is retired before enough later owners are confirmed (design.md section 12, invariant 5), and
+//! that no erased replica comes back.
 
 use crate::world::World;
 use ashlar_types::message::cluster::{ControlDown, ControlUp, ReplicaState};
@@ -17,8 +17,8 @@ impl ReportedErasures {
     }
 }
 
-/// The stale replica that a change gives up for good. Not one that is replaced on its own node because its store
-/// is away or has lost part of it: there is nothing left to fall back on.
+/// The stale replica that a change retires. Excludes one that is replaced on its own node because its store is absent
+/// or has lost part of it: such a replica is no fallback anyway.
 fn given_up(known: &ChunkConfig, config: &ChunkConfig) -> Option<ReplicaId> {
     // With several changes at once, the state before each is not known.
     let next = known.epoch.next() == config.epoch;
@@ -27,7 +27,7 @@ fn given_up(known: &ChunkConfig, config: &ChunkConfig) -> Option<ReplicaId> {
 }
 
 impl World {
-    /// A committed configuration has changed: checks who has recorded durably that it owns the chunk.
+    /// On a committed configuration change, checks which replicas have durably recorded ownership of the chunk.
     pub(crate) fn watch_given_up(&mut self, known: &ChunkConfig, config: &ChunkConfig) {
         let Some(replica) = given_up(known, config) else { return };
         self.tally.note("replicas given up");
@@ -45,7 +45,7 @@ impl World {
         self.nodes.get(&owner.node)?.store(owner.store)?.adopted(chunk, owner)
     }
 
-    /// A node erases a replica: the zone must have given it up.
+    /// Checks that the zone has released a replica that a node erases.
     pub(crate) fn watch_erasure(&mut self, node: NodeId, store: StoreId, chunk: ChunkId) {
         let known = self.nodes.get(&node).and_then(|node| node.store(store));
         let Some(replica) = known.and_then(|store| store.replica(chunk)) else { return };
@@ -59,7 +59,7 @@ impl World {
         }
     }
 
-    /// A node reports its replicas: none may be one that it has erased.
+    /// Checks that a node reports no replica that it has erased.
     pub(crate) fn watch_reports(&mut self, message: &ControlUp) {
         let ControlUp::Replicas(reports) = message else { return };
         for report in reports {
@@ -73,7 +73,7 @@ impl World {
         }
     }
 
-    /// A node is told that it may forget the erased replicas of volumes: these must be deleted.
+    /// Checks that a node is allowed to forget erased replicas only for deleted volumes.
     pub(crate) fn watch_ended(&mut self, message: &ControlDown) {
         let ControlDown::Ended(volumes) = message else { return };
         self.tally.add_to("deleted volumes that a node forgets", volumes.len() as u64);

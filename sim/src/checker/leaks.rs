@@ -1,4 +1,4 @@
-//! What is kept at the end of a run follows what exists, not what has happened.
+//! Checks for leaks: the state left at the end of a run must depend on what exists, not on history.
 
 use crate::control::member::{COMPACT_AFTER, KEEP_ENTRIES, right_wall_millis};
 use crate::world::World;
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 /// Nodes ask about a deleted volume again after 18 s.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(60);
-/// A leader believes its wall clock at once if that is less than a day ahead.
+/// A leader accepts a forward jump of its wall clock at once if it is less than a day.
 const CLOCK_AHEAD_MAX_MILLIS: u64 = 24 * 3_600 * 1_000;
 
 impl World {
-    /// Checks that nothing is kept of deleted volumes, that logs are cut, and that the zone's clock has followed no
-    /// wrong one: it would make all remembered calls expire, and then none for years.
+    /// Checks that deleted volumes leave no state, that logs are compacted, and that the zone's clock has not followed
+    /// a wrong wall clock, which would expire all remembered calls at once and then none for years.
     pub(crate) fn check_kept(&mut self) {
         if !self.checker.violations.is_empty() {
             return;
@@ -48,8 +48,8 @@ impl World {
         Some(format!("member {id} has observations of {volume}"))
     }
 
-    /// Whether a volume is deleted, and no replica of it can turn up: on a disk that was exchanged, or that the lost
-    /// members of a rescued zone knew of.
+    /// Whether a volume is deleted and none of its replicas can reappear, either from a swapped disk or because only
+    /// the lost members of a rescued zone knew of it.
     fn has_ended(&self, volume: VolumeId) -> bool {
         self.passing.is_deleted(volume)
             && self.control.state().is_some_and(|state| {

@@ -1,8 +1,8 @@
-//! Counts searches and elections that are due at once, and those that come before a more urgent one (design.md
-//! sections 6 and 7).
+//! Counts searches and elections that are due together, and those that overtake a more urgent one (design.md sections 6
+//! and 7).
 //!
-//! The order costs time only with hundreds or thousands of chunks, so it is read from the messages. These are counts
-//! for scenarios, and no rules: a leader may know of a death later than the simulator does.
+//! The order affects timing only with hundreds or thousands of chunks, so it is read from the messages. These are
+//! counters for scenarios, not rules: a leader may learn of a death later than the simulator does.
 
 use crate::node::SimNode;
 use crate::world::World;
@@ -26,7 +26,7 @@ struct RaftEntry {
     data: Bytes,
 }
 
-/// Of a row of urgent ones and others: how many of the others come before the last urgent one, and how many behind it.
+/// Counts the non-urgent items before and after the last urgent one.
 fn ahead_and_behind(are_urgent: &[bool]) -> (u64, u64) {
     let Some(last) = are_urgent.iter().rposition(|is_urgent| *is_urgent) else { return (0, 0) };
     let ahead = are_urgent.iter().take(last).filter(|is_urgent| !**is_urgent).count();

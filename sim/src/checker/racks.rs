@@ -1,4 +1,4 @@
-//! Racks of nodes, and whether replicas are in different ones.
+//! Node racks, and checks that replicas are spread across them.
 
 use crate::net::SimHost;
 use crate::world::World;
@@ -14,7 +14,7 @@ impl World {
         }
     }
 
-    /// All nodes in the rack of one.
+    /// All nodes in the same rack as `node`.
     pub(crate) fn beside(&self, node: NodeId) -> Vec<SimHost> {
         let rack = self.rack_of(node);
         let same = |other: &NodeId| !rack.is_empty() && self.rack_of(*other) == rack;

@@ -1,6 +1,6 @@
-//! Counts what nodes send each other, over which way, and how much a client leaves unanswered at a node.
+//! Counts traffic between nodes by route, and a client's writes in flight per node.
 //!
-//! These are counts for scenarios, and no rules. Simulated connections carry any amount, so that nothing here delays a
+//! These are counters for scenarios, not rules. Simulated connections have no size limit, so nothing here delays a
 //! message.
 
 use crate::node::SimNode;
@@ -13,13 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 /// State for the counts; only in runs with a scenario.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
-    /// What new primaries have asked for.
+    /// Ranges fetched by new primaries.
     fetched: BTreeSet<(ChunkId, Term, BlockRange)>,
-    /// By the connection of a client.
+    /// Keyed by client connection.
     unanswered: BTreeMap<u64, UnansweredWrites>,
 }
 
-/// Writes with content that a client has sent over a connection, and that the node has not answered.
+/// Data writes in flight on a client connection.
 #[derive(Debug, Default)]
 struct UnansweredWrites {
     writes: BTreeMap<RequestId, usize>,

@@ -1,5 +1,5 @@
-//! Checks after events: committed configurations, who could acknowledge writes, and how often placements are
-//! requested (design.md section 12: invariants 1, 4 and 7).
+//! Invariants checked after events: committed configurations, which nodes could acknowledge writes, and the rate of
+//! placement requests (design.md section 12: invariants 1, 4 and 7).
 
 use crate::node::SimNode;
 use crate::run::InjectedBug;
@@ -25,7 +25,7 @@ const PLACEMENTS_WITHIN: Duration = Duration::from_secs(54);
 #[derive(Debug, Default)]
 pub(crate) struct InvariantMonitor {
     applied: u64,
-    /// Checks that look at all chunks come two to this power times as rarely as usual.
+    /// Checks that scan all chunks run 2^`rarer` times less often.
     rarer: u32,
     configs: BTreeMap<ChunkId, ChunkConfig>,
     /// Number of removals, promotions and elections of each chunk.
@@ -36,19 +36,19 @@ pub(crate) struct InvariantMonitor {
 }
 
 impl InvariantMonitor {
-    /// Thousands of volumes are being created: checks no configurations until that is done, and all chunks more
-    /// rarely from now on.
+    /// Suspends configuration checks while thousands of volumes are created, and scans all chunks less often from now
+    /// on.
     pub(crate) const fn rest(&mut self, rarer: u32) {
         self.applied = u64::MAX;
         self.rarer = rarer;
     }
 
-    /// So many more chunks come: all of them are checked the more rarely.
+    /// Reduces the scan frequency to account for this many more chunks.
     pub(crate) fn look_rarely(&mut self, chunks: u64) {
         self.rarer = self.rarer.max((chunks / 8).max(1).ilog2());
     }
 
-    /// Checks configurations again, beginning with all that there are.
+    /// Resumes configuration checks, starting with all existing configurations.
     pub(crate) const fn resume(&mut self) {
         self.applied = 0;
     }
@@ -71,7 +71,7 @@ impl World {
         let applied = if ran { self.control.applied() } else { 0 };
         if applied > self.watch.applied {
             self.watch.applied = applied;
-            // Both are in order, so none is looked up in the other.
+            // Both are sorted, so no lookups are needed.
             let mut known = self.watch.configs.values().peekable();
             // After a rescue, the zone may know an older configuration than nodes do until it is settled.
             let state = self.control.state();
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// A committed configuration may have changed.
+    /// Checks a committed configuration that may have changed.
     fn watch_config(&mut self, config: ChunkConfig) {
         let Some(known) = self.watch.configs.get(&config.chunk) else {
             self.watch.configs.insert(config.chunk, config);

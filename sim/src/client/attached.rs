@@ -1,5 +1,5 @@
-//! Clients and their volumes. Each client has one volume, its own process and its own connections. Nodes, stores
-//! and networks are shared: no client may see anything of what another one writes.
+//! Clients and their volumes. Each client has one volume, its own process and its own connections. Nodes, stores and
+//! networks are shared, but no client may see another's writes.
 
 use crate::client::SimClient;
 use crate::world::{SimEvent, World};
@@ -23,7 +23,7 @@ pub(crate) struct AttachedClient {
     pub(crate) sessions: BTreeMap<NodeId, (SessionId, u64, u64)>,
     /// Session number of its last connection to each node.
     pub(crate) last_sessions: BTreeMap<NodeId, SessionId>,
-    /// Counts its processes: events of an earlier process are ignored.
+    /// Process counter: events of an earlier process are ignored.
     pub(crate) process: u64,
     /// A tick is scheduled.
     pub(crate) ticking: bool,

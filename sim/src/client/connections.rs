@@ -118,7 +118,7 @@ impl World {
         since: Time,
     ) {
         if !self.is_process(client, process) {
-            // The session number would count as the last one that the present process has used.
+            // Otherwise this session number would count as the last one used by the current process.
             return;
         }
         let forth = wire_to(client, node);

@@ -1,9 +1,8 @@
-//! What the workload writes, and recognises when it reads.
+//! The data that the workload writes, and its verification on reads.
 //!
-//! A block has [`CELLS`] cells with odd borders. Requests begin and end at any of them. Each cell that a write
-//! fills repeats one word, which names the write and the cell. So a block shows for every byte which write put it
-//! there, however many unaligned writes went over it: a neighbour of the written bytes that was lost shows an
-//! older write than it must, and a torn cell shows none.
+//! A block has [`CELLS`] cells with unaligned borders, and requests begin and end at any border. A write fills each
+//! cell with a repeated word that identifies the write and the cell. So every byte can be traced to its write, however
+//! many unaligned writes hit the block: lost bytes next to a write show too old a version, and a torn cell shows none.
 
 use crate::checker::{CELL_BORDERS, CELLS, CellVersions};
 use ashlar_types::BLOCK_SIZE;
@@ -19,7 +18,7 @@ const CELL_BITS: u32 = 3;
 
 const _: () = assert!(CELLS < 1 << CELL_BITS);
 
-/// Cells of blocks that lie together: what one request is about.
+/// A contiguous range of cells: the extent of one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CellSpan {
     /// First block.
@@ -28,7 +27,7 @@ pub(crate) struct CellSpan {
     pub(crate) count: u64,
     /// First cell in the first block.
     pub(crate) from: usize,
-    /// Cell behind the last one, in the last block.
+    /// End cell (exclusive) in the last block.
     pub(crate) to: usize,
 }
 
@@ -53,7 +52,7 @@ impl CellSpan {
         })
     }
 
-    /// First byte of the volume.
+    /// Byte offset in the volume.
     pub(crate) fn offset(&self) -> u64 {
         self.first * BLOCK_SIZE as u64 + border(self.from) as u64
     }
@@ -68,7 +67,7 @@ fn border(cell: usize) -> usize {
     CELL_BORDERS.get(cell).copied().unwrap_or(BLOCK_SIZE)
 }
 
-/// How many bytes cells have together.
+/// Total size of the cells in bytes.
 pub(crate) fn bytes_in(cells: &Range<usize>) -> usize {
     border(cells.end) - border(cells.start)
 }
@@ -77,7 +76,7 @@ pub(crate) fn bytes_in(cells: &Range<usize>) -> usize {
 #[derive(Debug)]
 pub(crate) struct WrittenContent {
     client: u64,
-    /// Versions of each block that are zeroes, and the cells that they are of: a hole may be any of them.
+    /// For each block, the versions that wrote zeroes, and their cells. A hole may be any of them.
     zeroed: BTreeMap<u64, Vec<(u64, Range<usize>)>>,
 }
 
@@ -86,7 +85,7 @@ impl WrittenContent {
         Self { client: client as u64, zeroed: BTreeMap::new() }
     }
 
-    /// What the same client has written, for the next process of it.
+    /// Hands the record over to the client's next process.
     pub(crate) fn hand_over(&mut self) -> Self {
         Self { client: self.client, zeroed: core::mem::take(&mut self.zeroed) }
     }
@@ -97,7 +96,7 @@ impl WrittenContent {
         (place | block) << VERSION_BITS
     }
 
-    /// Appends what a version of a block has in some cells.
+    /// Appends the content of some cells of a block version.
     pub(crate) fn fill(&self, block: u64, cells: Range<usize>, version: u64, to: &mut BytesMut) {
         for cell in cells {
             let word = (self.word(block, cell) | version).to_le_bytes();
@@ -108,7 +107,7 @@ impl WrittenContent {
         }
     }
 
-    /// A version of a block makes some cells zero.
+    /// Records that a block version zeroes some cells.
     pub(crate) fn zero(&mut self, block: u64, cells: Range<usize>, version: u64) {
         self.zeroed.entry(block).or_default().push((version, cells));
     }
@@ -120,7 +119,7 @@ impl WrittenContent {
         self.zeroed.iter().filter(move |(_, zeroings)| whole(zeroings)).map(|(block, _)| *block)
     }
 
-    /// Which write each cell of a whole block shows; `None` if one shows none of this client. A hole has no
+    /// The version in each cell of a whole block; `None` if a cell matches no write of this client. A hole has no
     /// bytes.
     pub(crate) fn versions_of(
         &self,
@@ -131,7 +130,7 @@ impl WrittenContent {
         self.versions_in(block, 0..CELLS, floor, content.map(Bytes::as_ref))
     }
 
-    /// The same of some cells, and of their bytes alone. The others are as the floor says.
+    /// Likewise for some cells, given only their bytes. The other cells take the floor's versions.
     pub(crate) fn versions_in(
         &self,
         block: u64,
@@ -161,7 +160,7 @@ impl WrittenContent {
         Some(versions)
     }
 
-    /// Which version made a cell zero: never written, or any zeroing; the one that explains it best.
+    /// The version that best explains a zero cell: never written, or one of the zeroings.
     fn zeroing_of(&self, block: u64, cell: usize, floor: u64) -> u64 {
         let zeroings = self.zeroed.get(&block).map_or(&[][..], Vec::as_slice);
         let of_cell = zeroings.iter().filter(|(_, cells)| cells.contains(&cell));
@@ -196,7 +195,7 @@ mod tests {
         let from = border(1);
         let part = whole.get(from..border(3));
         assert_eq!(content.versions_in(7, 1..3, &floor, part), Some([0, 5, 4, 0, 0]));
-        // A byte of the neighbour that an unaligned write has spoiled.
+        // A byte of the adjacent cell, corrupted by an unaligned write.
         if let Some(byte) = bytes.get_mut(from) {
             *byte ^= 1;
         }

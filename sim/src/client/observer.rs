@@ -1,11 +1,11 @@
-//! An observer that reads single blocks from any node that believes itself to be the primary, however old its view
-//! is, and checks the answers against what was acknowledged before it asked.
+//! An observer that reads single blocks from any node that believes it is the primary, however stale its view, and
+//! checks the replies against what was acknowledged before the read.
 //!
-//! It stands for a client with an old map (design.md 4.4): a replaced primary that was paused must not return
-//! stale content. The observer sends the epoch that the node itself has adopted, so that only the rules for reads
-//! can prevent an answer. It alternates between the generation of the attachment and that of a reader
-//! (docs/decisions/0021): a reader must see all acknowledged writes, whatever becomes of the attachment. It has a
-//! host of its own that reaches every node, also those that are cut off from the client.
+//! It models a client with an old map (design.md 4.4): a replaced primary that was paused must not return stale
+//! content. The observer sends the epoch that the node itself has adopted, so only the read rules can prevent a reply.
+//! It alternates between the attachment's generation and a reader's (docs/decisions/0021): a reader must see all
+//! acknowledged writes, whatever happens to the attachment. It runs on its own host, which reaches every node, even
+//! those cut off from the client.
 
 use crate::checker::{BlockKey, CELLS, CellVersions};
 use crate::client::attached::FIRST;
@@ -23,12 +23,12 @@ use std::time::Duration;
 const ASK_MAX: Duration = Duration::from_millis(60);
 /// Connection ids of the observer begin here, one for each process of a node.
 const CONNECTIONS: u64 = 1 << 48;
-/// Most reads without an answer: nodes that cannot answer never do.
+/// Limit on pending reads: nodes that cannot answer never do.
 const UNANSWERED_MAX: usize = 256;
 /// It reads these blocks: the workload writes them most often.
 const HOT_BLOCKS: u64 = 12;
 
-/// Reads without an answer: the block, and the least versions that the answer may show.
+/// Pending reads: the block, and the lowest versions that the reply may show.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     last: u64,
@@ -98,7 +98,7 @@ impl World {
         }
     }
 
-    /// A node answers the observer. The answer is judged when it arrives.
+    /// Sends a node's reply to the observer, which checks it on arrival.
     pub(crate) fn answer_observer(&mut self, message: DataMessage) {
         if matches!(message, DataMessage::ReadDone { .. }) {
             let wait = self.net.delay(&mut self.rng);
@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    /// Judges an answer that has arrived.
+    /// Checks a reply that has arrived.
     pub(crate) fn observer_told(&mut self, message: &DataMessage) {
         let DataMessage::ReadDone { id, data } = message else { return };
         let Some((block, floor)) = self.observer.unanswered.remove(&id.0) else { return };

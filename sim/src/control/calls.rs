@@ -88,7 +88,7 @@ impl World {
                 }
             }
             Request::SalvageVolume(_) => self.schedule_in(REDIAL_MAX, SimEvent::SalvageAgain),
-            // Whoever wants to know looks again.
+            // The caller polls again if needed.
             Request::GetStatus(_) => {}
             Request::DrainNode(_) | Request::RemoveNode(_) => {
                 self.drain_answered(request, None);

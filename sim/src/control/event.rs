@@ -1,4 +1,4 @@
-//! Everything that happens at or to the control plane, at a point in time.
+//! Timed events of the control plane.
 
 use crate::net::SimHost;
 use ashlar_controlplane::member::{CallId, Reply, Request, SessionKey};
@@ -111,7 +111,7 @@ impl ControlPlaneEvent {
             | Self::Missed { .. }
             | Self::Replace { .. }
             | Self::Rescue { .. }
-            // The caller's, which `calls.rs` finds.
+            // Handled by the caller's host, which `calls.rs` looks up.
             | Self::CallEnds { .. }
             | Self::Answered { .. } => None,
         }

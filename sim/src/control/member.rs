@@ -18,17 +18,17 @@ use std::sync::Arc;
 
 /// Members of the zone.
 pub(crate) const MEMBERS: u64 = 3;
-/// Power fails at one of so many next writes to a log.
+/// Power fails within this many log writes.
 const TEAR_WITHIN: u64 = 4;
 /// Wall clock at the beginning of every run; the value does not matter.
 const WALL_MILLIS: u64 = 1_300_000_000_000;
-/// Entries of a log after which it is cut, and those that stay: few, so that snapshots are sent within a run.
+/// Log length that triggers compaction, and entries kept. Small, so that snapshots are sent within a run.
 pub(crate) const COMPACT_AFTER: usize = 40;
 /// The same in a zone with thousands of volumes, whose snapshots would take most of a run's time.
 const COMPACT_LARGE_AFTER: usize = 20_000;
 pub(crate) const KEEP_ENTRIES: u8 = 8;
 
-/// What a wall clock shows that is right, in milliseconds since 1970.
+/// The correct wall-clock time, in milliseconds since 1970.
 pub(crate) const fn right_wall_millis(now: Time) -> u64 {
     WALL_MILLIS + now.as_nanos() / 1_000_000
 }
@@ -38,7 +38,7 @@ pub(crate) const fn right_wall_millis(now: Time) -> u64 {
 pub(crate) struct SimMember {
     id: u64,
     zone: ZoneId,
-    /// Counts its processes: events of an earlier process are ignored.
+    /// Process counter: events of an earlier process are ignored.
     pub(crate) life: u64,
     log: Arc<MemDisk>,
     snapshots: Arc<MemDisk>,
@@ -48,8 +48,8 @@ pub(crate) struct SimMember {
     joins: bool,
     /// Error of its wall clock in seconds.
     pub(crate) wall_wrong_seconds: i64,
-    /// Part of the zone's capacity that it keeps for lost replicas. None at first: where nodes have so little room
-    /// that balance matters, volumes need all of it.
+    /// Share of the zone's capacity reserved for rebuilding replicas. Initially none: where nodes are so small that
+    /// balance matters, volumes need all the space.
     headroom_percent: u8,
     /// Its zone has thousands of volumes.
     pub(crate) is_large: bool,
@@ -87,7 +87,8 @@ impl SimMember {
 
     pub(super) fn options(&self, start: StartMode) -> MemberOptions {
         let members = if self.joins { 0 } else { MEMBERS };
-        // Small, so that segments are cut and recycled within a run. A thousand elections do not fit into such a one.
+        // Small, so that segments are truncated and recycled within a run. A thousand elections do not fit into such a
+        // segment.
         let small = LogOptions { segment_bytes: 64 << 10, spare_segments: 1 };
         let log = if self.is_large { LogOptions::default() } else { small };
         MemberOptions {
@@ -133,12 +134,12 @@ impl SimMember {
         Ok(())
     }
 
-    /// Its process limits searches no more in a large interruption.
+    /// Disables the search limits that apply during a large interruption.
     pub(crate) fn lift_search_limits(&mut self) {
         self.process.iter_mut().for_each(Member::lift_search_limits);
     }
 
-    /// From now on it keeps room for lost replicas, as a real one does.
+    /// Enables headroom for rebuilding replicas, as in a real member.
     pub(super) fn keep_headroom(&mut self) {
         self.headroom_percent = HEADROOM_PERCENT;
         self.process.iter_mut().for_each(|member| member.keep_headroom(HEADROOM_PERCENT));
@@ -154,13 +155,13 @@ impl SimMember {
         names.iter().filter(|name| flip(name)).count() > 0
     }
 
-    /// Makes its disk full, or ends that.
+    /// Sets or clears a disk-full fault.
     pub(crate) fn fill_disk(&mut self, full: bool) {
         self.log.set_capacity(full.then_some(0));
         self.snapshots.set_capacity(full.then_some(0));
     }
 
-    /// Makes it unable to open files, or ends that.
+    /// Sets or clears a fault that keeps the member from opening files.
     pub(crate) fn refuse_files(&self, refused: bool) {
         self.log.refuse_files(refused);
         self.snapshots.refuse_files(refused);

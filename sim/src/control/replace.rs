@@ -1,8 +1,8 @@
-//! Replacement of members while the zone runs: the disk of one is lost, it is removed, and another one is added
-//! under the number that the zone assigns.
+//! Online replacement of members: a member's disk is lost, the member is removed, and a new one is added under the
+//! number that the zone assigns.
 //!
-//! Like an operator's command, each step is a call that is repeated with one client token until it is answered.
-//! Members are reached by address; as in reality, a process that does not know an address cannot send to it.
+//! Like an operator's command, each step is a call that is retried with the same client token until it is answered.
+//! Members are reached by address: as in reality, a process cannot send to an address that it does not know.
 
 use crate::control::ControlPlaneEvent;
 use crate::control::member::SimMember;

@@ -1,5 +1,5 @@
-//! Loss of all members but one, with their disks. An operator rescues the zone with the remaining member, which
-//! may lag behind, and states that nodes are fenced that never come back.
+//! Loss of all members but one, including their disks. An operator rescues the zone from the survivor, which may lag,
+//! and declares the permanently lost nodes fenced.
 
 use crate::control::ControlPlaneEvent;
 use crate::control::member::SimMember;
@@ -26,7 +26,7 @@ impl World {
         let lost = self.control.members().map(|(id, _)| id).filter(|id| *id != left).collect();
         let (now, fenced_nodes) = (self.now, self.lost.nodes.clone());
         let request = RescueRequest { lost, fenced_nodes, ..RescueRequest::default() };
-        // The operator forgets a member at first.
+        // The operator's first attempt omits a member.
         let mut hasty = request.clone();
         hasty.lost.pop_last();
         if self.control.member_mut(left).rescue(now, hasty).is_ok() {

@@ -44,7 +44,7 @@ impl World {
         }
     }
 
-    /// Whether one end of a stream gets no messages of the other.
+    /// Whether one end of a stream receives no messages from the other.
     pub(super) fn is_missed(&self, session: SessionKey) -> bool {
         let Some(known) = self.control.sessions.get(&session) else { return false };
         let (node, member) = (SimHost::Node(known.node), SimHost::Member(known.member));

@@ -1,5 +1,5 @@
-//! Age and size of a zone: many chunks, volumes that come and go all the time, and clocks that are wrong by years.
-//! `checker/leaks.rs` checks what is left of them.
+//! Faults that simulate a large, old zone: many chunks, constant volume churn, and clocks that are off by years.
+//! `checker/leaks.rs` checks what they leave behind.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::{FaultKind, Kinds};
@@ -7,19 +7,19 @@ use crate::world::{SimEvent, World};
 use ashlar_env::rng::{Rng, SeededRng};
 use std::time::Duration;
 
-/// One seed in so many draws each of the kinds. Many chunks make a run several times as long.
+/// One seed in this many draws each kind. Many chunks make a run several times longer.
 const ONE_IN: [u64; 3] = [12, 8, 8];
 /// Least chunks of the large volume. It has up to four times as many.
 const CHUNKS_MIN: u64 = 64;
-/// Between two volumes that come and go, on average.
+/// Mean interval between short-lived volumes.
 const CHURN_EVERY: Duration = Duration::from_millis(200);
 /// Most chunks of each of them.
 const CHURN_CHUNKS_MAX: u64 = 4;
-/// Between two jumps of a clock, on average.
+/// Mean interval between clock jumps.
 const JUMP_EVERY: Duration = Duration::from_secs(3);
 const TEN_YEARS_IN_SECONDS: i64 = 10 * 365 * 24 * 3_600;
 
-/// Adds those of the kinds that a seed has.
+/// Adds the kinds that this seed draws.
 pub(super) fn with_drawn(kinds: Kinds, rng: &mut SeededRng) -> Kinds {
     let all = FaultKind::OF_AGE.into_iter().zip(ONE_IN);
     let drawn = all.filter(|(_, one_in)| rng.chance(1, *one_in)).map(|(kind, _)| kind);

@@ -1,14 +1,14 @@
-//! Permanent losses beyond what Ashlar promises to survive.
+//! Permanent losses beyond what Ashlar guarantees to survive.
 //!
-//! No recovery is required then. These rules hold instead:
-//! - No read returns wrong bytes, or older content than was acknowledged: the rules of `crate::judge` hold, except
-//!   for reads under leases if clocks drift by more than is promised.
-//! - `not refused`: each chunk is served, or the zone's status lists it as stuck, with the cause, the nodes that
-//!   would have to come back, and the next action. Requests wait only for chunks that are not served. Without a
-//!   control plane there is no status; then every chunk with enough replicas is served if all its replicas are up.
+//! Recovery is not required after them. These rules hold instead:
+//! - No read returns wrong bytes, or content older than what was acknowledged: the rules of `crate::checker` hold,
+//!   except for lease reads if clock drift exceeds the supported bound.
+//! - `not refused`: each chunk is served, or the zone's status lists it as stuck, with the cause, the nodes that would
+//!   have to come back, and the next action. Requests wait only for chunks that are not served. Without a control plane
+//!   there is no status; then every chunk with enough replicas is served if all its replicas are up.
 //!
 //! Scenarios define what is lost. In a swarm (`ashlar sim sweep --beyond`), each seed draws one [`FatalLoss`] and its
-//! time, among the usual faults, and whether an operator salvages a stale replica afterwards.
+//! time in addition to the usual faults, and whether an operator salvages a stale replica afterwards.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::{FaultKind, Kinds};
@@ -23,9 +23,9 @@ use ashlar_types::{ChunkConfig, ChunkId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// An absence without end: longer than any run.
+/// A permanent outage: longer than any run.
 pub(crate) const FOR_EVER: Duration = Duration::from_secs(3_600);
-/// Longest time that a node is down whose disk is replaced, or has lost records.
+/// Longest downtime of a node whose disk is replaced or has lost records.
 const AWAY_MAX: Duration = Duration::from_secs(2);
 /// Longest time until an operator acts.
 const OPERATOR_MAX: Duration = Duration::from_secs(3);
@@ -103,7 +103,7 @@ pub(crate) struct LostHosts {
 }
 
 impl LostHosts {
-    /// Whether the seed loses more than is promised to be survived.
+    /// Whether the seed includes a fatal loss.
     pub(crate) const fn is_drawn(&self) -> bool {
         self.drawn.is_some()
     }
@@ -210,7 +210,7 @@ impl World {
         }
     }
 
-    /// Ends all faults except for the losses, and judges the zone after this time.
+    /// Ends all faults except the losses, and checks the zone after `calm`.
     pub(crate) fn end_beyond(&mut self, calm: Duration) {
         self.quiet_down();
         self.check_loss();
@@ -233,8 +233,7 @@ impl World {
         let up = |config: &ChunkConfig| {
             // With fewer replicas than writes need, the chunk needs a control plane.
             let enough = config.may_acknowledge();
-            // A primary that was elected just before the last member was lost may not know of it: nobody else can
-            // tell it.
+            // A primary elected just before the last member was lost may never learn of its election.
             let primary = self.nodes.get(&config.primary.node).and_then(SimNode::core);
             let known = primary.and_then(|core| core.durable(config.chunk));
             // Writes wait for a learner that the primary has proposed to promote, until it learns the outcome.

@@ -1,9 +1,9 @@
-//! Keeps a swarm within what Ashlar promises to survive: each chunk keeps one complete in-sync replica whose node
-//! is awake and reachable.
+//! Keeps a swarm within what Ashlar guarantees to survive: each chunk keeps one complete in-sync replica on a running,
+//! reachable node.
 //!
-//! A lost disk counts as in sync until the control plane knows of the loss, and a disk with wrong bytes until
-//! somebody reads them. If the other replicas were taken before that, only replicas would remain that cannot serve:
-//! Ashlar does not promise to survive that.
+//! A lost disk counts as in sync until the control plane learns of the loss, and a corrupt disk until the bad bytes are
+//! read. If faults took out the other replicas before that, only replicas that cannot serve would remain, which Ashlar
+//! does not guarantee to survive.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
@@ -27,7 +27,7 @@ pub(crate) struct FaultBudget {
 }
 
 impl SimFault {
-    /// The nodes that a fault makes unreachable for others, and for how long, unless it is all nodes.
+    /// The nodes that a fault makes unreachable, and for how long, unless it affects all nodes.
     fn takes(&self) -> (Vec<NodeId>, Duration) {
         let node = |host: &SimHost| match host {
             SimHost::Node(node) => Some(*node),
@@ -85,7 +85,7 @@ impl World {
             })
     }
 
-    /// Whether a fault leaves a complete replica of each chunk that counts on one.
+    /// Whether a fault leaves a complete replica of each chunk that needs one.
     pub(crate) fn may_strike(&self, fault: &SimFault) -> bool {
         let (taken, _) = self.taken_by(fault);
         let counts_less = |config: &&ChunkConfig| {
@@ -115,7 +115,7 @@ impl World {
         }
     }
 
-    /// Whether this run loses nothing beyond the promise.
+    /// Whether this run has no loss beyond the guarantees.
     fn lost_nothing(&self) -> bool {
         !self.lost.is_drawn()
     }

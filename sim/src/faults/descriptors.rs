@@ -20,7 +20,7 @@ pub(crate) struct Descriptors {
 }
 
 impl World {
-    /// Lets a process run out of descriptors for so long.
+    /// Exhausts a process's descriptors for `length`.
     pub(crate) fn no_descriptors(&mut self, host: SimHost, length: Duration) {
         let until = self.descriptors.gone.entry(host).or_default();
         *until = (*until).max(self.now + length);
@@ -30,7 +30,7 @@ impl World {
         self.schedule_in(length, SimEvent::Fault(SimFault::Descriptors { host }));
     }
 
-    /// Ends that, unless a later fault of this kind lasts longer.
+    /// Ends the fault, unless a later one of this kind lasts longer.
     pub(crate) fn descriptors_again(&mut self, host: SimHost) {
         let now = self.now;
         if self.descriptors.gone.get(&host).is_none_or(|until| *until > now) {
@@ -58,7 +58,7 @@ impl World {
         lacks
     }
 
-    /// Whether a process is paused or out of descriptors: its kernel accepts connections, and nobody answers.
+    /// Whether a process is paused or out of descriptors: its kernel accepts connections, but it does not respond.
     pub(crate) fn is_mute(&mut self, host: SimHost) -> bool {
         self.is_paused(host) || self.lacks_descriptor(host)
     }

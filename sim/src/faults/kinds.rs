@@ -13,15 +13,15 @@ pub enum FaultKind {
     CrashMember,
     /// All processes die at once and come back.
     CrashAll,
-    /// Two nodes lose each other on one network, one way or both.
+    /// Two nodes are cut off from each other on one network, in one direction or both.
     CutNodes,
     /// A node is cut off from all nodes and members, on both networks. The client still reaches it.
     Isolate,
-    /// The client loses a node.
+    /// The client is cut off from a node.
     CutClient,
-    /// A node loses a member.
+    /// A node is cut off from a member.
     CutMember,
-    /// Two members lose each other.
+    /// Two members are cut off from each other.
     CutMembers,
     /// Messages are lost, and their connections with them.
     Loss,
@@ -227,7 +227,7 @@ impl FaultKind {
         }
     }
 
-    /// Warnings and errors that it causes: parts of their text. All others break a rule.
+    /// Substrings of the warnings and errors that it causes. Any other such line is a violation.
     pub(crate) const fn lines(self) -> &'static [&'static str] {
         match self {
             Self::FailReads => &["a read of the store failed", "Unreadable", "Repaired"],
@@ -307,7 +307,7 @@ impl FaultKind {
             | Self::Drift => 1,
             // These are in effect during the whole run if they are enabled.
             Self::Loss | Self::SeveralVolumes | Self::AddNode | Self::RealChunks | Self::Bulk => 0,
-            // These have times of their own.
+            // These have their own schedules.
             Self::FullStores
             | Self::Salvage
             | Self::ManyChunks
@@ -342,8 +342,8 @@ impl Kinds {
     pub const NONE: Self = Self(0);
     /// Every kind.
     pub const ALL: Self = Self(u64::MAX);
-    /// The kinds that every other seed has. The rest change a whole run, and are drawn more rarely and last: with
-    /// these alone, a seed runs as if there were no others.
+    /// The kinds that each occur in half of the seeds. The rest change a whole run, and are drawn last and more rarely,
+    /// so a seed with only the common kinds runs as if the rest did not exist.
     pub const COMMON: Self = Self((1 << FaultKind::RealChunks as u64) - 1);
 
     /// The set with one more kind.

@@ -1,6 +1,6 @@
-//! Loads that a swarm draws in place of the usual one, for its first volume. All have chunks of the real size.
+//! Alternative workloads that a swarm draws for its first volume. All use the real chunk size.
 //!
-//! They make fewer requests than the usual load, and those overlap less often. So only some seeds have one.
+//! They issue fewer requests than the usual load, with less overlap, so only some seeds use one.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
@@ -21,7 +21,7 @@ const OF_REAL_CHUNKS: ClientLoad = ClientLoad {
     ..ClientLoad::USUAL
 };
 
-/// More than a slow link carries in a second is in flight.
+/// Keeps more data in flight than a slow link carries in a second.
 const BULK: ClientLoad = ClientLoad {
     depth: 64,
     hot_blocks: 8_192,

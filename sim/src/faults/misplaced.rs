@@ -1,9 +1,9 @@
-//! A disk that is put into another node (N52).
+//! A disk that is moved to another node (N52).
 //!
-//! The node that lost the disk comes back with an empty one. The node that got the disk cannot start: a store has
-//! its node's id in the superblock, and another node refuses it (tested in `node/src/store`). The node retries
-//! until the disk is removed. The disk then goes back to its own node, beside the new one. What it holds is out of
-//! date by then, and the zone updates it or gives it up.
+//! The node that lost the disk comes back with an empty one. The node that got the disk cannot start: the superblock
+//! holds the owning node's id, and other nodes reject the store (tested in `node/src/store`). The node retries until
+//! the disk is removed. The disk then returns to its own node, next to the new one. Its content is out of date by then,
+//! and the zone updates or discards it.
 
 use crate::faults::SimFault;
 use crate::net::SimHost;
@@ -15,7 +15,7 @@ use ashlar_env::rng::Rng;
 use ashlar_types::{NodeId, StartNumber, StoreId};
 use std::time::Duration;
 
-/// Time after which a process is started again that could not start, or whose disk was taken.
+/// Restart delay for a process that failed to start or whose disk was taken.
 const RESTART: Duration = Duration::from_secs(1);
 
 /// A disk in a wrong node.

@@ -13,7 +13,7 @@ use ashlar_types::NodeId;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Wait before a paused process is checked again by something that needs it.
+/// Retry interval for actions that need a paused process.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(40);
 
 /// Longest pause of each class: shorter and longer than a beat, a lease, a heartbeat's time-out, and the time-out

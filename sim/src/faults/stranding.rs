@@ -1,7 +1,7 @@
-//! A loss that a salvage mends, among the other faults of a swarm: a node dies, its replicas become stale, and the
-//! nodes that are left in sync are lost. An operator salvages the volume, and they come back with empty disks.
+//! A swarm fault that requires a salvage: a node dies, its replicas become stale, and the remaining in-sync nodes are
+//! lost. An operator salvages the volume, and the lost nodes come back with empty disks.
 //!
-//! Unlike the losses of `beyond.rs` it leaves a replica of every chunk, so the zone must be whole again in the end.
+//! Unlike the losses in `beyond.rs`, it leaves a replica of every chunk, so the zone must recover fully.
 
 use crate::faults::SimFault;
 use crate::faults::kinds::FaultKind;
@@ -12,7 +12,7 @@ use ashlar_types::{ChunkConfig, NodeId, ReplicaId, StaleInfo};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Wait between two looks for the moment of the loss.
+/// Polling interval while waiting for a suitable moment.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
 /// How long the first node is away: long enough to leave the in-sync set, too short for a search.
 const AWAY: Duration = Duration::from_millis(2_500);
@@ -20,8 +20,8 @@ const AWAY: Duration = Duration::from_millis(2_500);
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl World {
-    /// Loses all in-sync replicas of the first chunk if a salvage can mend that now. Otherwise kills one of them, so
-    /// that it can later.
+    /// Loses all in-sync replicas of the first chunk if a salvage can recover it now. Otherwise kills one of them, to
+    /// make that possible later.
     pub(crate) fn strand(&mut self) {
         let Some(first) = self.watch.configs().next() else { return };
         let holders: Vec<NodeId> = first.in_sync.iter().map(|replica| replica.node).collect();
@@ -34,7 +34,7 @@ impl World {
                 self.end_node(node, ProcessExit::Killed);
             }
             let wait = self.draw_fault_time(WAIT_MAX);
-            // Not as a fault: those are dropped when the time with faults is over.
+            // Not scheduled as a fault, because those are dropped when the fault phase ends.
             return self.schedule_in(wait, SimEvent::SalvageAgain);
         }
         if holders.len() > 2 && holders.iter().all(|node| self.is_up(*node)) {

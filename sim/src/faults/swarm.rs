@@ -20,9 +20,9 @@ const PAIRED_AWAY_MAX: Duration = Duration::from_secs(3);
 const DRAW_AGAIN: Duration = Duration::from_millis(50);
 /// Most attempts to draw a target that is allowed.
 const DRAWS_MAX: u32 = 30;
-/// One seed in so many has each of the other loads.
+/// One seed in this many has each of the alternative loads.
 const LOAD_ONE_IN: u64 = 16;
-/// One seed in so many looks for a moment for a salvage.
+/// One seed in this many tries to provoke a salvage.
 const SALVAGE_ONE_IN: u64 = 6;
 
 /// The enabled kinds of a seed, and their frequency.

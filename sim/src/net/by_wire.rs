@@ -1,10 +1,11 @@
-//! A map by wire. Each message looks into several, and a zone of a hundred nodes has twenty thousand wires.
+//! A hash map keyed by wire. Each message does several lookups, and a zone of a hundred nodes has twenty thousand
+//! wires.
 
 use super::SimWire;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-/// Its order means nothing: whoever goes through it sorts what they find, unless the order has no effect.
+/// Iteration order is arbitrary: callers must sort, unless the order has no effect.
 pub(super) type ByWire<V> = HashMap<SimWire, V, BuildHasherDefault<WireHasher>>;
 
 impl Hash for SimWire {
@@ -13,7 +14,7 @@ impl Hash for SimWire {
     }
 }
 
-/// Spreads the number of a wire with one multiplication.
+/// Hashes a wire's key with one multiplication.
 #[derive(Debug, Default)]
 pub(super) struct WireHasher(u64);
 

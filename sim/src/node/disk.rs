@@ -138,7 +138,7 @@ impl DiskFaults {
             || self.stale.as_ref().is_some_and(|(until, _)| now < *until)
     }
 
-    /// What lies in the place of a block instead of what was written there.
+    /// The wrong content stored in place of a block.
     pub(crate) fn given(&self, chunk: ChunkId, block: u32) -> Option<Bytes> {
         self.wrong.get(&(chunk, block)).cloned().flatten()
     }

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Longest time until the dialler notices a broken connection.
 const NOTICE_MAX: Duration = Duration::from_millis(400);
-/// Between two attempts to dial.
+/// Longest redial interval.
 const REDIAL_MAX: Duration = Duration::from_millis(150);
 
 /// Bytes of a message on a wire: its content and a small header.
@@ -144,7 +144,7 @@ impl World {
         let turned_away = !cannot && !self.is_off(to) && self.net.turns_away(self.now, wire.to);
         let refused = turned_away || peer.is_none() && !dark;
         match peer.filter(|_| !dark) {
-            // The kernel accepts the connection, and nobody answers the hello.
+            // The kernel accepts the connection, but the hello gets no reply.
             Some(_) if self.is_mute(SimHost::Node(to)) => {
                 self.schedule_in(LOOK_AGAIN, SimEvent::Dial { from, to, network, life });
             }

@@ -11,8 +11,8 @@ pub(crate) const ROOM_USUAL: u64 = 1 << 40;
 /// Capacity in a zone that a node will join: a chunk is more than half of the difference that is allowed between
 /// nodes.
 const ROOM_LITTLE: u64 = 16 * CHUNK_BYTES_FLOOR;
-/// The same with chunks of the real size. Beside small ones, no move may help nodes that are nearly two of them
-/// apart: that must be allowed.
+/// Likewise with the real chunk size. When mixed with small chunks, no move may be able to help nodes that differ by
+/// nearly two large ones, so that difference must be allowed.
 const ROOM_OF_REAL_CHUNKS: u64 = 20 * CHUNK_BYTES_MIN;
 
 impl World {
@@ -61,7 +61,7 @@ impl World {
         (most - least) * 1_000_000 <= room * SPREAD_MAX
     }
 
-    /// Measures by how many chunks the nodes differ that are primary of most and of fewest.
+    /// Measures the difference between the highest and lowest number of primaries per node.
     pub(crate) fn note_primaries(&mut self) {
         let Some(state) = self.control.state() else { return };
         let led = || state.nodes().map(|node| state.primaries_on(node.node));

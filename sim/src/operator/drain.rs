@@ -1,5 +1,5 @@
-//! Drains of nodes, and removals of those that are off for good. In the end a drained node must hold nothing, not even
-//! replicas that wait to be erased. One that was removed is a new node if it comes back.
+//! Node drains, and removal of permanently offline nodes. In the end a drained node must hold nothing, not even
+//! replicas awaiting erasure. A removed node that comes back counts as a new node.
 
 use crate::node::SimNode;
 use crate::world::{SimEvent, World};
@@ -145,7 +145,7 @@ impl World {
         !named && !erasing && core.is_none_or(|core| core.reports().count() == 0)
     }
 
-    /// The progress of drains by the zone's status, and the replicas that wait to be erased, for people.
+    /// Human-readable drain progress from the zone's status, and the replicas awaiting erasure.
     pub(crate) fn what_holds_drains(&mut self) -> String {
         let request = Request::ListNodes(v1::ListNodesRequest::default());
         let listed = match self.ask_until_done(&request) {
@@ -172,7 +172,7 @@ impl World {
     }
 }
 
-/// Whether the zone refuses it for now.
+/// Whether the rejection is temporary.
 const fn is_refusal(reason: Reason) -> bool {
     matches!(reason, Reason::CopiesAtRisk | Reason::NoNewHome)
 }

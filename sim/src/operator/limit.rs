@@ -1,4 +1,4 @@
-//! An operator limits how the zone makes replicas again. The limit is cleared when the faults end.
+//! An operator limits the rebuilding of replicas. The limit is cleared when the faults end.
 
 use crate::world::{SimEvent, World};
 use ashlar_controlplane::member::{Reply, Request};
@@ -10,10 +10,10 @@ use std::time::Duration;
 /// Wait between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
-/// What an operator wants.
+/// A limit that an operator requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LimitRequest {
-    /// Each node searches so often in a second.
+    /// Searches per second and node.
     Searches(u32),
     /// The nodes that have joined get no new replicas.
     CloseNodes,

@@ -142,7 +142,7 @@ impl World {
         self.attached(name, volume, next);
     }
 
-    /// Ends the clients of deleted volumes: nobody will answer them.
+    /// Stops the clients of deleted volumes, whose requests will never be answered.
     pub(crate) fn end_clients_without_volume(&mut self) {
         for client in 0..self.clients.len() {
             let known = &mut self.clients[client];

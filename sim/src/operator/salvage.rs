@@ -1,9 +1,8 @@
-//! An operator's salvage, and which content may be older afterwards.
+//! An operator's salvage, and the content that it may roll back.
 //!
-//! The operator sees which nodes are down, and confirms that those are fenced that prevent chunks from being
-//! served. The simulation knows for each block what may be lost: a replica that leaves the in-sync set has
-//! everything that was acknowledged or read by then. If it takes over by a salvage, reads of its chunk may return
-//! that content, and reads of other chunks may not.
+//! The operator sees which nodes are down, and confirms that those blocking a chunk are fenced. The simulation knows
+//! for each block what may be lost: a replica that leaves the in-sync set has everything acknowledged or read by then.
+//! If a salvage makes it primary, reads of its chunk may return that older content, but reads of other chunks may not.
 
 use crate::checker::CellVersions;
 use crate::node::{ProcessExit, SimNode};
@@ -93,7 +92,7 @@ impl World {
         let Request::SalvageVolume(_) = request else { return false };
         let is_stranded = !self.stranded_on().is_empty();
         match result {
-            // A chunk whose stale replica was away at that moment is left.
+            // The salvage skips a chunk whose stale replica was down at that moment.
             Ok(_) if is_stranded => {
                 self.salvages.turn += 1;
                 self.schedule_in(NEXT_CALL, SimEvent::SalvageAgain);
@@ -101,7 +100,7 @@ impl World {
             Ok(_) => {
                 self.tally.note("salvages");
                 self.salvages.asking = false;
-                // The former client goes on writing, and must not be heard.
+                // The former client keeps writing, and must be rejected.
                 self.reattach(FORMER_WRITES_FOR);
                 self.end_stranding();
             }

@@ -1,11 +1,11 @@
-//! An operator looks at the status while faults last. Counts what it says of nodes.
+//! An operator polls the status during faults. Counts the node diagnoses in it.
 
 use crate::world::World;
 use ashlar_controlplane::member::Request;
 use ashlar_proto::v1;
 
-/// What the status says of a node that lives and that others do not reach, and the count of each. `docs/networks.md`
-/// quotes these sentences.
+/// Status messages about a live but unreachable node, and the counter for each. `docs/networks.md` quotes these
+/// sentences.
 const SENTENCES: [(&str, &str); 3] = [
     ("most of its peers cannot reach it", "nodes called cut off"),
     (
@@ -25,7 +25,7 @@ impl World {
         self.ask(Request::GetStatus(v1::GetStatusRequest::default()));
     }
 
-    /// Counts the nodes of which each is said. The highest count of all looks is kept.
+    /// Counts the nodes with each diagnosis, and keeps the maximum over all polls.
     pub(crate) fn note_status(&mut self, status: &v1::GetStatusResponse) {
         let dead = status.nodes.iter().filter(|node| node.state() == v1::NodeState::Dead).count();
         self.tally.measure("nodes called dead", dead as u64);

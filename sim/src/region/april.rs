@@ -8,10 +8,10 @@ use crate::run::SimOptions;
 use ashlar_types::Time;
 use std::time::Duration;
 
-/// The rule that a call breaks which fails in another zone. Here such calls are counted.
+/// The rule violated by a call that fails in another zone. Here such calls are only counted.
 const FAILED_ELSEWHERE: &str = "fault in another zone";
 
-/// Runs the outage, and as much after it as there is to see.
+/// Runs the outage and the recovery.
 pub(crate) fn replay(
     options: &SimOptions,
     april: April,
@@ -23,7 +23,7 @@ pub(crate) fn replay(
     if april.protections.headroom
         && let Some(zone) = region.zones.get_mut(STRUCK)
     {
-        // Not before: with and without it, the zone is as full when the outage begins.
+        // Enabled only now, so that the zone is equally full at the start of the outage with and without headroom.
         zone.world.control.keep_headroom();
     }
     let begun = region.begin_calls(april);
@@ -36,7 +36,7 @@ pub(crate) fn replay(
             calm = region.seen.calls().len();
         }
         let Some(zone) = region.zones.get_mut(STRUCK) else { break };
-        // Nothing is left to happen before: only its clock moves on.
+        // No earlier events remain, so this only advances the zone's clock.
         zone.world.step(now);
         zone.world.act_in_april(april, second);
         let seen = zone.world.sample(second);
@@ -92,8 +92,8 @@ impl SimRegion {
         begun
     }
 
-    /// Runs until then, and goes on after calls that failed in other zones. Returns how many did. Any other broken
-    /// rule ends the run.
+    /// Runs until `until`, tolerating calls that fail in other zones, and returns their number. Any other violation
+    /// ends the run.
     fn run_on(&mut self, until: Time, broken: &mut Vec<String>) -> u64 {
         let mut failed = 0;
         loop {

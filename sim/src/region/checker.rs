@@ -1,12 +1,12 @@
 //! Checks that faults in one zone do not affect the others (invariant 8, I8, I14).
 //!
-//! - `fault in another zone`: a call between zones without faults fails; a list, or a look for a name,
-//!   fails, names a zone that is up as unreachable, or takes longer than the wait for one zone; the
-//!   slowest hundredth of calls, or of reads and writes, takes more than 1.2 times as long as in the
-//!   same seed without the fault (and longer by more than [`NOISE`], if the zone with faults asks the
-//!   others: then their rng fall differently); or, if it does not, anything at all is different there.
-//! - `call without an end`: a call has neither answer nor error when its caller's time is up.
-//! - `zone not reached again`: faults have stopped, the zone has a leader, and calls still fail.
+//! - `fault in another zone`: a call between healthy zones fails; a list or lookup by name fails, reports a healthy
+//!   zone as unreachable, or takes longer than the per-zone timeout; the p99 latency of calls, or of reads and writes,
+//!   is more than 1.2 times that of the same seed without the fault (and higher by more than [`NOISE`] if the faulty
+//!   zone calls the others, which changes their random draws); or, if it does not call them, anything at all differs
+//!   there.
+//! - `call without an end`: a call has neither a reply nor an error at its deadline.
+//! - `zone not reached again`: faults have stopped and the zone has a leader, but calls still fail.
 
 use super::callers::FinishedCall;
 use super::{STRUCK, SimRegion, SimZone};
@@ -23,7 +23,7 @@ use std::time::Duration;
 const SLACK: Duration = Duration::from_millis(250);
 /// A recovered zone must be reached again so long before the last calls.
 const REACHED_WITHIN: Duration = Duration::from_secs(4);
-/// Difference by other random delays: messages within a zone take up to 8 ms.
+/// Tolerance for different random delays: messages within a zone take up to 8 ms.
 const NOISE: Duration = Duration::from_millis(10);
 /// Least number of calls for comparing the slowest ones.
 const SAMPLES_MIN: usize = 200;
@@ -69,7 +69,7 @@ impl HealthyZoneStats {
 }
 
 impl SimRegion {
-    /// Judges a call that has ended.
+    /// Checks a finished call.
     pub(super) fn check_call(&mut self, done: &FinishedCall) {
         let answered = done.answer.is_ok();
         self.tally.note(if answered { "calls answered" } else { "calls not answered" });
@@ -90,7 +90,7 @@ impl SimRegion {
         }
     }
 
-    /// Judges a list of all zones, or a look-up by name in all zones.
+    /// Checks a list of all zones, or a lookup by name in all zones.
     fn judge_of_all(&mut self, done: &FinishedCall) {
         let missing = match &done.answer {
             Ok(Reply::ListVolumes(reply)) => &reply.unreachable_zones,
@@ -181,31 +181,31 @@ pub(super) fn compare(
     broken
 }
 
-/// How much slower the slowest hundredth is, if by more than a fifth and by more than this time.
+/// The p99 slowdown, if it exceeds both a fifth and `noise`.
 fn slower(with: &[Duration], without: &[Duration], noise: Duration) -> Option<String> {
     if with.len().min(without.len()) < SAMPLES_MIN {
         return None;
     }
-    // Other random delays make other requests slow, and a hundredth is few of them.
+    // Different random delays make different requests slow, and the p99 rests on few samples.
     let calm = if noise.is_zero() { p99(without) } else { p99_at_most(without) };
     let (with, without) = (p99(with), calm);
     let much = with.as_nanos() * 10 > without.as_nanos() * 12 && with > without + noise;
     much.then(|| format!("the slowest hundredth takes {with:?}, and {without:?} without the fault"))
 }
 
-/// How long the slowest hundredth takes at least; zero if there is none.
+/// The p99 latency; zero if there are no samples.
 pub(super) fn p99(of: &[Duration]) -> Duration {
     slowest(of, of.len() / 100)
 }
 
-/// The most that [`p99`] may be by chance, if the same happens again: as many slower requests as there are once in
-/// forty times.
+/// Upper confidence bound on [`p99`] for a repeated run: allows for a number of slower requests that occurs once in
+/// forty runs.
 fn p99_at_most(of: &[Duration]) -> Duration {
     let usual = of.len() / 100;
     slowest(of, usual.saturating_sub(2 * usual.isqrt()))
 }
 
-/// How long the slowest took after so many slower ones; zero if there is none.
+/// The highest latency after skipping the `after` slowest; zero if there is none.
 fn slowest(of: &[Duration], after: usize) -> Duration {
     let mut sorted = of.to_vec();
     sorted.sort_unstable();

@@ -1,6 +1,6 @@
-//! A call within the zone that it is for. The member that got it passes it to the leader, and repeats it while
-//! there is no leader, as long as that is safe. `controlplane/src/calls.rs` does the same over sockets, and learns
-//! of a new leader a little earlier.
+//! A call inside its target zone. The receiving member forwards it to the leader, and retries while there is no leader,
+//! as long as that is safe. `controlplane/src/calls.rs` does the same over sockets, and learns of a new leader slightly
+//! earlier.
 
 use super::gateway::CallOrigin;
 use super::{CallReply, RegionEvent, SimRegion};
@@ -40,7 +40,7 @@ impl SimRegion {
         self.ask_member(local);
     }
 
-    /// Gives it to the member that got it.
+    /// Passes the call to the receiving member.
     pub(super) fn ask_member(&mut self, id: u64) {
         if let Some(local) = self.locals.get_mut(&id) {
             local.leader = None;
@@ -61,13 +61,13 @@ impl SimRegion {
         zone.world.schedule(now, SimEvent::Control(event));
     }
 
-    /// It reaches the leader.
+    /// The forwarded call reaches the leader.
     pub(super) fn forwarded(&mut self, id: u64, leader: u64) {
         let Some(local) = self.locals.get(&id) else { return };
         let (from, to) = (SimHost::Member(local.member), SimHost::Member(leader));
         let Some(zone) = self.zones.get(local.zone) else { return };
         if zone.world.is_cut_between(from, to) {
-            // Nobody answers before the deadline.
+            // No reply arrives before the deadline.
             return;
         }
         if zone.world.control.is_running(leader) {
@@ -139,7 +139,7 @@ impl SimRegion {
         }
     }
 
-    /// It has reached its deadline.
+    /// The call has reached its deadline.
     pub(super) fn local_ends(&mut self, id: u64) {
         let late = Status::deadline_exceeded("no answer in time");
         self.local_done(id, Err(late));

@@ -59,13 +59,13 @@ pub struct SimScenario {
     pub(crate) room_bytes: Option<u64>,
     /// Bandwidth of a host per network in bytes per second, if it matters.
     pub(crate) network_bytes: Option<u64>,
-    /// The same of the replication network, if that differs.
+    /// Bandwidth of the replication network, if different.
     pub(crate) replication_bytes: Option<u64>,
     /// Nodes know these bandwidths.
     pub(crate) ceilings: bool,
     /// Length of a scrub cycle, if nodes scrub at all.
     pub(crate) scrub: Option<Duration>,
-    /// How long a stale replica or a silent learner is waited for, if not as briefly as in a swarm.
+    /// How long to wait for a stale replica or a silent learner, instead of a swarm's short window.
     pub(crate) readopt_window: Option<Duration>,
     pub(crate) load: ClientLoad,
     pub(crate) steps: Vec<ScenarioStep>,
@@ -196,20 +196,20 @@ pub struct SimScenarioError {
     what: String,
 }
 
-/// All scenarios, in order of their names.
+/// All scenarios, sorted by name.
 ///
 /// # Errors
-/// If one of the embedded files cannot be read: a test holds that none is.
+/// If an embedded file is invalid. A test checks that none is.
 pub fn scenarios() -> Result<&'static [SimScenario], SimScenarioError> {
     static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| FILES.iter().map(|(name, file)| text::read(name, file)).collect());
     all.as_deref().map_err(Clone::clone)
 }
 
-/// The scenario of a name, or of a file whose name ends in `.toml`.
+/// Looks up a scenario by name, or loads it from a file if the name ends in `.toml`.
 ///
 /// # Errors
-/// If there is none, with the names there are; if the file cannot be read.
+/// If the name is unknown (the error lists the known ones), or the file cannot be read.
 pub fn scenario(name: &str) -> Result<&'static SimScenario, String> {
     if name.ends_with(".toml") {
         return scenario_of_file(name);

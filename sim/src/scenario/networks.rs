@@ -1,11 +1,11 @@
-//! The table of `docs/networks.md`: what becomes of a node whose paths to all others are up, slow, lossy, one-way or
-//! down, on each of its two networks. There is a scenario for each of the 25 cells, which holds the zone to exactly
-//! what the page says. `states.rs` has the paths between two nodes alone.
+//! The table in `docs/networks.md`: the outcome for a node whose paths to all others are up, slow, lossy, one-way or
+//! down on each of its two networks. Each of the 25 cells has a scenario that checks exactly what the page states.
+//! `states.rs` covers the paths between just two nodes.
 //!
-//! Where nodes know what their networks carry, other things become of two cells, which have scenarios of their own.
+//! Two cells have different outcomes when nodes know their network capacities, and have separate scenarios.
 //!
-//! The zone has three nodes, the fewest that are possible. So each node holds every chunk and is primary of one of
-//! three, which says how many roles have to change; and each outcome needs the votes of both others.
+//! The zone has the minimum of three nodes. So each node holds every chunk and is primary of one of the three, which
+//! fixes how many roles have to change, and each outcome needs the votes of both other nodes.
 
 use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;
@@ -13,7 +13,7 @@ use std::sync::OnceLock;
 /// States, and the fault that makes each.
 const STATES: [(&str, &str); 5] = [
     ("up", ""),
-    // Up to 82 ms on the way.
+    // Up to 82 ms one way.
     ("slow", "fault = 'slow-wires'\namount = 10\nmbit = 10"),
     ("lossy", "fault = 'lose-packets'\namount = 50"),
     // What the node sends is lost.
@@ -24,11 +24,11 @@ const STATES: [(&str, &str); 5] = [
 /// Load, with little overlap: otherwise requests would wait for each other rather than for a network.
 const LOAD: &str = "[load]\nper-second = 40\nhot-blocks = 40\nblocks-max = 2\n";
 
-/// An operator looks from the beginning of the faults until shortly before their end.
+/// An operator polls the status from the start of the faults until shortly before their end.
 const LOOKS: &str = "[[step]]\nfault = 'look-at-status'\nat = '1s'\nbusy = false\ntimes = 22\n\
                      every = '250ms'\n";
 
-/// What becomes of the node.
+/// The outcome for the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CellOutcome {
     /// Nothing.
@@ -111,7 +111,7 @@ fn read(
          replication network {replication}: {name}'\n\
          faults = ['N18', 'N19']\nnodes = 3\nstorm = '10s'\n{LOAD}{steps}{LOOKS}"
     );
-    // Made once for the life of the process, as those of files are.
+    // Leaked once per process, like the names of file scenarios.
     let name = Box::leak(format!("node-networks-{primary}-{replication}").into_boxed_str());
     let mut scenario = text::read(name, &text)?;
     let expect = &mut scenario.expect;
@@ -127,11 +127,11 @@ fn read(
     Ok(scenario)
 }
 
-/// All cells of the table, row by row: a row for each state of the primary network. What becomes of the node comes
-/// last in `about`, after a colon.
+/// All cells of the table, with one row per state of the primary network. `about` ends with the outcome for the node,
+/// after a colon.
 ///
 /// # Errors
-/// If one of them cannot be read: a test holds that none is.
+/// If a scenario is invalid. A test checks that none is.
 pub fn truth_table() -> Result<&'static [SimScenario], SimScenarioError> {
     static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| {
@@ -142,8 +142,9 @@ pub fn truth_table() -> Result<&'static [SimScenario], SimScenarioError> {
     all.as_deref().map_err(Clone::clone)
 }
 
-/// States of the primary network that data leaves, if the replication network is up and nodes know what both carry: the
-/// fault that makes each, and how often pairs may change their network meanwhile. A lossy one seems to be down at times.
+/// States of the primary network that move data to the replication network, if that is up and nodes know both
+/// capacities: the fault for each, and how often pairs may switch networks meanwhile. A lossy network appears down at
+/// times.
 const LEFT: [(&str, &str, u64); 2] = [
     ("slow", "fault = 'slow-wires'\namount = 1\ndelay = '105ms'", 8),
     ("lossy", "fault = 'lose-packets'\namount = 40", 60),
@@ -177,10 +178,10 @@ fn read_left(
     Ok(scenario)
 }
 
-/// The cells that differ where nodes know what their networks carry.
+/// The cells that differ when nodes know their network capacities.
 ///
 /// # Errors
-/// If one of them cannot be read: a test holds that none is.
+/// If a scenario is invalid. A test checks that none is.
 pub fn truth_table_with_ceilings() -> Result<&'static [SimScenario], SimScenarioError> {
     static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| LEFT.into_iter().map(read_left).collect());

@@ -14,7 +14,7 @@ use ashlar_types::{ChunkId, ChunkIndex, NodeId, Time};
 use serde::Deserialize;
 use std::time::Duration;
 
-/// A moment of the protocol, of the first chunk.
+/// A protocol event of the first chunk that can trigger a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum ProtocolTrigger {
@@ -62,12 +62,12 @@ impl Script {
         Self { steps: steps.to_vec(), waiting, moments: Vec::new(), over: false }
     }
 
-    /// Whether the steps have ended.
+    /// Ends the scenario.
     pub(crate) const fn end(&mut self) {
         self.over = true;
     }
 
-    /// Steps that have not occurred as often as they should, for people.
+    /// Human-readable list of steps that occurred less often than required.
     fn unreached(&self) -> Vec<String> {
         let text = |waiting: &WaitingStep| {
             let step = self.steps.get(waiting.step);
@@ -329,7 +329,7 @@ impl World {
     }
 }
 
-/// What a step makes of wires.
+/// The wire impairment that a step applies.
 fn impairment_of(step: &ScenarioStep) -> Impairment {
     match step.verb {
         StepVerb::LoseOnWires => Impairment { loss_one_in: step.amount, ..Impairment::NONE },

@@ -1,19 +1,19 @@
-//! The states that the two networks between a primary and a secondary can be in (design.md section 5):
-//! up, slow, lossy, one-way or down, each with each. One scenario for every two of them.
+//! The states of the two networks between a primary and a secondary (design.md section 5): up, slow, lossy, one-way or
+//! down. There is one scenario per combination.
 //!
-//! Slow is twenty times the usual delay: up to 164 ms on the way. A network on which beats are
-//! answered later than 450 ms after they were sent counts as down.
+//! Slow is twenty times the usual delay: up to 164 ms one way. A network with a beat round trip above 450 ms counts as
+//! down.
 //!
-//! | primary network | replication network | what becomes of it |
+//! | primary network | replication network | outcome |
 //! |---|---|---|
-//! | up, slow | any | nothing: nobody is replaced, slow is not dead |
-//! | lossy, one-way, down | up, slow | the pair uses the replication network and returns; nobody is replaced |
-//! | lossy, one-way, down | lossy, one-way, down | the secondary may be removed, and comes back; no more than these two changes of a chunk |
+//! | up, slow | any | no replica is replaced: slow is not dead |
+//! | lossy, one-way, down | up, slow | the pair falls back to the replication network and returns; no replica is replaced |
+//! | lossy, one-way, down | lossy, one-way, down | the secondary may be removed and comes back; at most these two changes per chunk |
 
 use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;
 
-/// States, and the steps that make them; of a network that is up there is nothing to make.
+/// States, and the steps that cause them. "Up" needs none.
 const STATES: [(&str, Option<&str>); 5] = [
     ("up", None),
     ("slow", Some("fault = 'slow-wires'\namount = 20")),
@@ -22,7 +22,7 @@ const STATES: [(&str, Option<&str>); 5] = [
     ("down", Some("fault = 'cut'")),
 ];
 
-/// A state in which a pair can go on over that network.
+/// Whether a pair can keep using a network in this state.
 fn carries(state: &str) -> bool {
     matches!(state, "up" | "slow")
 }
@@ -42,22 +42,22 @@ fn read(
     (replication, makes_replication): (&str, Option<&str>),
 ) -> Result<SimScenario, SimScenarioError> {
     let steps = step("primary", makes_primary) + &step("replication", makes_replication);
-    // Gone and back again.
+    // One removal and one return.
     let changes = if carries(primary) || carries(replication) { 0 } else { 2 };
     let text = format!(
         "about = 'Between primary and secondary: the primary network {primary}, the replication \
          network {replication}.'\nfaults = ['N18', 'N19']\nstorm = '14s'\n{steps}\
          [expect.at-most]\n\"most role changes of a chunk\" = {changes}\n"
     );
-    // Made once for the life of the process, as those of files are.
+    // Leaked once per process, like the names of file scenarios.
     let name = Box::leak(format!("networks-{primary}-{replication}").into_boxed_str());
     text::read(name, &text)
 }
 
-/// All of them but the one in which both networks are up.
+/// All combinations except both networks up.
 ///
 /// # Errors
-/// If one of them cannot be read: a test holds that none is.
+/// If a scenario is invalid. A test checks that none is.
 pub fn network_states() -> Result<&'static [SimScenario], SimScenarioError> {
     static ALL: OnceLock<Result<Vec<SimScenario>, SimScenarioError>> = OnceLock::new();
     let all = ALL.get_or_init(|| {

@@ -88,10 +88,9 @@ pub(crate) enum StepVerb {
     Reattach,
     /// The client's process dies and comes back under its own attachment.
     RestartClient,
-    /// An operator requests a salvage, and confirms that nodes are fenced that are down and prevent chunks from
-    /// being served.
+    /// An operator requests a salvage, and confirms that the down nodes that block chunks are fenced.
     Salvage,
-    /// An operator looks at the status. What it says of nodes is counted (`operator/status.rs`).
+    /// An operator polls the status. Its node diagnoses are counted (`operator/status.rs`).
     LookAtStatus,
     /// An operator lets each node search `amount` times a second, until the next limit or the end of the faults.
     LimitSearches,
@@ -113,8 +112,8 @@ pub(crate) enum StepVerb {
     JumpClock,
     /// The disk of a member is lost. The member is removed, and another one added.
     ReplaceMember,
-    /// All other members are lost for ever. After `for` an operator rescues the zone with this one, and states that
-    /// nodes are fenced that never come back.
+    /// All other members are lost permanently. After `for`, an operator rescues the zone from this one, and declares
+    /// the permanently lost nodes fenced.
     LoseOtherMembers,
     /// The monotonic clock of a node runs `amount` per mille fast.
     Drift,
