@@ -29,16 +29,16 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long one member may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// Time for all members together to say how the zone is, for one who asks all the time.
+/// Total timeout across all members for one status poll.
 const LOOK_WITHIN: Duration = Duration::from_secs(3);
 
-/// Time for a call. An election of members takes about a second, the start of a container longer.
+/// Timeout of a call. A leader election takes about a second, a container start longer.
 const CALL_WITHIN: Duration = Duration::from_secs(30);
 
-/// Interval between questions about a state that is awaited.
+/// Polling interval while waiting for a state.
 const ASK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How a run attaches its volumes. A reader does so beside whoever has the volume attached.
+/// Options for attaching a run's volumes. A reader coexists with the current attachment.
 pub(crate) fn client(reader: bool) -> VolumeOptions {
     VolumeOptions { client_name: "ashlar chaos".to_owned(), reader, ..VolumeOptions::default() }
 }
@@ -48,14 +48,14 @@ pub(crate) fn client(reader: bool) -> VolumeOptions {
 pub(crate) struct NodesByRole {
     /// The primary.
     pub(crate) primary: u32,
-    /// The others with an up-to-date replica.
+    /// The other nodes with an in-sync replica.
     pub(crate) secondaries: Vec<u32>,
-    /// Writes wait while there are fewer up-to-date replicas.
+    /// Writes wait while fewer replicas are in sync.
     pub(crate) copies_min: usize,
 }
 
 impl NodesByRole {
-    /// All nodes with an up-to-date replica.
+    /// All nodes with an in-sync replica.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = u32> {
         std::iter::once(self.primary).chain(self.secondaries.iter().copied())
     }
@@ -67,7 +67,7 @@ pub(crate) struct ZoneApi {
     zone: String,
     endpoints: Vec<String>,
     client: ControlPlaneClient,
-    /// Numbers of the members that took part whenever the zone was found whole.
+    /// Members that were participating whenever the zone was found healthy.
     pub(crate) members: BTreeSet<u64>,
 }
 
@@ -120,10 +120,10 @@ impl ZoneApi {
         self.status_with(CallLimits { within, each }).await
     }
 
-    /// The same for one who asks all the time. A member that stands still leaves time for the others.
+    /// The status, for frequent polling. A hung member leaves time to try the others.
     ///
     /// # Errors
-    /// If no member answers at once.
+    /// If no member answers promptly.
     pub(crate) async fn look(&mut self) -> anyhow::Result<v1::GetStatusResponse> {
         self.status_with(CallLimits { within: LOOK_WITHIN, each: EachWithin::HalfOfRest }).await
     }
@@ -139,15 +139,15 @@ impl ZoneApi {
         answer.await.map_err(explain)
     }
 
-    /// Waits until every node is up, every chunk has all its replicas, and the members take part that did when this was
-    /// last found, for as long as `steady` without a break. Returns the moment since when that is so, or `None` after
-    /// `within`.
+    /// Waits until the zone has been continuously healthy for `steady`: every node is up, every chunk has all its
+    /// replicas, and the members that participated when it was last healthy do so again. Returns when that period
+    /// began, or `None` after `within`.
     pub(crate) async fn whole(&mut self, within: Duration, steady: Duration) -> Option<Instant> {
         let deadline = Instant::now() + within;
         let mut since = None;
         while since.is_some() || Instant::now() < deadline {
             let asked = Instant::now();
-            // A zone without a leader gives no status, and is not whole.
+            // A zone without a leader returns no status, and is not healthy.
             let status = self.status(ANSWER_WITHIN).await.ok().filter(is_whole);
             let is_whole = status.is_some_and(|status| note_members(&mut self.members, &status));
             since = is_whole.then(|| since.unwrap_or(asked));
@@ -159,10 +159,10 @@ impl ZoneApi {
         None
     }
 
-    /// Waits until a node is up, or a member takes part.
+    /// Waits until a node is up, or a member participates.
     ///
     /// # Errors
-    /// If the zone does not say so within `within`.
+    /// If the status does not show that within `within`.
     pub(crate) async fn await_part(
         &mut self,
         role: &ProcessRole,
@@ -179,7 +179,7 @@ impl ZoneApi {
     /// Creates a volume; returns its id.
     ///
     /// # Errors
-    /// What the control plane refused, or that it did not answer.
+    /// If the control plane rejects the call or does not answer.
     pub(crate) async fn create_volume(
         &mut self,
         name: &str,
@@ -195,10 +195,10 @@ impl ZoneApi {
         self.create(CALL_WITHIN, request).await.map_err(explain)
     }
 
-    /// Asks whether a volume could be created, and changes nothing.
+    /// Dry run of a volume creation.
     ///
     /// # Errors
-    /// What the control plane refused, or that it did not answer within `within`.
+    /// If the control plane rejects the call or does not answer within `within`.
     pub(crate) async fn plan_volume(
         &mut self,
         size_bytes: u64,
@@ -228,10 +228,11 @@ impl ZoneApi {
         Ok(answer.await?.volume.unwrap_or_default().id)
     }
 
-    /// Asks for a volume that has no room. Returns whether it was refused for that; otherwise the zone was busy or silent.
+    /// Requests a volume that does not fit. Returns whether it was rejected for lack of space; otherwise the zone was
+    /// busy or did not answer.
     ///
     /// # Errors
-    /// If it is created, or refused without a reason.
+    /// If the volume is created, or rejected without a reason.
     pub(crate) async fn ask_for_too_much(
         &mut self,
         name: &str,
@@ -249,10 +250,10 @@ impl ZoneApi {
         }
     }
 
-    /// Grows a volume, and waits until it has the size.
+    /// Grows a volume, and waits until it has the new size.
     ///
     /// # Errors
-    /// What the control plane refused, that it did not answer, or that it takes too long.
+    /// If the control plane rejects the call or does not answer, or the wait times out.
     pub(crate) async fn grow_volume(&mut self, id: &str, size_bytes: u64) -> anyhow::Result<()> {
         let (volume, client_token) = (id.to_owned(), client_token());
         let request = v1::GrowVolumeRequest { volume, size_bytes, client_token, dry_run: false };
@@ -273,7 +274,7 @@ impl ZoneApi {
         self.await_until(id, |volume| volume.state() != v1::VolumeState::Creating).await
     }
 
-    /// Waits until the new chunks of a volume are served, which `is_ready` tells.
+    /// Waits until `is_ready` reports that the new chunks of a volume are served.
     async fn await_until(
         &mut self,
         id: &str,
@@ -295,10 +296,10 @@ impl ZoneApi {
         }
     }
 
-    /// Deletes a volume by its id or name, attached or not. One that does not exist is no error.
+    /// Deletes a volume by id or name, even if attached. A missing volume is not an error.
     ///
     /// # Errors
-    /// What the control plane refused, or that it did not answer.
+    /// If the control plane rejects the call or does not answer.
     pub(crate) async fn delete_volume(&mut self, volume: &str) -> anyhow::Result<()> {
         let request = v1::DeleteVolumeRequest {
             volume: volume.to_owned(),
@@ -326,7 +327,7 @@ impl ZoneApi {
         Ok(holders_in(&control.map(volume, &[], CALL_WITHIN).await?.map))
     }
 
-    /// The same of many volumes, by their ids; without those that are deleted by now.
+    /// Likewise for many volumes, keyed by id. Skips deleted volumes.
     ///
     /// # Errors
     /// If the control plane does not answer.
@@ -379,16 +380,17 @@ fn has_part(status: &v1::GetStatusResponse, role: &ProcessRole) -> bool {
     }
 }
 
-/// Adds the members that take part now to those that did. Returns whether all of these do that are still members.
+/// Adds the currently participating members to `known`. Returns whether every known member that was not removed
+/// participates.
 fn note_members(known: &mut BTreeSet<u64>, status: &v1::GetStatusResponse) -> bool {
     known.extend(status.members.iter().filter(|member| takes_part(member)).map(|member| member.id));
     status.members.iter().all(|member| takes_part(member) || !known.contains(&member.id))
 }
 
-/// Whether another member, or the same one later, may answer what this one did not.
+/// Whether the call is worth retrying, later or at another member.
 fn may_answer_elsewhere(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
-    // A member that ends in good order breaks connections by what HTTP/2 calls no error, and gRPC an internal one.
+    // A graceful shutdown closes connections with HTTP/2's NO_ERROR, which gRPC reports as an internal error.
     passing.contains(&status.code()) || is_broken(status)
 }
 

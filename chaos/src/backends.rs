@@ -1,4 +1,4 @@
-//! Running regions that faults are injected into: their processes, and how each is hurt.
+//! Running regions to inject faults into: their processes, and the backends that inject the faults.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -51,21 +51,21 @@ impl fmt::Display for BackendKind {
     }
 }
 
-/// What processes must have for some faults. `ashlar dev` gives them disks, clocks and releases when asked to.
+/// Prerequisites of some faults. On request, `ashlar dev` gives processes their own disks, clocks and releases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capabilities {
     /// A disk for each process.
     Disks,
     /// A wall clock for each process.
     Clocks,
-    /// This program reaches their network namespaces and limits: in containers only as root, on their host.
+    /// Access to the processes' network namespaces and limits. For containers, this needs root on their host.
     Access,
     /// Another release that each process can run.
     Releases,
 }
 
 impl Capabilities {
-    /// What a soak may use. Not releases: other scenarios may bar the way back to an earlier one (CHANGELOG.md).
+    /// Capabilities that a soak may use. Excludes releases: other scenarios may prevent a downgrade (CHANGELOG.md).
     pub(crate) const OF_SOAKS: [Self; 3] = [Self::Disks, Self::Clocks, Self::Access];
 }
 
@@ -88,10 +88,10 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// If there is no such process, or a tool fails.
     fn runs(&self, process: &str) -> anyhow::Result<bool>;
 
-    /// Adds to a fault what healing has to give back, and only the process itself can tell.
+    /// Completes a fault with the process's current values that healing has to restore.
     ///
     /// # Errors
-    /// If it cannot be found out.
+    /// If they cannot be read.
     fn complete(&self, injury: ProcessFault) -> anyhow::Result<ProcessFault> {
         Ok(injury)
     }
@@ -114,14 +114,14 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// If a tool fails.
     fn heal(&self, injury: &ProcessFault) -> anyhow::Result<()>;
 
-    /// Checks that a process has this, and that it can be hurt.
+    /// Checks that a process has this capability, and that faults can be injected into it.
     ///
     /// # Errors
-    /// What is missing.
+    /// Names what is missing.
     fn check(&self, process: &str, equipment: Capabilities) -> anyhow::Result<()>;
 }
 
-/// What a process is.
+/// The role of a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProcessRole {
     /// A storage node with its number.
@@ -148,7 +148,7 @@ pub struct RegionProcess {
     pub links: Vec<(FaultNetwork, IpAddr)>,
 }
 
-/// A region that runs.
+/// A running region.
 #[derive(Clone, Debug)]
 pub struct RunningRegion {
     /// Its kind.
@@ -177,10 +177,10 @@ impl RunningRegion {
         in_zone.filter(|process| matches!(process.role, ProcessRole::Node(_)))
     }
 
-    /// Checks that all processes of a zone have this, and that it can be hurt.
+    /// Checks that all processes of a zone have this capability, and that faults can be injected into them.
     ///
     /// # Errors
-    /// What is missing.
+    /// Names what is missing.
     pub fn check(&self, zone: &str, equipment: Capabilities) -> anyhow::Result<()> {
         let mut meant = self.processes.iter().filter(|process| process.zone == zone);
         meant.try_for_each(|process| self.backend.check(&process.name, equipment))
@@ -200,7 +200,7 @@ impl RunningRegion {
         Ok(false)
     }
 
-    /// Addresses of a zone's members, but for those that have none now.
+    /// Addresses of a zone's members, skipping those that currently have none.
     #[must_use]
     pub fn endpoints(&self, zone: &str) -> Vec<String> {
         let members = self.processes.iter().filter(|process| process.zone == zone);

@@ -10,10 +10,10 @@ use crate::faults::{Faults, blocking};
 use crate::run::ChaosError;
 use crate::undo::{UndoFile, UndoLog};
 
-/// Heals what a killed run has left, and deletes its volume. Returns what there was.
+/// Heals the faults left by a killed run, and deletes its volume. Returns what it found.
 ///
 /// # Errors
-/// [`ChaosError::Busy`] while a run goes on; [`ChaosError::Left`] if something stays.
+/// [`ChaosError::Busy`] during a run; [`ChaosError::Left`] if something cannot be undone.
 pub async fn clean(region: &RunningRegion) -> Result<UndoLog, ChaosError> {
     if !region.undo.exists() {
         return Ok(UndoLog::default());
@@ -28,7 +28,7 @@ pub async fn clean(region: &RunningRegion) -> Result<UndoLog, ChaosError> {
 pub(crate) async fn undo_all(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow::Result<()> {
     let all = faults.clone();
     let healed = blocking(move || all.heal_all()).await;
-    // Tried in any case; a fault that stays is the worse news.
+    // Always attempted, but an unhealed fault is the more important error.
     let deleted = delete_volumes(region, faults).await;
     healed.and(deleted)?;
     faults.record(|undo| undo.remove())
@@ -39,8 +39,7 @@ async fn delete_volumes(region: &RunningRegion, faults: &Arc<Faults>) -> anyhow:
     if volumes.is_empty() {
         return Ok(());
     }
-    // Whichever member answers sends the call to the zone that is in the id. By name, a volume is
-    // deleted only if every zone answers.
+    // Any member forwards the call to the zone named in the id. Deleting by name needs every zone to answer.
     let zones = region.zones();
     let endpoints = zones.iter().flat_map(|zone| region.endpoints(zone)).collect();
     let mut api = ZoneApi::new("", endpoints)?;

@@ -1,9 +1,8 @@
-//! Drills: a scenario on a region that people use, within limits that the operator sets.
+//! Drills: a scenario on a region in use, within limits set by the operator.
 //!
-//! Only the named processes are struck (`drill/scope.rs`). A drill begins if the zone is healthy
-//! (`drill/preview.rs`), and ends early when a limit is passed (`drill/rules.rs`, `drill/watch.rs`):
-//! then every fault is healed before anything else is done. The load has a volume of its own, as in
-//! every run. Volumes of other people are never written.
+//! Only the named processes are targeted (`drill/scope.rs`). A drill starts only if the zone is healthy
+//! (`drill/preview.rs`), and aborts when a limit is exceeded (`drill/rules.rs`, `drill/watch.rs`), healing every fault
+//! before anything else. As in every run, the load has its own volume. Other volumes are never written.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -36,7 +35,7 @@ use readers::Readers;
 use report::concluded;
 use rules::PassedLimit;
 
-/// Time for another zone to answer.
+/// Time allowed for another zone to answer.
 const OTHER_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
 /// What the operator allows.
@@ -75,7 +74,7 @@ pub enum DrillError {
         /// What it does, and what is allowed.
         why: String,
     },
-    /// The zone might not stand another fault.
+    /// The zone might not survive another fault.
     #[error("zone {zone} is not healthy enough: {why}")]
     NotHealthy {
         /// The zone.
@@ -94,11 +93,11 @@ impl From<anyhow::Error> for DrillError {
     }
 }
 
-/// Carries out a drill until its verdict, until a limit is passed, or until `stop` ends. Call it within a
-/// tokio runtime.
+/// Runs a drill until its verdict, until a limit is exceeded, or until `stop` completes. Call it within a tokio
+/// runtime.
 ///
 /// # Errors
-/// Why there is no result. A drill that was aborted has one.
+/// If there is no result. An aborted drill does have a result.
 pub async fn drill(
     region: &RunningRegion,
     scenario: &Scenario,
@@ -130,7 +129,7 @@ pub async fn drill(
             RunNotice::Load(load) if load.longest > rules.stall_max => {
                 let waited = seconds(load.longest);
                 let found = format!("a request to the drill's volume has waited for {waited}");
-                // If another alarm is there already, that one ends the drill.
+                // If another alarm is already pending, that one ends the drill.
                 alarm.try_send(PassedLimit::new(AbortLimit::Stall, found)).ok();
             }
             RunNotice::Load(_) | RunNotice::Round { .. } => {}
@@ -146,7 +145,7 @@ pub async fn drill(
         let noticed_seconds = began.elapsed().as_secs_f64();
         let abort = Abort { limit, found, noticed_seconds, healed_seconds: None, left: None };
         let abort = aborted.insert(abort);
-        // Before anything is said: a terminal may stand still.
+        // Heal before printing anything: the terminal may block.
         watch::heal(&faults, began, abort).await;
         tell(RunNotice::Event(abort.to_string()));
     };

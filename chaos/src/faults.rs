@@ -1,8 +1,7 @@
-//! Faults of single processes: each is injected, verified and healed, and heals when dropped.
+//! Faults of single processes: each is injected, verified and healed, and also heals on drop.
 //!
-//! What a fault does to a process is up to the backend. This file makes sure that every fault is on
-//! record before it strikes (`undo.rs`), and that none outlives its run. Everything here blocks, so
-//! tasks call it on threads for blocking work.
+//! The backend implements the faults. This module ensures that every fault is recorded before it is injected
+//! (`undo.rs`), and that none outlives its run. Everything here blocks, so tasks call it on blocking threads.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,7 +18,7 @@ mod kinds;
 pub use jump::ClockJump;
 pub use kinds::{Direction, DiskFault, Fault, FaultNetwork, Packets, ProcessFault, Resource};
 
-/// Time for a fault to take effect: an orderly stop in a container may take 20 s.
+/// Time allowed for a fault to take effect: a graceful stop in a container may take 20 s.
 const STRIKES_WITHIN: Duration = Duration::from_secs(30);
 
 /// Interval between checks.
@@ -97,7 +96,7 @@ impl Faults {
     /// If the process does not run or has this fault, or if the fault fails; whatever was done of it
     /// is healed then.
     pub fn inject(self: &Arc<Self>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
-        // Locked all the time, so that `heal_all` waits for it.
+        // Hold the lock throughout, so that `heal_all` waits for the injection.
         let mut state = self.state();
         if state.closed {
             bail!("the run is ending");
@@ -121,7 +120,7 @@ impl Faults {
 
     /// Whether a fault has taken effect.
     fn has_struck(&self, id: u64, injury: &ProcessFault) -> anyhow::Result<bool> {
-        // Locked all the time: to look may hurt, too. A disk that has room again is filled again.
+        // Hold the lock throughout: verifying may inject too, e.g. refill a disk that has free space again.
         let state = self.state();
         ensure!(state.open.contains_key(&id), "`{injury}` has ended");
         self.backend.has_struck(injury)
@@ -171,11 +170,11 @@ pub struct FaultGuard {
 }
 
 impl FaultGuard {
-    /// Waits until the fault has taken effect: the process is gone or suspended, has no network, its
-    /// network has lost a packet or let one wait, or its disk does not take a write.
+    /// Waits until the fault has taken effect: the process is gone, suspended or disconnected, a packet was dropped or
+    /// delayed, or its disk does not accept a write.
     ///
     /// # Errors
-    /// If it takes too long, the fault is healed meanwhile, or the backend cannot tell.
+    /// On timeout, if the fault is healed meanwhile, or if the backend cannot tell.
     pub fn verify(&self) -> anyhow::Result<()> {
         let deadline = Instant::now() + STRIKES_WITHIN;
         while !self.faults.has_struck(self.id, &self.injury)? {

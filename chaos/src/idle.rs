@@ -1,7 +1,7 @@
-//! A second client of a run's volume, which only reads, and rests while nodes are hurt.
+//! A second, read-only client of the run's volume, which stays idle during node faults.
 //!
-//! The load asks for the new primary as soon as the old one does not answer. This client asks nobody meanwhile, and
-//! believes afterwards what was true before: a node that has been replaced must not answer it.
+//! The load looks up the new primary as soon as the old one stops answering. This client sends nothing meanwhile, so it
+//! resumes with a stale map: a replaced primary must not answer it.
 
 use ashlar_client::Volume;
 use tokio::time::sleep;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use crate::record::{SharedRecord, is_in_doubt};
 use crate::workload::{BLOCKS, IDLE, PACE, read_block};
 
-/// Newest of the blocks written once that are read each time: some of them are in every chunk.
+/// Number of the newest write-once blocks read each time: enough to cover every chunk.
 const NEWEST: usize = 24;
 
 /// Reads at once, and again each time that the last fault of a node has ended.
@@ -36,8 +36,8 @@ pub(crate) async fn read_after_faults(volume: Volume, shared: SharedRecord) {
     }
 }
 
-/// What to read. The blocks written once come first: a former primary answers for the others only if no write to them
-/// waits there, and each read that waits makes the client look for the new one.
+/// The blocks to read, write-once blocks first: a former primary answers for the others only if no write to them is
+/// pending there, and each blocked read makes the client look for the new primary.
 fn blocks(shared: &SharedRecord) -> Vec<u64> {
     let record = shared.lock();
     let written = record.events.iter().rev().filter(|event| event.write && !is_in_doubt(event));
@@ -57,7 +57,7 @@ mod tests {
             let event = shared.begin(1, block, 1, true);
             shared.end(1, HistoryEvent { ended: event.began, ..event });
         }
-        // Nobody knows whether it was written.
+        // The outcome of this write is unknown.
         let event = shared.begin(1, BLOCKS + 3, 1, true);
         shared.end(1, event);
         let read = blocks(&shared);

@@ -1,12 +1,12 @@
-//! Failure injection for a region that runs: `ashlar chaos`.
+//! Fault injection for a running region: `ashlar chaos`.
 //!
-//! A run attaches a volume of its own, reads and writes it, injects the faults of a [`Scenario`]
-//! into the processes of a [`Region`], and judges what it saw: a [`Report`]. It knows nothing of the
-//! region's code and sees it as users do, through the API and the client library.
+//! A run attaches its own volume, reads and writes it, injects the faults of a [`Scenario`] into the processes of a
+//! [`Region`], and checks the results in a [`Report`]. It treats the region as a black box, through the API and the
+//! client library.
 //!
 //! [`Scenario`]: scenario::Scenario
-//! [`Region`]: backends::Region
-//! [`Report`]: report::Report
+//! [`Region`]: backends::RunningRegion
+//! [`Report`]: report::RunReport
 
 mod api;
 pub mod backends;

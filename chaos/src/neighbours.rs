@@ -1,4 +1,4 @@
-//! Calls to the other zones during a run: what happens in one zone must not be felt in another.
+//! Calls to the other zones during a run: faults in one zone must not affect another.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -11,20 +11,20 @@ use crate::api::ZoneApi;
 /// Pause between two calls to a zone.
 const PACE: Duration = Duration::from_millis(250);
 
-/// Time for a call, after which it counts as an error.
+/// Time allowed for a call, after which it counts as an error.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// What the calls to the other zones have shown.
+/// Results of the calls to the other zones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NeighbourCalls {
-    /// How long each took that was answered.
+    /// Latencies of the successful calls.
     pub(crate) took: Vec<Duration>,
-    /// The others, with zone and reason.
+    /// Failed calls, with zone and reason.
     pub(crate) errors: Vec<String>,
 }
 
 impl NeighbourCalls {
-    /// The time within which 99 of 100 calls were answered.
+    /// The p99 latency of the calls.
     pub(crate) fn p99(&self) -> Duration {
         let mut took = self.took.clone();
         took.sort_unstable();

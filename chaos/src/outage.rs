@@ -1,8 +1,8 @@
-//! A run on a full zone that loses many nodes at once, with another zone beside it.
+//! A run on a full zone that loses many nodes at once, next to a second zone.
 //!
-//! Before the faults, volumes take most of the zone (`fill.rs`), and some of them are in use (`load.rs`), as are some in
-//! the other zone (`neighbour.rs`). Somebody looks at the zone all the time (`poller.rs`). The steps are carried out as in
-//! every run. The verdict has the usual checks, and one for each limit of the scenario (`verdict.rs`).
+//! Before the faults, volumes fill most of the zone (`fill.rs`). Some of them are in use (`load.rs`), as are some in
+//! the other zone (`neighbour.rs`). The zone's status is polled throughout (`poller.rs`). The steps run as in any other
+//! run. The verdict has the usual checks, plus one for each limit of the scenario (`verdict.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -48,13 +48,13 @@ const IN_USE: u64 = 12;
 /// Volumes in use in the other zone.
 const IN_USE_BESIDE: u64 = 2;
 
-/// Rest of each writer between two requests: all together leave most of two cores to the nodes.
+/// Pause of each writer between requests, so that together they leave most of two cores to the nodes.
 const PACE: Duration = Duration::from_millis(200);
 
-/// How long the zone is watched once it has had its time to settle, which may be shorter.
+/// How long the zone is watched after its settling time, which may be shorter.
 const LATER: Duration = Duration::from_secs(5);
 
-/// Time for a call to the control plane.
+/// Time allowed for a call to the control plane.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
 /// The volumes of a run.
@@ -75,7 +75,7 @@ impl Volumes {
         self.in_use.iter().map(String::as_str).chain(idle).collect()
     }
 
-    /// Bytes that their copies lack, when so much was written into the chunks in use.
+    /// Bytes missing from their replicas, given what was written to the chunks in use.
     fn lacking_bytes(&self, placed: &[CopyCounts], written: &BTreeMap<u64, ChunkContent>) -> u64 {
         let of_volume = |(volume, copies): (usize, &CopyCounts)| {
             copies.lacking_bytes(|chunk| {
@@ -88,7 +88,7 @@ impl Volumes {
     }
 }
 
-/// Everything that there is before the first fault.
+/// The state set up before the first fault.
 #[derive(Debug)]
 struct OutageSetup {
     /// Addresses of the zone's control plane.
@@ -157,7 +157,7 @@ impl ScenarioRun<'_> {
         })
     }
 
-    /// Creates all volumes, and writes those that nobody will use.
+    /// Creates all volumes, and fills the idle ones.
     async fn fill(
         &self,
         api: &mut ZoneApi,
@@ -232,7 +232,7 @@ impl ScenarioRun<'_> {
         named.collect()
     }
 
-    /// Carries out the steps, and watches until the zone has had its time to settle.
+    /// Executes the steps, and watches until the zone has had its time to settle.
     async fn strike(
         &self,
         limits: &Outage,
@@ -263,7 +263,7 @@ impl ScenarioRun<'_> {
         Ok(OutageTimeline { lasted: began.elapsed(), strikes, whole_after, seen: looks.seen() })
     }
 
-    /// Reads and compares everything, and judges.
+    /// Reads and compares everything, and produces the verdict.
     async fn conclude(
         &self,
         limits: &Outage,
@@ -334,7 +334,7 @@ impl ScenarioRun<'_> {
     }
 }
 
-/// Adds to the usual checks what they do not know of.
+/// Adds the outage's own findings to the usual checks.
 fn amend(checks: &mut [CheckResult], lost: &[String], idle: usize, stall_without_copy: Duration) {
     for check in checks {
         match check.name {
@@ -372,7 +372,7 @@ fn ends_process(fault: FaultVerb) -> bool {
     fault.keeps_away() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
 }
 
-/// The longest request to volumes of which each chunk had a copy left, and to the others.
+/// The highest latency on volumes where every chunk kept a replica, and on the others.
 fn stalls(outcome: &LoadOutcome, volumes: &[CopyCounts]) -> (Duration, Duration) {
     let longest = |with_copy: bool| {
         let is_meant = |block| {

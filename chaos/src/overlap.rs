@@ -1,7 +1,7 @@
-//! Finds steps of a scenario that strike a process while it has the same fault.
+//! Finds scenario steps that inject a fault into a process that already has it.
 //!
-//! Only for processes that are named, or struck all together: which process has another role is known when the
-//! fault strikes, and `faults.rs` refuses it then.
+//! Covers only processes that are named, or targeted all together. Other roles are resolved at injection time, when
+//! `faults.rs` rejects the duplicate.
 
 use std::time::Duration;
 

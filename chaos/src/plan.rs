@@ -1,4 +1,4 @@
-//! What a run was told to do. Its report keeps it, so that the same can be done again.
+//! The parameters of a run. They are kept in its report, so that it can be replayed.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use crate::run::RunOptions;
 use crate::scenario::Scenario;
 
-/// Seeds that are drawn are below this: people read them out and type them.
+/// Upper bound for random seeds, so that they are easy to read out and type.
 pub(crate) const SEEDS: u64 = 1_000_000_000;
 
-/// What decides which faults strike and when, and what the load does.
+/// The inputs that determine the faults, their timing and the load.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunPlan {
-    /// Draws what the load reads and writes.
+    /// Seeds the load's reads and writes.
     pub seed: u64,
     /// Text of the scenario's file.
     pub scenario: String,
@@ -43,7 +43,7 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A seed that nobody has chosen.
+/// A random seed.
 #[must_use]
 pub fn new_seed() -> u64 {
     SeededRng::system().below(SEEDS)

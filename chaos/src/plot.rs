@@ -1,5 +1,5 @@
-//! Draws a run as SVG: completed requests and the longest wait over time, with the faults behind; and the part of a
-//! zone's volumes that is stuck.
+//! SVG plots of a run: completed requests and highest latency over time, with faults shaded; and the share of a zone's
+//! volumes that are stuck.
 
 use crate::report::{Injection, TimelinePoint, escape};
 

@@ -26,14 +26,14 @@ pub(crate) struct RunRecord {
     took_most: Duration,
     /// The tasks are to end.
     pub(crate) stopped: bool,
-    /// A disk is full: writes that need room there show what becomes of them.
+    /// A disk is full, so writes that allocate space should exercise it.
     pub(crate) needs_room: bool,
     /// How often the last fault of a node has ended.
     pub(crate) healed: u32,
 }
 
 impl RunRecord {
-    /// The longest time that a request has taken or waits.
+    /// Highest latency, including pending requests.
     pub(crate) fn longest(&self) -> Duration {
         self.waits().fold(self.took_most, Duration::max)
     }
@@ -54,19 +54,19 @@ impl RunRecord {
     }
 }
 
-/// Whether the request failed, so that nobody knows whether it has taken effect.
+/// Whether the request failed, so that its outcome is unknown.
 pub(crate) fn is_in_doubt(event: &HistoryEvent) -> bool {
     event.ended.saturating_duration_since(event.began) >= FOR_EVER
 }
 
-/// The load as it is now.
+/// The current state of the load.
 #[derive(Clone, Copy, Debug)]
 pub struct LoadStatus {
     /// Completed requests.
     pub requests: usize,
     /// How long the oldest request in progress has waited.
     pub waits: Duration,
-    /// The longest time that a request has taken or waits. A stall may begin and end between two looks.
+    /// Highest latency, including pending requests. A stall may begin and end between two polls.
     pub longest: Duration,
 }
 

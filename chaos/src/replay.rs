@@ -1,7 +1,7 @@
-//! Does again what a report says was done, and puts both verdicts beside each other.
+//! Replays the runs of a report, and compares the old and new verdicts.
 //!
-//! Faults strike at the same offsets, and the load has the same seed. Their targets are roles, which
-//! other processes may have by now.
+//! Faults occur at the same offsets, and the load has the same seed. Targets are roles, which may resolve to other
+//! processes by now.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::rounds::{Round, run_each};
 use crate::run::{ChaosError, RunNotice, RunOptions};
 use crate::scenario::{Scenario, ScenarioError};
 
-/// An earlier run, as its report tells of it.
+/// An earlier run, as recorded in its report.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EarlierRun {
     /// Name of the scenario, or its file.
@@ -28,7 +28,7 @@ pub struct EarlierRun {
     pub passed: bool,
     /// One check for each promise.
     pub checks: Vec<CheckBefore>,
-    /// What was to be done. Written once only, with the new result.
+    /// The run's plan. Serialized only once, with the new result.
     #[serde(skip_serializing)]
     plan: RunPlan,
 }
@@ -44,10 +44,10 @@ pub struct CheckBefore {
     pub found: String,
 }
 
-/// An earlier run that can be done again.
+/// An earlier run that can be replayed.
 #[derive(Clone, Debug)]
 pub struct Rerun {
-    /// What the report tells of it.
+    /// The run as recorded in the report.
     pub before: EarlierRun,
     scenario: Scenario,
     options: RunOptions,
@@ -56,10 +56,10 @@ pub struct Rerun {
 /// Why a report cannot be replayed.
 #[derive(Debug, Error)]
 pub enum ReplayError {
-    /// It is a page, or something else.
+    /// It is not JSON, e.g. an HTML report.
     #[error("it is not JSON: {0}")]
     NotJson(serde_json::Error),
-    /// It lacks something, or has it in another form.
+    /// A field is missing or malformed.
     #[error("{run}: {error}")]
     Unfit {
         /// Which run of the report.
@@ -67,7 +67,7 @@ pub enum ReplayError {
         /// What is missing, by name.
         error: serde_json::Error,
     },
-    /// Its scenario is none for this build.
+    /// Its scenario is invalid in this build.
     #[error(transparent)]
     Scenario(#[from] ScenarioError),
     /// A soak that was stopped early.
@@ -78,13 +78,13 @@ pub enum ReplayError {
 /// Result of a replay.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplayReport {
-    /// Whether all was done again, and every run passed.
+    /// Whether every run was replayed and passed.
     pub passed: bool,
     /// The runs, in order.
     pub rounds: Vec<ReplayResult>,
 }
 
-/// A run that was done again.
+/// A replayed run.
 #[derive(Clone, Debug, Serialize)]
 pub struct ReplayResult {
     /// The earlier result.
@@ -126,8 +126,8 @@ fn rerun(run: &str, report: &Value) -> Result<Rerun, ReplayError> {
     Ok(Rerun { before, scenario, options })
 }
 
-/// Does earlier runs again, until a verdict fails, all are done, or `stop` ends. Returns the result up
-/// to then, and why the last run has no verdict. Call it within a tokio runtime.
+/// Replays runs until a verdict fails, all are done, or `stop` completes. Returns the result so far, and the error if
+/// the last run has no verdict. Call it within a tokio runtime.
 pub async fn replay(
     region: &RunningRegion,
     reruns: Vec<Rerun>,

@@ -1,6 +1,6 @@
-//! Whether all replicas of a volume are equal, byte by byte, once its load is over.
+//! Checks that all replicas of a volume are byte-identical once its load has ended.
 //!
-//! Reads are served by primaries alone, so a replica that differs shows only when it takes over.
+//! Only primaries serve reads, so a diverged replica would otherwise show only when it takes over.
 
 use std::time::{Duration, Instant};
 
@@ -10,17 +10,17 @@ use tokio::time::{sleep, timeout};
 
 use crate::verdict::{CheckResult, check};
 
-/// Time for a comparison. Each node shows 16 MiB a second, which makes 32 s for the volume of a run that is full.
+/// Timeout of a comparison. Each node serves 16 MiB/s, so a run's fully written volume takes 32 s.
 const COMPARED_WITHIN: Duration = Duration::from_secs(120);
 
-/// Time for the flush before it.
+/// Time allowed for the flush before it.
 const FLUSHED_WITHIN: Duration = Duration::from_secs(30);
 
 /// Between two comparisons, while the scrub repairs.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Compares all replicas of a volume (by id or name) to which nobody writes, on the nodes of the zone whose control
-/// plane is at `endpoints`. Call it within a tokio runtime.
+/// Compares all replicas of an idle volume (by id or name) in the zone whose control plane is at `endpoints`. Call it
+/// within a tokio runtime.
 pub async fn replicas_equal(endpoints: &[String], volume: &str) -> CheckResult {
     match compare_all(endpoints, volume, COMPARED_WITHIN).await {
         Ok(Comparison { replicas: 0, .. }) => not_compared("the volume has no replica"),
@@ -29,7 +29,7 @@ pub async fn replicas_equal(endpoints: &[String], volume: &str) -> CheckResult {
     }
 }
 
-/// The same behind the last write of a load. The scrub has `repaired_within` to make them equal.
+/// Likewise after the last write of a load. The scrub has `repaired_within` to make the replicas equal.
 pub(crate) async fn equal_after_load(
     volume: &Volume,
     endpoints: &[String],
@@ -50,7 +50,7 @@ pub(crate) async fn equal_after_load(
     }
 }
 
-/// What nobody could compare may differ: that is no promise kept.
+/// Replicas that could not be compared may differ, so the check fails.
 pub(crate) fn not_compared(why: &str) -> CheckResult {
     let found = format!("not compared: {why}");
     CheckResult { passed: false, found, ..judge(&Comparison::default()) }

@@ -73,7 +73,7 @@ pub struct RunReport {
     /// What became of the zone and its neighbour; only if the scenario has an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<OutageReport>,
-    /// What it takes to do the same again.
+    /// The parameters needed to replay the run.
     pub plan: RunPlan,
 }
 
@@ -145,7 +145,7 @@ impl RunReport {
         page(&format!("ashlar chaos: {}", self.scenario), &self.content())
     }
 
-    /// What stands below the title of the page.
+    /// The page body below the title.
     pub(crate) fn content(&self) -> String {
         let mut page = format!(
             "<p>{}</p>\n<p>{} in zone {} ({}): {} requests in {:.0} s.</p>\n",

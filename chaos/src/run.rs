@@ -1,4 +1,4 @@
-//! One run: a volume with a load, a scenario, and a verdict. Whatever happens, everything is undone.
+//! One run: a volume under load, a scenario, and a verdict. Everything is undone, whatever the outcome.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,16 +29,16 @@ use crate::undo::UndoFile;
 use crate::verdict::{self, RunEvidence, judge};
 use crate::workload::{CHUNK_BYTES, LoadResults, VOLUME_BYTES, VerifiedLoad};
 
-/// Time for the first answer of the control plane.
+/// Time allowed for the first answer of the control plane.
 const REACHED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Time for a zone to be whole before a run: one that has just started needs some seconds.
+/// Timeout for the zone to be healthy before a run: a freshly started zone needs some seconds.
 const WHOLE_BEFORE: Duration = Duration::from_secs(60);
 
-/// Time for the last requests of the load, and for the detach call.
+/// Time allowed for the last requests of the load, and for the detach call.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
 
-/// Most searches of a node for places in a minute, and one more for each chunk of the zone.
+/// Most searches per node and minute, plus one for each chunk of the zone.
 const SEARCHES_MAX: u32 = 60;
 
 /// Interval between reports of the load.
@@ -53,7 +53,7 @@ pub struct RunOptions {
     pub at_least: Duration,
     /// Replaces the scenario's limit for the longest request.
     pub stall_max: Option<Duration>,
-    /// Draws what the load reads and writes; drawn itself if it is not given.
+    /// Seeds the load's reads and writes; random if not given.
     pub seed: Option<u64>,
     /// Every fault strikes this much later than in the scenario.
     pub delay: Duration,
@@ -66,7 +66,7 @@ pub struct RunOptions {
 pub enum RunNotice {
     /// Something has happened.
     Event(String),
-    /// The present load.
+    /// The current load.
     Load(LoadStatus),
     /// One of several runs begins, or has ended.
     Round {
@@ -99,7 +99,7 @@ pub enum ChaosError {
         /// Backends that have it.
         needs: String,
     },
-    /// The region's processes lack something of their own, or this process may not hurt it.
+    /// The region's processes lack a capability, or this process lacks the permission to use it.
     #[error("the scenario {scenario} hurts {equipment}: {why}")]
     Unequipped {
         /// Name of the scenario.
@@ -109,7 +109,7 @@ pub enum ChaosError {
         /// What is missing.
         why: String,
     },
-    /// The zone is not as the scenario needs it.
+    /// The zone does not meet the scenario's requirements.
     #[error("the scenario {scenario} does not fit this region: {why}")]
     Unfit {
         /// Name of the scenario.
@@ -127,7 +127,7 @@ pub enum ChaosError {
     Unreachable {
         /// Addresses of its members.
         endpoints: String,
-        /// What the last one said.
+        /// The error from the last one.
         why: String,
     },
     /// Replicas are missing before the first fault.
@@ -187,7 +187,7 @@ pub(crate) struct RunTarget<'a> {
     pub(crate) faults: &'a Arc<Faults>,
 }
 
-/// Takes the region for one run, if it is up and no other run has it.
+/// Locks the region for one run, if it is up and not in use by another run.
 pub(crate) async fn begin(region: &RunningRegion) -> Result<Arc<Faults>, ChaosError> {
     let Some((undo, left)) = UndoFile::open(&region.undo)? else { return Err(ChaosError::Busy) };
     if !left.is_empty() {
@@ -226,14 +226,14 @@ pub(crate) async fn run_at(
     concluded(outcome, undo_all(place.region, place.faults).await)
 }
 
-/// Ends when the user stops the run, but not while its volume is being created: a volume that is about to
-/// exist could not be found and deleted.
+/// Completes when the user stops the run, but not while its volume is being created: cleanup could not find a volume
+/// that does not exist yet.
 async fn stopped(stop: impl Future<Output = ()>, creating: &Mutex<()>) {
     stop.await;
     drop(creating.lock().await);
 }
 
-/// The result of a run once everything was undone, or not: that costs no verdict.
+/// The result of a run after cleanup. A failed cleanup does not discard the verdict.
 fn concluded(
     outcome: Result<RunReport, ChaosError>,
     undone: anyhow::Result<()>,
@@ -298,7 +298,7 @@ pub(crate) fn volume_name() -> String {
     format!("chaos-{}-{}", std::process::id(), SystemClock.wall_millis())
 }
 
-/// Reports the load for ever.
+/// Reports the load forever.
 pub(crate) async fn report_load(load: SharedRecord, notice: &dyn Fn(RunNotice)) -> Infallible {
     loop {
         notice(RunNotice::Load(load.load()));
@@ -391,7 +391,7 @@ impl ScenarioRun<'_> {
         (!others.is_empty()).then(|| Neighbours::watch(others))
     }
 
-    /// What carries out the steps. A role is one of the volume with this id.
+    /// The executor of the steps. Roles refer to the volume with this id.
     pub(crate) fn storm(
         &self,
         api: ZoneApi,

@@ -1,7 +1,7 @@
-//! Scenarios: which faults strike which processes, and when. Each is a TOML file.
+//! Scenarios: which faults hit which processes, and when. Each is a TOML file.
 //!
-//! Targets are roles, such as `primary`. They are looked up when the fault strikes, so a
-//! scenario fits regions of any size. This file only reads and checks; `storm.rs` carries out.
+//! Targets are roles, such as `primary`, resolved at injection time, so a scenario fits regions of any size. This
+//! module only parses and validates; `storm.rs` executes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub struct Scenario {
     pub nodes_min: usize,
     /// Set if the run fills the zone first, and watches all of it.
     pub outage: Option<Outage>,
-    /// Hard uses of the zone beside the usual load.
+    /// Stress workloads in addition to the usual load.
     #[serde(default)]
     pub side_loads: Vec<SideLoad>,
     /// The faults.
@@ -61,7 +61,7 @@ pub enum ScenarioError {
     /// No scenario has this name.
     #[error("there is no scenario {0:?}")]
     Unknown(String),
-    /// The file cannot be read, or says what is not possible.
+    /// The file is unreadable or invalid.
     #[error("scenario {name}: {why}")]
     Invalid {
         /// Name, or path of the file.
@@ -142,7 +142,7 @@ impl Scenario {
     pub fn backends(&self) -> Vec<BackendKind> {
         let all = [BackendKind::Compose, BackendKind::Netns, BackendKind::Processes];
         let has = |kind: &BackendKind| self.steps.iter().all(|step| step.runs_on(*kind));
-        // It starts a region of its own, which is never one of containers.
+        // It starts its own region, which never uses containers.
         let is_own = self.outage.is_some() && self.needs().contains(&Capabilities::Access);
         all.into_iter()
             .filter(has)
@@ -150,7 +150,7 @@ impl Scenario {
             .collect()
     }
 
-    /// What the processes of a region must have of their own.
+    /// The capabilities that the region's processes need.
     #[must_use]
     pub fn needs(&self) -> Vec<Capabilities> {
         let mut needs: Vec<Capabilities> = self.steps.iter().filter_map(FaultStep::needs).collect();
@@ -158,7 +158,7 @@ impl Scenario {
         needs
     }
 
-    /// Time for the scrub to repair what its faults have damaged.
+    /// Time allowed for the scrub to repair what its faults have damaged.
     pub(crate) fn repaired_within(&self) -> Duration {
         let damages = self.steps.iter().any(|step| step.fault == FaultVerb::FlipBits);
         if damages { self.whole_within } else { Duration::ZERO }
@@ -173,7 +173,7 @@ impl Scenario {
         }
     }
 
-    /// The same scenario with every step later. Their distances stay: the limits are made for them.
+    /// The same scenario with every step delayed. The intervals stay, because the limits depend on them.
     #[must_use]
     pub fn later(&self, by: Duration) -> Self {
         let mut later = self.clone();

@@ -1,7 +1,7 @@
-//! Side loads: hard uses of a zone that a scenario wants beside the run's own load, from before its first fault until
-//! the zone is whole again.
+//! Side loads: stress workloads that a scenario runs next to the main load, from before its first fault until the zone
+//! has recovered.
 //!
-//! Each has a volume of its own, works in rounds, and judges each round by itself.
+//! Each has its own volume, works in rounds, and verifies each round itself.
 
 use std::fmt;
 use std::time::Duration;
@@ -25,7 +25,7 @@ mod takeovers;
 
 use progress::SideLoadProgress;
 
-/// Time for the last rounds, and to compare the replicas.
+/// Time allowed for the last rounds, and to compare the replicas.
 const END_WITHIN: Duration = Duration::from_secs(120);
 
 /// A side load.
@@ -38,9 +38,9 @@ pub enum SideLoad {
     Overlaps,
     /// Trims and writes that overlap each other.
     Trims,
-    /// One client after the other grows a volume and takes it, often by force.
+    /// Successive clients grow a volume and take it over, often by force.
     Takeovers,
-    /// Callers that ask without a pause for a volume that has no room.
+    /// Callers that continuously request a volume that does not fit.
     Creates,
 }
 

@@ -1,7 +1,7 @@
-//! Drawn scenarios for hours, each at a drawn moment, on one region that lives on.
+//! Soak test: random scenarios at random moments, for hours, on one long-lived region.
 //!
-//! Everything is drawn from one seed. The same seed gives the same rounds on every region of the
-//! same kind and size, as long as the build has the same scenarios.
+//! Everything derives from one seed. The same seed gives the same rounds on every region of the same kind and size, as
+//! long as the build has the same scenarios.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ use crate::rounds::{Round, run_each};
 use crate::run::{ChaosError, RunNotice, RunOptions, zone_meant};
 use crate::scenario::{FaultTarget, Scenario};
 
-/// Faults strike up to this much later than in their scenario: other work of the region, such as
-/// beats and elections, is at another point then.
+/// Largest random delay of the faults, so that they hit different phases of the region's other work, such as beats and
+/// elections.
 const DELAY_MILLIS_MAX: u64 = 10_000;
 
 /// Result of a soak.
@@ -36,9 +36,9 @@ pub struct SoakReport {
     pub rounds: Vec<Round>,
 }
 
-/// Runs drawn scenarios, one at least, until `lasts` is over, a verdict fails, or `stop` ends; a run
-/// that has begun is finished. `options` are those of every run. Returns the result up to then, and why
-/// the last run has no verdict. Call it within a tokio runtime.
+/// Runs random scenarios, at least one, until `lasts` has passed, a verdict fails, or `stop` completes. A run that has
+/// begun is finished. `options` apply to every run. Returns the result so far, and the error if the last run has no
+/// verdict. Call it within a tokio runtime.
 pub async fn soak(
     region: &RunningRegion,
     lasts: Duration,
@@ -50,7 +50,7 @@ pub async fn soak(
     let began = Instant::now();
     let (rounds, ended) = match RandomRuns::new(region, seed, options) {
         Ok(draws) => {
-            // One in any case: on a loaded host, a short time may be over by now.
+            // Always run one: on a loaded host, a short duration may already have passed.
             let in_time = draws
                 .enumerate()
                 .take_while(|(round, _)| *round == 0 || began.elapsed() < lasts)
@@ -93,7 +93,7 @@ impl<'a> RandomRuns<'a> {
             Capabilities::OF_SOAKS.into_iter().filter(is_there).collect();
         let nodes = region.nodes(&zone).count();
         scenarios.retain(|scenario| {
-            // A full zone is nothing for the other scenarios.
+            // A full zone is unsuitable for the other scenarios.
             if scenario.outage.is_some() || nodes < scenario.nodes_min {
                 return false;
             }

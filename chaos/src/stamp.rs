@@ -1,8 +1,8 @@
-//! Content of test blocks: each says which block it is and which version, so that a reader notices
-//! lost, torn and misplaced writes.
+//! Content of test blocks. Each encodes its block number and version, so that a reader detects lost, torn and misplaced
+//! writes.
 //!
-//! A block consists of one word, repeated: the version in the upper 56 bits, the number of the block
-//! in the lower 8, without what does not fit there. A block that was never written is version 0.
+//! A block is one repeated word: the version in the upper 56 bits, and the block number, truncated, in the lower 8. An
+//! unwritten block is version 0.
 
 use thiserror::Error;
 
@@ -53,7 +53,7 @@ pub fn version_of(bytes: &[u8], block: u64) -> Result<u64, Damage> {
 /// The version that a load has written, of whichever block; `None` for other content.
 pub(crate) fn any_version_of(bytes: &[u8]) -> Option<u64> {
     let version = version_of(bytes, (*bytes.first()?).into()).ok()?;
-    // No run writes so often: this is some byte, repeated.
+    // No run reaches such a version: this is just a repeated byte.
     (1..1 << 40).contains(&version).then_some(version)
 }
 

@@ -1,7 +1,7 @@
-//! Carries out the steps of a scenario: finds the targets, injects the faults, and ends them in time.
+//! Executes the steps of a scenario: resolves the targets, injects the faults, and heals them on time.
 //!
-//! Every fault leaves a [`Injection`], with a problem if it had no effect or if its target was not in
-//! use: a run whose faults miss shows nothing, and fails.
+//! Every fault records an [`Injection`], with a problem if it had no effect or its target was not in use. A run whose
+//! faults miss proves nothing, and fails.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -23,25 +23,25 @@ mod inject;
 
 use inject::injuries;
 
-/// Time for a zone to have a process with the wanted role, such as a leader.
+/// Time allowed for a zone to have a process with the wanted role, such as a leader.
 const AIM_WITHIN: Duration = Duration::from_secs(20);
 
 /// Interval between looks for it.
 const AIM_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Time for a call to the control plane.
+/// Time allowed for a call to the control plane.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Longer than the zone needs to notice that a node is gone. Until then it still counts as up, so a
-/// zone that seems whole for a shorter time may not be.
+/// Longer than the zone needs to detect a dead node. Until then the node counts as up, so a zone that looks healthy for
+/// less time may not be.
 const STEADY: Duration = Duration::from_secs(3);
 
 /// The faults of a run.
 pub(crate) struct FaultSchedule<'a> {
     /// Its processes are the only ones that may be struck.
     pub(crate) region: &'a RunningRegion,
-    /// The zone may have others: a role counts in whichever chunk one of these has it. People use the zone,
-    /// so it has to be well again before each fault.
+    /// The zone may have other processes, so a role may be resolved in any chunk where one of these has it. The zone is
+    /// in use, so it must recover before each fault.
     pub(crate) is_drill: bool,
     pub(crate) scenario: &'a Scenario,
     pub(crate) faults: Arc<Faults>,
@@ -83,15 +83,15 @@ struct StruckTarget {
 }
 
 impl StruckTarget {
-    /// Whether a step strikes the same processes: another one of the same time, whatever the first has
-    /// changed, or a repetition that is to.
+    /// Whether a step reuses these targets: another step at the same time, whatever the first one changed, or a
+    /// repetition that keeps its target.
     fn is_for(&self, at: Duration, number: usize, step: &FaultStep) -> bool {
         (at == self.at && step.of == self.of) || (number == self.step && step.same_target)
     }
 }
 
 impl FaultSchedule<'_> {
-    /// Carries out the whole scenario, again and again until the load has run for `at_least`.
+    /// Executes the whole scenario, again and again until the load has run for `at_least`.
     pub(crate) async fn run(&mut self, at_least: Duration) {
         let mut outcome = self.round().await;
         while outcome.is_ok() && self.began.elapsed() < at_least {
@@ -126,9 +126,9 @@ impl FaultSchedule<'_> {
         Ok(())
     }
 
-    /// Before a drill strikes other processes at this time: waits until those that it struck are back with all
-    /// replicas, unless the scenario wants them away together. Otherwise a volume could lose a second replica while the
-    /// first one is still being filled.
+    /// Before a drill targets other processes, waits until the earlier targets are back with all replicas, unless the
+    /// scenario wants them down together. Otherwise a volume could lose a second replica while the first is still being
+    /// filled.
     async fn recover(
         &mut self,
         at: Duration,
@@ -154,8 +154,8 @@ impl FaultSchedule<'_> {
         for (at, number, step) in scenario.schedule() {
             self.heal(&mut open, Some(began + at)).await;
             sleep_until((began + at).into()).await;
-            // An earlier strike of the step may have taken effect late. It lasts its time all the
-            // same, and ends before the next one.
+            // An earlier injection of this step may have taken effect late. It still lasts its full time, and ends
+            // before the next one.
             let earlier = open.iter().filter(|fault| fault.step == number);
             if let Some(last) = earlier.map(|fault| fault.until).max() {
                 self.heal(&mut open, Some(last)).await;
@@ -165,7 +165,7 @@ impl FaultSchedule<'_> {
                 None => {
                     let asked = Instant::now();
                     self.recover(at, &found, &mut open).await?;
-                    // What follows keeps its distance.
+                    // Shift the later steps to keep their intervals.
                     began += asked.elapsed();
                     self.find(step.of, &mut open).await?
                 }
@@ -240,7 +240,7 @@ impl FaultSchedule<'_> {
         }
     }
 
-    /// Whether neither a process nor the control plane has another fault, which may hide that it works.
+    /// Whether the process and the control plane are free of other faults, which could hide that the process works.
     fn can_show_its_part(&self, process: &RegionProcess) -> bool {
         let needed = |one: &&RegionProcess| {
             *one == process || matches!(one.role, ProcessRole::Member { .. })
@@ -285,7 +285,7 @@ impl FaultSchedule<'_> {
                         restarted,
                         injected,
                     });
-                    // All tasks of the load may have paused when this process stood still for a moment.
+                    // All load tasks may have been idle if this process was briefly suspended.
                     let in_use = in_use || self.load.is_active();
                     (!in_use).then(|| "the volume was not in use".to_owned())
                 }
@@ -364,8 +364,8 @@ pub(crate) fn some_nodes(
     drawn
 }
 
-/// Those of the processes that have a role in one of the chunks. A scenario is about the roles of one
-/// chunk, so the one in which they have most of its roles comes first.
+/// The processes that have a role in one of the chunks. A scenario is about the roles of one chunk, so the chunk in
+/// which they hold most of its roles comes first.
 fn find_in(
     mut chunks: Vec<NodesByRole>,
     processes: &[&RegionProcess],
@@ -385,7 +385,7 @@ fn find_in(
     found.find(|found| !found.is_empty()).unwrap_or_default()
 }
 
-/// Waits until one of the faults is to end; for ever if there is none.
+/// Waits until one of the faults is to end; forever if there is none.
 async fn first_due(open: &[ActiveFault]) {
     match open.iter().map(|fault| fault.until).min() {
         Some(until) => sleep_until(until.into()).await,
@@ -427,7 +427,7 @@ mod tests {
     use std::net::TcpListener;
     use tokio::sync::Notify;
 
-    /// Carries out steps against a node 1 and a control plane that never answers, until so many faults
+    /// Executes steps against a node 1 and a control plane that never answers, until this many faults
     /// were healed in time; returns the strikes.
     async fn strikes(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
         strikes_of(false, fake, steps, healed_max).await

@@ -1,8 +1,8 @@
-//! The state file of a run: what has to be undone, should the run be killed.
+//! The state file of a run: what to undo if the run is killed.
 //!
-//! Each fault is on record before it is injected. The file has one JSON value per line and only
-//! grows, so a line that a crash or a full disk has cut short is about something that was not done.
-//! It is locked while a run or a cleaning works with it, and deleted when nothing is left to undo.
+//! Each fault is recorded before it is injected. The file is append-only with one JSON value per line, so a line
+//! truncated by a crash or a full disk describes something that was not done. It is locked during a run or cleanup, and
+//! deleted when nothing is left to undo.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -86,7 +86,7 @@ pub struct UndoFile {
     file: File,
     path: PathBuf,
     next: u64,
-    /// What the file says.
+    /// The parsed content of the file.
     left: UndoLog,
 }
 
@@ -208,8 +208,7 @@ pub(crate) mod tests {
     use crate::faults::Fault;
     use std::time::Duration;
 
-    /// Opens a file whose run has ended. Programs that other tests are starting share its lock for a
-    /// moment, until they run.
+    /// Opens a file whose run has ended. Child processes of other tests share its lock briefly, until they exec.
     pub(crate) fn open_again(path: &Path) -> (UndoFile, UndoLog) {
         for _ in 0..6_000 {
             if let Some(opened) = UndoFile::open(path).unwrap() {

@@ -1,4 +1,4 @@
-//! Judges a run: one check for each promise, from what the run has recorded.
+//! The verdict of a run: one check per guarantee, based on the run's record.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub(crate) struct RunEvidence {
     pub(crate) neighbours: Option<NeighbourCalls>,
 }
 
-/// Judges a run with the limits of its scenario.
+/// Checks a run with the limits of its scenario.
 pub(crate) fn judge(
     evidence: &RunEvidence,
     stall_max: Duration,

@@ -1,10 +1,8 @@
-//! Writers and readers on the volume of a run, and a record of all that they saw.
+//! Writers and readers on the run's volume, and the record of their requests.
 //!
-//! Each writer has blocks of its own and gives each write a higher version, so that `history.rs` can
-//! judge what the readers see. One more task writes each of the other blocks once and never again:
-//! where blocks are overwritten, the next write hides that one was lost. Requests are paced: a run
-//! shows how long requests wait, not how many a region can take, and the record of an hour must fit
-//! into memory.
+//! Each writer owns some blocks and gives each write a higher version, so that `history.rs` can check what the readers
+//! see. One more task writes each remaining block exactly once, because overwrites would hide a lost write. Requests
+//! are paced: a run measures latency, not throughput, and an hour's record must fit in memory.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,8 +20,7 @@ use crate::idle::read_after_faults;
 use crate::record::{RunRecord, SharedRecord};
 use crate::stamp::{self, BLOCK_BYTES};
 
-/// Size of the volume: more than a node's disk has room for when it is full, since a store takes some
-/// in advance.
+/// Size of the volume: more than still fits on a full disk, given that a store preallocates space.
 pub(crate) const VOLUME_BYTES: u64 = 8 * CHUNK_BYTES;
 
 /// Size of its chunks: the smallest that every zone accepts.
@@ -35,10 +32,10 @@ pub(crate) const BLOCKS: u64 = 24;
 /// Distance between them, which spreads them over all chunks.
 const STRIDE_BYTES: u64 = VOLUME_BYTES / BLOCKS / BLOCK_BYTES as u64 * BLOCK_BYTES as u64;
 
-/// All blocks, with those that are written once. They follow each other behind the first ones.
+/// All blocks, including the write-once blocks, which follow the overwritten ones.
 const BLOCKS_ALL: u64 = STRIDE_BYTES / BLOCK_BYTES as u64 * BLOCKS;
 
-/// Blocks of a part of a chunk. The first write to a part takes room for all of it.
+/// Blocks per part of a chunk. The first write to a part allocates all of it.
 const PART_BLOCKS: u64 = 256;
 
 /// Most blocks that one request reads at the end.
@@ -56,16 +53,16 @@ const ONCE: u64 = WRITERS + READERS;
 /// The last reads count as a task too.
 const LAST: u64 = ONCE + 1;
 
-/// The task of the client that rests (`idle.rs`).
+/// The task of the idle client (`idle.rs`).
 pub(crate) const IDLE: u64 = LAST + 1;
 
 /// Pause of a task after each request.
 pub(crate) const PACE: Duration = Duration::from_millis(5);
 
-/// Time for a block to be read when all faults are healed.
+/// Time allowed for a block to be read when all faults are healed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// The same, when others have taken that long.
+/// The minimum timeout, once earlier reads have used up that time.
 const READ_WITHIN_LEAST: Duration = Duration::from_secs(5);
 
 /// Everything that was seen of the volume.
@@ -117,8 +114,8 @@ impl VerifiedLoad {
         self.shared.clone()
     }
 
-    /// Puts a version from before the first write into a block of each kind behind the back of the
-    /// record. A run must notice both: for tests of the judgement.
+    /// Resets one block of each kind to its unwritten version, bypassing the record, to test that the verdict notices
+    /// both.
     pub(crate) async fn damage(&self) -> anyhow::Result<()> {
         for block in [0, BLOCKS] {
             let write = self.volume.write(offset(block), content(block, 0));
@@ -152,7 +149,7 @@ impl VerifiedLoad {
         let written = runs(self.shared.lock().events.iter().map(|event| event.block));
         for (first, count) in written {
             let read = read_blocks(&self.volume, &self.shared, LAST, first, count);
-            // Each of the others might take as long. What is not read counts as lost.
+            // Each remaining read might time out too. Unread blocks count as lost.
             let Ok(versions) = timeout(READ_WITHIN, read).await else { break };
             last.extend(versions);
         }
@@ -164,7 +161,7 @@ impl VerifiedLoad {
     }
 }
 
-/// Time for the next read, when those before have taken so long together.
+/// Time allowed for the next read, when those before have taken so long together.
 fn time_for_read(taken: Duration) -> Duration {
     READ_WITHIN.saturating_sub(taken).max(READ_WITHIN_LEAST)
 }
@@ -226,8 +223,7 @@ async fn write(volume: Arc<Volume>, shared: SharedRecord, task: u64, mut rng: Se
     }
 }
 
-/// Writes each of the other blocks once, until there are no more; once a disk is full, first those that
-/// need room there.
+/// Writes each remaining block once. When a disk is full, prefers blocks that allocate space there.
 async fn write_once(volume: Arc<Volume>, shared: SharedRecord, pace: Duration) {
     let mut usual = (BLOCKS..BLOCKS_ALL).filter(|block| !opens_part(*block));
     let mut apart = (BLOCKS..BLOCKS_ALL).filter(|block| opens_part(*block));
@@ -346,7 +342,7 @@ mod tests {
         let part = |block: &u64| offset(*block) / BLOCK_BYTES as u64 / PART_BLOCKS;
         let parts: BTreeSet<u64> = blocks.iter().map(part).collect();
         assert_eq!(parts.len(), blocks.len());
-        // Three of four parts are on each of four nodes, whose stores take 256 in advance.
+        // Each of four nodes holds three quarters of the parts, and its store preallocates 256.
         assert!(parts.len() * 3 / 4 > 256, "{}", parts.len());
     }
 

@@ -227,7 +227,7 @@ impl Scene {
         }
     }
 
-    /// Two nodes, reads under leases, a fail-over.
+    /// Two nodes, reads under leases, a failover.
     #[must_use]
     pub fn leases(large: bool) -> Self {
         Self {
@@ -278,7 +278,7 @@ impl Scene {
         }
     }
 
-    /// Reads that ask the secondaries, a fail-over.
+    /// Reads that ask the secondaries, a failover.
     #[must_use]
     pub fn reads(large: bool) -> Self {
         Self {

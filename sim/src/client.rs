@@ -46,7 +46,8 @@ pub(crate) struct SimClient {
     number: usize,
     core: VolumeCore,
     rng: SeededRng,
-    /// x
+    /// Draws which requests begin or end within a block, and where. A separate RNG, so that all other random numbers
+    /// of a seed are the same with and without such requests.
     cell_rng: SeededRng,
     settings: VolumeSettings,
     load: ClientLoad,

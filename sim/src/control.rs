@@ -477,7 +477,7 @@ impl World {
         }
     }
 
-    /// Gives a member an input, and carries out the outputs.
+    /// Gives a member an input, and executes the outputs.
     fn member_input(&mut self, id: u64, input: MemberInput) {
         let mut out = Vec::new();
         let now = self.now;

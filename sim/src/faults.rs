@@ -143,7 +143,7 @@ pub(crate) enum SimFault {
     NoDescriptors { host: SimHost, length: Duration },
     /// A process can open descriptors again, unless another such fault lasts longer.
     Descriptors { host: SimHost },
-    /// A node's disk is put into another node for so long. Both processes are restarted.
+    /// A node's disk is put into another node for the given time. Both processes are restarted.
     PutDisk { from: NodeId, into: NodeId, length: Duration },
     /// Disks of other nodes are removed from a node, and it is started.
     TakeDiskOut { node: NodeId },

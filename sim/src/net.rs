@@ -88,7 +88,7 @@ pub(crate) struct NetworkConditions {
     pub(crate) delay_min: Duration,
     /// Longest delay of a message.
     pub(crate) delay_max: Duration,
-    /// One message in so many is lost, and breaks its connection; 0: never.
+    /// One message in this many is lost, and breaks its connection; 0: never.
     pub(crate) loss_one_in: u64,
     /// Bytes per second that a host can send over the primary network. More is queued.
     pub(crate) bytes_per_second: u64,
@@ -100,7 +100,7 @@ pub(crate) struct NetworkConditions {
 #[derive(Clone, Copy, Debug)]
 struct Clog {
     until: Time,
-    /// It lasts longer than TCP's time-out, so the connection breaks. Otherwise everything arrives afterwards.
+    /// It lasts longer than TCP's timeout, so the connection breaks. Otherwise everything arrives afterwards.
     breaks: bool,
 }
 
@@ -111,7 +111,7 @@ pub(crate) struct Impairment {
     pub(crate) factor: u32,
     /// Additional delay.
     pub(crate) delay: Duration,
-    /// One message in so many is lost; 0: as on other wires.
+    /// One message in this many is lost; 0: as on other wires.
     pub(crate) loss_one_in: u64,
     /// One message in this many is lost and retransmitted, without breaking the connection; 0: none.
     pub(crate) resent_one_in: u64,
@@ -141,7 +141,7 @@ impl Impairment {
     }
 }
 
-/// TCP's time-out: how long a connection waits for an acknowledgement.
+/// TCP's timeout: how long a connection waits for an acknowledgement.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
 /// Initial TCP retransmission timeout; it doubles with each retry.
 const RESENT_AFTER: Duration = Duration::from_millis(200);
@@ -226,12 +226,12 @@ impl SimNet {
         connection
     }
 
-    /// The id of the present connection.
+    /// The id of the current connection.
     pub(crate) fn connection(&self, wire: SimWire) -> Option<u64> {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.connection)
     }
 
-    /// Packets with beats that were sent over the present connection, and those of them that were sent again.
+    /// Packets with beats that were sent over the current connection, and those of them that were sent again.
     pub(crate) fn sent_beats(&self, wire: SimWire) -> Option<(u32, u32)> {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.beats)
     }

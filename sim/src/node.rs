@@ -256,7 +256,7 @@ impl SimNode {
         self.stores.iter().all(|store| now >= store.disk.unreadable_until)
     }
 
-    /// The answer to a slow read: the present content.
+    /// The answer to a slow read: the current content.
     pub(crate) fn read_late(
         &self,
         now: Time,

@@ -68,7 +68,7 @@ enum RegionEvent {
     Again { local: u64 },
     /// A call within a zone has reached its deadline.
     LocalEnds { local: u64 },
-    /// An answer, or a time-out, reaches the caller.
+    /// An answer, or a timeout, reaches the caller.
     Heard { asker: CallOrigin, answer: CallReply },
     /// A call has waited in a bulkhead's queue for too long.
     WaitEnds { part: u64 },
@@ -268,7 +268,7 @@ impl SimRegion {
         least + least / 1_000 * u32::try_from(share).unwrap_or(0) * 3
     }
 
-    /// Carries out the events of all zones in order of time, until then.
+    /// Executes the events of all zones in order of time, until then.
     fn run_until(&mut self, until: Time) {
         while self.violations.is_empty() {
             let next = self.zones.iter().enumerate();
@@ -292,7 +292,7 @@ impl SimRegion {
         self.now = self.now.max(until);
     }
 
-    /// Carries out the next event of a zone, and its effects on calls.
+    /// Executes the next event of a zone, and its effects on calls.
     fn step(&mut self, index: usize, at: Time) {
         let Some(zone) = self.zones.get_mut(index) else { return };
         zone.world.step(at);

@@ -35,7 +35,7 @@ pub enum InjectedBug {
     None,
     /// Members acknowledge writes of lower epochs: there is no fence.
     IgnoreEpochs,
-    /// Members confirm a replaced primary as the present one: its reads may be stale.
+    /// Members confirm a replaced primary as the current one: its reads may be stale.
     ConfirmAlways,
     /// Primaries count a write as acknowledged by a secondary as soon as they send it.
     AcknowledgeEarly,

@@ -75,7 +75,7 @@ impl World {
         options.april.map_or(Ok(()), |april| self.fill_zone(april, options))
     }
 
-    /// Creates a volume with so many chunks and attaches it. Repeats failed calls.
+    /// Creates a volume with this many chunks and attaches it. Repeats failed calls.
     pub(crate) fn set_up_volume(
         &mut self,
         name: &str,

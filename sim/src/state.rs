@@ -70,7 +70,7 @@ fn parts(config: &ChunkConfig) -> String {
 }
 
 impl World {
-    /// The present state of everything.
+    /// The current state of everything.
     pub(crate) fn state(&self) -> StateDump {
         let mut state = StateDump::default();
         for (id, node) in &self.nodes {

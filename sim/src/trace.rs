@@ -18,7 +18,7 @@ pub(crate) struct Trace {
     digesting: bool,
     digest: u64,
     sink: Option<TraceSink>,
-    /// The state before the present event, if changes are logged.
+    /// The state before the current event, if changes are logged.
     before: Option<StateDump>,
 }
 

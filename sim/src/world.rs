@@ -216,7 +216,7 @@ impl World {
         self.queue.next_at()
     }
 
-    /// Carries out the next event; false when none is left before `until`.
+    /// Executes the next event; false when none is left before `until`.
     pub(crate) fn step(&mut self, until: Time) -> bool {
         let Some(at) = self.queue.next_at() else { return false };
         if at > until {
@@ -237,7 +237,7 @@ impl World {
         true
     }
 
-    /// Carries out an event, or keeps it if its process is paused.
+    /// Executes an event, or keeps it if its process is paused.
     pub(crate) fn carry_out(&mut self, event: SimEvent) {
         let host = event.host().or_else(|| self.caller_of(&event));
         if let Some(host) = host.filter(|host| self.is_paused(*host)) {
@@ -411,7 +411,7 @@ impl World {
         }
     }
 
-    /// Gives a node's core an input, and carries out the effects.
+    /// Gives a node's core an input, and executes the effects.
     pub(crate) fn input(&mut self, id: NodeId, input: node::NodeInput) {
         let now = self.now;
         let mut out = core::mem::take(&mut self.outbox);
@@ -478,7 +478,7 @@ impl World {
         }
     }
 
-    /// Begins a slow read, which returns the present content later. False if the disk is not slow.
+    /// Begins a slow read, which returns the current content later. False if the disk is not slow.
     fn reads_late(
         &mut self,
         node: NodeId,

@@ -1,10 +1,10 @@
-//! Clocks of its own for a process, which can jump or drift.
+//! Per-process clocks that can jump or drift.
 //!
-//! The library libfaketime stands between the process and the C library. To the wall clock it adds the
-//! seconds that a file names, which it reads again every second. Clocks that tell how time passes are
-//! as they were. `ashlar dev --clocks` starts its processes with it.
+//! libfaketime intercepts the process's calls to the C library. It offsets the wall clock by the seconds in a file,
+//! which it rereads every second. Monotonic clocks are unaffected. `ashlar dev --clocks` starts its processes with it.
 //!
-//! A drift is that of the clock of leases and time-outs. The process makes it itself, if a variable asks for it.
+//! Drift applies to the clock used for leases and timeouts. The process simulates it itself if an environment variable
+//! is set.
 
 use std::ffi::OsString;
 use std::fs;
@@ -17,24 +17,24 @@ use nix::unistd::Pid;
 use super::command;
 use crate::faults::ClockJump;
 
-/// The library for programs with threads, in a folder for libraries.
+/// The multi-threaded variant of the library, relative to a library directory.
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
-/// Variables with which the library is loaded and told what to do.
+/// Environment variables that load and configure the library.
 const VARIABLES: [&str; 3] = ["LD_PRELOAD=", "FAKETIME", "NO_FAKE_STAT="];
 
 /// The variable that names the file.
 pub(super) const FILE_VARIABLE: &str = "FAKETIME_TIMESTAMP_FILE";
 
-/// Where a process finds its time.
+/// Controls the clock of one process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClockControl {
-    /// The file with the seconds.
+    /// The file with the offset in seconds.
     pub file: PathBuf,
 }
 
 impl ClockControl {
-    /// What this host lacks for it; `None` if nothing.
+    /// The prerequisite that this host lacks, if any.
     #[must_use]
     pub fn missing() -> Option<&'static str> {
         if cfg!(target_feature = "crt-static") {
@@ -43,7 +43,7 @@ impl ClockControl {
         Self::library().is_none().then_some("this host has no libfaketime")
     }
 
-    /// The library, which a container needs at the same place.
+    /// Path of the library. A container needs it at the same path.
     #[must_use]
     pub fn library() -> Option<PathBuf> {
         let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
@@ -67,7 +67,7 @@ impl ClockControl {
         all
     }
 
-    /// Lets the clock jump to where it is so far ahead; without a jump, it is right.
+    /// Sets the clock's offset to `jump`; zero restores the correct time.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -75,7 +75,7 @@ impl ClockControl {
         replace(&self.file, &format!("{:+}\n", jump.seconds()))
     }
 
-    /// Makes it a clock without jump and drift, for the next start of its process.
+    /// Clears jump and drift for the next start of the process.
     ///
     /// # Errors
     /// If the file cannot be written.
@@ -89,7 +89,7 @@ impl ClockControl {
         self.file.with_extension("drift")
     }
 
-    /// Deletes what the library leaves in memory when its process is killed.
+    /// Deletes the shared memory that the library leaks when its process is killed.
     pub fn clean_up_after(process: u32) {
         for name in [format!("sem.faketime_sem_{process}"), format!("faketime_shm_{process}")] {
             fs::remove_file(Path::new("/dev/shm").join(name)).ok();
@@ -97,7 +97,7 @@ impl ClockControl {
     }
 }
 
-/// Writes a file in one step: a process may be reading it.
+/// Replaces a file atomically, because a process may be reading it.
 pub(super) fn replace(file: &Path, text: &str) -> anyhow::Result<()> {
     let what = || format!("write {}", file.display());
     let draft = file.with_extension("new");
@@ -111,16 +111,16 @@ pub(super) fn drifts(process: Pid) -> bool {
     environment.split(|byte| *byte == 0).any(|line| line.starts_with(DRIFT_VARIABLE.as_bytes()))
 }
 
-/// Whether the clock of a process has jumped: a program that is started with the same one tells.
+/// Whether a process's clock has jumped, checked by running a program with the same clock settings.
 pub(super) fn has_jumped(process: Pid, jump: ClockJump) -> anyhow::Result<bool> {
-    // A library that does not fit the image of a container is left out without an error.
+    // A library that is incompatible with the container image is silently skipped.
     let loaded =
         fs::read_to_string(format!("/proc/{process}/maps")).context("read its libraries")?;
     ensure!(loaded.contains("libfaketime"), "it has not loaded libfaketime");
     let path = format!("/proc/{process}/environ");
     let environment = fs::read(&path).with_context(|| format!("read {path}"))?;
     let environment = String::from_utf8_lossy(&environment);
-    // That one names memory which only its container has.
+    // Skip the variable that names shared memory private to the container.
     let is_meant = |line: &&str| {
         VARIABLES.iter().any(|name| line.starts_with(name)) && !line.starts_with("FAKETIME_SHARED=")
     };
@@ -129,7 +129,7 @@ pub(super) fn has_jumped(process: Pid, jump: ClockJump) -> anyhow::Result<bool> 
     let shown = command::run(&words, "")?;
     let shown: i64 = shown.trim().parse().context("read what `date` says")?;
     let right = i64::try_from(SystemClock.wall_millis() / 1_000)?;
-    // The program may have been slow: what is nearer counts.
+    // The program may have been slow, so take the nearer value.
     let ahead = shown.saturating_sub(right);
     Ok(ahead.abs_diff(jump.seconds()) < ahead.unsigned_abs())
 }

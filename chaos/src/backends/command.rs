@@ -6,13 +6,13 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, bail};
 
-/// Seconds for one command: an orderly stop of a container may take 20.
+/// Timeout of one command in seconds: a graceful container stop may take 20.
 const SECONDS_MAX: &str = "60";
 
 /// Runs a command with `input` on its standard input; returns its output.
 ///
 /// # Errors
-/// If it cannot be run, takes too long, or fails; then with what it said.
+/// If it cannot be run, times out, or fails. The error includes its output.
 pub(super) fn run(words: &[&str], input: &str) -> anyhow::Result<String> {
     let line = words.join(" ");
     let mut child = Command::new("timeout")
@@ -21,12 +21,12 @@ pub(super) fn run(words: &[&str], input: &str) -> anyhow::Result<String> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // Ctrl-C in the terminal is for this process alone, which heals with these commands.
+        // Ctrl-C must reach only this process, which needs these commands to heal.
         .process_group(0)
         .spawn()
         .with_context(|| format!("run `{line}`"))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A command that ends without reading its input says why.
+        // A command that exits without reading its input reports its own error.
         stdin.write_all(input.as_bytes()).ok();
     }
     let output = child.wait_with_output().with_context(|| format!("wait for `{line}`"))?;

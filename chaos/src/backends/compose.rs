@@ -1,9 +1,9 @@
-//! The containers of `docker-compose.yml`.
+//! Backend for the containers of `docker-compose.yml`.
 //!
-//! Compose itself is only asked which containers belong to the project; Docker does the rest. A
-//! container that was killed or stopped through Docker is not started again by its restart policy.
-//! A cut takes the container off the network, and healing gives it back its address. Other faults of networks, and
-//! limits, need root on the host of the containers (`compose/inside.rs`); so do disks and clocks (`compose/equipment.rs`).
+//! Compose is used only to list the project's containers; Docker does the rest. The restart policy does not restart a
+//! container that was killed or stopped through Docker. A cut disconnects the container from the network, and healing
+//! reconnects it with its old address. Other network faults and limits need root on the container host
+//! (`compose/inside.rs`), as do disks and clocks (`compose/equipment.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -30,22 +30,22 @@ pub use equipment::DISK;
 /// Port of the members, as in `docker/entry.sh`.
 const MEMBER_PORT: u16 = 7_100;
 
-/// Seconds for a container to end that is being stopped: `stop_grace_period`, and some more.
+/// Seconds to wait for a stopping container: `stop_grace_period` plus a margin.
 const ENDS_WITHIN: &str = "25";
 
-/// The two programs that know compose files; the newer one first.
+/// The two Compose programs, newer first.
 const TOOLS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 
 /// The containers of a project.
 #[derive(Debug, Default)]
 pub struct ComposeBackend {
-    /// Name of the project, with which the names of its networks begin.
+    /// Name of the project, which prefixes its network names.
     project: String,
     /// Ids of the containers, by service.
     containers: BTreeMap<String, String>,
-    /// The program that hurts and heals them, with its first arguments.
+    /// The Docker command, with its leading arguments.
     docker: Vec<String>,
-    /// Where faults of networks began. A container that starts again has other interfaces, without them.
+    /// Where network faults were injected. A restarted container has new interfaces, without the faults.
     ports: Mutex<Vec<(ProcessFault, Port)>>,
     delays: Delays,
     disks: DiskFaults,
@@ -109,7 +109,7 @@ fn process_of(container: &Value, service: &str, project: &str) -> Option<RegionP
     let role = match noun {
         "node" => ProcessRole::Node(number.parse().ok()?),
         "member" => {
-            // One that is away has no address now. It is not asked then.
+            // A container that is down has no address, and is not called.
             let endpoint = address(FaultNetwork::Primary)
                 .map_or_else(String::new, |address| format!("http://{address}:{MEMBER_PORT}"));
             ProcessRole::Member { id: number.parse().ok()?, endpoint }
@@ -149,8 +149,8 @@ impl ComposeBackend {
         self.ask_docker(words).map(drop)
     }
 
-    /// Starts a container once it has ended. If the run was killed during `docker stop`, that goes
-    /// on: a start before its end would do nothing, and the container would stay away.
+    /// Starts a container once it has exited. If the run was killed during `docker stop`, the stop continues: an
+    /// earlier start would do nothing, and the container would stay down.
     fn start_ended(&self, process: &str) -> anyhow::Result<()> {
         let id = self.id(process)?;
         let program = self.docker.iter().map(String::as_str);
@@ -260,13 +260,13 @@ impl Backend for ComposeBackend {
             }
             Fault::Pause | Fault::Cut { way: Direction::Both, .. } => Ok(()),
             Fault::Disk(fault) => self.heal_disk(&injury.process, fault),
-            // It may have been created anew, without a clock.
+            // The container may have been recreated without a clock.
             Fault::Clock(_) => {
                 let clock = self.find_clock(&injury.process)?;
                 clock.map_or(Ok(()), |clock| clock.set(ClockJump::default()))
             }
             Fault::Drift(_) | Fault::OtherRelease => {
-                // It may have been created anew, without the equipment.
+                // The container may have been recreated without the capability.
                 let Some(start) = self.find_start(injury)? else { return Ok(()) };
                 let is_due = start.end(|| self.find_pid(&injury.process))?;
                 if is_due { self.docker(&["restart", id]) } else { Ok(()) }
@@ -341,7 +341,7 @@ mod tests {
             ..ComposeBackend::default()
         };
         let stop = ProcessFault { process: "a-node-1".to_owned(), fault: Fault::Stop };
-        // The second one goes on: the time for its end is over.
+        // The second container keeps running: its stop timeout has passed.
         for (waited, wanted) in [(0, "wait start "), (124, "wait inspect ")] {
             // Stands in for Docker.
             let script = format!(

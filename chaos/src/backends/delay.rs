@@ -1,11 +1,11 @@
-//! Packets that arrive late: all of them, or some, which others overtake.
+//! Packet delay: of all packets, or of some, which reorders them.
 //!
-//! The kernel asks this process about each packet (`queue.rs`), and a thread answers later. So the
-//! packets themselves are late, and TCP sees what it sees on long paths. If this process is killed,
-//! they pass at once; only the rule stays until somebody deletes it.
+//! The kernel passes each packet to this process (`queue.rs`), and a thread accepts it later. So the packets really are
+//! late, and TCP behaves as on a high-latency path. If this process is killed, packets pass at once; only the rule
+//! stays until it is deleted.
 //!
-//! Packets wait where they arrive. Where they are sent from, the kernel lets only a few of a socket
-//! wait at a time (TCP small queues): the path would be slow, not long.
+//! Packets are delayed on ingress. On egress, the kernel queues only a few packets per socket (TCP small queues), which
+//! would limit bandwidth rather than add latency.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -25,18 +25,18 @@ mod queue;
 
 use queue::NetfilterQueue;
 
-/// Queues have numbers from here on, which nobody else on a test network is likely to use.
+/// First queue number, unlikely to be in use on a test network.
 const QUEUE_FIRST: u16 = 50_500;
 
 /// Longest time until a thread notices that its fault has ended.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What happens to packets.
+/// Parameters of a packet delay.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Delay {
-    /// By how much they are late.
+    /// The added latency.
     pub(super) millis: u32,
-    /// How many of a hundred; the others overtake them.
+    /// Percentage of packets delayed; the others overtake them.
     pub(super) percent: u8,
 }
 
@@ -67,7 +67,7 @@ impl InboundPackets {
         namespace::run(&self.namespace, &[&tool[..], words].concat(), "")
     }
 
-    /// Puts the packets into their queue, or lets them pass if nobody has bound it.
+    /// Redirects the packets to their queue. They bypass it while it is unbound.
     fn redirect(&self) -> anyhow::Result<()> {
         let which = ["-A", "INPUT", "-i", &self.interface];
         let number = self.queue.to_string();
@@ -115,7 +115,7 @@ impl Delays {
         arrivals.redirect()
     }
 
-    /// Whether a packet was late; if only some are, whether another one has overtaken it.
+    /// Whether a packet was delayed; for a partial delay, whether one was reordered.
     pub(super) fn has_struck(&self, arrivals: &InboundPackets) -> bool {
         let running = self.running();
         running.get(arrivals).is_some_and(|holder| holder.has_struck.load(Ordering::Relaxed))
@@ -123,7 +123,7 @@ impl Delays {
 
     /// Lets all packets pass at once.
     pub(super) fn end(&self, arrivals: &InboundPackets) -> anyhow::Result<()> {
-        // First, so that no packet comes for which the thread is gone.
+        // Remove the rule first, so that no packet is queued after the thread has exited.
         let restored = arrivals.restore();
         drop(self.running().remove(arrivals));
         restored
@@ -163,7 +163,7 @@ impl Drop for DelayThread {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // One that has panicked has ended this process.
+            // A panic in the thread would have aborted this process.
             thread.join().ok();
         }
     }
@@ -174,7 +174,7 @@ struct HeldPackets {
     queue: NetfilterQueue,
     delay: Delay,
     rng: SeededRng,
-    /// When each is to pass, and its id; in this order, as all wait equally long.
+    /// Release time and id of each packet. Sorted, since all have the same delay.
     waiting: VecDeque<(Instant, u32)>,
     has_struck: Arc<AtomicBool>,
 }
@@ -199,7 +199,7 @@ impl HeldPackets {
         Ok(())
     }
 
-    /// Holds a packet back that has come, or lets it overtake others.
+    /// Holds back a new packet, or lets it overtake the others.
     fn judge(&mut self, id: u32, now: Instant) -> io::Result<()> {
         if self.rng.chance(self.delay.percent.into(), 100) {
             let due = now + Duration::from_millis(self.delay.millis.into());
@@ -241,7 +241,7 @@ mod tests {
     }
 
     impl Alone {
-        /// `None` where this host cannot have one.
+        /// `None` if this host does not support it.
         fn new(test: &str) -> Option<Self> {
             let is_there = |tool: &str| command::run(&[tool, "-V"], "").is_ok();
             let is_able = nix::unistd::geteuid().is_root()

@@ -1,7 +1,7 @@
-//! A disk of its own for a process: a file system in a sparse file of this host.
+//! A per-process disk: a file system in a sparse file on this host.
 //!
-//! `ashlar dev --disks` makes them, so that what hurts one disk hurts nothing else here. A process
-//! stands between the two, with a write cache (`disk/server.rs`). The faults are in `disk/faults.rs`.
+//! `ashlar dev --disks` creates them, so that a disk fault affects nothing else on the host. A server process with a
+//! write cache sits between the file system and the file (`disk/server.rs`). The faults are in `disk/faults.rs`.
 
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
@@ -29,10 +29,10 @@ pub use server::serve_disk;
 /// Where an image has the UUID of its ext4 file system.
 const UUID_AT: u64 = 1_024 + 0x68;
 
-/// File that is written to see what a disk does; stores have no hidden ones.
+/// File written to probe a disk. Stores have no hidden files.
 const PROBE: &str = ".chaos-probe";
 
-/// The folder on a disk that its process uses: the store of a node, or all that a member keeps.
+/// The folder on a disk that its process uses: a node's store, or all of a member's data.
 const STORE: &str = "store";
 
 /// A file system in a file, with the folder where it is mounted.
@@ -71,8 +71,7 @@ impl FaultyDisk {
         self.folder.join(STORE)
     }
 
-    /// Makes the file system of this size if there is none. It takes only as much room on the host
-    /// as is written.
+    /// Creates a file system of this size unless one exists. The image is sparse.
     ///
     /// # Errors
     /// If the file cannot be written, or `mkfs.ext4` is missing or fails.
@@ -82,15 +81,14 @@ impl FaultyDisk {
         }
         self.replace_image(|draft| {
             File::create(draft).and_then(|file| file.set_len(bytes)).context("create it")?;
-            // A store has few files. The usual tables and journal would take more room than its
-            // content.
+            // A store has few files. The default inode tables and journal would take more space than its content.
             let few = ["-N", "4096", "-J", "size=16"];
             let tool = ["mkfs.ext4", "-q", "-F", "-m", "0"];
             command::run(&[&tool[..], &few, &[draft]].concat(), "").map(drop)
         })
     }
 
-    /// Writes a new image, which gets its name when it is complete.
+    /// Writes a new image, and renames it into place when complete.
     fn replace_image(&self, write: impl FnOnce(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let draft = self.image.with_extension("new");
         // A tool may have outlived a killed run, and still write to the former draft.
@@ -98,13 +96,13 @@ impl FaultyDisk {
         let written = write(&draft.display().to_string())
             .and_then(|()| fs::rename(&draft, &self.image).context("rename it"));
         if written.is_err() {
-            // It may have taken the last room of the host.
+            // The draft may have filled the host's disk.
             fs::remove_file(&draft).ok();
         }
         written.with_context(|| format!("write {}", self.image.display()))
     }
 
-    /// Mounts the file system, anew if it is mounted. Whatever was done to it ends.
+    /// Mounts or remounts the file system, which clears all faults.
     ///
     /// # Errors
     /// If a tool is missing or fails.
@@ -120,13 +118,13 @@ impl FaultyDisk {
     /// # Errors
     /// If `umount` is missing or fails.
     pub fn unmount(&self) -> anyhow::Result<()> {
-        // Later nobody could thaw it.
+        // It could not be thawed after the unmount.
         self.resume()?;
         while self.is_mounted() {
             command::run(&["umount", "-l", &self.folder.display().to_string()], "")?;
         }
-        // The kernel keeps it while somebody has files open there, or another mount namespace has it, such as that of a
-        // container. It must not write to the image beside the next one.
+        // The kernel keeps the file system alive while files are open on it or another mount namespace, such as a
+        // container's, has it. It must not write to the image concurrently with the next mount.
         self.switch_off()
     }
 
@@ -136,8 +134,8 @@ impl FaultyDisk {
         self.open().is_ok()
     }
 
-    /// Opens the root folder of the file system. Refuses that of any other: what is done to a disk
-    /// must never meet the one that the host runs from.
+    /// Opens the root folder of this file system. Rejects any other file system: a fault must never hit the host's own
+    /// disk.
     pub(super) fn open(&self) -> anyhow::Result<File> {
         let root = File::open(&self.folder);
         let root = root.with_context(|| format!("open {}", self.folder.display()))?;
@@ -157,14 +155,14 @@ impl FaultyDisk {
         let read = File::open(&self.image)
             .and_then(|image| image.read_exact_at(uuid.as_flattened_mut(), UUID_AT));
         read.with_context(|| format!("read {}", self.image.display()))?;
-        // So the kernel makes the id of a file system.
+        // This is how the kernel derives a file system id.
         let [low, high] = uuid.map(u64::from_le_bytes);
         Ok(fstatvfs(file).context("ask for the file system of a file")?.filesystem_id()
             == low ^ high)
     }
 }
 
-/// Asks the kernel for something that concerns the file system of an open folder as a whole.
+/// Issues an ioctl for the whole file system of an open folder.
 fn ask(root: &File, request: libc::Ioctl, argument: u32) -> nix::Result<()> {
     #[allow(unsafe_code, reason = "these requests have no safe wrapper")]
     // SAFETY: the requests used here read 4 bytes at most, from a value that lives until the call
@@ -181,7 +179,7 @@ mod tests {
     /// Enough for a file system with its journal.
     const BYTES: u64 = 128 << 20;
 
-    /// With an image and a folder behind its name, this test stands for the program that serves a disk.
+    /// When given an image and a folder as arguments, this test acts as the disk server.
     const SERVER: &str = "backends::disk::tests::the_process_of_a_disk_ends_when_it_is_unmounted";
 
     #[test]
@@ -212,7 +210,7 @@ mod tests {
     }
 
     impl Mounted {
-        /// `None` where this host cannot mount one.
+        /// `None` if this host cannot mount a disk.
         pub(super) fn new() -> Option<Self> {
             let is_able = nix::unistd::geteuid().is_root()
                 && ["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists());
@@ -243,7 +241,7 @@ mod tests {
         let (disk, draft) = (disk_in(folder.path()), folder.path().join("disk.new"));
         let mut former = File::create(&draft).unwrap();
         disk.replace_image(|draft| Ok(fs::write(draft, "whole")?)).unwrap();
-        // As a tool does that has outlived its run.
+        // Like a tool that has outlived its run.
         former.write_all(b"other").unwrap();
         assert_eq!(fs::read(&disk.image).unwrap(), b"whole");
         let full = disk.replace_image(|draft| {

@@ -1,4 +1,4 @@
-//! Processes that exist in tests only.
+//! Fake processes for tests.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use super::{Backend, Capabilities};
 use crate::faults::ProcessFault;
 use crate::record::SharedRecord;
 
-/// Processes of any name, which run unless they are hurt.
+/// Processes of any name, which run unless they have a fault.
 #[derive(Debug)]
 pub(crate) struct FakeBackend {
     refuses: bool,
@@ -41,7 +41,7 @@ impl FakeBackend {
         self.hurt.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether no process is hurt.
+    /// Whether no process has a fault.
     pub(crate) fn is_whole(&self) -> bool {
         self.hurt().is_empty()
     }

@@ -1,7 +1,7 @@
-//! Limits of a process that runs: it gets no further file descriptor, or no more memory.
+//! Resource limits on a running process: no more file descriptors, or no more memory.
 //!
-//! Its soft limit becomes what it has at the moment, which it keeps. Whatever it asks for beyond is
-//! refused by the kernel (EMFILE, ENOMEM). What it gives back, it gets again.
+//! The soft limit is set to the current usage. The process keeps what it has and can reuse what it frees; the kernel
+//! rejects anything more (EMFILE, ENOMEM).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 use super::command;
 use crate::faults::Resource;
 
-/// Memory that a process may have given back just now, and takes again with its next requests.
+/// Slack for memory that a process may have just freed and needs again for its next requests.
 const MEMORY_LEFT_BYTES: u64 = 1 << 20;
 
 /// The soft limit of a process; `None` if it has none.
@@ -20,8 +20,8 @@ pub(super) fn soft(pid: Pid, resource: Resource) -> anyhow::Result<Option<u64>> 
     soft_in(&read(pid, "limits")?, resource)
 }
 
-/// Whether a process gets no more of this, or has ended for want of it. If it has given some back, it is limited
-/// again. `find` gives its id while it runs.
+/// Whether a process is at its limit, or has exited because of it. Tightens the limit again if the process has freed
+/// some. `find` returns its pid while it runs.
 pub(super) fn is_short_of(
     find: impl Fn() -> anyhow::Result<Option<Pid>>,
     resource: Resource,
@@ -34,7 +34,7 @@ pub(super) fn is_short_of(
     if find()? == Some(pid) { reached } else { Ok(true) }
 }
 
-/// Gives a process its former limit. Another one that runs by now has its own.
+/// Restores the former limit. A restarted process already has its own.
 pub(super) fn give_back(
     find: impl Fn() -> anyhow::Result<Option<Pid>>,
     resource: Resource,
@@ -56,12 +56,12 @@ fn set(pid: Pid, resource: Resource, soft: Option<u64>) -> anyhow::Result<()> {
     command::run(&["prlimit", &pid, &limit], "").map(drop)
 }
 
-/// Limits a process to what it has.
+/// Limits a process to its current usage.
 pub(super) fn tighten(pid: Pid, resource: Resource) -> anyhow::Result<()> {
     set(pid, resource, Some(used(pid, resource)?))
 }
 
-/// Whether a process gets nothing more.
+/// Whether a process is at its limit.
 fn is_reached(pid: Pid, resource: Resource) -> anyhow::Result<bool> {
     let left = match resource {
         Resource::Descriptors => 0,
@@ -71,7 +71,7 @@ fn is_reached(pid: Pid, resource: Resource) -> anyhow::Result<bool> {
     Ok(soft(pid, resource)?.is_some_and(|soft| soft <= enough))
 }
 
-/// What counts for the limit: the number that the next descriptor would get, or bytes of memory.
+/// Usage as the limit counts it: the number of the next descriptor, or bytes of memory.
 fn used(pid: Pid, resource: Resource) -> anyhow::Result<u64> {
     match resource {
         Resource::Descriptors => {

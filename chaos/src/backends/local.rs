@@ -1,10 +1,9 @@
-//! Processes on this host, supervised by `ashlar dev`.
+//! Backend for processes on this host, supervised by `ashlar dev`.
 //!
-//! A process whose hold file exists is not started again. That is how `ashlar dev kill` keeps one
-//! away, and how faults do it here; the content tells whose the file is. With `--netns` each process
-//! has a network namespace with the interfaces `primary` and `replication` (`port.rs`).
-//! With `--disks` each has a disk of its own, which `disk.rs` hurts, and with `--clocks` a
-//! clock (`clock.rs`).
+//! A process is not restarted while its hold file exists. Both `ashlar dev kill` and faults use this to keep a process
+//! down; the file's content identifies its owner. With `--netns` each process has a network namespace with the
+//! interfaces `primary` and `replication` (`port.rs`). With `--disks` each has its own disk (`disk.rs`), and with
+//! `--clocks` its own clock (`clock.rs`).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, TryLockError};
@@ -38,11 +37,11 @@ pub struct ProcessFiles {
     pub pid: PathBuf,
     /// While it exists, the process is not started again.
     pub hold: PathBuf,
-    /// While it exists, the end of the process is no crash: it is started again without a pause.
+    /// While it exists, an exit does not count as a crash, and the process is restarted without delay.
     pub signalled: PathBuf,
     /// Name of its network namespace, if it has one.
     pub namespace: Option<String>,
-    /// Where the cables from there end in the switch, by network.
+    /// The switch ends of its veth pairs, by network.
     pub plugs: Vec<(FaultNetwork, Interface)>,
     /// Its disk, if it has one of its own.
     pub disk: Option<FaultyDisk>,
@@ -202,7 +201,7 @@ impl Backend for LocalBackend {
 impl ProcessFiles {
     /// Whether its `dev` runs.
     fn is_supervised(&self) -> bool {
-        // Shared, so that two who look do not take each other for `dev`.
+        // A shared lock, so that two concurrent checks do not mistake each other for `dev`.
         let lock = File::open(&self.lock).map(|file| file.try_lock_shared());
         matches!(lock, Ok(Err(TryLockError::WouldBlock)))
     }
@@ -243,11 +242,11 @@ impl ProcessFiles {
         self.signal(Signal::SIGTERM)
     }
 
-    /// Makes the hold file. It appears with its content: if this run is killed before it has written
-    /// that, nobody would delete the file.
+    /// Creates the hold file atomically with its content: if this run were killed before writing that, the file would
+    /// never be deleted.
     fn keep_away(&self) -> anyhow::Result<()> {
         let what = || format!("write {}", self.hold.display());
-        // Not beside it: whatever is there holds a process.
+        // Not in the hold folder, where any file holds a process.
         let draft = self.pid.with_extension("hold");
         fs::write(&draft, HELD_BY_FAULT).with_context(what)?;
         let made = fs::hard_link(&draft, &self.hold);
@@ -283,7 +282,7 @@ impl ProcessFiles {
         self.clock.as_ref().context("it has no clock of its own: use `ashlar dev --clocks`")
     }
 
-    /// How it starts with a drift, or else as the other release.
+    /// Start options for a drift or for the other release.
     fn start(&self, fault: Fault) -> anyhow::Result<StartOptions> {
         if let Fault::Drift(percent) = fault {
             return Ok(StartOptions::Drift(self.clock()?.clone(), percent));
@@ -292,7 +291,7 @@ impl ProcessFiles {
         release.context("it has no other release: use `ashlar dev --other-release`")
     }
 
-    /// Where it meets a network.
+    /// The process's port on a network.
     fn port(&self, network: FaultNetwork) -> anyhow::Result<Port> {
         let namespace = self.namespace.clone();
         let namespace =
@@ -326,7 +325,7 @@ mod tests {
         assert_eq!(state_in("nonsense"), None);
     }
 
-    /// A process with nothing of its own.
+    /// A process without its own namespace, disk or clock.
     fn supervised(lock: PathBuf, pid: PathBuf, hold: PathBuf) -> ProcessFiles {
         let (namespace, plugs, disk, clock) = (None, Vec::new(), None, None);
         let signalled = hold.with_extension("signalled");

@@ -1,6 +1,6 @@
-//! Network namespaces: `ashlar dev --netns` gives each process one, as Docker does, and faults are injected there.
+//! Network namespaces, where network faults are injected. Like Docker, `ashlar dev --netns` gives each process one.
 //!
-//! One is named as `ip netns` does, or by the whole path of its file.
+//! A namespace is identified by its `ip netns` name, or by the full path of its file.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -22,7 +22,7 @@ fn path(name: &str) -> PathBuf {
     Path::new(FOLDER).join(name)
 }
 
-/// Whether it is there. The namespaces end with `ashlar dev`, and every fault in them.
+/// Whether the namespace exists. Namespaces, and all faults in them, end with `ashlar dev`.
 pub(super) fn exists(name: &str) -> bool {
     // Docker leaves an empty file in its place for a while.
     statfs(&path(name)).is_ok_and(|found| found.filesystem_type() == NSFS_MAGIC)
@@ -37,8 +37,8 @@ pub(super) fn run(name: &str, words: &[&str], input: &str) -> anyhow::Result<Str
     command::run(&[&["nsenter", namespace.as_str()], words].concat(), input)
 }
 
-/// Does something in a namespace, such as opening a socket, which stays there. A thread that has
-/// entered one does not come back, so it is one for this work only.
+/// Runs `work` in a namespace, e.g. to open a socket there. Uses a dedicated thread, because the thread never leaves
+/// the namespace.
 ///
 /// # Errors
 /// Those of `work`, or if this process may not enter.

@@ -1,7 +1,7 @@
-//! Where a process with a network namespace of its own meets one network, and the faults there.
+//! A port: the attachment of a process's network namespace to one network, and the faults injected there.
 //!
-//! A cut switches its interface off, or filters one direction. `veth.rs` makes the way lossy and slow, and `delay.rs`
-//! makes packets late.
+//! A cut takes the interface down, or filters one direction. `veth.rs` adds loss and rate limits, and `delay.rs` adds
+//! latency.
 
 use anyhow::bail;
 

@@ -1,7 +1,7 @@
-//! Another release of Ashlar for a process, as during an upgrade or on the way back.
+//! Runs a process as another release of Ashlar, as during an upgrade or downgrade.
 //!
-//! `ashlar dev --other-release` puts the program into a folder. Whoever starts a process looks there for a mark with
-//! its name, and runs that program instead of its own.
+//! `ashlar dev --other-release` puts the binary into a folder. If that folder has a marker with a process's name, its
+//! launcher runs that binary instead.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 /// The variable that names the mark in a container (`docker/entry.sh`).
 pub const MARK_VARIABLE: &str = "ASHLAR_RELEASE_MARK";
 
-/// Where a process finds another release.
+/// The location of another release for a process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {
     /// While this file exists, the process starts as the other release.

@@ -1,6 +1,7 @@
-//! Faults that a process gets when it starts: another release, a clock that drifts.
+//! Faults applied at process start: another release, or clock drift.
 //!
-//! A file tells whoever starts the process. So such a fault begins and ends with an orderly restart, and outlasts a kill.
+//! A file passes the fault to the launcher. So such a fault begins and ends with a graceful restart, and survives a
+//! kill.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,7 +17,7 @@ use super::{ClockControl, Release, clock};
 pub(super) enum StartOptions {
     /// As another release.
     Release(Release),
-    /// With a clock that is so many percent fast; slow, if that is below 0.
+    /// With a clock that is this many percent fast; negative means slow.
     Drift(ClockControl, i8),
 }
 
@@ -28,7 +29,7 @@ impl StartOptions {
         }
     }
 
-    /// Lets the next starts be so.
+    /// Applies these options to future starts.
     pub(super) fn begin(&self) -> anyhow::Result<()> {
         let text = match self {
             Self::Release(_) => String::new(),
@@ -37,7 +38,7 @@ impl StartOptions {
         clock::replace(&self.file(), &text)
     }
 
-    /// Whether a process has started so.
+    /// Whether a process was started with these options.
     pub(super) fn is_that_of(&self, process: Pid) -> bool {
         match self {
             Self::Release(release) => release.is_run_by(process),
@@ -45,7 +46,7 @@ impl StartOptions {
         }
     }
 
-    /// Lets the next starts be as usual. Returns whether the process, if `find` has one, has to start again for that.
+    /// Clears the options for future starts. Returns whether the process, if `find` returns one, needs a restart.
     pub(super) fn end(
         &self,
         find: impl FnOnce() -> anyhow::Result<Option<Pid>>,

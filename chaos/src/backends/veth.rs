@@ -1,22 +1,21 @@
-//! The cable between a process and one of its networks: it can lose packets, or be slow.
+//! The veth pair between a process and one of its networks, with packet loss and rate limits.
 //!
-//! Packets are lost where they arrive, so that the sender does not learn of it, and wait where they
-//! are sent from. So each direction is hurt at one end of the cable, and the other end is in the
-//! namespace of the switch.
+//! Packets are dropped on ingress, so that the sender does not notice, and queued on egress. So each direction is
+//! impaired at one end of the pair. The far end is in the switch's namespace.
 
 use super::namespace;
 use crate::faults::{Direction, Packets};
 
-/// Tells the queue of a fault from one that the user has set up.
+/// Distinguishes a fault's qdisc from one that the user has set up.
 const HANDLE: &str = "c405:";
 
-/// Longest that a packet waits on a slow cable; those that would wait longer are lost.
+/// Longest queueing delay on a rate-limited link. Packets that would wait longer are dropped.
 const WAITS_MAX: &str = "200ms";
 
-/// Bytes that may follow each other at once: two packets at least, or a large one would never pass.
+/// Minimum burst: two packets, or a large one would never pass.
 const BURST_BYTES_MIN: u32 = 3_028;
 
-/// Bytes that pass in 2 ms at 1 Mbit/s. Fast cables need a larger burst, as timers are not exact.
+/// Bytes per 2 ms at 1 Mbit/s. Fast links need a larger burst, as timers are not exact.
 const BURST_BYTES_PER_MBIT: u32 = 250;
 
 /// A network interface.
@@ -28,14 +27,14 @@ pub struct Interface {
     pub name: String,
 }
 
-/// Both ends of a cable.
+/// Both ends of a veth pair.
 #[derive(Clone, Debug)]
 pub(super) struct VethPair {
     /// At the process.
     pub(super) own: Interface,
     /// At the switch.
     pub(super) far: Interface,
-    /// No other cable of the switch has it, and it outlasts the interfaces.
+    /// Unique within the switch, and outlives the interfaces.
     pub(super) name: String,
 }
 
@@ -66,13 +65,13 @@ impl VethPair {
         )
     }
 
-    /// Loses so many of a hundred of these packets, drawn by lot.
+    /// Randomly drops `percent` percent of these packets.
     pub(super) fn lose(&self, way: Direction, percent: u8, only: Packets) -> anyhow::Result<()> {
         let lose = |end: &Interface| end.lose(&self.table(), &self.lost_at(end, percent, only));
         self.arrivals(way).into_iter().try_for_each(lose)
     }
 
-    /// How `nft` knows the packets that are lost at one end.
+    /// The `nft` match for the packets to drop at one end.
     fn lost_at(&self, end: &Interface, percent: u8, only: Packets) -> String {
         let address = if *end == self.own { "saddr" } else { "daddr" };
         let conditions = [
@@ -93,7 +92,7 @@ impl VethPair {
         self.arrivals(way).into_iter().try_for_each(|end| end.delete_table("netdev", &self.table()))
     }
 
-    /// Lets no more than this pass, in Mbit/s.
+    /// Limits the rate to `mbit` Mbit/s.
     pub(super) fn slow_down(&self, way: Direction, mbit: u32) -> anyhow::Result<()> {
         self.departures(way).into_iter().try_for_each(|end| end.slow_down(mbit))
     }
@@ -103,7 +102,7 @@ impl VethPair {
         any(&self.departures(way), Interface::has_slowed)
     }
 
-    /// Lets everything pass again.
+    /// Removes the rate limit.
     pub(super) fn speed_up(&self, way: Direction) -> anyhow::Result<()> {
         self.departures(way).into_iter().try_for_each(Interface::speed_up)
     }
@@ -126,7 +125,7 @@ impl Interface {
         !namespace::exists(&self.namespace)
     }
 
-    /// Runs `nft` beside it.
+    /// Runs `nft` in the interface's namespace.
     pub(super) fn filter(&self, arguments: &[&str], rules: &str) -> anyhow::Result<String> {
         namespace::run(&self.namespace, &[&["nft"], arguments].concat(), rules)
     }
@@ -145,7 +144,7 @@ impl Interface {
         Ok(number_after(&shown, "counter packets ") > 0)
     }
 
-    /// Deletes a table of `nft` beside it, if it is there.
+    /// Deletes an `nft` table in the interface's namespace, if it exists.
     pub(super) fn delete_table(&self, family: &str, table: &str) -> anyhow::Result<()> {
         if self.is_gone() {
             return Ok(());
@@ -167,7 +166,7 @@ impl Interface {
     }
 
     fn speed_up(&self) -> anyhow::Result<()> {
-        // Those of all interfaces: this one may be gone.
+        // List the qdiscs of all interfaces, since this one may be gone.
         let queues = || namespace::run(&self.namespace, &["tc", "qdisc", "show"], "");
         if self.is_gone() || !queues()?.contains(&format!("tbf {HANDLE} dev {} root", self.name)) {
             return Ok(());

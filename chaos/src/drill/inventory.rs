@@ -1,4 +1,4 @@
-//! Which volumes have replicas on the nodes that a drill may strike, and whether they stand its faults.
+//! Finds the volumes with replicas on a drill's target nodes, and checks that they tolerate its faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,10 @@ use serde::Serialize;
 use super::rules::{Rules, name_of};
 use crate::api::NodesByRole;
 
-/// Most volumes that are looked at before a drill: each costs a call to the control plane.
+/// Most volumes inspected before a drill: each costs a call to the control plane.
 const VOLUMES_MAX: usize = 1_000;
 
-/// Most places of a volume that are read during a drill.
+/// Most offsets of a volume that are read during a drill.
 const PLACES_MAX: usize = 16;
 
 /// Chunks of a watched volume, by what the drill may do to them.
@@ -51,8 +51,7 @@ pub(crate) struct VolumeInventory {
     pub(crate) unknown: usize,
 }
 
-/// Ids of the volumes to look at, the watched ones first. If no node may be struck, the others matter to
-/// nobody.
+/// Ids of the volumes to inspect, watched ones first. The others are irrelevant if no node is targeted.
 pub(crate) fn to_look_at<'a>(status: &'a v1::GetStatusResponse, rules: &Rules) -> Vec<&'a str> {
     let (watched, others): (Vec<&str>, Vec<&str>) = status
         .volumes
@@ -64,11 +63,10 @@ pub(crate) fn to_look_at<'a>(status: &'a v1::GetStatusResponse, rules: &Rules) -
 }
 
 impl VolumeInventory {
-    /// Looks at the volumes whose chunks are known, by id. `away` nodes are away at once, of those that
-    /// may be struck.
+    /// Inspects the volumes whose chunks are known, by id. Up to `away` of the target nodes are down at once.
     ///
     /// # Errors
-    /// Which writes would stop, as the end of a sentence that begins with the scenario.
+    /// Names the writes that would stop, as the end of a sentence that begins with the scenario.
     pub(crate) fn new(
         status: &v1::GetStatusResponse,
         known: &BTreeMap<&str, Vec<NodesByRole>>,
@@ -135,7 +133,7 @@ fn check_copies(
     Ok(())
 }
 
-/// One place for each primary, beginning with the nodes that may be struck.
+/// One offset per primary, target nodes first.
 fn places(volume: &v1::Volume, chunks: &[NodesByRole], rules: &Rules) -> ReadOffsets {
     let chunk_bytes = volume.geometry.unwrap_or_default().chunk_bytes;
     let mut first = BTreeMap::new();

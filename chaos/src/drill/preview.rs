@@ -1,4 +1,4 @@
-//! What a drill may strike, and whether the zone is healthy enough for it. Changes nothing.
+//! Previews a drill: its possible targets, and whether the zone is healthy enough. Changes nothing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::run::{ChaosError, RunOptions, reach, volume_name, zone_of};
 use crate::scenario::Scenario;
 use crate::verdict::seconds;
 
-/// A drill that may begin.
+/// A drill that has passed the pre-checks.
 #[derive(Clone, Debug, Serialize)]
 pub struct Preview {
     /// Name of the scenario, or its file.
@@ -89,7 +89,7 @@ pub async fn preview(
     if !blocking(move || up.is_up()).await? {
         return Err(ChaosError::NotUp.into());
     }
-    // One that is silent before would end the drill at once.
+    // A zone that is already unresponsive would abort the drill at once.
     for other in region.zones().iter().filter(|other| **other != zone) {
         reach(region, other).await?;
     }
@@ -150,7 +150,7 @@ fn check_time(scenario: &Scenario, lasts_max: Duration) -> Result<(), String> {
     }
 }
 
-/// Ids of the volumes with these names or ids; the first one that there is not.
+/// Resolves volume names or ids to ids; fails with the first unknown one.
 fn watched(status: &v1::GetStatusResponse, words: &[String]) -> Result<BTreeSet<String>, String> {
     let find = |word: &String| {
         let is_meant = |volume: &&v1::Volume| volume.name == *word || volume.id == *word;
@@ -160,7 +160,7 @@ fn watched(status: &v1::GetStatusResponse, words: &[String]) -> Result<BTreeSet<
     words.iter().map(find).collect()
 }
 
-/// Why a zone is not healthy enough for a drill that takes so many members away at once; `None` if it is.
+/// Why the zone is not healthy enough for a drill that takes this many members down at once; `None` if it is.
 fn problem(status: &v1::GetStatusResponse, members_away: usize) -> Option<String> {
     if status.leader == 0 {
         return Some("its control plane has no leader".to_owned());

@@ -31,8 +31,8 @@ pub(crate) struct Readers {
 }
 
 impl Readers {
-    /// Starts to read these volumes beside whoever has them attached. The first read that fails, or waits
-    /// for longer than `stall_max`, is an alarm.
+    /// Starts reading these volumes alongside their current attachments. The first read that fails or exceeds
+    /// `stall_max` raises an alarm.
     ///
     /// # Errors
     /// If a volume cannot be read.
@@ -57,7 +57,7 @@ impl Readers {
                 let reading = async move {
                     let read = || volume.read(offset, READ_BYTES);
                     let passed = read_on(&name, stall_max, &longest, read).await;
-                    // If another alarm is there already, that one ends the drill.
+                    // If another alarm is already pending, that one ends the drill.
                     alarms.try_send(passed).ok();
                 };
                 tasks.push(spawn_named("drill-reader", reading).abort_on_drop());
@@ -111,7 +111,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_read_that_waits_for_too_long_is_an_alarm_and_a_shorter_one_is_noted() {
         let (began, longest) = (Instant::now(), Longest::default());
-        // Reads take 3 s in the first ten seconds, and then wait for ever.
+        // Reads take 3 s in the first ten seconds, and then wait forever.
         let read = || async {
             let is_over = began.elapsed() > Duration::from_secs(10);
             sleep(Duration::from_secs(if is_over { 1_000 } else { 3 })).await;

@@ -60,8 +60,7 @@ impl DrillReport {
     }
 }
 
-/// The verdict of a drill, which has none if it was aborted. By now every fault is healed, or said to
-/// stay.
+/// The verdict of a drill; none if it was aborted. By now every fault is healed or reported as remaining.
 pub(super) fn concluded(
     outcome: Result<RunReport, ChaosError>,
     aborted: &mut Option<Abort>,

@@ -1,4 +1,4 @@
-//! The limits of a drill: what the state of the zone must not be while faults strike.
+//! The limits of a drill: zone states that abort it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,15 +9,15 @@ use serde::Serialize;
 
 use crate::verdict::seconds;
 
-/// Longest fail-over of a healthy zone (docs/design.md, section 6). A chunk whose writes are blocked for
-/// longer is more than a fault of one process explains.
+/// Longest failover in a healthy zone (docs/design.md, section 6). A single-process fault does not explain a chunk
+/// whose writes are blocked for longer.
 const FAIL_OVER_MAX: Duration = Duration::from_secs(4);
 
 /// What ends a drill early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AbortLimit {
-    /// The time that the operator gave it.
+    /// The operator's time limit.
     Time,
     /// The operator, by Ctrl-C.
     Stopped,
@@ -50,7 +50,7 @@ impl fmt::Display for AbortLimit {
     }
 }
 
-/// A limit that was passed.
+/// A limit that was exceeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PassedLimit {
     pub(crate) limit: AbortLimit,
@@ -64,7 +64,7 @@ impl PassedLimit {
     }
 }
 
-/// What the state of the zone is judged by.
+/// The limits that the zone's state is checked against.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
     /// Longest time of the drill.
@@ -82,14 +82,14 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// The first limit that this state of the zone passes.
+    /// The first limit that this zone state exceeds.
     pub(crate) fn judge(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
         let stuck = || status.stuck.iter().find_map(|stuck| self.judge_stuck(stuck, status));
         self.judge_nodes(status).or_else(stuck).or_else(|| self.judge_apart(status))
     }
 
     fn judge_nodes(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
-        // A node that is only silent may be known to a new leader in a moment.
+        // A node that is merely silent may just not have reached a new leader yet.
         let is_dead = |node: &&v1::Node| node.state() == v1::NodeState::Dead;
         let mut others = status.nodes.iter().filter(|node| !self.nodes.contains(&node.id));
         let node = others.find(is_dead)?;

@@ -1,7 +1,7 @@
-//! The processes that a drill may strike, and whether a scenario keeps to them.
+//! The processes that a drill may target, and the check that a scenario stays within them.
 //!
-//! Some targets are known from the beginning, such as `node:2`. Which process has a role, such as `primary`, is
-//! known when the fault strikes: `storm.rs` then looks for it among the processes of the drill only.
+//! Some targets, such as `node:2`, are known in advance. Roles, such as `primary`, are resolved at injection time, when
+//! `storm.rs` searches only the drill's processes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -91,8 +91,8 @@ impl Scope {
         }
     }
 
-    /// Most processes of a kind that are away at the same time. One whose fault has ended counts for as long as other
-    /// faults last: only then are its replicas waited for (`storm.rs`).
+    /// Most processes of a kind that are down at once. A process whose fault has ended still counts while other faults
+    /// last, because its replicas are awaited only after those (`storm.rs`).
     pub(crate) fn away_at_once(
         &self,
         scenario: &Scenario,

@@ -1,4 +1,4 @@
-//! Watches a drill: notices the first limit that is passed, and heals every fault at once.
+//! Watches a drill: detects the first exceeded limit, and heals every fault at once.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,21 +13,20 @@ use super::rules::{AbortLimit, PassedLimit, Rules};
 use crate::faults::{Faults, blocking};
 use crate::verdict::seconds;
 
-/// Interval between two looks at a zone. Together with the healing, which takes some
-/// milliseconds, what goes wrong lasts for much less than [`HEALED_WITHIN`] longer.
+/// Polling interval for the zone. Together with healing, which takes milliseconds, it is well below [`HEALED_WITHIN`].
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The control plane is lost when it has given no answer for so long. An election takes some seconds if
-/// the leader stands still.
+/// The control plane counts as lost after this long without an answer. An election takes some seconds if the leader
+/// hangs.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 
-/// Time from the moment when a passed limit is noticed until every fault is healed.
+/// Deadline for healing every fault after an exceeded limit is detected.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(2);
 
 /// The early end of a drill.
 #[derive(Clone, Debug, Serialize)]
 pub struct Abort {
-    /// Which limit was passed.
+    /// Which limit was exceeded.
     pub limit: AbortLimit,
     /// What was seen.
     pub found: String,
@@ -73,8 +72,8 @@ pub(crate) async fn heal(faults: &Arc<Faults>, began: Instant, abort: &mut Abort
     }
 }
 
-/// Waits for the first limit that is passed. `look` asks for the state of the zone, `call_others` calls
-/// the other zones; whatever else notices something sends it to `alarms`.
+/// Waits for the first exceeded limit. `look` polls the zone's status, `call_others` calls the other zones, and other
+/// detectors send to `alarms`.
 pub(crate) async fn first_passed(
     rules: &Rules,
     look: impl AsyncFnMut() -> anyhow::Result<v1::GetStatusResponse>,
@@ -139,10 +138,10 @@ mod tests {
     use std::collections::BTreeMap;
     use std::future::{pending, ready};
 
-    /// What a zone says at a time since the beginning.
+    /// The zone's status as a function of elapsed time.
     type Says = fn(Duration) -> anyhow::Result<v1::GetStatusResponse>;
 
-    /// A drill whose node 1 is away until a limit is passed: which one, and how it ended.
+    /// Runs a drill with node 1 down until a limit is exceeded. Returns the limit and the outcome.
     async fn aborted(
         says: Says,
         others: fn(Duration) -> anyhow::Result<()>,

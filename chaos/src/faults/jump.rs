@@ -1,4 +1,4 @@
-//! How far a clock jumps, as people write it: `+5y`, `-30m`.
+//! Clock jumps in human-readable form: `+5y`, `-30m`.
 
 use std::fmt;
 
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 const UNITS: [(char, i64); 5] =
     [('y', 365 * 86_400), ('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
 
-/// Longest jump in seconds: fifty years back it is after 1970 still.
+/// Longest jump in seconds: fifty years back is still after 1970.
 const SECONDS_MAX: i64 = 50 * 365 * 86_400;
 
-/// How far a clock is ahead of the right time; behind it, if this is below 0.
+/// Offset of a clock from the correct time; negative means behind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ClockJump(i64);

@@ -1,4 +1,4 @@
-//! What can be wrong with a process: plain values, with their names for people.
+//! Process faults as plain values, with their display names.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -42,7 +42,7 @@ pub enum Direction {
 }
 
 impl Direction {
-    /// Whether both are about the same packets, or some of them.
+    /// Whether the two directions overlap.
     pub(crate) fn meets(self, other: Self) -> bool {
         self == other || self == Self::Both || other == Self::Both
     }
@@ -75,17 +75,17 @@ impl fmt::Display for Packets {
     }
 }
 
-/// What is wrong with a disk.
+/// A disk fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DiskFault {
-    /// It stands still: writes and syncs wait.
+    /// Stalled: writes and syncs block.
     Stall,
-    /// It has no room left.
+    /// No free space.
     Full,
-    /// It answers with errors only.
+    /// All I/O fails.
     Error,
-    /// It has no power, nor has its process: writes that were not flushed are lost or torn.
+    /// The disk and its process lose power: unflushed writes are lost or torn.
     PowerCut,
     /// Single bits of its content have changed.
     FlippedBits,
@@ -106,19 +106,19 @@ impl DiskFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Resource {
-    /// Numbers for open files and connections.
+    /// File descriptors.
     Descriptors,
     /// Memory of its own.
     Memory,
 }
 
-/// What is wrong with a process.
+/// A kind of process fault, with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
     /// Killed, and not started again.
     Kill,
-    /// Stopped in order, and not started again.
+    /// Stopped gracefully, and not restarted.
     Stop,
     /// Suspended.
     Pause,
@@ -128,7 +128,7 @@ pub enum Fault {
         network: FaultNetwork,
         /// Which direction.
         way: Direction,
-        /// Its address there, to be given back.
+        /// Its address on that network, restored on healing.
         address: IpAddr,
     },
     /// On a network that loses packets.
@@ -137,7 +137,7 @@ pub enum Fault {
         network: FaultNetwork,
         /// Which packets.
         way: Direction,
-        /// How many of a hundred.
+        /// Percentage of packets lost.
         percent: u8,
         /// Of these.
         #[serde(default)]
@@ -149,30 +149,30 @@ pub enum Fault {
         network: FaultNetwork,
         /// Which packets.
         way: Direction,
-        /// Most that passes in each direction, in Mbit/s.
+        /// Rate limit per direction, in Mbit/s.
         mbit: u32,
     },
-    /// On a network that delivers late.
+    /// On a network with added latency.
     Delay {
         /// Which one.
         network: FaultNetwork,
         /// By how much.
         millis: u32,
-        /// How many of a hundred packets; the others overtake them.
+        /// Percentage of packets delayed; the others overtake them.
         percent: u8,
     },
     /// On a bad disk.
     Disk(DiskFault),
-    /// With what it has, and no more.
+    /// Limited to its current usage of a resource.
     Limit {
         /// Of what.
         resource: Resource,
-        /// Its soft limit before, to be given back; `None` if it had none.
+        /// The previous soft limit, restored on healing; `None` if it had none.
         before: Option<u64>,
     },
-    /// With a wall clock that is wrong by so much.
+    /// With a wall clock that is off by this much.
     Clock(ClockJump),
-    /// With a clock that is so many percent fast; slow, if that is below 0.
+    /// With a clock that is this many percent fast; negative means slow.
     Drift(i8),
     /// Running another release.
     OtherRelease,
@@ -194,9 +194,9 @@ impl ProcessFault {
             (Fault::Kill | Fault::Stop, Fault::Kill | Fault::Stop)
             | (Fault::Pause, Fault::Pause)
             | (Fault::Clock(_), Fault::Clock(_))
-            // Another release may know no drift.
+            // Another release may not support drift.
             | (Fault::Drift(_) | Fault::OtherRelease, Fault::Drift(_) | Fault::OtherRelease)
-            // Nothing can be written to a disk that stands still, or deleted there.
+            // Nothing can be written or deleted on a stalled disk.
             | (Fault::Disk(_), Fault::Disk(_)) => true,
             (Fault::Kill | Fault::Stop, Fault::Disk(fault))
             | (Fault::Disk(fault), Fault::Kill | Fault::Stop) => fault.keeps_away(),

@@ -1,6 +1,6 @@
-//! The outage of April 2011 beside a run, moment by moment.
+//! Compares a run with the April 2011 outage, milestone by milestone.
 //!
-//! Times and parts are those of AWS's summary (<https://aws.amazon.com/message/65648/>).
+//! Times and percentages are from AWS's summary (<https://aws.amazon.com/message/65648/>).
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use serde::Serialize;
 use super::report::{NeighbourReport, OutageReport};
 use crate::verdict::seconds;
 
-/// A moment of April 2011, and what this run shows of it.
+/// A milestone of April 2011, and its counterpart in this run.
 #[derive(Clone, Debug, Serialize)]
 pub struct AprilMilestone {
     /// Day of the outage and local time.
     pub when: &'static str,
     /// What happened then.
     pub then: &'static str,
-    /// The same of this run.
+    /// The counterpart in this run.
     pub now: String,
 }
 

@@ -1,12 +1,12 @@
-//! Does the same for many volumes, some at a time.
+//! Runs an operation on many volumes with bounded concurrency.
 
 use std::cell::RefCell;
 
-/// Does `work` for each of these, for eight at the same time: more would only wait for the same few cores. Returns the
-/// results in any order.
+/// Runs `work` on each item, eight at a time: more would only compete for the same few cores. Returns the results in
+/// any order.
 ///
 /// # Errors
-/// The first one of `work`, which ends all.
+/// The first error of `work`, which cancels the rest.
 pub(super) async fn at_once<T, R, F>(all: Vec<T>, work: impl Fn(T) -> F) -> anyhow::Result<Vec<R>>
 where
     F: Future<Output = anyhow::Result<R>>,

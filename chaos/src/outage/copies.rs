@@ -1,4 +1,4 @@
-//! Which copies the struck nodes hold, and what has to be copied because of that.
+//! The replicas on the affected nodes, and the data that has to be copied as a result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -17,7 +17,7 @@ pub(super) struct ChunkContent {
     pub(super) since_bytes: u64,
 }
 
-/// What is written into a chunk that is full, and that nobody uses.
+/// The content of a full, idle chunk.
 pub(super) const FULL: ChunkContent =
     ChunkContent { all_bytes: CHUNK_BLOCKS * BLOCK_BYTES as u64, since_bytes: 0 };
 
@@ -43,8 +43,8 @@ impl CopyCounts {
         self.chunks.iter().all(|(_, left)| *left > 0)
     }
 
-    /// Bytes that have to be copied: to each copy on a struck node what was written meanwhile, and to a new place all of
-    /// a chunk that has a single copy left.
+    /// Bytes to copy: the missed writes for each replica on an affected node, and the whole chunk to a new node if only
+    /// one replica is left.
     pub(super) fn lacking_bytes(&self, content: impl Fn(usize) -> ChunkContent) -> u64 {
         let lacking = |(chunk, (lost, left)): (usize, &(usize, usize))| {
             let ChunkContent { all_bytes, since_bytes } = content(chunk);

@@ -1,4 +1,4 @@
-//! Makes the volumes of a run on a full zone, and gives content to those that nobody uses.
+//! Creates the volumes that fill a zone, and writes the idle ones.
 
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ const FILLED_BYTES_MAX: u64 = 6 << 30;
 /// Blocks of one request: as many as a request may have.
 const REQUEST_BLOCKS: usize = 256;
 
-/// Time for a volume to be written, read or detached.
+/// Time allowed for a volume to be written, read or detached.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
 
 /// A volume that is to be made.
@@ -44,7 +44,7 @@ pub(super) struct VolumeSpec {
     pub(super) chunks: u64,
 }
 
-/// A volume of one chunk that is full, and that nobody uses.
+/// A fully written, idle volume of one chunk.
 #[derive(Clone, Debug)]
 pub(super) struct IdleVolume {
     pub(super) id: String,
@@ -60,16 +60,16 @@ pub(super) fn promised_percent(status: &v1::GetStatusResponse) -> f64 {
     if capacity == 0 { 0.0 } else { promised as f64 * 100.0 / capacity as f64 }
 }
 
-/// Bytes of a zone: what its stores take, and what is promised to volumes.
+/// A zone's capacity and the space promised to volumes, in bytes.
 fn room(status: &v1::GetStatusResponse) -> (u64, u64) {
     let sum = |of: fn(&v1::Node) -> u64| status.nodes.iter().map(of).sum::<u64>();
     (sum(|node| node.capacity_bytes), sum(|node| node.promised_bytes))
 }
 
-/// Number of volumes of one chunk that make a zone so full, beside so many that are in use.
+/// Number of one-chunk volumes needed to reach the fill level, in addition to those in use.
 ///
 /// # Errors
-/// Why the zone cannot be filled.
+/// If the zone cannot be filled.
 pub(super) fn missing(
     status: &v1::GetStatusResponse,
     percent: u8,
@@ -84,10 +84,10 @@ pub(super) fn missing(
     Ok(wanted.saturating_sub(taken) / (CHUNK_BYTES * COPIES))
 }
 
-/// Makes volumes, and returns their ids in the same order, or why one was refused.
+/// Creates volumes. Returns, in order, each one's id or the reason for its rejection.
 ///
 /// # Errors
-/// If what is to be undone cannot be recorded.
+/// If the undo log cannot be written.
 pub(super) async fn make(
     faults: &Faults,
     wanted: Vec<VolumeSpec>,
@@ -117,7 +117,7 @@ async fn make_one(
     Ok((number, served.with_context(|| format!("create the volume {name}")).map(|()| id)))
 }
 
-/// Writes all blocks of volumes that nobody uses.
+/// Writes all blocks of the idle volumes.
 ///
 /// # Errors
 /// If a volume cannot be written.
@@ -134,7 +134,7 @@ async fn write(one: IdleVolume) -> anyhow::Result<()> {
     volume.detach(DONE_WITHIN).await.with_context(|| format!("detach {}", one.id))
 }
 
-/// Reads all of them again. Returns what is wrong with each that has not what was written.
+/// Reads them all back. Returns the problems of each volume with wrong content.
 ///
 /// # Errors
 /// If this process stops.

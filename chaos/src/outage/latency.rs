@@ -1,13 +1,13 @@
-//! How long something takes before the faults and since, and how much longer it may take.
+//! Latency before and since the faults, and the allowed increase.
 
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-/// How much longer the slowest hundredth may take than before, in percent.
+/// Allowed p99 latency, in percent of that before the faults.
 const SLOWER_PERCENT: u32 = 120;
 
-/// As much longer is always allowed: less cannot be told from chance.
+/// This increase is always allowed: anything less is noise.
 const SLOWER_BY: Duration = Duration::from_millis(10);
 
 /// A call and a write wait about this often for a processor or the disk.
@@ -16,14 +16,14 @@ const TURNS: u32 = 4;
 /// When something began, and how long it took.
 pub(super) type LatencySample = (Instant, Duration);
 
-/// The slowest hundredth of something, before the faults and since.
+/// A p99 latency, before and since the faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct P99Comparison {
     /// How often it was measured since the first fault.
     pub count: usize,
-    /// Time within which 99 of 100 were done before, in milliseconds.
+    /// p99 before the faults, in milliseconds.
     pub before_millis: f64,
-    /// The same since the first fault.
+    /// p99 since the first fault.
     pub since_millis: f64,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn compare(times: &[LatencySample], struck: Instant) -> P99Comparison
 }
 
 impl P99Comparison {
-    /// The time that it may take by now, in milliseconds, on a host that has become so much slower.
+    /// The allowed p99 in milliseconds, adjusted for the host's own slowdown.
     pub(super) fn allowed_millis(&self, host: &Self) -> f64 {
         let slower = self.before_millis * f64::from(SLOWER_PERCENT) / 100.0;
         let least = self.before_millis + SLOWER_BY.as_secs_f64() * 1e3;

@@ -1,7 +1,7 @@
-//! Volumes that are in use during an outage: each of their chunks has a writer, which also reads.
+//! Volumes in use during an outage. Each of their chunks has a writer, which also reads.
 //!
-//! A writer goes through its chunk block by block, so that what a copy lacks is as much as was written meanwhile. All
-//! volumes of a zone share one record, in which every block has a number of its own.
+//! A writer goes through its chunk block by block, so a replica lacks exactly as much as was written while it was down.
+//! All volumes of a zone share one record, in which every block has a unique number.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::history::HistoryEvent;
 use crate::record::{RunRecord, SharedRecord};
 use crate::stamp::{self, BLOCK_BYTES};
 
-/// One write in so many is read back at once.
+/// One write in this many is read back at once.
 const READ_EVERY: u64 = 4;
 
 /// Blocks of a request that reads at the end.
 const LAST_BLOCKS: usize = 64;
 
-/// Time for such a request, once all faults are healed.
+/// Time allowed for such a request, once all faults are healed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
 /// The last reads are those of a task that has no chunk.
@@ -112,7 +112,7 @@ impl OutageLoad {
         self.shared.clone()
     }
 
-    /// Puts a version from before the first write into a block, which the verdict must notice: for its tests.
+    /// Resets a block to its unwritten version, to test that the verdict notices.
     pub(super) async fn damage(&self) -> anyhow::Result<()> {
         let Some(used) = self.chunks.first() else { return Ok(()) };
         let written = used.volume.write(used.offset(0), content(used.block(0), 0));
@@ -132,7 +132,7 @@ impl OutageLoad {
     /// Reads everything that was written once more, and returns what was seen.
     pub(super) async fn finish(self) -> LoadOutcome {
         for used in &self.chunks {
-            // Replicas are compared next: none may have a write on its way.
+            // Replicas are compared next, so no write may be in flight.
             drop(timeout(READ_WITHIN, used.volume.flush()).await);
         }
         let mut last = BTreeMap::new();
@@ -142,7 +142,7 @@ impl OutageLoad {
             for first in (0..rows).step_by(LAST_BLOCKS) {
                 let count = (LAST_BLOCKS as u64).min(rows - first);
                 let read = read(used, &self.shared, LAST, first, count);
-                // Each of the others might take as long. What is not read counts as lost.
+                // Each remaining read might time out too. Unread blocks count as lost.
                 let Ok(versions) = timeout(READ_WITHIN, read).await else { break 'chunks };
                 last.extend(versions);
             }

@@ -1,10 +1,10 @@
-//! A zone beside the one that is struck: how soon its control plane and its volumes answer, before and since.
+//! A zone next to the affected one: the latency of its control plane and volumes, before and since the faults.
 //!
-//! Callers also ask its members for volumes in the struck zone. In 2011 such calls filled a control plane that all zones
-//! shared.
+//! Callers also ask its members for volumes in the affected zone. In 2011 such calls exhausted a control plane that all
+//! zones shared.
 //!
-//! Both zones share the processors and the disk of one host, as real ones do not. So the host is measured as well:
-//! what it takes longer for a wake-up and a synced write is no fault of the zones.
+//! Unlike real zones, both share one host's CPUs and disk. So the host is measured too: slower wake-ups and synced
+//! writes there are not held against the zones.
 
 use std::fs::{self, File};
 use std::io;
@@ -32,13 +32,13 @@ use crate::verdict::nothing_lost;
 /// Pause between two calls to the control plane, and between two measurements of the host.
 const PACE: Duration = Duration::from_millis(100);
 
-/// Rest of each writer between two requests: the slowest hundredth has to be known within seconds.
+/// Pause of each writer between requests: the p99 needs enough samples within seconds.
 const WRITER_PACE: Duration = Duration::from_millis(50);
 
-/// Time for a call, after which it counts as an error.
+/// Time allowed for a call, after which it counts as an error.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// Times that are added all the time; whoever waits for one is woken.
+/// A growing list of latency samples, which wakes waiters on each addition.
 type Samples = watch::Sender<Vec<LatencySample>>;
 
 /// What runs in the other zone, and the host that both share.
@@ -106,12 +106,12 @@ impl ApiLatencies {
         Self { times, errors, _task: spawn_named("chaos-neighbour", calling).abort_on_drop() }
     }
 
-    /// How long each call took that was answered.
+    /// Latencies of the successful calls.
     fn times(&self) -> Vec<LatencySample> {
         all(&self.times)
     }
 
-    /// The others, with the reason.
+    /// Failed calls, with the reason.
     fn errors(&self) -> Vec<String> {
         self.errors.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -151,7 +151,7 @@ impl HostMonitor {
     fn start(folder: &Path) -> io::Result<Self> {
         let path = folder.join("chaos.probe");
         let file = File::create(&path)?;
-        // It is there for as long as it is open, so nobody has to clean it up.
+        // The file lives as long as it is open, so it needs no cleanup.
         fs::remove_file(path)?;
         let host = Self { times: Samples::default(), ends: Arc::default() };
         let (times, ends) = (host.times.clone(), host.ends.clone());
@@ -176,7 +176,7 @@ fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
         // How late it wakes up is part of what is measured.
         std::thread::sleep(PACE);
         let written = file.write_all_at(&[0; 4096], 0).and_then(|()| file.sync_data());
-        // A full disk is as good as none.
+        // Ignore write errors, such as a full disk.
         written.ok();
         add(times, due, due.elapsed());
     }

@@ -1,4 +1,4 @@
-//! Looks at a zone all the time: which volumes are stuck, how often its nodes search, and how much they copy.
+//! Polls a zone continuously: stuck volumes, and each node's searches and copied bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,7 +14,7 @@ use crate::api::ZoneApi;
 use crate::record::SharedRecord;
 use crate::verdict::CheckResult;
 
-/// Pause between two looks.
+/// Pause between two polls.
 const EVERY: Duration = Duration::from_millis(500);
 
 /// A volume also counts as stuck if one of its requests has waited for longer: the control plane may not know.
@@ -80,7 +80,7 @@ impl ZoneSample {
     }
 }
 
-/// Somebody who looks all the time.
+/// A background task that polls a zone.
 #[derive(Debug)]
 pub(crate) struct ZonePoller {
     seen: Arc<Mutex<Vec<ZoneSample>>>,
@@ -88,7 +88,7 @@ pub(crate) struct ZonePoller {
 }
 
 impl ZonePoller {
-    /// Begins to look at a zone, and at the requests to these volumes there.
+    /// Starts polling a zone, and watching the requests to these volumes.
     pub(crate) fn start(api: ZoneApi, load: SharedRecord, in_use: Vec<String>) -> Self {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let looking = look(api, load, in_use, seen.clone());
@@ -108,7 +108,7 @@ async fn look(
     seen: Arc<Mutex<Vec<ZoneSample>>>,
 ) {
     loop {
-        // Without an answer nothing is known: members elect a leader.
+        // No sample without an answer: the members are electing a leader.
         if let Ok(status) = api.look().await {
             let mut now = ZoneSample::new(&status);
             let waiting = load.waiting_for_longer(WAITS_MAX).into_iter().map(volume_of_task);
@@ -139,7 +139,7 @@ pub(super) fn longest_stuck(
     longest
 }
 
-/// What each node has done from the first of these looks to the last.
+/// Each node's rebuild work between the first and last sample.
 pub(super) fn work(seen: &[ZoneSample]) -> BTreeMap<u32, RebuildWork> {
     let sum = |steps: Vec<(Instant, RebuildWork)>| RebuildWork {
         searches: steps.iter().map(|(_, more)| more.searches).sum(),
@@ -148,7 +148,7 @@ pub(super) fn work(seen: &[ZoneSample]) -> BTreeMap<u32, RebuildWork> {
     steps(seen).into_iter().map(|(node, steps)| (node, sum(steps))).collect()
 }
 
-/// What each node has done from one look to the next, with the time of that.
+/// Each node's rebuild work between consecutive samples, with timestamps.
 fn steps(seen: &[ZoneSample]) -> BTreeMap<u32, Vec<(Instant, RebuildWork)>> {
     let mut known: BTreeMap<u32, Counters> = BTreeMap::new();
     let mut all: BTreeMap<u32, Vec<(Instant, RebuildWork)>> = BTreeMap::new();
@@ -171,7 +171,7 @@ fn most_in_a_minute(steps: &[(Instant, RebuildWork)]) -> u64 {
     steps.iter().enumerate().map(from).max().unwrap_or(0)
 }
 
-/// Whether every node has searched at most so often in any minute, from the first of these looks to the last.
+/// Checks that no node exceeded `max` searches in any minute of these samples.
 pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
     let most = steps(seen).values().map(|steps| most_in_a_minute(steps)).max();
     let work = work(seen);
@@ -188,7 +188,7 @@ pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
     }
 }
 
-/// Nodes with another process at the last of these looks than at the first.
+/// Nodes that restarted between the first and last sample.
 pub(super) fn restarted(seen: &[ZoneSample]) -> Vec<u32> {
     let Some((first, last)) = seen.first().zip(seen.last()) else { return Vec::new() };
     let is_other = |now: &&Counters| {
@@ -198,13 +198,13 @@ pub(super) fn restarted(seen: &[ZoneSample]) -> Vec<u32> {
     last.nodes.iter().filter(is_other).map(|now| now.node).collect()
 }
 
-/// What a node has done between two looks; none if the second one tells nothing new of it.
+/// A node's rebuild work between two samples; `None` if the second has no new data on it.
 fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
     if before.start != now.start {
         // Until its first heartbeat, the numbers are still those of its former process.
         return (before.done != now.done).then_some(now.done);
     }
-    // A new leader has not heard it yet.
+    // A new leader has no heartbeat from the node yet.
     let searches = now.done.searches.checked_sub(before.done.searches)?;
     let copied_bytes = now.done.copied_bytes.checked_sub(before.done.copied_bytes)?;
     Some(RebuildWork { searches, copied_bytes })
@@ -214,7 +214,7 @@ fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
 pub(super) mod tests {
     use super::*;
 
-    /// A look at a zone with two volumes and a node, some seconds after the first one.
+    /// A sample of a zone with two volumes and one node, some seconds after the first sample.
     pub(in crate::outage) fn look(
         first: Instant,
         seconds: u64,

@@ -1,4 +1,4 @@
-//! What an outage did to a zone and its neighbour, as data and as a part of the page.
+//! The effect of an outage on a zone and its neighbour, as data and as a section of the HTML report.
 
 use serde::Serialize;
 
@@ -26,7 +26,7 @@ pub struct OutageReport {
     pub stuck: Vec<StuckSample>,
     /// Largest part of the volumes that was stuck at once, in percent.
     pub stuck_most_percent: f64,
-    /// The same since the zone has had its time to settle.
+    /// Likewise after the zone's settling time.
     pub settled_stuck_percent: f64,
     /// What each node did to restore copies.
     pub work: Vec<NodeWork>,

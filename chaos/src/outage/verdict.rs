@@ -1,4 +1,4 @@
-//! Judges how a zone stood an outage, and its neighbour: one check for each limit of the scenario.
+//! Checks how a zone and its neighbour handled an outage: one check per limit of the scenario.
 
 use std::time::Instant;
 
@@ -10,13 +10,13 @@ use super::report::{NeighbourReport, NodeWork, OutageReport, StuckSample};
 use crate::scenario::Outage;
 use crate::verdict::{CheckResult, check, seconds};
 
-/// So much may be copied beyond what copies lacked, whatever the limit says: requests that were on their way.
+/// Excess copying that is always allowed, to cover requests in flight.
 const COPIED_ANYWAY_BYTES: u64 = 2 << 20;
 
-/// A zone may be so much less full than the scenario wants, in percent: chunks are not small enough for more.
+/// Allowed shortfall from the scenario's fill level, in percent: chunks are too large to get closer.
 const PROMISED_LESS: f64 = 5.0;
 
-/// What an outage is judged by.
+/// The data for an outage's verdict.
 #[derive(Debug)]
 pub(super) struct OutageEvidence {
     pub(super) limits: Outage,
@@ -31,7 +31,7 @@ pub(super) struct OutageEvidence {
     pub(super) kills: bool,
     pub(super) nodes: usize,
     pub(super) promised_percent: f64,
-    /// All looks at the zone.
+    /// All samples of the zone.
     pub(super) seen: Vec<ZoneSample>,
     /// The volumes of the run there.
     pub(super) volumes: Vec<CopyCounts>,
@@ -52,20 +52,20 @@ pub(super) struct NeighbourEvidence {
 }
 
 impl OutageEvidence {
-    /// The looks since the first fault, and the last one before.
+    /// The samples since the first fault, and the last one before it.
     fn since_struck(&self) -> &[ZoneSample] {
         let first = self.seen.partition_point(|look| look.at < self.struck).saturating_sub(1);
         self.seen.get(first..).unwrap_or_default()
     }
 
-    /// Those since the zone has had its time to settle.
+    /// The samples after the zone's settling time.
     fn settled(&self) -> &[ZoneSample] {
         let from = self.healed + self.limits.settled_after;
         let first = self.seen.partition_point(|look| look.at < from);
         self.seen.get(first..).unwrap_or_default()
     }
 
-    /// What the report says, but for the outage of 2011.
+    /// The report, without the comparison with 2011.
     pub(super) fn report(&self) -> OutageReport {
         let work = work(self.since_struck());
         let node = |(node, work): (&u32, &RebuildWork)| NodeWork {

@@ -1,4 +1,4 @@
-//! What a scenario says of an outage: how full the zone is before it, and how the zone has to stand it.
+//! The outage section of a scenario: how full the zone is beforehand, and the limits that it must meet.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::step::span;
 use super::{FaultStep, FaultTarget};
 
-/// The fullest that a zone can get: new volumes leave some room to lost copies.
+/// The highest possible fill level: new volumes leave headroom for lost replicas.
 const PROMISED_PERCENT_MAX: u8 = 88;
 
 /// An outage of many nodes of a full zone.
@@ -24,7 +24,7 @@ pub struct Outage {
     /// Longest that a volume may be stuck while each of its chunks has a copy on a node that is not struck.
     #[serde(deserialize_with = "span")]
     pub stuck_max: Duration,
-    /// Time after healing from which on next to no volume may be stuck.
+    /// Time after healing from which almost no volume may be stuck.
     #[serde(deserialize_with = "span")]
     pub settled_after: Duration,
     /// Largest part of the volumes that may be stuck from then on, in percent.
@@ -40,7 +40,7 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// What is wrong with it, or with the steps.
+    /// Validates it together with the steps.
     pub(super) fn check(&self, steps: &[FaultStep]) -> Result<(), String> {
         let is_known = |of| {
             matches!(of, FaultTarget::SomeNodes(_) | FaultTarget::Node(_) | FaultTarget::Nodes)

@@ -1,4 +1,4 @@
-//! One step of a scenario: a fault with its target and time, and what makes sense together.
+//! One step of a scenario: a fault with its target and time, and the valid combinations of fields.
 
 use std::fmt;
 use std::time::Duration;
@@ -17,10 +17,10 @@ const TIMES_MAX: u32 = 3_600;
 /// Fastest network that counts as slow, in Mbit/s.
 const MBIT_MAX: u32 = 10_000;
 
-/// Latest that packets arrive, in milliseconds: beyond this a network counts as down anyway.
+/// Longest packet delay in milliseconds: beyond this a network counts as down anyway.
 const MILLIS_MAX: u32 = 10_000;
 
-/// Shortest fault with which a process starts anew: until then the zone may still show the process before as up.
+/// Shortest fault that restarts a process: until then the zone may still show the previous process as up.
 const RESTARTED_MIN: Duration = Duration::from_secs(3);
 
 /// Longest stall of a disk: sync(2) waits for it on the whole host.
@@ -37,23 +37,23 @@ pub struct FaultStep {
     pub fault: FaultVerb,
     /// To which processes.
     pub of: FaultTarget,
-    /// Which network is hurt; only with faults of networks.
+    /// The affected network; only with network faults.
     pub network: Option<StepNetworks>,
-    /// Which direction is hurt; only with `cut`, `loss` and `rate`.
+    /// The affected direction; only with `cut`, `loss` and `rate`.
     pub way: Option<Direction>,
-    /// How many of a hundred packets are lost or late; only with `loss` and `delay`.
+    /// Percentage of packets lost or delayed; only with `loss` and `delay`.
     pub percent: Option<u8>,
     /// Only packets from and to this process are lost; only with `loss`.
     pub with: Option<FaultTarget>,
     /// Only packets of more bytes are lost; only with `loss`.
     pub above: Option<u16>,
-    /// Most that passes in each direction, in Mbit/s; only with `rate`.
+    /// Rate limit per direction, in Mbit/s; only with `rate`.
     pub mbit: Option<u32>,
-    /// By how much packets arrive late, in milliseconds; only with `delay`.
+    /// Packet delay in milliseconds; only with `delay`.
     pub millis: Option<u32>,
     /// How far the clock jumps; only with `clock-jump`.
     pub by: Option<ClockJump>,
-    /// How many percent the clock is fast, or slow below 0; only with `clock-drift`.
+    /// Clock drift in percent, negative for slow; only with `clock-drift`.
     pub drift: Option<i8>,
     /// How long the fault lasts; not with `restart`.
     #[serde(rename = "for", deserialize_with = "span", default)]
@@ -78,11 +78,11 @@ pub struct FaultStep {
 pub enum FaultVerb {
     /// SIGKILL; it stays away until the fault ends.
     Kill,
-    /// An orderly stop; it stays away until the fault ends.
+    /// A graceful stop; it stays away until the fault ends.
     Stop,
-    /// It stands still, with its connections open.
+    /// It is suspended, with its connections open.
     Pause,
-    /// An orderly stop and a start.
+    /// A graceful stop and a start.
     Restart,
     /// It loses a network.
     Cut,
@@ -92,9 +92,9 @@ pub enum FaultVerb {
     Rate,
     /// A network delivers late.
     Delay,
-    /// Its disk stands still.
+    /// Its disk stalls.
     DiskStall,
-    /// Its disk has no room left.
+    /// Its disk is full.
     DiskFull,
     /// Its disk fails.
     DiskError,
@@ -119,7 +119,7 @@ pub enum FaultVerb {
 }
 
 impl FaultVerb {
-    /// Whether it hurts a network.
+    /// Whether it is a network fault.
     fn is_of_network(self) -> bool {
         matches!(self, Self::Cut | Self::Loss | Self::Rate | Self::Delay)
     }
@@ -130,7 +130,7 @@ impl FaultVerb {
             || self.disk_fault().is_some_and(DiskFault::keeps_away)
     }
 
-    /// Whether the process is started anew, and is to work with the fault.
+    /// Whether the process is restarted, and must work with the fault.
     pub(crate) fn restarts_with_it(self) -> bool {
         matches!(self, Self::ClockDrift | Self::OtherRelease)
     }
@@ -202,7 +202,7 @@ impl StepNetworks {
 }
 
 impl FaultStep {
-    /// Whether regions of this kind have its fault.
+    /// Whether this backend supports the step's fault.
     pub(super) fn runs_on(&self, kind: BackendKind) -> bool {
         kind != BackendKind::Processes || !self.fault.is_of_network()
     }
@@ -230,7 +230,7 @@ impl FaultStep {
         }
     }
 
-    /// What is wrong with it, if anything is.
+    /// Validates the step.
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_network()?;
         if self.by.is_some() != (self.fault == FaultVerb::ClockJump) {
@@ -275,7 +275,7 @@ impl FaultStep {
         Ok(())
     }
 
-    /// What is wrong with that which only faults of networks have.
+    /// Validates the fields specific to network faults.
     fn check_network(&self) -> Result<(), &'static str> {
         let of_network = self.fault.is_of_network();
         if !of_network && self.network.is_some() {

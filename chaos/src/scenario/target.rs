@@ -5,8 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer};
 
-/// A role, looked up when a fault strikes. Those of nodes are about the first chunk of the run's
-/// volume.
+/// A role, resolved at injection time. Node roles refer to the first chunk of the run's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTarget {
     /// The node that takes the requests.
@@ -34,12 +33,12 @@ pub enum FaultTarget {
 pub enum NodeFraction {
     /// So many.
     Count(u32),
-    /// One in so many, and one at least.
+    /// One in this many, and one at least.
     OneIn(u32),
 }
 
 impl NodeFraction {
-    /// Their number in a zone with so many nodes.
+    /// Their number in a zone with this many nodes.
     pub(crate) fn of(self, nodes: usize) -> usize {
         let number = |number: u32| usize::try_from(number).unwrap_or(usize::MAX);
         match self {

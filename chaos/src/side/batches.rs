@@ -1,5 +1,5 @@
-//! Batches of writes and trims that overlap. They must take effect in the order of their submission, also if a
-//! fail-over has them sent again: after each batch the volume is compared with a model in memory.
+//! Batches of overlapping writes and trims. They must take effect in submission order, even if resent after a failover.
+//! After each batch the volume is compared with an in-memory model.
 
 use anyhow::{Context, bail};
 use ashlar_client::Volume;
@@ -19,7 +19,7 @@ pub(super) struct Shape {
     requests: usize,
     /// First byte that they may touch.
     offset: u64,
-    /// Requests begin and end at multiples of so many bytes.
+    /// Requests begin and end at multiples of this many bytes.
     unit: usize,
     /// Units that they may touch.
     units: usize,
@@ -52,7 +52,7 @@ pub(super) struct Batches {
     model: Model,
 }
 
-/// What the volume has to hold where requests touch it.
+/// The expected content of the range that requests touch.
 #[derive(Debug)]
 struct Model {
     shape: Shape,
@@ -69,7 +69,7 @@ impl Model {
         usize::try_from(self.rng.below(bound as u64)).unwrap_or_default()
     }
 
-    /// Draws a request, and carries it out here.
+    /// Draws a request, and applies it to the model.
     fn draw(&mut self) -> Io {
         let Shape { offset, unit, units, write_max, trim_max, .. } = self.shape;
         let is_trim = trim_max > 0 && self.rng.chance(3, 4);

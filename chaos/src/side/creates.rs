@@ -1,7 +1,7 @@
-//! Callers that ask without a pause for a volume that has no room, as those of April 2011 did.
+//! Callers that continuously request a volume that does not fit, as in April 2011.
 //!
-//! They ask another zone if there is one, which forwards the calls. Here it is judged only that they go on being
-//! refused for want of room: the other checks of the run show whether fail-overs and other zones suffer.
+//! They call another zone if there is one, which forwards the calls. This module checks only that they keep being
+//! rejected for lack of space. The run's other checks show whether failovers and other zones suffer.
 
 use ashlar_env::task::spawn_named;
 

@@ -1,4 +1,4 @@
-//! What a side load and its run know of each other: when it got answers, and that it is to end.
+//! State shared by a side load and its run: reply times, and the stop flag.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl SideLoadProgress {
         self.state().longest_wait
     }
 
-    /// The present round is the last.
+    /// The current round is the last.
     pub(super) fn end(&self) {
         self.state().is_ending = true;
     }

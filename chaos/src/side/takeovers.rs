@@ -1,7 +1,7 @@
-//! One client after the other takes a volume that grows meanwhile, as when a virtual machine moves to another host.
+//! Successive clients take over a growing volume, as when a virtual machine moves to another host.
 //!
-//! Two of three take it by force, from a client that goes on: its next write must be refused. Each new client must find
-//! what the one before has written.
+//! Two in three take it by force from a client that keeps running, whose next write must be rejected. Each new client
+//! must find what its predecessor wrote.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ const GROWTH_BYTES: u64 = CHUNK_BYTES / 8;
 /// From then on it keeps its size, which any region has room for.
 const LAST_BYTES: u64 = 32 * CHUNK_BYTES;
 
-/// Pause between two clients. Each takes changing calls, of which a zone has a limited number in a day.
+/// Pause between two clients. Each makes mutating calls, of which a zone allows a limited number per day.
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// One client after the other; returns their number.

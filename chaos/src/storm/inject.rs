@@ -1,4 +1,4 @@
-//! What a step does to one process.
+//! Translates a step into faults of one process.
 
 use std::net::IpAddr;
 
@@ -6,13 +6,13 @@ use crate::backends::RegionProcess;
 use crate::faults::{Fault, FaultNetwork, Packets, ProcessFault, Resource};
 use crate::scenario::{FaultStep, FaultVerb};
 
-/// What hurts both networks is two faults. `peer` is the process that the step names by `with`.
+/// A step on both networks yields two faults. `peer` is the process that the step names in `with`.
 pub(super) fn injuries(
     step: &FaultStep,
     target: &RegionProcess,
     peer: Option<&RegionProcess>,
 ) -> Vec<ProcessFault> {
-    // What it had before is known when the fault strikes.
+    // The previous limit is filled in at injection time.
     let limit = |resource| vec![Fault::Limit { resource, before: None }];
     let faults = match step.fault {
         FaultVerb::Kill => vec![Fault::Kill],

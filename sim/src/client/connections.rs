@@ -16,7 +16,7 @@ use ashlar_types::message::data::{DataMessage, Network};
 use ashlar_types::{ChunkId, NodeId, SessionId, Time, VolumeId};
 use std::time::Duration;
 
-/// Time-out of a client's hello.
+/// Timeout of a client's hello.
 const HELLO_WITHIN: Duration = Duration::from_secs(3);
 
 /// A request that was sent to a node.
@@ -190,7 +190,7 @@ impl World {
         }
     }
 
-    /// Gives a client's core an input, and carries out the effects.
+    /// Gives a client's core an input, and executes the effects.
     pub(crate) fn client_input(&mut self, client: usize, input: ClientInput) {
         let mut out = ClientOutbox::new();
         let now = self.now;

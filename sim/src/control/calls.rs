@@ -11,7 +11,7 @@ use ashlar_proto::reason::ApiError;
 use ashlar_proto::v1;
 use std::time::Duration;
 
-/// Time-out of a call.
+/// Timeout of a call.
 const CALL_PATIENCE: Duration = Duration::from_secs(2);
 
 impl World {
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// The client that waits for this answer or time-out. Operators are not paused with the client.
+    /// The client that waits for this answer or timeout. Operators are not paused with the client.
     pub(crate) fn caller_of(&self, event: &SimEvent) -> Option<SimHost> {
         let SimEvent::Control(
             ControlPlaneEvent::CallEnds { call } | ControlPlaneEvent::Answered { call, .. },

@@ -53,7 +53,7 @@ pub(crate) enum ControlPlaneEvent {
         node: NodeId,
         life: u64,
     },
-    /// The ping time-out of a stream: it ends if one of its ends still does not respond.
+    /// The ping timeout of a stream: it ends if one of its ends still does not respond.
     Missed {
         session: SessionKey,
     },

@@ -167,7 +167,7 @@ impl World {
         }
     }
 
-    /// Handles the answer to a call, or its time-out. True if the call was part of a replacement.
+    /// Handles the answer to a call, or its timeout. True if the call was part of a replacement.
     pub(crate) fn replacement_answered(
         &mut self,
         request: &Request,

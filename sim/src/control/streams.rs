@@ -1,4 +1,4 @@
-//! Streams between nodes and members: dialling, breaking, time-outs, and messages of nodes.
+//! Streams between nodes and members: dialling, breaking, timeouts, and messages of nodes.
 
 use super::{ControlPlaneEvent, NodeStream, REDIAL_MAX};
 use crate::net::{SimHost, SimWire};
@@ -11,9 +11,9 @@ use ashlar_types::message::cluster::{CLUSTER_PROTOCOL_VERSION, ControlUp, Regist
 use ashlar_types::message::data::Network;
 use std::time::Duration;
 
-/// Time-out of a node's registration at a member that accepts the connection and does not answer.
+/// Timeout of a node's registration at a member that accepts the connection and does not answer.
 const REGISTER_WITHIN: Duration = Duration::from_secs(1);
-/// How long a stream stays up while one end is paused: the ping interval and its time-out.
+/// How long a stream stays up while one end is paused: the ping interval and its timeout.
 const PING_MISSED: Duration = Duration::from_secs(3);
 
 impl World {
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    /// Schedules the ping time-outs of a paused host's streams.
+    /// Schedules the ping timeouts of a paused host's streams.
     pub(crate) fn control_misses(&mut self, host: SimHost) {
         let touches = |session: &NodeStream| {
             SimHost::Node(session.node) == host || SimHost::Member(session.member) == host

@@ -159,7 +159,7 @@ impl World {
         self.tally.note("clocks far apart");
     }
 
-    /// Carries out a loss.
+    /// Executes a loss.
     pub(crate) fn lose(&mut self, loss: FatalLoss) {
         let config = self.control.configs().next();
         let holders: Vec<NodeId> = config

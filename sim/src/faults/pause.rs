@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Retry interval for actions that need a paused process.
 pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(40);
 
-/// Longest pause of each class: shorter and longer than a beat, a lease, a heartbeat's time-out, and the time-out
+/// Longest pause of each class: shorter and longer than a beat, a lease, a heartbeat's timeout, and the timeout
 /// of every connection.
 const CLASSES_MAX_MILLIS: [u64; 5] = [100, 500, 1_500, 3_000, 6_000];
 /// No pause is shorter.
@@ -77,7 +77,7 @@ impl World {
         }
     }
 
-    /// Pauses a host for so long. A pause in progress is extended if it would end earlier.
+    /// Pauses a host for the given time. A pause in progress is extended if it would end earlier.
     pub(crate) fn pause(&mut self, host: SimHost, length: Duration) {
         self.pauses.count += 1;
         let number = self.pauses.count;

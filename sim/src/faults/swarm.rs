@@ -140,7 +140,7 @@ impl World {
         self.strike_told(fault);
     }
 
-    /// Carries out a drawn fault and logs it.
+    /// Executes a drawn fault and logs it.
     pub(super) fn strike_told(&mut self, fault: SimFault) {
         let text = match &fault {
             // One host and all others: too many wires for a log line.
@@ -244,7 +244,7 @@ impl World {
             FaultKind::Clog | FaultKind::HalfOpen => {
                 let breaks = kind == FaultKind::HalfOpen;
                 let wires = self.wires_around(host, !breaks);
-                // Sometimes longer than TCP's time-out.
+                // Sometimes longer than TCP's timeout.
                 Some(SimFault::Clog { wires, length: away * 2, breaks })
             }
             FaultKind::PowerOff => Some(SimFault::PowerOff { node, away }),

@@ -51,7 +51,7 @@ impl DiskFaults {
         self.next_write = Some(how);
     }
 
-    /// Lets reads return the present content until then.
+    /// Lets reads return the current content until then.
     pub(crate) fn show_old(&mut self, until: Time, now_there: &Blocks) {
         self.stale = Some((until, now_there.clone()));
     }

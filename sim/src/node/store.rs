@@ -151,7 +151,7 @@ impl SimStore {
         self.disk.rot(chunk, block, &self.live)
     }
 
-    /// Lets reads return the present content until then.
+    /// Lets reads return the current content until then.
     pub(crate) fn show_old(&mut self, until: Time) {
         self.disk.show_old(until, &self.live);
     }

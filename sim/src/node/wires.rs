@@ -174,7 +174,7 @@ impl World {
         self.schedule_in(wait, SimEvent::Dial { from, to, network, life });
     }
 
-    /// Sends a message over the present connection of a wire.
+    /// Sends a message over the current connection of a wire.
     pub(crate) fn transmit(&mut self, wire: SimWire, message: DataMessage) {
         match self.net.send(self.now, wire, (bytes_of(&message), lane_of(&message)), &mut self.rng)
         {

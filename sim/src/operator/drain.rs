@@ -60,7 +60,7 @@ impl World {
         }));
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     fn removal_answered(
         &mut self,
         request: &Request,
@@ -92,7 +92,7 @@ impl World {
         self.ask(Request::DrainNode(request));
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     pub(crate) fn drain_answered(
         &mut self,
         request: &Request,

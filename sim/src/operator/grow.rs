@@ -37,7 +37,7 @@ impl World {
         self.client().is_some() && self.growth.asking.is_none() && self.growth.turn < GROWTHS_MAX
     }
 
-    /// Requests to grow the volume by so many chunks.
+    /// Requests to grow the volume by this many chunks.
     pub(crate) fn begin_growth(&mut self, chunks: u64) {
         let Some(geometry) = self.client().map(SimClient::geometry) else { return };
         let has = self.growth.asking.or(self.growth.agreed).unwrap_or(geometry.size_bytes());
@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     pub(crate) fn growth_answered(
         &mut self,
         request: &Request,

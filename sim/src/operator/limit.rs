@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     pub(crate) fn limit_answered(
         &mut self,
         request: &Request,

@@ -17,7 +17,7 @@ use std::time::Duration;
 /// Wait between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
-/// The present step.
+/// The current step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RenewalStep {
     Delete,
@@ -25,11 +25,11 @@ enum RenewalStep {
     Attach,
 }
 
-/// The present reuse of a name, and their number.
+/// The current reuse of a name, and their number.
 #[derive(Debug, Default)]
 pub(crate) struct Renewals {
     turn: u64,
-    /// The client of the deleted volume, and the present step.
+    /// The client of the deleted volume, and the current step.
     asking: Option<(usize, RenewalStep)>,
 }
 
@@ -91,7 +91,7 @@ impl World {
         });
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     pub(crate) fn renewal_answered(
         &mut self,
         request: &Request,

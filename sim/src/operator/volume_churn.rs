@@ -18,7 +18,7 @@ const NEXT_CALL: Duration = Duration::from_millis(300);
 /// A requested change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WantedCall {
-    /// Create a volume of so many chunks, to be deleted after so long.
+    /// Create a volume of this many chunks, to be deleted after so long.
     Create { chunks: u64, length: Duration },
     /// Delete it.
     Gone,
@@ -53,7 +53,7 @@ impl VolumeChurn {
 }
 
 impl World {
-    /// Creates another volume of so many chunks, to be deleted after so long.
+    /// Creates another volume of this many chunks, to be deleted after so long.
     pub(crate) fn begin_passing(&mut self, chunks: u64, length: Duration) {
         self.passing.turn += 1;
         self.watch.look_rarely(chunks);
@@ -82,7 +82,7 @@ impl World {
         });
     }
 
-    /// Handles the answer to a call, or its time-out. True if it was such a call.
+    /// Handles the answer to a call, or its timeout. True if it was such a call.
     pub(crate) fn passing_answered(
         &mut self,
         request: &Request,

@@ -18,7 +18,7 @@ const PER_SECOND: u64 = 30;
 /// Of 100 calls, how many create a volume, and how many delete one.
 const CREATES: u64 = 3;
 const DELETES: u64 = 3;
-/// A volume is deleted after so many later ones were created.
+/// A volume is deleted after this many later ones were created.
 const KEPT: usize = 2;
 /// Deadline of a call.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);

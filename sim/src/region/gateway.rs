@@ -152,7 +152,7 @@ impl SimRegion {
         self.continue_call(call, step);
     }
 
-    /// Carries out a step of a call to several zones.
+    /// Executes a step of a call to several zones.
     fn continue_call(&mut self, call: u64, step: GatewayStep) {
         let Some((own, until)) = self.calls.get(&call).map(|call| (call.zone, call.until)) else {
             return;
@@ -312,7 +312,7 @@ impl SimRegion {
         self.put(key.zone, to, member, ask, until, asker);
     }
 
-    /// Sends a part of a call to a member of another zone. A time-out is noticed when its deadline passes.
+    /// Sends a part of a call to a member of another zone. A timeout is noticed when its deadline passes.
     fn put(
         &mut self,
         from: usize,
@@ -375,7 +375,7 @@ impl SimRegion {
         self.schedule(self.now + wait, RegionEvent::Heard { asker, answer });
     }
 
-    /// Handles an answer or a time-out. Only the first one for an attempt counts.
+    /// Handles an answer or a timeout. Only the first one for an attempt counts.
     pub(super) fn heard(&mut self, asker: &CallOrigin, answer: CallReply) {
         match asker {
             CallOrigin::Own { part } => self.part_ends(*part, answer),
@@ -453,7 +453,7 @@ impl SimRegion {
             return;
         }
         let Some(gate) = self.gate(key).filter(|gate| gate.probes == nth) else { return };
-        // Only the first answer or time-out counts.
+        // Only the first answer or timeout counts.
         gate.probes += 1;
         let silent = error.is_some_and(is_silence);
         if silent {

@@ -102,7 +102,7 @@ pub(crate) struct ClientLoad {
     pub(crate) depth: usize,
     /// Number of hot blocks: half of the requests are for them.
     pub(crate) hot_blocks: u64,
-    /// No request goes beyond so many blocks: the rest of the volume stays empty.
+    /// No request goes beyond this many blocks: the rest of the volume stays empty.
     pub(crate) used_blocks: u64,
     /// Of 100 requests, how many read.
     pub(crate) reads: u64,

@@ -1,4 +1,4 @@
-//! Carries out the steps of a scenario, and checks the required results.
+//! Executes the steps of a scenario, and checks the required results.
 
 use super::{AffectedNetworks, CutDirection, ScenarioStep, SimScenario, StepVerb};
 use crate::client::attached::FIRST;
@@ -88,7 +88,7 @@ impl World {
         }
     }
 
-    /// Carries out all steps that are due. Called after each event.
+    /// Executes all steps that are due. Called after each event.
     pub(crate) fn play(&mut self) {
         let Some(mut script) = self.script.take() else { return };
         let moments = core::mem::take(&mut script.moments);

@@ -49,7 +49,7 @@ pub(crate) enum StepTarget {
 }
 
 impl World {
-    /// The present targets of a step that occurs for the `turn`-th time; empty if there is no such host.
+    /// The current targets of a step that occurs for the `turn`-th time; empty if there is no such host.
     pub(crate) fn aim(&self, aim: StepTarget, turn: u32) -> Vec<SimHost> {
         let config = self.control.configs().next();
         let nodes = || self.nodes.keys().copied().map(SimHost::Node);

@@ -65,7 +65,7 @@ pub(crate) enum StepVerb {
     LoseWrite,
     /// The disk writes the next content to another place.
     MisdirectWrite,
-    /// Reads return the present content for `for`, whatever is written.
+    /// Reads return the current content for `for`, whatever is written.
     ShowOld,
     /// A block of the first chunk gets other content with a valid checksum.
     Differ,

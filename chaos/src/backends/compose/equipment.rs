@@ -1,7 +1,7 @@
-//! Disks, clocks and releases of containers: files of the host, which `ashlar dev compose` has mounted into them.
+//! Disks, clocks and releases of containers: host files that `ashlar dev compose` mounts into them.
 //!
-//! A container keeps the file system that was in a folder when it started. So a disk that is mounted anew needs a new
-//! start of its container.
+//! A container keeps the file system that was mounted at a folder when it started, so remounting a disk requires
+//! restarting its container.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -18,9 +18,9 @@ use crate::backends::start::StartOptions;
 use crate::backends::{ClockControl, FaultyDisk, Release};
 use crate::faults::{DiskFault, Fault, ProcessFault};
 
-/// Where a container has its disk (`docker/entry.sh`).
+/// Mount point of the disk in a container (`docker/entry.sh`).
 pub const DISK: &str = "/disk";
-/// That script writes it on the disk.
+/// Marker that `docker/entry.sh` writes to the disk.
 const USED: &str = ".used";
 
 impl ComposeBackend {
@@ -52,7 +52,7 @@ impl ComposeBackend {
         self.find_release(process)?.with_context(|| format!("{process} has no other release"))
     }
 
-    /// How a process starts with a drift, or else as the other release.
+    /// Start options for a drift or for the other release.
     pub(super) fn find_start(&self, injury: &ProcessFault) -> anyhow::Result<Option<StartOptions>> {
         let process = &injury.process;
         Ok(match injury.fault {
@@ -81,12 +81,12 @@ impl ComposeBackend {
     }
 
     pub(super) fn heal_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
-        // It may have been created anew, without a disk.
+        // The container may have been recreated without a disk.
         let Some(disk) = disk_in(&self.look(process)?) else { return Ok(()) };
         self.disks.end(&disk, fault, || ())?;
         match fault {
             DiskFault::Stall | DiskFault::Full | DiskFault::FlippedBits => Ok(()),
-            // Also if the disk is well: the run that has healed it may have been killed just then.
+            // Even if the disk is healthy: the run that healed it may have been killed right afterwards.
             DiskFault::Error | DiskFault::Foreign => self.restart(process),
             DiskFault::PowerCut | DiskFault::Replaced => self.start_ended(process),
         }
@@ -95,14 +95,14 @@ impl ComposeBackend {
     /// Kills the container if it runs, and starts it at once.
     fn restart(&self, process: &str) -> anyhow::Result<()> {
         let id = self.id(process)?;
-        // It fails if the container has just ended by itself.
+        // Fails if the container has just exited on its own.
         self.docker(&["kill", id]).ok();
         self.docker(&["restart", "-t", "0", id])
     }
 }
 
 impl FaultyDisk {
-    /// Whether a container has it that runs.
+    /// Whether a running container uses the disk.
     #[must_use]
     pub fn is_in_a_container(&self) -> bool {
         let Some(root) = self.open().ok().and_then(|root| root.metadata().ok()) else {

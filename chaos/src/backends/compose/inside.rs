@@ -1,4 +1,4 @@
-//! The inside of a container, as root on its host finds it: its process, its network namespace and its interfaces.
+//! Finds a container's process, network namespace and interfaces, as root on its host.
 
 use std::net::IpAddr;
 use std::sync::{MutexGuard, PoisonError};
@@ -67,8 +67,8 @@ impl ComposeBackend {
         Ok(())
     }
 
-    /// Where a fault has begun, or else where the container meets the network now. If it does not, the interfaces have
-    /// no names; a rule for them may still be on the host.
+    /// The port where the fault was injected, or else the container's current port on the network. If it has none, the
+    /// interface names are empty; a rule for them may still exist on the host.
     pub(super) fn port_of(
         &self,
         injury: &ProcessFault,

@@ -1,8 +1,8 @@
-//! Packets that the kernel asks about before it lets them pass (NFQUEUE).
+//! Userspace packet verdicts (NFQUEUE).
 //!
-//! A rule of `iptables` puts packets into a queue with a number. The process that has bound the queue hears of
-//! each, and lets it pass: as late as it likes, and in any order. The content stays in the kernel. The
-//! messages are those of `linux/netfilter/nfnetlink_queue.h`.
+//! An `iptables` rule sends packets to a numbered queue. The process bound to the queue is notified of each packet, and
+//! may accept it at any time and in any order. The payload stays in the kernel. The messages are defined in
+//! `linux/netfilter/nfnetlink_queue.h`.
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read, Write};
@@ -15,7 +15,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::socket::sockopt::RcvBufForce;
 use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket};
 
-/// Messages to and from queues: the part of the kernel, and the kind.
+/// Message types: kernel subsystem and kind.
 const PACKET: u16 = 0x0300;
 const VERDICT: u16 = 0x0301;
 const CONFIG: u16 = 0x0302;
@@ -23,7 +23,7 @@ const CONFIG: u16 = 0x0302;
 /// The kernel's answer to a request.
 const ANSWER: u16 = 2;
 
-/// Flags of a request: that it is one, and that it is answered even if it succeeds.
+/// Request flags: mark a request, and ask for an acknowledgement on success.
 const REQUEST: u16 = 1;
 const ANSWERED: u16 = 4;
 
@@ -37,34 +37,34 @@ const FLAGS: u16 = 5;
 /// The command that binds a queue.
 const BIND: u8 = 1;
 
-/// Of a packet, only what is known about it is copied.
+/// Copy mode: packet metadata only.
 const ABOUT_IT: u8 = 1;
 
-/// The flag that keeps large packets whole, which the kernel would send in parts otherwise.
+/// Flag that keeps large packets whole instead of segmenting them.
 const KEEPS_LARGE: u32 = 4;
 
 /// Attribute of a verdict, and the verdict that lets a packet pass.
 const DECISION: u16 = 2;
 const ACCEPT: u32 = 1;
 
-/// Most packets that wait: those of a second on a busy network. The kernel drops the rest.
+/// Queue length: one second of a busy network. The kernel drops the excess.
 const WAITING_MAX: u32 = 16_384;
 
-/// Room for messages about them that are not read yet.
+/// Receive buffer for unread notifications.
 const BUFFER_BYTES: usize = 16 << 20;
 
-/// More than what is read of a message.
+/// Read buffer size: more than the part of a message that is parsed.
 const MESSAGE_BYTES: usize = 256;
 
 /// Bytes before the attributes of a message.
 const HEADER_BYTES: usize = 20;
 
-/// What the kernel says.
+/// A message from the kernel.
 #[derive(Debug, PartialEq, Eq)]
 enum KernelMessage {
     /// The packet with this id waits.
     Packet(u32),
-    /// A request was carried out if this is 0; otherwise it is an error code below 0.
+    /// Result of a request: 0 or a negative error code.
     Answer(i32),
 }
 
@@ -84,7 +84,7 @@ fn field<const N: usize>(message: &[u8], at: usize) -> Option<[u8; N]> {
     message.get(at..)?.first_chunk().copied()
 }
 
-/// A bound queue. When it is dropped, packets pass as if there were no rule; those that wait are lost.
+/// A bound queue. Once it is dropped, new packets bypass the rule, and queued ones are lost.
 #[derive(Debug)]
 pub(super) struct NetfilterQueue {
     socket: File,
@@ -95,7 +95,7 @@ impl NetfilterQueue {
     /// Binds the queue with this number in the network namespace of the calling thread.
     ///
     /// # Errors
-    /// If this process may not, another one has the queue, or the kernel has none.
+    /// If permission is denied, another process has bound the queue, or the kernel lacks support.
     pub(super) fn bind(number: u16) -> anyhow::Result<Self> {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let family = AddressFamily::Netlink;
@@ -134,17 +134,17 @@ impl NetfilterQueue {
     pub(super) fn next(&self) -> io::Result<Option<u32>> {
         match self.hear()? {
             Some(KernelMessage::Packet(id)) => Ok(Some(id)),
-            // A packet that was to pass is gone: its network was switched off.
+            // A packet to be accepted is gone, because its interface went down.
             Some(KernelMessage::Answer(_)) | None => Ok(None),
         }
     }
 
-    /// Waits until there is something to hear, for so long at most.
+    /// Waits up to `at_most` for a message.
     pub(super) fn wait(&self, at_most: Duration) {
-        // Rounded up: with 0 it would not wait, but be called again and again.
+        // Round up: a timeout of 0 would cause a busy loop.
         let millis = u16::try_from(at_most.as_millis()).unwrap_or(u16::MAX).saturating_add(1);
         let mut sockets = [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)];
-        // If a signal interrupts it, the caller looks once more than it needs to.
+        // A signal only causes one extra poll by the caller.
         poll(&mut sockets, millis).ok();
     }
 
@@ -162,7 +162,7 @@ impl NetfilterQueue {
         match (&self.socket).read(&mut message) {
             Ok(length) => Ok(message.get(..length).and_then(KernelMessage::of)),
             Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-            // There was no room for more. Those packets are lost, as on a cable that is too slow.
+            // The buffer overflowed. Those packets are lost, as on a congested link.
             Err(error) if error.raw_os_error() == Some(libc::ENOBUFS) => Ok(None),
             Err(error) => Err(error),
         }
@@ -174,8 +174,7 @@ impl NetfilterQueue {
             &u32::try_from(length).map_err(io::Error::other)?.to_ne_bytes()[..],
             &kind.to_ne_bytes(),
             &flags.to_ne_bytes(),
-            // Number of the request and sender, which only this process would read; the family of
-            // addresses, and the version.
+            // Sequence number and sender, which only this process would read; address family and version.
             &[0; 10],
             &self.number.to_be_bytes(),
             attributes,

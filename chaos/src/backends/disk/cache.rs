@@ -1,7 +1,7 @@
-//! The volatile write cache of a disk: what was not flushed is in memory, and ends with the process that has it.
+//! The volatile write cache of a disk: unflushed writes are in memory, and are lost with the server process.
 //!
-//! A real disk stores unflushed writes when and in the order that it likes. So some of them reach the image at once,
-//! whole or in single sectors, and the others only with the next flush.
+//! A real disk persists unflushed writes at any time and in any order. So some reach the image at once, whole or as
+//! single sectors, and the others only on the next flush.
 
 use std::fs::File;
 use std::io;
@@ -11,14 +11,14 @@ use ashlar_env::rng::{Rng, SeededRng};
 use bytes::Bytes;
 use nix::fcntl::{FallocateFlags, fallocate};
 
-/// What a disk writes whole or not at all.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// A cache that has so many writes, or bytes, stores all of them.
+/// The cache is flushed when it reaches this many writes or bytes.
 const WRITES_MAX: usize = 4_096;
 const BYTES_MAX: usize = 64 << 20;
 
-/// An image with the writes that it may lack.
+/// An image with its unflushed writes.
 #[derive(Debug)]
 pub(super) struct WriteCache {
     image: File,
@@ -33,7 +33,7 @@ impl WriteCache {
         Self { image, unflushed: Vec::new(), bytes: 0, rng }
     }
 
-    /// What was written last, flushed or not.
+    /// Reads the latest data, flushed or not.
     pub(super) fn read(&self, offset: u64, len: usize) -> io::Result<Vec<u8>> {
         let mut content = vec![0; len];
         self.image.read_exact_at(&mut content, offset)?;
@@ -105,7 +105,7 @@ mod tests {
         WriteCache::new(image, SeededRng::new(1))
     }
 
-    /// What is there when the power is back.
+    /// The content after a power cut.
     fn stored(cache: &WriteCache) -> Vec<u8> {
         let again = WriteCache::new(cache.image.try_clone().unwrap(), SeededRng::new(1));
         again.read(0, BLOCKS * BLOCK).unwrap()

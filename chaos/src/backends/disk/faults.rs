@@ -1,14 +1,14 @@
-//! Faults of disks: each is begun, seen by a write of its own, and ended.
+//! Disk faults: each is injected, verified with a probe write, and healed.
 //!
-//! | fault | what is done | what programs get |
+//! | fault | method | effect on programs |
 //! |---|---|---|
 //! | stall | the file system is frozen (`freeze.rs`) | writes and syncs wait |
-//! | full | a file takes all room | ENOSPC for whatever needs room |
+//! | full | a file takes all free space | ENOSPC on any allocation |
 //! | error | the file system is shut down, as if its disk were pulled | EIO for everything |
-//! | power cut | the same, and the disk loses its write cache (`cache.rs`) | lost and torn writes, when it is back |
-//! | flipped bits | blocks of the run are changed at rest (`flips.rs`) | wrong content, without an error |
+//! | power cut | the same, and the disk loses its write cache (`cache.rs`) | lost and torn writes after it is back |
+//! | flipped bits | the run's blocks are changed at rest (`flips.rs`) | wrong content, without an error |
 //! | replaced | the store is deleted | an empty folder |
-//! | foreign | a copy of another node's store takes its place (`foreign.rs`) | that store |
+//! | foreign | a copy of another node's store replaces it (`foreign.rs`) | that store |
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -29,16 +29,16 @@ use crate::faults::DiskFault;
 /// Shuts a file system down; the same for ext4 and XFS.
 const SHUTDOWN: libc::Ioctl = 0x8004_587d;
 
-/// Nothing is written any more, not even what the kernel has in memory.
+/// Shut down without flushing the kernel's caches.
 const WITHOUT_FLUSH: u32 = 2;
 
-/// Takes all room of a disk.
+/// The file that takes all free space.
 const FILLER: &str = ".chaos-full";
 
 /// The name of a store while it is deleted.
 const FORMER: &str = ".chaos-former";
 
-/// Bytes that the filler takes at once, at first and at last.
+/// Initial and final allocation step of the filler, in bytes.
 const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 
 /// Injects the faults of disks.
@@ -65,7 +65,7 @@ impl DiskFaults {
         fault: DiskFault,
         kill: impl Fn() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
-        // The process first: it must not tell others that its disk has failed.
+        // Kill the process first: it must not report the disk failure to others.
         if fault.keeps_away() {
             kill()?;
         }
@@ -78,7 +78,7 @@ impl DiskFaults {
             DiskFault::Full => disk.fill(),
             DiskFault::Error => disk.shut_down(),
             DiskFault::PowerCut => disk.switch_off().and_then(|()| disk.shut_down()),
-            // Once its node has ended, which could write until then.
+            // Deferred until the node has exited, since it can write until then.
             DiskFault::Replaced => disk.open().map(drop),
             DiskFault::Foreign => disk.put_in_store_of(&disk.neighbour()?, kill),
             DiskFault::FlippedBits => {
@@ -103,7 +103,7 @@ impl DiskFaults {
                 if disk.write().is_err_and(|error| error.kind() == ErrorKind::StorageFull) {
                     return Ok(true);
                 }
-                // Some room has become free meanwhile.
+                // Some space has been freed meanwhile.
                 disk.fill().map(|()| false)
             }
             DiskFault::Error => Ok(disk.has_failed()),
@@ -116,8 +116,8 @@ impl DiskFaults {
         }
     }
 
-    /// Ends the fault. `restart` ends the process that uses the disk, which is started again: after an
-    /// error, it opens its store at the next start only.
+    /// Ends the fault. `restart` restarts the process that uses the disk: after an error, it reopens its store only at
+    /// the next start.
     pub(in crate::backends) fn end(
         &self,
         disk: &FaultyDisk,
@@ -168,7 +168,7 @@ impl FaultyDisk {
         ask(&self.open()?, SHUTDOWN, WITHOUT_FLUSH).context("shut the file system down")
     }
 
-    /// Puts an empty folder in the place of the store, in one step: half a store would be another fault.
+    /// Atomically replaces the store with an empty folder: a half-deleted store would be a different fault.
     fn empty(&self) -> anyhow::Result<()> {
         let root = self.open()?;
         let former = self.folder.join(FORMER);
@@ -179,18 +179,18 @@ impl FaultyDisk {
         fs::remove_dir_all(former).context("delete the store")
     }
 
-    /// Whether it is mounted, has power, and has not failed. Waits for a disk that stands still.
+    /// Whether the disk is mounted, powered and not failed. Blocks while it is stalled.
     #[must_use]
     pub fn works(&self) -> bool {
         self.has_power() && self.is_mounted() && !self.has_failed()
     }
 
-    /// Whether it gives nothing but errors.
+    /// Whether all I/O fails.
     fn has_failed(&self) -> bool {
         self.write().is_err_and(|error| error.raw_os_error() == Some(libc::EIO))
     }
 
-    /// Takes all room that is left.
+    /// Takes all free space.
     fn fill(&self) -> anyhow::Result<()> {
         // Refuses if the disk is not mounted.
         self.open()?;
@@ -210,14 +210,14 @@ impl FaultyDisk {
         Ok(())
     }
 
-    /// Gives back the room that [`Self::fill`] has taken.
+    /// Frees the space that [`Self::fill`] has taken.
     pub(super) fn give_room(&self) -> anyhow::Result<()> {
         let Ok(root) = self.open() else { return Ok(()) };
         match fs::remove_file(self.folder.join(FILLER)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             deleted => deleted.context("delete the file that takes the room of the disk")?,
         }
-        // The room is free once the kernel has written that the file is gone.
+        // The space is free only once the deletion is on disk.
         root.sync_all().context("sync the disk")
     }
 }
@@ -281,7 +281,7 @@ mod tests {
         let file = File::create(&path).unwrap();
         file.write_all_at(&vec![1; 2 * MIB], 0).and_then(|()| file.sync_all()).unwrap();
         File::open(&disk.folder).unwrap().sync_all().unwrap();
-        // Past the kernel's cache, into that of the disk.
+        // Bypass the page cache, to reach the disk's write cache.
         let direct =
             OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(&path).unwrap();
         let memory = vec![2; 2 * BLOCK_BYTES];

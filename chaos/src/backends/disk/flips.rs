@@ -1,7 +1,7 @@
-//! Bits that flip at rest, in blocks that the load of a run has written.
+//! Bit flips at rest, in blocks written by the run's load.
 //!
-//! Such a block is known by its content (`stamp.rs`), which other volumes hardly ever have. Only blocks count that have
-//! reached the store's data file since the fault began: earlier ones may be of a volume that is deleted.
+//! These blocks are recognised by their content (`stamp.rs`), which other volumes are very unlikely to have. Only
+//! blocks that reached the store's data file since the fault began count: earlier ones may belong to a deleted volume.
 
 use std::collections::BTreeSet;
 use std::fs::{File, OpenOptions};
@@ -19,7 +19,7 @@ use crate::stamp::{self, BLOCK_BYTES};
 /// The content of all replicas (docs/disk.md).
 pub(super) const DATA: &str = "store/data";
 
-/// One in so many blocks is hurt.
+/// One in this many blocks is corrupted.
 const ONE_IN: usize = 4;
 
 /// Most that is read at once.
@@ -31,7 +31,7 @@ type StampedBlocks = BTreeSet<(u64, u64)>;
 /// The fault on one disk.
 #[derive(Debug)]
 pub(super) struct BitFlips {
-    /// Past the page cache, as the store has it: a cached page that is written could fail its next sync.
+    /// Opened for direct I/O, as in the store: a dirty cached page could fail the store's next sync.
     data: File,
     /// `None` once bits have flipped.
     before: Option<StampedBlocks>,
@@ -69,7 +69,7 @@ impl BitFlips {
     }
 }
 
-/// So many bytes that begin at a block's boundary, of memory that is a block longer.
+/// A block-aligned slice of `len` bytes. `memory` must be one block longer.
 fn aligned(memory: &mut [u8], len: usize) -> &mut [u8] {
     let skipped = memory.as_ptr().align_offset(BLOCK_BYTES);
     memory.split_at_mut(skipped).1.split_at_mut(len).0

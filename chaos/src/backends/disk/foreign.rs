@@ -1,7 +1,7 @@
-//! The disk of one node in another one.
+//! Puts one node's disk into another node.
 //!
-//! A copy stands for it, so that the first node goes on. The node's own store waits beside the copy, and a mark says
-//! which of the two is which, whenever the run is killed.
+//! A copy of the store is used, so that the first node keeps running. The target node's own store is set aside, and a
+//! marker file identifies the copy no matter when the run is killed.
 
 use std::fs;
 
@@ -13,7 +13,7 @@ use super::{FaultyDisk, STORE, command};
 /// The store that is not in use.
 const ASIDE: &str = ".chaos-aside";
 
-/// Is in the copy, and in no other store. It has the superblock as it was copied.
+/// Marker present only in the copy. Holds the superblock as it was copied.
 const MARK: &str = ".chaos-foreign";
 
 const SUPER: &str = "super";
@@ -25,7 +25,7 @@ impl FaultyDisk {
     /// The disk of another node of the same zone, whose name differs in the number alone, with that node's own store.
     pub(super) fn neighbour(&self) -> anyhow::Result<Self> {
         let kind = |disk: &Self| Some(disk.folder.to_str()?.rsplit_once('-')?.0.to_owned());
-        // A copy there may be one of this disk's store, which its node would take.
+        // A foreign store there may be a copy of this disk's store, which this node would accept.
         let has_own = |disk: &Self| disk.store().join(LOCK).exists() && !disk.has_foreign_store();
         let all = self.folder.parent().map(Self::all_in).unwrap_or_default().into_iter();
         let mut others =
@@ -55,7 +55,7 @@ impl FaultyDisk {
         self.store().join(MARK).exists()
     }
 
-    /// Whether its node has taken the copy for its own: a start writes the superblock.
+    /// Whether the node has accepted the copy as its own store: a start writes the superblock.
     pub(super) fn is_foreign_store_used(&self) -> bool {
         let [before, now] = [MARK, SUPER].map(|name| fs::read(self.store().join(name)).ok());
         before.is_some() && before != now

@@ -1,8 +1,8 @@
-//! A disk that stands still: writes and syncs wait, reads of what is there go on.
+//! A stalled disk: writes and syncs block, while reads continue.
 //!
-//! The kernel freezes the file system (FIFREEZE). It stays so until somebody thaws it, and sync(2)
-//! waits for it on the whole host. So a shell waits beside the run, at one end of a pipe. The kernel
-//! closes the other end however the run ends, and the shell thaws the file system.
+//! The kernel freezes the file system (FIFREEZE). It stays frozen until thawed, and blocks sync(2) on the whole host.
+//! So a guard shell waits on a pipe from the run. However the run ends, the kernel closes the pipe and the shell thaws
+//! the file system.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -23,34 +23,33 @@ const FIFREEZE: libc::Ioctl = 0xc004_5877;
 /// Thaws it.
 const FITHAW: libc::Ioctl = 0xc004_5878;
 
-/// Says that there is the tool that ends the fault, waits for the end of its input, and ends it.
-/// Waits for so many seconds at most: a run that is suspended, as by Ctrl-Z, does not end.
+/// Confirms that the thaw tool exists, waits for end of input, then thaws. The wait has a timeout, because a suspended
+/// run (Ctrl-Z) never closes the pipe.
 const GUARD: &str =
     "command -v timeout >/dev/null && command -v fsfreeze && timeout \"$1\" cat; fsfreeze -u .";
 
-/// Seconds for the longest stall of a scenario, and for seeing that it has begun.
+/// Guard timeout in seconds: the longest stall of a scenario, plus time to verify it.
 const GUARD_SECONDS: &str = "120";
 
 /// Writes a file, and deletes it.
 const WRITE: &str = "echo >\"$0\"; rm \"$0\"";
 
-/// Time for a write to a sound disk.
+/// Timeout of a write to a healthy disk.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Time for everything to go on again.
+/// Timeout for the thaw.
 const THAWED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Interval between looks at a program.
+/// Polling interval for a child process.
 const LOOK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A disk that stands still until this value is dropped, or the process that has it ends; for
-/// [`GUARD_SECONDS`] at most.
+/// Stalls a disk until this value is dropped or its process exits, for at most [`GUARD_SECONDS`].
 #[derive(Debug)]
 pub(super) struct Stall {
     /// Thaws the file system at the end of its input.
     guard: Child,
-    /// The last program that has tried to write there. A thread of this process could not be killed
-    /// while it waits, and would keep the pipe open.
+    /// The last probe writer. It is a child process, because a blocked thread could not be killed and would keep the
+    /// pipe open.
     writer: Option<Child>,
 }
 
@@ -89,22 +88,22 @@ impl Drop for Stall {
 }
 
 impl FaultyDisk {
-    /// Lets the disk go on, if it stands still.
+    /// Thaws the disk if it is frozen.
     ///
     /// # Errors
     /// If the kernel refuses.
     pub fn resume(&self) -> anyhow::Result<()> {
         let Ok(root) = self.open() else { return Ok(()) };
         match ask(&root, FITHAW, 0) {
-            // It does not stand still.
+            // Not frozen.
             Err(Errno::EINVAL) => Ok(()),
             thawed => thawed.with_context(|| format!("thaw {}", self.folder.display())),
         }
     }
 }
 
-/// A shell in the root folder of a disk, which has to be open until the shell runs. By its path, a
-/// disk that is unmounted meanwhile would not be found, and would stay frozen.
+/// A shell in the disk's root folder, which must stay open until the shell runs. A lookup by path would miss a disk
+/// that was unmounted meanwhile, and leave it frozen.
 fn shell(root: &File, script: &str) -> Command {
     let mut shell = Command::new("sh");
     shell
@@ -113,7 +112,7 @@ fn shell(root: &File, script: &str) -> Command {
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        // Ctrl-C in the terminal is for the run alone, which ends the fault.
+        // Ctrl-C must reach only the run, which ends the fault.
         .process_group(0);
     shell
 }
@@ -166,7 +165,7 @@ mod tests {
     #[test]
     fn a_stall_ends_even_if_its_run_is_suspended() {
         let folder = tempfile::tempdir().unwrap();
-        // Stands in for the tool that ends it.
+        // Stub for the thaw tool.
         std::os::unix::fs::symlink("/bin/true", folder.path().join("fsfreeze")).unwrap();
         let tools = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
         let root = File::open(folder.path()).unwrap();

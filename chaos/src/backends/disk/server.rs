@@ -1,10 +1,10 @@
-//! The process that stands for the electronics of a disk. Killing it cuts the power.
+//! The process that emulates a disk's controller. Killing it cuts the power.
 //!
 //! ```text
 //!  store -> ext4 -> loop device -> FUSE file -> this process: write cache (`cache.rs`) -> image
 //! ```
-//! It never touches the file system on its disk, so it can always be killed. It outlives whoever has started it, and
-//! ends when that file system is unmounted.
+//! It never touches the file system on its disk, so it can always be killed. It outlives its parent, and exits when
+//! that file system is unmounted.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
@@ -29,10 +29,10 @@ use tokio::sync::{mpsc, watch};
 use super::cache::WriteCache;
 use super::{FaultyDisk, command};
 
-/// Extension of the file beside the image that has the id of the process, which keeps it locked.
+/// Extension of the pid file next to the image. The server keeps it locked.
 const PID: &str = "pid";
 
-/// How often that lock is tried: for some hundredths of a second.
+/// Attempts to take that lock: a few tens of milliseconds in total.
 const LOCK_TRIES: u32 = 100_000;
 
 /// Mounts the file system of an image at a folder, and serves its disk until it is unmounted. Closes standard output
@@ -47,7 +47,7 @@ pub fn serve_disk(image: &Path, folder: &Path) -> anyhow::Result<()> {
     let content = options.open(image).with_context(|| format!("open {}", image.display()))?;
     let pid = options.create(true).truncate(false).open(image.with_extension(PID));
     let mut pid = pid.context("create the file of the process id")?;
-    // Whoever looks for the process has the lock for a moment, too.
+    // A check for a running server also holds the lock briefly.
     ensure!((0..LOCK_TRIES).any(|_| pid.try_lock().is_ok()), "another process serves this disk");
     pid.set_len(0)
         .and_then(|()| write!(pid, "{}", std::process::id()))
@@ -66,9 +66,9 @@ pub fn serve_disk(image: &Path, folder: &Path) -> anyhow::Result<()> {
     thread.join().ok().context("the disk has panicked")?.context("write the image")
 }
 
-/// Mounts the file system on a device. Its FUSE file is at `passing` for a moment; then only the loop device has it.
+/// Mounts the file system on a device. The FUSE file is briefly at `passing`; after that only the loop device holds it.
 fn mount(device: BlockDevice, passing: &Path, folder: &Path) -> anyhow::Result<()> {
-    // A process that was killed just here has left its mount.
+    // A process killed at this point may have left its mount behind.
     umount2(passing, MntFlags::MNT_DETACH).ok();
     for one in [passing, folder] {
         fs::create_dir_all(one).with_context(|| format!("create {}", one.display()))?;
@@ -83,7 +83,7 @@ fn mount(device: BlockDevice, passing: &Path, folder: &Path) -> anyhow::Result<(
     mounted.map(drop)
 }
 
-/// Carries out requests until the file is gone.
+/// Executes requests until the file is gone.
 fn answer(mut submissions: mpsc::Receiver<Submission>, mut cache: WriteCache) -> io::Result<()> {
     while let Some(Submission { commands, sink }) = submissions.blocking_recv() {
         let complete = |Command { tag, io }| {
@@ -110,7 +110,7 @@ fn carry_out(io: Io, cache: &mut WriteCache) -> io::Result<Content> {
 }
 
 impl FaultyDisk {
-    /// Starts its process, which mounts it.
+    /// Starts the server, which mounts the disk.
     pub(super) fn switch_on(&self) -> anyhow::Result<()> {
         let paths = [&self.image, &self.folder].map(|path| path.display().to_string());
         let own = self.server.iter().chain(&paths).map(String::as_str);
@@ -121,7 +121,7 @@ impl FaultyDisk {
         Ok(())
     }
 
-    /// The locked file of its process, if that runs.
+    /// The locked pid file, if the server is running.
     pub(super) fn process(&self) -> Option<File> {
         let file = File::open(self.image.with_extension(PID)).ok()?;
         matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)).then_some(file)
@@ -131,7 +131,7 @@ impl FaultyDisk {
         self.process().is_some()
     }
 
-    /// Kills its process, if it runs, and waits for its end. What was not flushed may be lost.
+    /// Kills the server, if running, and waits for it to exit. Unflushed writes may be lost.
     pub(super) fn switch_off(&self) -> anyhow::Result<()> {
         let Some(file) = self.process() else { return Ok(()) };
         let pid = io::read_to_string(&file).ok().and_then(|text| text.parse::<i32>().ok());
