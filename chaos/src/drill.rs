@@ -43,9 +43,9 @@ const OTHER_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 pub struct DrillOptions {
     /// The zone to hit; the first one if it is not given.
     pub zone: Option<String>,
-    /// Nodes that may be struck, such as `node-1`, `a-node-1` or `1`.
+    /// Nodes that may be hit, such as `node-1`, `a-node-1` or `1`.
     pub nodes: Vec<String>,
-    /// Members of the control plane that may be struck, such as `member-1`, `a-member-1` or `1`.
+    /// Members of the control plane that may be hit, such as `member-1`, `a-member-1` or `1`.
     pub members: Vec<String>,
     /// Volumes to watch, by name or id.
     pub volumes: Vec<String>,

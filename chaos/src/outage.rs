@@ -42,7 +42,7 @@ use neighbour::Neighbour;
 use poller::{ZonePoller, ZoneSample};
 use verdict::OutageEvidence;
 
-/// Volumes in use in the struck zone: enough for every node to have a copy of some.
+/// Volumes in use in the affected zone: enough for every node to have a copy of some.
 const IN_USE: u64 = 12;
 
 /// Volumes in use in the other zone.
@@ -69,7 +69,7 @@ struct Volumes {
 }
 
 impl Volumes {
-    /// Ids of those in the struck zone: first those in use.
+    /// Ids of those in the affected zone: first those in use.
     fn ids(&self) -> Vec<&str> {
         let idle = self.idle.iter().map(|one| one.id.as_str());
         self.in_use.iter().map(String::as_str).chain(idle).collect()
@@ -187,7 +187,7 @@ impl ScenarioRun<'_> {
         let beside = other.map(|zone| wanted(zone, "beside", IN_USE_BESIDE, CHUNKS_IN_USE));
         let beside = fill::make(faults, beside.unwrap_or_default()).await?;
         let beside: Vec<String> = beside.into_iter().collect::<Result<_, _>>()?;
-        // If the last ones are refused, the zone is full: a check says how full.
+        // If the last ones are rejected, the zone is full. A check reports the fill level.
         let idle = fill::make(faults, wanted(self.place.zone, "idle", missing, 1)).await?;
         drop(creating);
         let idle = (1..).zip(idle.into_iter().flatten());

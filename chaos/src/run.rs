@@ -177,7 +177,7 @@ pub async fn run(
 /// Where a run takes place, and what it may strike there.
 pub(crate) struct RunTarget<'a> {
     pub(crate) region: &'a RunningRegion,
-    /// The region without the processes that may not be struck.
+    /// The region without the processes that may not be hit.
     pub(crate) targets: &'a RunningRegion,
     /// Whether there may be such processes.
     pub(crate) is_drill: bool,

@@ -114,7 +114,7 @@ async fn start(
             return Ok(spawn_named(TASK, takeovers::run(api, id, progress)));
         }
         SideLoad::Creates => {
-            // In case that the zone has room after all.
+            // In case the volume fits after all.
             place.faults.record(|undo| undo.volume(&name))?;
             return Ok(spawn_named(TASK, creates::run(creates::callers(place)?, name, progress)));
         }

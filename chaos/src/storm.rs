@@ -26,7 +26,7 @@ use inject::injuries;
 /// Time allowed for a zone to have a process with the wanted role, such as a leader.
 const AIM_WITHIN: Duration = Duration::from_secs(20);
 
-/// Interval between looks for it.
+/// Polling interval for that.
 const AIM_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Time allowed for a call to the control plane.
@@ -38,7 +38,7 @@ const STEADY: Duration = Duration::from_secs(3);
 
 /// The faults of a run.
 pub(crate) struct FaultSchedule<'a> {
-    /// Its processes are the only ones that may be struck.
+    /// Its processes are the only ones that may be hit.
     pub(crate) region: &'a RunningRegion,
     /// The zone may have other processes, so a role may be resolved in any chunk where one of these has it. The zone is
     /// in use, so it must recover before each fault.
@@ -68,7 +68,7 @@ struct ActiveFault {
     /// Its position among the strikes.
     strike: usize,
     is_of_node: bool,
-    /// The process, if it has started anew with this fault and has to work with it.
+    /// The process, if it was restarted with this fault and must work with it.
     restarted: Option<RegionProcess>,
     injected: FaultGuard,
 }

@@ -161,7 +161,7 @@ impl VerifiedLoad {
     }
 }
 
-/// Time allowed for the next read, when those before have taken so long together.
+/// Timeout of the next read, given the total time of the previous ones.
 fn time_for_read(taken: Duration) -> Duration {
     READ_WITHIN.saturating_sub(taken).max(READ_WITHIN_LEAST)
 }
@@ -170,7 +170,7 @@ fn offset(block: u64) -> u64 {
     block % BLOCKS * STRIDE_BYTES + block / BLOCKS * BLOCK_BYTES as u64
 }
 
-/// Those of the blocks that are written once, as runs that lie side by side: first block and length.
+/// Groups the write-once blocks into contiguous runs: first block and length.
 fn runs(blocks: impl Iterator<Item = u64>) -> Vec<(u64, u64)> {
     let mut once: Vec<u64> = blocks.filter(|block| *block >= BLOCKS).collect();
     once.sort_unstable_by_key(|block| offset(*block));

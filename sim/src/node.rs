@@ -185,7 +185,7 @@ impl SimNode {
         self.stores.iter().find(|store| store.id == id && !store.failed)
     }
 
-    /// The same, to use it.
+    /// A working store, mutably.
     pub(crate) fn store_mut(&mut self, id: StoreId) -> Option<&mut SimStore> {
         self.stores.iter_mut().find(|store| store.id == id && !store.failed)
     }

@@ -258,7 +258,7 @@ impl SimOptions {
         if self.scene != Topology::Busy || self.ceilings {
             kinds = FaultKind::LOADS.into_iter().fold(kinds, Kinds::without);
         }
-        // It has losses and salvages of its own, of the first volume.
+        // Such a run has its own losses and salvages of the first volume.
         if self.beyond {
             let others = [FaultKind::Salvage, FaultKind::ManyChunks, FaultKind::Churn];
             kinds = others.into_iter().fold(kinds, Kinds::without);

@@ -15,7 +15,7 @@ use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::{ChunkConfig, Generation, Geometry, SessionId};
 use std::time::Duration;
 
-/// Most volumes beside the first one, in runs with several.
+/// Most additional volumes, in runs with several.
 const OTHERS_MAX: u64 = 2;
 /// Most chunks of each of them.
 const CHUNKS_MAX: u64 = 2;

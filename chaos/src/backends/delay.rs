@@ -163,7 +163,7 @@ impl Drop for DelayThread {
     fn drop(&mut self) {
         self.is_over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic in the thread would have aborted this process.
+            // A panic in the thread has already ended this process.
             thread.join().ok();
         }
     }

@@ -155,7 +155,7 @@ impl Backend for LocalBackend {
                 }
                 process.release()
             }
-            // The next `dev` mounts every disk anew.
+            // The next `dev` remounts every disk.
             Fault::Disk(DiskFault::Error) if !process.is_supervised() => Ok(()),
             Fault::Disk(fault) => {
                 let restart = || drop(process.signal(Signal::SIGKILL));
@@ -235,7 +235,7 @@ impl ProcessFiles {
         self.signal(signal)
     }
 
-    /// Has the supervisor start the process anew.
+    /// Makes the supervisor restart the process.
     fn restart(&self) -> anyhow::Result<()> {
         let what = || format!("write {}", self.signalled.display());
         fs::write(&self.signalled, "").with_context(what)?;

@@ -90,7 +90,7 @@ impl Port {
     }
 }
 
-/// Whether `ip -o link show` says that the interface is switched on.
+/// Whether `ip -o link show` reports the interface as up.
 fn is_up(shown: &str) -> bool {
     let flags = shown.split_once('<').and_then(|(_, rest)| rest.split_once('>'));
     flags.is_some_and(|(flags, _)| flags.split(',').any(|flag| flag == "UP"))

@@ -21,7 +21,7 @@ pub struct WatchedVolume {
     pub name: String,
     /// All its chunks.
     pub chunks: usize,
-    /// Those with a replica on a node that may be struck.
+    /// Those with a replica on a node that may be hit.
     pub chunks_there: usize,
     /// Those whose primary is such a node.
     pub primaries_there: usize,
@@ -43,7 +43,7 @@ pub(crate) struct ReadOffsets {
 pub(crate) struct VolumeInventory {
     pub(crate) watched: Vec<WatchedVolume>,
     pub(crate) places: Vec<ReadOffsets>,
-    /// Other volumes with replicas on nodes that may be struck.
+    /// Other volumes with replicas on nodes that may be hit.
     pub(crate) others_there: usize,
     /// Ids of the volumes that have none there.
     pub(crate) apart: BTreeSet<String>,
@@ -107,7 +107,7 @@ impl VolumeInventory {
     }
 }
 
-/// In-sync replicas of a chunk on nodes that may be struck.
+/// In-sync replicas of a chunk on nodes that may be hit.
 fn copies_there(chunk: &NodesByRole, rules: &Rules) -> usize {
     chunk.nodes().filter(|node| rules.nodes.contains(node)).count()
 }

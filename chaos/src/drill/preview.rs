@@ -27,13 +27,13 @@ pub struct Preview {
     pub backend: BackendKind,
     /// The zone that is hit.
     pub zone: String,
-    /// Names of the processes that may be struck.
+    /// Names of the processes that may be hit.
     pub may_strike: Vec<String>,
     /// The faults, in order.
     pub faults: Vec<PlannedFault>,
     /// The watched volumes.
     pub volumes: Vec<WatchedVolume>,
-    /// Other volumes with replicas on nodes that may be struck.
+    /// Other volumes with replicas on nodes that may be hit.
     pub other_volumes: usize,
     /// Volumes of which that is not known, because there are too many.
     pub unknown_volumes: usize,

@@ -71,7 +71,7 @@ pub(crate) struct Rules {
     pub(crate) lasts_max: Duration,
     /// Longest time that a request may wait.
     pub(crate) stall_max: Duration,
-    /// Numbers of the nodes that may be struck.
+    /// Numbers of the nodes that may be hit.
     pub(crate) nodes: BTreeSet<u32>,
     /// Ids of the watched volumes.
     pub(crate) watched: BTreeSet<String>,

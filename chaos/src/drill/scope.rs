@@ -13,7 +13,7 @@ use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Scenario};
 /// The processes of a zone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
-    /// Those that may be struck.
+    /// Those that may be hit.
     pub(crate) named: Vec<RegionProcess>,
     /// All others.
     others: Vec<RegionProcess>,
@@ -41,12 +41,12 @@ impl Scope {
         Ok(scope)
     }
 
-    /// Names of the processes that may be struck.
+    /// Names of the processes that may be hit.
     pub(crate) fn names(&self) -> Vec<String> {
         names(self.named.iter())
     }
 
-    /// Numbers of the nodes that may be struck.
+    /// Numbers of the nodes that may be hit.
     pub(crate) fn nodes(&self) -> BTreeSet<u32> {
         let number = |process: &RegionProcess| match process.role {
             ProcessRole::Node(id) => Some(id),
@@ -245,7 +245,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// What may be struck, from words as on the command line.
+    /// What may be hit, from words as on the command line.
     pub(crate) fn scope(nodes: &str, members: &str) -> Result<Scope, DrillError> {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         let options = DrillOptions {

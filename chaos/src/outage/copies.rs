@@ -21,7 +21,7 @@ pub(super) struct ChunkContent {
 pub(super) const FULL: ChunkContent =
     ChunkContent { all_bytes: CHUNK_BLOCKS * BLOCK_BYTES as u64, since_bytes: 0 };
 
-/// A volume with the number of copies of each of its chunks: on struck nodes, and on others.
+/// A volume with the number of copies of each of its chunks: on affected nodes, and on others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CopyCounts {
     pub(super) id: String,

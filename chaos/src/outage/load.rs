@@ -36,7 +36,7 @@ pub(super) fn volume_of_block(block: u64) -> usize {
     volume_of_task(block / CHUNK_BLOCKS)
 }
 
-/// The same of a task of the record.
+/// The volume that a task of the record belongs to.
 pub(super) fn volume_of_task(task: u64) -> usize {
     usize::try_from(task / CHUNKS_IN_USE).unwrap_or(usize::MAX)
 }

@@ -47,7 +47,7 @@ pub(super) struct Neighbour {
     zone: String,
     load: OutageLoad,
     calls: ApiLatencies,
-    /// Calls for the struck zone.
+    /// Calls for the affected zone.
     _through: ApiLatencies,
     host: HostMonitor,
 }

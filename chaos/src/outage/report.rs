@@ -36,10 +36,10 @@ pub struct OutageReport {
     pub copied_bytes: u64,
     /// Bytes that copies lacked.
     pub lacking_bytes: u64,
-    /// The zone beside it; absent if none was watched.
+    /// The neighbouring zone; absent if none was watched.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub neighbour: Option<NeighbourReport>,
-    /// The outage of April 2011 beside this one; empty if the scenario does not ask for that.
+    /// The comparison with April 2011; empty unless the scenario asks for it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub april: Vec<AprilMilestone>,
 }
@@ -66,7 +66,7 @@ pub struct NodeWork {
     pub copied_bytes: u64,
 }
 
-/// How a zone fared beside the one that was struck.
+/// Results for the neighbouring zone.
 #[derive(Clone, Debug, Serialize)]
 pub struct NeighbourReport {
     /// Its name.
@@ -82,7 +82,7 @@ pub struct NeighbourReport {
 }
 
 impl OutageReport {
-    /// Its part of the page: the curve of stuck volumes, and April 2011 beside it.
+    /// Its section of the page: the plot of stuck volumes, and the comparison with April 2011.
     pub(crate) fn content(&self, faults: &[Injection]) -> String {
         let curve = |value: fn(&StuckSample) -> f64| {
             self.stuck.iter().map(|at| (at.seconds, value(at))).collect::<Vec<_>>()

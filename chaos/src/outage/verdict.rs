@@ -25,7 +25,7 @@ pub(super) struct OutageEvidence {
     /// When the first fault began, and when the last one was healed.
     pub(super) struck: Instant,
     pub(super) healed: Instant,
-    /// Names of the struck nodes.
+    /// Names of the affected nodes.
     pub(super) struck_nodes: Vec<String>,
     /// Whether the faults end processes.
     pub(super) kills: bool,

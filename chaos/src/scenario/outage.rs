@@ -34,7 +34,7 @@ pub struct Outage {
     pub copied_max_percent: u32,
     /// Most searches for new places that a node may begin in a minute, on average.
     pub searches_max: u32,
-    /// Whether the report shows the outage of April 2011 beside it.
+    /// Whether the report includes the comparison with April 2011.
     #[serde(default)]
     pub april: bool,
 }

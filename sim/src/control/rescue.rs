@@ -45,7 +45,7 @@ impl World {
         }
         self.start_member(left);
         if !self.lost.nodes.is_empty() {
-            // Writes may be lost with them, and then the volume has to be attached anew.
+            // Writes may be lost with them, and then the volume has to be reattached.
             self.reattach(FORMER_WRITES_FOR);
         }
         let known = |chunk| self.control.state().and_then(|state| state.config(chunk));

@@ -1,10 +1,10 @@
-//! Processes that run out of file descriptors (N37): open ones go on working, and no others can be opened.
+//! Processes that run out of file descriptors (N37): open ones keep working, but no new ones can be opened.
 //!
 //! - A node, member or client that dials fails at once, and retries.
-//! - If it is dialled, its kernel accepts the connection, and nobody answers the hello.
-//! - A member cannot open files: its process ends when its log or snapshots need one. A node's store opens all its
+//! - If it is dialled, its kernel accepts the connection, but the hello gets no reply.
+//! - A member cannot open files: its process exits when its log or snapshots need one. A node's store opens all its
 //!   files at start.
-//! - A process that has ended cannot start before descriptors are available again.
+//! - A process that has exited cannot start until descriptors are available again.
 
 use crate::faults::SimFault;
 use crate::net::SimHost;

@@ -51,7 +51,7 @@ pub enum FaultKind {
     FailSync,
     /// A node's disk is replaced by an empty one, once.
     NewDisk,
-    /// The volume is attached elsewhere by force, once; the former client goes on writing.
+    /// The volume is attached elsewhere by force, once; the former client keeps writing.
     Reattach,
     /// The client's process dies and is started again.
     RestartClient,

@@ -39,7 +39,7 @@ pub(crate) struct FormerClient {
     pub(crate) expected: bool,
     /// Its last writes.
     writes: VecDeque<DataMessage>,
-    /// Set once the volume is to be attached elsewhere: how long the former client goes on writing.
+    /// Set once the volume is to be attached elsewhere: how long the former client keeps writing.
     length: Option<Duration>,
     /// When the volume was attached elsewhere, and the generation of the former client.
     pub(crate) ended: Option<(Time, Generation)>,
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// The attach call has returned. Another client takes over, and the former one goes on writing.
+    /// The attach call has returned. Another client takes over, and the former one keeps writing.
     pub(crate) fn attached_elsewhere(&mut self, map: &v1::VolumeMap) {
         let configs: Vec<ChunkConfig> =
             map.chunks.iter().filter_map(|config| config.try_into().ok()).collect();

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// Wait between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
-/// How long the former client goes on writing.
+/// How long the former client keeps writing.
 pub(crate) const FORMER_WRITES_FOR: Duration = Duration::from_secs(1);
 /// Time after which a node whose store was revoked comes back with an empty disk.
 const DISK_EXCHANGED: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ const NEXT_CALL: Duration = Duration::from_millis(300);
 /// A requested change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WantedCall {
-    /// Create a volume of this many chunks, to be deleted after so long.
+    /// Create a volume of `chunks` chunks, and delete it after `length`.
     Create { chunks: u64, length: Duration },
     /// Delete it.
     Gone,
@@ -53,7 +53,7 @@ impl VolumeChurn {
 }
 
 impl World {
-    /// Creates another volume of this many chunks, to be deleted after so long.
+    /// Creates another volume of `chunks` chunks, to be deleted after `length`.
     pub(crate) fn begin_passing(&mut self, chunks: u64, length: Duration) {
         self.passing.turn += 1;
         self.watch.look_rarely(chunks);

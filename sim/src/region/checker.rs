@@ -21,7 +21,7 @@ use std::time::Duration;
 
 /// Time that a call may take beyond its deadline, or a list beyond the wait for one zone.
 const SLACK: Duration = Duration::from_millis(250);
-/// A recovered zone must be reached again so long before the last calls.
+/// A recovered zone must be reachable again this long before the last calls.
 const REACHED_WITHIN: Duration = Duration::from_secs(4);
 /// Tolerance for different random delays: messages within a zone take up to 8 ms.
 const NOISE: Duration = Duration::from_millis(10);

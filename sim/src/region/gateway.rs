@@ -525,7 +525,7 @@ impl SimRegion {
             let detail = format!("{key:?}: {running} run, {waiting} wait");
             self.violated("more calls than may be", detail);
         }
-        // A tenth of the calls may be retried, beside the initial budget.
+        // A tenth of the calls may be retried, on top of the initial budget.
         if tried > begun + begun / 10 + u64::from(limits.retries_stored_max) {
             let detail = format!("{key:?}: {begun} calls were tried {tried} times");
             self.violated("storm of retries", detail);

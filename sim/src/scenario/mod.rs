@@ -38,7 +38,7 @@ pub struct SimScenario {
     pub faults: Vec<String>,
     /// How long the steps may take.
     pub storm: Duration,
-    /// It has losses beyond the promise, with the rules of `faults/beyond.rs`.
+    /// Whether it has losses beyond the guarantees, checked by the rules of `faults/beyond.rs`.
     pub(crate) beyond: bool,
     /// Number of zones; faults occur in one of them (`region.rs`).
     pub(crate) zones: u32,
@@ -177,7 +177,7 @@ pub(crate) enum CutDirection {
     In,
 }
 
-/// Required results, beside the rules that always hold.
+/// Required results, in addition to the rules that always hold.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Expect {
     /// Allowed warnings and errors: a part of their text.

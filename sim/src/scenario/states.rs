@@ -7,8 +7,8 @@
 //! | primary network | replication network | outcome |
 //! |---|---|---|
 //! | up, slow | any | no replica is replaced: slow is not dead |
-//! | lossy, one-way, down | up, slow | the pair falls back to the replication network and returns; no replica is replaced |
-//! | lossy, one-way, down | lossy, one-way, down | the secondary may be removed and comes back; at most these two changes per chunk |
+//! | lossy, one-way, down | up, slow | the pair uses the replication network and returns; no replica is replaced |
+//! | lossy, one-way, down | lossy, one-way, down | the secondary may be removed and return; no other change |
 
 use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;

@@ -84,7 +84,7 @@ pub(crate) enum StepVerb {
     /// The process runs out of file descriptors for `for`: it can neither accept nor open connections or files.
     /// Open ones go on working.
     NoDescriptors,
-    /// The volume is attached elsewhere by force; the former client goes on writing for `for`.
+    /// The volume is attached elsewhere by force; the former client keeps writing for `for`.
     Reattach,
     /// The client's process dies and comes back under its own attachment.
     RestartClient,
