@@ -21,7 +21,7 @@
     reason = "a test fails by panicking and prints what it measures, wherever its code stands"
 )]
 
-#[path = "../../../tests/sockets/zone/address.rs"]
+#[path = "../zone/address.rs"]
 mod address;
 mod api;
 mod members;

@@ -91,21 +91,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-chaos",
         ],
     ),
-    // Its histories and their judge are those of `ashlar chaos`. `sockets` runs members and nodes in its own process.
+    // Its histories and their judge are those of `ashlar chaos`.
     (
         "ashlar-tests",
-        &[
-            "ashlar-types",
-            "ashlar-env",
-            "ashlar-proto",
-            "ashlar-log",
-            "ashlar-node",
-            "ashlar-zone-raft",
-            "ashlar-controlplane",
-            "ashlar-client-core",
-            "ashlar-client",
-            "ashlar-chaos",
-        ],
+        &["ashlar-types", "ashlar-env", "ashlar-proto", "ashlar-client", "ashlar-chaos"],
     ),
     ("xtask", &[]),
 ];
