@@ -222,7 +222,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a read is answered whose content comes after its confirmations",
         changes: &[(
             "node/core/src/primary/read.rs",
-            "before the content.\n        «self.finish_reads(durable, context)»",
+            "«self.finish_reads(durable, context)»;\n        if !self.is_leased(",
             "if self.is_leased(durable, context) { self.finish_reads(durable, context) }",
         )],
         noticed_by: &[CORE, MutantCheck::Scenario("late-reads-without-leases")],
