@@ -21,7 +21,7 @@
     reason = "a test fails by panicking and prints what it measures, wherever its code stands"
 )]
 
-#[path = "../zone/address.rs"]
+#[path = "../../../tests/sockets/zone/address.rs"]
 mod address;
 mod api;
 mod members;

@@ -32,6 +32,8 @@ pub(super) enum MutantCheck {
     Tests { folder: &'static str, file: &'static str },
     /// Tests beside a package's code whose name holds a text.
     Unit { folder: &'static str, name: &'static str },
+    /// Tests of the program `sockets` whose name holds a text.
+    Sockets(&'static str),
     /// Seeds of the swarm, one of the first 60, with these options of `ashlar sim`: with few kinds of faults
     /// few seeds are enough.
     Swarm(&'static [&'static str]),
@@ -70,6 +72,7 @@ impl MutantCheck {
                 Ok(paths.iter().filter(is_program).filter_map(stem).collect())
             }
             Self::Tests { file, .. } => Ok(vec![(*file).to_owned()]),
+            Self::Sockets(_) => Ok(vec!["sockets".to_owned()]),
             Self::Unit { .. } | Self::Swarm(_) | Self::Scenario(_) | Self::Region(_) => {
                 Ok(Vec::new())
             }
@@ -90,6 +93,7 @@ impl Display for MutantCheck {
             Self::Tests { folder, file: "" } => write!(f, "all tests of {folder}"),
             Self::Tests { folder, file } => write!(f, "{folder}/tests/{file}"),
             Self::Unit { folder, name } => write!(f, "tests in {folder}/src with {name}"),
+            Self::Sockets(name) => write!(f, "tests in tests/sockets with {name}"),
             Self::Swarm(options) => write!(f, "a swarm with {}", options.join(" ")),
             Self::Scenario(name) => write!(f, "the scenario {name}"),
             Self::Region(name) => write!(f, "a region under {name}"),
@@ -170,7 +174,7 @@ impl BuildCache {
                 let _alone = self.cores.write().unwrap_or_else(PoisonError::into_inner);
                 region::notices(&self.ashlar, scenario, mutant)
             }
-            MutantCheck::Tests { .. } | MutantCheck::Unit { .. } => {
+            MutantCheck::Tests { .. } | MutantCheck::Unit { .. } | MutantCheck::Sockets(_) => {
                 let _shared = self.share_cores();
                 let pass = Arc::clone(
                     self.pass
@@ -205,6 +209,7 @@ impl BuildCache {
         let (folder, file, name) = match check {
             MutantCheck::Tests { folder, file } => (folder, file, None),
             MutantCheck::Unit { folder, name } => (folder, "", Some(name)),
+            MutantCheck::Sockets(name) => ("tests", "sockets", Some(name)),
             MutantCheck::Swarm(_) | MutantCheck::Scenario(_) | MutantCheck::Region(_) => {
                 bail!("{check} is no test")
             }
@@ -212,7 +217,7 @@ impl BuildCache {
         let is_meant = |program: &&TestProgram| {
             program.folder == self.sources.join(folder)
                 && (file.is_empty() || program.target == file)
-                && (name.is_none() || program.is_unit)
+                && (name.is_none() || !file.is_empty() || program.is_unit)
         };
         let mut any = false;
         for program in self.programs.iter().filter(is_meant) {

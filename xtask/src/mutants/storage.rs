@@ -12,7 +12,7 @@ const RAFT_POINTS: MutantCheck =
     MutantCheck::Unit { folder: "controlplane/raft", name: "points::" };
 const CORE: MutantCheck = MutantCheck::package("node/core");
 const RACES: MutantCheck = MutantCheck::Tests { folder: "node", file: "races" };
-const MOUNT: MutantCheck = MutantCheck::Tests { folder: "client", file: "mount" };
+const MOUNT: MutantCheck = MutantCheck::Sockets("client::mount::");
 const HOLDING: &str = "node/core/src/machine/holding.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[

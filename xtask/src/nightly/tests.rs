@@ -21,7 +21,7 @@ const fn test(name: &'static str, minutes: u64, arguments: &'static [&'static st
 /// `CONTRIBUTING.md` says what each is about.
 const TESTS: &[LongTest] = &[
     test("kills", 100, &["-p", "ashlar-tests", "--test", "live", "histories::kills"]),
-    test("flips", 3, &["-p", "ashlar-node", "--test", "processes", "flips::"]),
+    test("flips", 3, &["-p", "ashlar-tests", "--test", "sockets", "node::flips::"]),
     test("store-crash-points", 60, &["-p", "ashlar-node", "--lib", "store::tests::"]),
     test("linearizable", 60, &["-p", "ashlar-tests", "--test", "live", "linearizable"]),
     test("store-power-cuts", 40, &["-p", "ashlar-node", "--test", "power_cut"]),
@@ -41,7 +41,7 @@ const TESTS: &[LongTest] = &[
     test("recovery", 8, &["-p", "ashlar-tests", "--test", "live", "recovery"]),
     test("many-chunks", 95, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
     test("compose", 10, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
-    test("mounts", 3, &["-p", "ashlar-client", "--test", "mount"]),
+    test("mounts", 3, &["-p", "ashlar-tests", "--test", "sockets", "client::mount::"]),
     test("simulation", 25, &["-p", "ashlar-sim", "--test", "simulation"]),
     test("shells", 15, &["-p", "ashlar-shells", "--test", "shells"]),
     test("model", 20, &["-p", "ashlar-model", "--test", "scenes"]),

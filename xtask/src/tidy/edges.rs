@@ -91,10 +91,21 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-chaos",
         ],
     ),
-    // Its histories and their judge are those of `ashlar chaos`.
+    // Its histories and their judge are those of `ashlar chaos`. `sockets` runs members and nodes in its own process.
     (
         "ashlar-tests",
-        &["ashlar-types", "ashlar-env", "ashlar-proto", "ashlar-client", "ashlar-chaos"],
+        &[
+            "ashlar-types",
+            "ashlar-env",
+            "ashlar-proto",
+            "ashlar-log",
+            "ashlar-node",
+            "ashlar-zone-raft",
+            "ashlar-controlplane",
+            "ashlar-client-core",
+            "ashlar-client",
+            "ashlar-chaos",
+        ],
     ),
     ("xtask", &[]),
 ];

@@ -1,0 +1,139 @@
+//! The FUSE file as programs see it, and a file system over it by a loop device.
+
+use super::support::{Server, have, noise, run, unmount};
+use crate::apart::in_turn_to_mount;
+use ashlar_client::device::{BlockDevice, Command, Completion, DeviceInfo, IoError, Submission};
+use ashlar_client::export::fuse;
+use std::fs::OpenOptions;
+use std::io::ErrorKind;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::process;
+use std::sync::Arc;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+#[test]
+fn the_file_reads_writes_and_gives_space_back_like_a_disk() {
+    if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
+        return;
+    }
+    let server = Server::start(64 << 20, false);
+    let dir = server.dir.path().join("fuse");
+    std::fs::create_dir(&dir).unwrap();
+    let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
+    let path = dir.join(fuse::FILE_NAME);
+    assert_eq!(std::fs::metadata(&path).unwrap().len(), 64 << 20);
+    let names: Vec<_> = std::fs::read_dir(&dir).unwrap().map(|e| e.unwrap().file_name()).collect();
+    assert_eq!(names, [fuse::FILE_NAME]);
+
+    let file = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+    let content = noise(1, 3 << 20);
+    file.write_all_at(&content, 777).unwrap();
+    file.sync_all().unwrap();
+    let mut back = vec![0; content.len()];
+    file.read_exact_at(&mut back, 777).unwrap();
+    assert!(back == content);
+
+    run(process::Command::new("fallocate").args(["-p", "-o", "4096", "-l", "1048576"]).arg(&path));
+    file.read_exact_at(&mut back[..1 << 20], 4096).unwrap();
+    assert!(back[..1 << 20].iter().all(|byte| *byte == 0));
+    assert!(file.write_at(b"x", 64 << 20).is_err(), "the file does not grow");
+    assert_eq!(file.read_at(&mut back, 64 << 20).unwrap(), 0);
+    assert!(file.set_len(5).is_err());
+
+    let direct = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(&path).unwrap();
+    drop(file);
+    let (mounted, error) = mounted.unmount().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ResourceBusy);
+    drop(direct);
+    unmount(mounted);
+    assert!(!path.exists());
+}
+
+#[test]
+fn fio_verifies_the_file_with_direct_io_at_depth_32() {
+    if !(have(&["root", "/dev/fuse", "fio"]) && in_turn_to_mount()) {
+        return;
+    }
+    let server = Server::start(16 << 20, false);
+    let dir = server.dir.path().join("fuse");
+    std::fs::create_dir(&dir).unwrap();
+    let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
+    run(process::Command::new("fio").args([
+        "--name=verify",
+        "--ioengine=libaio",
+        "--direct=1",
+        &format!("--filename={}", dir.join(fuse::FILE_NAME).display()),
+        "--rw=randwrite",
+        "--bs=4k",
+        "--iodepth=32",
+        "--size=16m",
+        "--verify=crc32c",
+        "--verify_state_save=0",
+        "--verify_fatal=1",
+    ]));
+    unmount(mounted);
+}
+
+/// A device that takes requests and never says what became of them, and where they arrive.
+fn silent(size_bytes: u64) -> (BlockDevice, mpsc::Receiver<Submission>) {
+    let (queue, submissions) = mpsc::channel(8);
+    let info = DeviceInfo { name: "demo".to_owned(), id: String::new(), read_only: false };
+    let (_, size) = tokio::sync::watch::channel(size_bytes);
+    (BlockDevice { info: Arc::new(info), size, queue }, submissions)
+}
+
+#[test]
+fn what_one_server_of_a_file_did_not_answer_the_next_is_asked() {
+    if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
+        return;
+    }
+    let server = Server::start(1 << 20, false);
+    let dir = server.dir.path().join("fuse");
+    std::fs::create_dir(&dir).unwrap();
+    let (device, mut submissions) = silent(1 << 20);
+    let mounted = fuse::mount(device, &dir).unwrap();
+    if !mounted.resends() {
+        return println!("SKIP: this kernel does not ask again");
+    }
+    let path = dir.join(fuse::FILE_NAME);
+    let (told, outcome) = std::sync::mpsc::channel();
+    let content = noise(3, 8192);
+    std::thread::spawn({
+        let (path, content) = (path.clone(), content.clone());
+        move || {
+            let file = OpenOptions::new().write(true).open(&path).unwrap();
+            told.send(file.write_all_at(&content, 4096).map_err(|error| error.to_string()))
+                .unwrap();
+        }
+    });
+    let lost = submissions.blocking_recv().unwrap();
+    let connection = mounted.connection().unwrap();
+    assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
+    // As a volume does that is closed with requests in progress.
+    let closed = |command: &Command| Completion { tag: command.tag, result: Err(IoError::Closed) };
+    lost.sink.complete(&mut lost.commands.iter().map(closed).collect());
+    let early = outcome.recv_timeout(Duration::from_millis(50));
+    assert_eq!(early, Err(RecvTimeoutError::Timeout), "nobody serves");
+
+    let mounted = fuse::take_over(server.device.clone(), &dir, connection).unwrap();
+    assert_eq!(outcome.recv_timeout(Duration::from_secs(30)).unwrap(), Ok(()));
+    assert_eq!(std::fs::read(&path).unwrap()[4096..][..8192], content);
+    unmount(mounted);
+}
+
+#[test]
+fn a_read_only_device_is_a_read_only_file() {
+    if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
+        return;
+    }
+    let server = Server::start(1 << 20, true);
+    let dir = server.dir.path().join("fuse");
+    std::fs::create_dir(&dir).unwrap();
+    let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
+    let path = dir.join(fuse::FILE_NAME);
+    assert!(OpenOptions::new().write(true).open(&path).is_err());
+    assert_eq!(std::fs::read(&path).unwrap(), vec![0; 1 << 20]);
+    unmount(mounted);
+}

@@ -1,0 +1,8 @@
+//! The client: its library and daemon on a zone, and its exports and mounts on a device in memory.
+
+mod demo;
+mod fuse;
+mod mount;
+mod nbd;
+mod support;
+mod volume;

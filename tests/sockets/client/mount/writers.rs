@@ -1,0 +1,138 @@
+//! Volumes that others write as well, and unmounts that fail.
+
+use super::*;
+
+#[test]
+fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let stage = Stage::new(16 << 20);
+    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let mount = || mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
+    let writer = std::fs::File::options().write(true).open(&file).unwrap();
+    let refused = mount();
+    assert!(matches!(refused, Err(MountError::UsedAsFile(_))), "{refused:?}");
+    drop(writer);
+    let reader = std::fs::File::open(&file).unwrap();
+    mount().unwrap();
+    drop(reader);
+}
+
+/// Answers as the daemon of an attachment that an NBD client writes.
+fn daemon_with_a_writer(folder: &Path) {
+    let beginning = folder.join("control.new");
+    let listener = std::os::unix::net::UnixListener::bind(&beginning).unwrap();
+    std::fs::rename(beginning, folder.join("control.sock")).unwrap();
+    std::thread::spawn(move || {
+        for caller in listener.incoming() {
+            let mut caller = std::io::BufReader::new(caller.unwrap());
+            caller.read_line(&mut String::new()).unwrap();
+            let status =
+                ashlar_client::daemon::DaemonStatus { nbd_writers: Some(1), ..Default::default() };
+            writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let stage = Stage::new(16 << 20);
+    let ending = std::os::unix::net::UnixListener::bind(stage.path("control.sock")).unwrap();
+    let folder = stage.server.dir.path().to_owned();
+    let next = std::thread::spawn(move || {
+        // It ends when it is asked, and leaves its socket.
+        drop(ending.accept().unwrap());
+        drop(ending);
+        daemon_with_a_writer(&folder);
+    });
+    let make = Some(FileSystem::Ext4.into());
+    let refused = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
+    next.join().unwrap();
+    assert!(matches!(refused, Err(MountError::UsedByNbd { count: 1, .. })), "{refused:?}");
+}
+
+#[test]
+fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients() {
+    if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
+        return;
+    }
+    let stage = Stage::new(16 << 20);
+    run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
+    daemon_with_a_writer(stage.server.dir.path());
+    let mount = || mount::mount(&stage.file(), &stage.path("mnt"), None, true);
+    // It would write a journal that waits.
+    let used = device_over(&stage.file());
+    let refused = mount();
+    assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
+    drop(used);
+    mount().unwrap();
+}
+
+/// Has a volume's file refuse writes once this is set.
+fn failing(stage: &mut Stage) -> Arc<AtomicBool> {
+    let (queue, mut submissions) = tokio::sync::mpsc::channel::<Submission>(64);
+    let fails = Arc::new(AtomicBool::new(false));
+    let (behind, is_failing) = (stage.server.device.clone(), fails.clone());
+    std::thread::spawn(move || {
+        while let Some(submission) = submissions.blocking_recv() {
+            let writes = |command: &device::Command| {
+                matches!(command.io, Io::Write { .. } | Io::Zero { .. })
+            };
+            if is_failing.load(Ordering::Relaxed) && submission.commands.iter().any(writes) {
+                let refused = submission
+                    .commands
+                    .iter()
+                    .map(|command| Completion { tag: command.tag, result: Err(IoError::GivenUp) });
+                submission.sink.complete(&mut refused.collect());
+            } else {
+                behind.queue.blocking_send(submission).unwrap();
+            }
+        }
+    });
+    unmount(stage.fuse.take().unwrap());
+    let device = BlockDevice { queue, ..stage.server.device.clone() };
+    stage.fuse = Some(fuse::mount(device, &stage.path("fuse")).unwrap());
+    fails
+}
+
+#[test]
+fn an_unmount_whose_last_writes_fail_says_so() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let mut stage = Stage::new(16 << 20);
+    let fails = failing(&mut stage);
+    let dir = stage.path("mnt");
+    mount::mount(&stage.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    std::fs::write(dir.join("f"), vec![7; 1 << 20]).unwrap();
+    fails.store(true, Ordering::Relaxed);
+    let said = mount::unmount(&dir);
+    assert!(matches!(said, Err(MountError::LastWrites { .. })), "{said:?}");
+    assert_eq!(mount::find(&dir), None);
+}
+
+#[test]
+fn a_dead_mount_that_programs_use_is_taken_off_by_force() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let mut stage = Stage::new(16 << 20);
+    let dir = stage.path("mnt");
+    let make = Some(FileSystem::Ext4.into());
+    let device = mount::mount(&stage.file(), &dir, make, false).unwrap().device;
+    let used = std::fs::File::create(dir.join("f")).unwrap();
+    // As a daemon leaves it that dies together with its holder.
+    let flags = nix::mount::MntFlags::MNT_FORCE | nix::mount::MntFlags::MNT_DETACH;
+    nix::mount::umount2(&stage.path("fuse"), flags).unwrap();
+    assert!(mount::unmount(&dir).is_err());
+    assert_eq!(mount::find(&dir).map(|mounted| mounted.device), Some(device.clone()));
+    assert_eq!(mount::unmount_by_force(&dir).unwrap().held, Some(device));
+    assert_eq!(mount::find(&dir), None);
+    drop(used);
+    let fuse = fuse::mount(stage.server.device.clone(), &stage.path("fuse")).unwrap();
+    stage.fuse.replace(fuse).unwrap().end_abandoned();
+}

@@ -1,0 +1,20 @@
+//! Tests of clients, members and nodes over real sockets, in one process and on one kind of zone (`zone`).
+//!
+//! Nothing here starts the binary: that is for the program `live`.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing,
+    clippy::print_stdout,
+    clippy::print_stderr,
+    clippy::disallowed_methods,
+    reason = "a test fails by panicking, wherever its code stands"
+)]
+
+mod apart;
+mod client;
+mod controlplane;
+mod node;
+mod wait;
+mod zone;
