@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
+mod artifacts;
 mod chaos;
 mod compare;
 mod dev;

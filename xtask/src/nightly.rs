@@ -10,11 +10,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
+use crate::artifacts::{self, Artifact, ArtifactKind};
 use crate::mutants::{generated, minutes};
 use notes::{NightlyPlan, NightlyState, StageResult};
-use tests::LongTest;
+use tests::{LongTest, TestProgram};
 
 mod notes;
 mod tests;
@@ -212,18 +213,60 @@ impl Night {
                 let minutes = (stage.time.as_secs_f64() / 60.0).to_string();
                 self.passes(xtask()?.args(["chaos", "--minutes", &minutes]))
             }
-            StageWork::Test(test, part) => {
-                let mut command = Command::new(env!("CARGO"));
-                command.args(["test", "--locked"]).args(test.arguments).args(["--", "--nocapture"]);
-                command.env("ASHLAR_NIGHTLY", part.to_string()).env("ASHLAR_BIN", release_binary());
-                // Other cases than the usual ones, which `.cargo/config.toml` makes the same each time.
-                self.passes(command.env("PROPTEST_RNG_SEED", self.day.to_string()))
-            }
+            StageWork::Test(test, part) => self.run_test(test, part),
         }
     }
 
+    fn run_test(&self, test: &LongTest, part: u32) -> anyhow::Result<bool> {
+        let Some(program) = self.build_test(test.program)? else { return Ok(false) };
+        let mut command = Command::new(&program.path);
+        program.set_environment(&mut command);
+        // A filter that a rename has emptied would pass without testing anything.
+        let listed = Command::new(&program.path).args([test.filter, "--list"]).output()?.stdout;
+        let has_tests =
+            String::from_utf8_lossy(&listed).lines().any(|line| line.ends_with(": test"));
+        ensure!(has_tests, "no test matches `{}`", test.filter);
+        command.args([test.filter, "--nocapture"]);
+        command.env("ASHLAR_NIGHTLY", part.to_string()).env("ASHLAR_BIN", release_binary());
+        // `.cargo/config.toml` fixes this seed; the nightly run wants other cases each day.
+        self.passes(command.env("PROPTEST_RNG_SEED", self.day.to_string()))
+    }
+
+    /// Builds a test program if it is outdated; `None` if it does not compile.
+    fn build_test(&self, program: TestProgram) -> anyhow::Result<Option<Artifact>> {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.current_dir(crate::repository()).stderr(self.log.try_clone()?);
+        cargo.args(["test", "--no-run"]);
+        match program {
+            TestProgram::Workspace { .. } => cargo.arg("--workspace"),
+            TestProgram::Release { package, target } => {
+                cargo.args(["--release", "--package", package, "--test", target])
+            }
+        };
+        let Some(built) = artifacts::build(&mut cargo)? else { return Ok(None) };
+        let is_wanted = |artifact: &Artifact| {
+            let is_named = |target| {
+                artifact.kind == ArtifactKind::IntegrationTests && artifact.target == target
+            };
+            match program {
+                TestProgram::Workspace { folder, target } => {
+                    artifact.folder == crate::repository().join(folder)
+                        && target.map_or(artifact.kind == ArtifactKind::UnitTests, is_named)
+                }
+                TestProgram::Release { target, .. } => is_named(target),
+            }
+        };
+        built
+            .into_iter()
+            .find(is_wanted)
+            .with_context(|| format!("cargo built no {program:?}"))
+            .map(Some)
+    }
+
     fn passes(&self, command: &mut Command) -> anyhow::Result<bool> {
-        command.current_dir(crate::repository());
+        if command.get_current_dir().is_none() {
+            command.current_dir(crate::repository());
+        }
         command.stdout(self.log.try_clone()?).stderr(self.log.try_clone()?);
         let status = command.status().with_context(|| format!("run {command:?}"))?;
         Ok(status.success())

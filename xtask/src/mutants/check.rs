@@ -10,10 +10,10 @@ use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use anyhow::{Context, bail};
-use serde_json::Value;
 
 use super::region;
 use super::switched::SWITCH;
+use crate::artifacts::{self, Artifact, ArtifactKind};
 
 /// After this many seconds tests count as failed: a rule less may make them wait for ever.
 const TESTS_SECONDS_MAX: &str = "400";
@@ -101,22 +101,11 @@ impl Display for MutantCheck {
     }
 }
 
-/// A program of tests.
-#[derive(Debug)]
-struct TestProgram {
-    /// Of its package, where cargo would run it.
-    folder: PathBuf,
-    /// The file in `tests`; the package itself, for tests beside the code.
-    target: String,
-    is_unit: bool,
-    path: PathBuf,
-}
-
 /// What was built, and what is known to pass as it stands.
 #[derive(Debug)]
 pub(super) struct BuildCache {
     sources: PathBuf,
-    programs: Vec<TestProgram>,
+    programs: Vec<Artifact>,
     ashlar: PathBuf,
     pass: Mutex<BTreeMap<MutantCheck, Arc<OnceLock<bool>>>>,
     /// Held alone by a region, whose faults strike by the clock, and shared by everything else.
@@ -144,22 +133,10 @@ impl BuildCache {
         if checks.iter().any(MutantCheck::runs_units) {
             built.extend(build(sources, target, &units)?);
         }
-        let (mut programs, mut ashlar) = (Vec::new(), None);
-        for artifact in built {
-            let text = |place: &str| artifact.pointer(place).and_then(Value::as_str);
-            let (Some(path), Some(manifest)) = (text("/executable"), text("/manifest_path")) else {
-                continue;
-            };
-            let (path, target) = (PathBuf::from(path), text("/target/name").unwrap_or_default());
-            if artifact.pointer("/profile/test") == Some(&Value::Bool(true)) {
-                let folder = Path::new(manifest).parent().unwrap_or(sources).to_path_buf();
-                let is_unit = text("/target/kind/0") != Some("test");
-                programs.push(TestProgram { folder, target: target.to_owned(), is_unit, path });
-            } else if target == "ashlar" {
-                ashlar = Some(path);
-            }
-        }
-        let ashlar = ashlar.context("cargo built no binary")?;
+        let (binaries, programs): (Vec<_>, Vec<_>) =
+            built.into_iter().partition(|artifact| artifact.kind == ArtifactKind::Binary);
+        let ashlar = binaries.into_iter().find(|binary| binary.target == "ashlar");
+        let ashlar = ashlar.context("cargo built no binary")?.path;
         let (sources, pass, cores) = (sources.to_path_buf(), Mutex::default(), RwLock::default());
         Ok(Self { sources, programs, ashlar, pass, cores })
     }
@@ -214,16 +191,15 @@ impl BuildCache {
                 bail!("{check} is no test")
             }
         };
-        let is_meant = |program: &&TestProgram| {
+        let is_meant = |program: &&Artifact| {
             program.folder == self.sources.join(folder)
                 && (file.is_empty() || program.target == file)
-                && (name.is_none() || !file.is_empty() || program.is_unit)
+                && (name.is_none() || !file.is_empty() || program.kind == ArtifactKind::UnitTests)
         };
         let mut any = false;
         for program in self.programs.iter().filter(is_meant) {
             let mut command = limited(TESTS_SECONDS_MAX, &program.path, mutant);
-            // As cargo does; some tests start the binary.
-            command.current_dir(&program.folder).env("CARGO_MANIFEST_DIR", &program.folder);
+            program.set_environment(&mut command);
             command.env("ASHLAR_BIN", &self.ashlar).args(name);
             let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
             let mut has_tests = true;
@@ -276,24 +252,17 @@ fn limited(seconds: &str, program: &Path, mutant: Option<usize>) -> Command {
     command
 }
 
-/// Has cargo build something; what it says of each artifact.
-fn build(sources: &Path, target: &Path, arguments: &[&str]) -> anyhow::Result<Vec<Value>> {
+/// Builds the sources that hold the mutants.
+fn build(sources: &Path, target: &Path, arguments: &[&str]) -> anyhow::Result<Vec<Artifact>> {
     std::fs::create_dir_all(target)?;
-    // Its warnings are about what switches look like.
+    // Not shown, because the switches cause many warnings.
     let log = target.join("build.log");
-    let output = Command::new(env!("CARGO"))
-        .current_dir(sources)
-        .args(arguments)
-        .args(["--locked", "--message-format=json-render-diagnostics"])
-        .env("CARGO_TARGET_DIR", target)
-        .stderr(File::create(&log)?)
-        .output()
-        .context("run cargo")?;
-    if !output.status.success() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(sources).args(arguments).env("CARGO_TARGET_DIR", target);
+    let Some(built) = artifacts::build(cargo.stderr(File::create(&log)?))? else {
         let said = std::fs::read_to_string(&log)?;
         let errors: Vec<&str> = said.split("\n\n").filter(|text| text.contains("error")).collect();
         bail!("does not compile with the mutants in it:\n{}", errors.join("\n\n"));
-    }
-    let lines = output.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
-    Ok(lines.map(serde_json::from_slice).collect::<Result<_, _>>()?)
+    };
+    Ok(built)
 }

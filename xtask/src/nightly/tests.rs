@@ -4,66 +4,92 @@ use std::time::Duration;
 
 use super::{Stage, StageWork};
 
-/// A test that is worth more than its size in `cargo test`.
+/// A test with a larger size for the nightly run.
 #[derive(Debug, PartialEq)]
 pub(super) struct LongTest {
     name: &'static str,
     /// For its nightly size, on two cores.
     minutes: u64,
-    /// For `cargo test`.
-    pub(super) arguments: &'static [&'static str],
+    pub(super) program: TestProgram,
+    /// Selects the program's tests by name; empty for all.
+    pub(super) filter: &'static str,
 }
 
-const fn test(name: &'static str, minutes: u64, arguments: &'static [&'static str]) -> LongTest {
-    LongTest { name, minutes, arguments }
+/// The program that holds a long test.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum TestProgram {
+    /// From the workspace's test build: an integration test of the package in `folder`, or its unit tests.
+    Workspace { folder: &'static str, target: Option<&'static str> },
+    /// An integration test with a release build of its own.
+    Release { package: &'static str, target: &'static str },
 }
+
+const fn program(folder: &'static str, target: &'static str) -> TestProgram {
+    TestProgram::Workspace { folder, target: Some(target) }
+}
+
+const fn units(folder: &'static str) -> TestProgram {
+    TestProgram::Workspace { folder, target: None }
+}
+
+const fn test(
+    name: &'static str,
+    minutes: u64,
+    program: TestProgram,
+    filter: &'static str,
+) -> LongTest {
+    LongTest { name, minutes, program, filter }
+}
+
+const LIVE: TestProgram = program("tests", "live");
+const SOCKETS: TestProgram = program("tests", "sockets");
 
 /// `CONTRIBUTING.md` says what each is about.
 const TESTS: &[LongTest] = &[
-    test("kills", 100, &["-p", "ashlar-tests", "--test", "live", "histories::kills"]),
-    test("flips", 3, &["-p", "ashlar-tests", "--test", "sockets", "node::flips::"]),
-    test("store-crash-points", 60, &["-p", "ashlar-node", "--lib", "store::tests::"]),
-    test("linearizable", 60, &["-p", "ashlar-tests", "--test", "live", "linearizable"]),
-    test("store-power-cuts", 40, &["-p", "ashlar-node", "--test", "power_cut"]),
-    test("pauses", 50, &["-p", "ashlar-tests", "--test", "live", "pauses::"]),
-    test("member-power-cuts", 5, &["-p", "ashlar-controlplane", "--test", "power_cut"]),
-    test("member-crash-points", 60, &["-p", "ashlar-zone-raft", "--lib", "points::"]),
-    test("databases", 60, &["-p", "ashlar-tests", "--test", "live", "databases::"]),
-    test("guest", 30, &["-p", "ashlar-tests", "--test", "live", "guest::"]),
-    test("failures", 8, &["-p", "ashlar-tests", "--test", "live", "failures::"]),
-    test("daemon-restarts", 8, &["-p", "ashlar-tests", "--test", "live", "daemon_restarts::"]),
-    test("exchanges", 4, &["-p", "ashlar-tests", "--test", "live", "exchanges::"]),
-    test("stopped-primary", 4, &["-p", "ashlar-tests", "--test", "live", "stopped_primary::"]),
-    test("outages", 12, &["-p", "ashlar-tests", "--test", "live", "outages::"]),
-    test("full-stores", 20, &["-p", "ashlar-tests", "--test", "live", "space::"]),
-    test("real-sizes", 9, &["-p", "ashlar-tests", "--test", "live", "real_sizes::"]),
-    test("network-table", 5, &["-p", "ashlar-tests", "--test", "live", "network_table::"]),
-    test("recovery", 8, &["-p", "ashlar-tests", "--test", "live", "recovery"]),
-    test("many-chunks", 95, &["-p", "ashlar-tests", "--test", "live", "many_chunks::"]),
-    test("compose", 10, &["-p", "ashlar-tests", "--test", "live", "compose::"]),
-    test("mounts", 3, &["-p", "ashlar-tests", "--test", "sockets", "client::mount::"]),
-    test("simulation", 25, &["-p", "ashlar-sim", "--test", "simulation"]),
-    test("shells", 15, &["-p", "ashlar-shells", "--test", "shells"]),
-    test("model", 20, &["-p", "ashlar-model", "--test", "scenes"]),
-    test("store-races", 15, &["-p", "ashlar-node", "--test", "races"]),
-    test("member-races", 15, &["-p", "ashlar-controlplane", "--test", "races"]),
-    test("log-damage", 5, &["-p", "ashlar-zone-raft", "--lib", "damage::"]),
-    test("member-damage", 5, &["-p", "ashlar-controlplane", "--lib", "damage::"]),
-    test("hostile", 20, &["-p", "ashlar-tests", "--test", "live", "hostile::"]),
+    test("kills", 100, LIVE, "histories::kills"),
+    test("flips", 3, SOCKETS, "node::flips::"),
+    test("store-crash-points", 60, units("node"), "store::tests::"),
+    test("linearizable", 60, LIVE, "linearizable"),
+    test("store-power-cuts", 40, program("node", "power_cut"), ""),
+    test("pauses", 50, LIVE, "pauses::"),
+    test("member-power-cuts", 5, program("controlplane", "power_cut"), ""),
+    test("member-crash-points", 60, units("controlplane/raft"), "points::"),
+    test("databases", 60, LIVE, "databases::"),
+    test("guest", 30, LIVE, "guest::"),
+    test("failures", 8, LIVE, "failures::"),
+    test("daemon-restarts", 8, LIVE, "daemon_restarts::"),
+    test("exchanges", 4, LIVE, "exchanges::"),
+    test("stopped-primary", 4, LIVE, "stopped_primary::"),
+    test("outages", 12, LIVE, "outages::"),
+    test("full-stores", 20, LIVE, "space::"),
+    test("real-sizes", 9, LIVE, "real_sizes::"),
+    test("network-table", 5, LIVE, "network_table::"),
+    test("recovery", 8, LIVE, "recovery"),
+    test("many-chunks", 95, LIVE, "many_chunks::"),
+    test("compose", 10, LIVE, "compose::"),
+    test("mounts", 3, SOCKETS, "client::mount::"),
+    test("simulation", 25, program("sim", "simulation"), ""),
+    test("shells", 15, program("sim/shells", "shells"), ""),
+    test("model", 20, program("model", "scenes"), ""),
+    test("store-races", 15, program("node", "races"), ""),
+    test("member-races", 15, program("controlplane", "races"), ""),
+    test("log-damage", 5, units("controlplane/raft"), "damage::"),
+    test("member-damage", 5, units("controlplane"), "damage::"),
+    test("hostile", 20, LIVE, "hostile::"),
     // Optimised: otherwise the messages of a million chunks take most of the time.
-    test("scale", 20, &["--release", "-p", "ashlar-controlplane", "--test", "scale"]),
+    test("scale", 20, TestProgram::Release { package: "ashlar-controlplane", target: "scale" }, ""),
 ];
 
-/// With smaller parts a test is no longer than in `cargo test`.
+/// The largest divisor of a nightly size. Beyond it, a test is no longer than in `cargo test`.
 const PARTS_MAX: u32 = 20;
-/// Less than this is not worth the beginning of a test.
+/// No test is started for less time than this.
 const TIME_MIN: Duration = Duration::from_secs(3 * 60);
 
 pub(super) fn names() -> impl Iterator<Item = &'static str> {
     TESTS.iter().map(|test| test.name)
 }
 
-/// The tests that somebody has named.
+/// The tests with these names.
 pub(super) fn named(names: &[String]) -> Vec<&'static LongTest> {
     TESTS.iter().filter(|test| names.iter().any(|name| name == test.name)).collect()
 }
@@ -74,7 +100,7 @@ pub(super) fn of_the_day(time: Duration, day: u64) -> Vec<Stage> {
     filling(time, TESTS.iter().cycle().skip(first).take(TESTS.len()))
 }
 
-/// Of these as many as the time allows; of the last one only the part that fits.
+/// As many of these tests as fit into the time; the last one at a reduced size.
 pub(super) fn filling(
     mut time: Duration,
     tests: impl Iterator<Item = &'static LongTest>,
