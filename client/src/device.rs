@@ -115,7 +115,7 @@ pub enum IoError {
     /// The request took longer than the policy of the volume allows.
     #[error("no answer within the time that the volume's policy allows")]
     TimedOut,
-    /// The device was closed before the request completed.
+    /// The device was closed before the request completed. It may have taken effect.
     #[error("the device is closed")]
     Closed,
     /// The attachment was ended by force while the request was in progress. It may have taken effect.

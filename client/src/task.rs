@@ -9,7 +9,7 @@ mod requests;
 
 use crate::connection::{self, ClientIdentity, LinkEvent, write_some};
 use crate::control::{Attached, ControlError, ControlPlane};
-use crate::device::{Completion, Io, IoError, Sink, Submission};
+use crate::device::{Command, Completion, Io, IoError, Sink, Submission};
 use ashlar_client_core::{
     ClientEffect, ClientInput, ClientOutbox, OpId, Progress, ReleasedRequests, VolumeCore,
     VolumeStatus,
@@ -194,7 +194,22 @@ impl VolumeTask {
                 break;
             }
         }
-        running.end();
+    }
+
+    /// Closes the queue, and fails the requests in it.
+    fn fail_queued(&mut self, error: IoError) {
+        self.queue.close();
+        while let Ok(Submission { commands, sink }) = self.queue.try_recv() {
+            let fail = |command: Command| Completion { tag: command.tag, result: Err(error) };
+            sink.complete(&mut commands.into_iter().map(fail).collect());
+        }
+    }
+}
+
+/// The task may be aborted before it has run.
+impl Drop for VolumeTask {
+    fn drop(&mut self) {
+        self.fail_queued(IoError::Closed);
     }
 }
 
@@ -526,18 +541,16 @@ impl Running {
             tracing::info!(volume = %self.task.identity.volume, size_bytes, "the volume has grown");
         }
     }
+}
 
-    fn end(mut self) {
-        self.task.queue.close();
-        let mut given_up = self.requests.take_all();
-        while let Ok(submission) = self.task.queue.try_recv() {
-            let tags = submission.commands.iter().map(|command| command.tag);
-            given_up.extend(tags.map(|tag| (submission.sink.clone(), tag)));
-        }
-        for (sink, tag) in given_up {
+/// Every request gets its completion, also when the task is aborted.
+impl Drop for Running {
+    fn drop(&mut self) {
+        for (sink, tag) in self.requests.take_all() {
             sink.complete(&mut vec![Completion { tag, result: Err(self.last_error) }]);
         }
-        if let Some(closing) = self.closing
+        self.task.fail_queued(self.last_error);
+        if let Some(closing) = self.closing.take()
             && closing.send(()).is_err()
         {
             tracing::debug!("the caller that closed the volume is gone");

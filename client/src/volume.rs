@@ -60,7 +60,8 @@ pub struct Attachment {
     pub first_session: SessionId,
 }
 
-/// An attached volume. Dropping it closes its connections; [`Volume::detach`] also ends the attachment.
+/// An attached volume. Dropping it closes its connections and fails pending requests; [`Volume::detach`] also ends the
+/// attachment.
 #[derive(Debug)]
 pub struct Volume {
     device: BlockDevice,
@@ -283,8 +284,8 @@ impl Volume {
     /// Closes the volume once no request is pending; the attachment stays. Requests that arrive through a device
     /// meanwhile are still served, and delay the close; later ones fail.
     ///
-    /// Returns false if that took longer than `within`. The volume's task is then aborted, and pending requests are
-    /// dropped without a completion.
+    /// Returns false if that took longer than `within`. Pending requests then fail with [`IoError::Closed`]; a node
+    /// may still apply one that was already sent.
     pub async fn close(self, within: Duration) -> bool {
         let (answer, closed) = oneshot::channel();
         if self.asks.send(TaskRequest::Close(answer)).await.is_err() {

@@ -4,12 +4,13 @@
 use super::demo::{Demo, ERROR_AFTER_MIN};
 use super::support::noise;
 use ashlar_client::daemon::{self, DaemonConfig, DaemonError, VolumeCopy};
-use ashlar_client::device::{ChannelSink, Command, Io, IoError, Submission};
+use ashlar_client::device::{ChannelSink, Command, Completion, Io, IoError, Submission};
 use ashlar_client::{Volume, VolumeOptions, VolumeStatus, WaitPolicy};
 use bytes::Bytes;
 use std::cell::Cell;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 const SIZE: u64 = 8 << 20;
@@ -207,6 +208,45 @@ async fn of_one_batch_of_many_large_trims_each_waits_for_its_turn() {
             ended += 1;
         }
     }
+}
+
+/// Submits two writes through the device, and returns the receiver of their completions.
+fn submit_two_writes(volume: &Volume) -> mpsc::Receiver<Vec<Completion>> {
+    let (sink, done) = ChannelSink::new(2);
+    let write = |tag| Command { tag, io: Io::Write { offset: 0, data: vec![1; 4096].into() } };
+    let submission = Submission { commands: vec![write(0), write(1)], sink };
+    volume.device().queue.try_send(submission).unwrap();
+    done
+}
+
+async fn assert_both_fail_as_closed(mut done: mpsc::Receiver<Vec<Completion>>) {
+    let mut results = Vec::new();
+    // Ends when the volume has dropped the sink.
+    while let Some(batch) = done.recv().await {
+        results.extend(batch.into_iter().map(|completion| (completion.tag, completion.result)));
+    }
+    results.sort_by_key(|(tag, _)| *tag);
+    assert_eq!(results, [(0, Err(IoError::Closed)), (1, Err(IoError::Closed))]);
+}
+
+#[tokio::test]
+async fn pending_requests_fail_when_a_close_times_out() {
+    let zone = Demo::start(SIZE).await;
+    let volume = attach(&zone).await;
+    zone.stop_nodes();
+    let done = submit_two_writes(&volume);
+    under_way(&volume).await;
+    assert!(!volume.close(Duration::from_millis(1)).await);
+    assert_both_fail_as_closed(done).await;
+}
+
+#[tokio::test]
+async fn queued_requests_fail_when_a_volume_is_dropped_before_its_task_has_run() {
+    let zone = Demo::start(SIZE).await;
+    let volume = attach(&zone).await;
+    let done = submit_two_writes(&volume);
+    drop(volume);
+    assert_both_fail_as_closed(done).await;
 }
 
 fn daemon_config(zone: &Demo, dir: &Path) -> DaemonConfig {
