@@ -1,21 +1,21 @@
-//! Several devices as one, so that a workload has the same depth however many there are.
+//! Concatenates several devices, so that a workload's depth does not depend on their number.
 
 use anyhow::Context;
 use bytes::Bytes;
 
 use crate::run::Device;
 
-/// The first bytes of each device, one device behind the other.
+/// The concatenation of the first bytes of each device.
 #[derive(Debug)]
 pub struct ConcatDevice<D> {
     /// The devices.
     pub devices: Vec<D>,
-    /// Bytes of each.
+    /// Bytes used of each device.
     pub each_bytes: u64,
 }
 
 impl<D> ConcatDevice<D> {
-    /// The device in which a request begins, the offset there, and how much of the request it has.
+    /// The device in which a request starts, the offset in it, and the length that falls into it.
     fn first_part(&self, offset: u64, length: usize) -> anyhow::Result<(&D, u64, usize)> {
         let number = usize::try_from(offset.checked_div(self.each_bytes).context("no bytes")?)?;
         let device = self.devices.get(number).context("beyond the last device")?;
@@ -33,7 +33,7 @@ impl<D: Device> Device for ConcatDevice<D> {
                 self.first_part(offset + read.len() as u64, length - read.len())?;
             let data = device.read(at, u32::try_from(part)?).await?;
             if part == length {
-                // A copy would be measured too.
+                // Avoid a copy, which would be measured too.
                 return Ok(data);
             }
             anyhow::ensure!(data.len() == part, "a read is short");

@@ -1,7 +1,7 @@
 //! Load generator and measurements.
 //!
-//! [`run()`] executes a [`Workload`] on any [`Device`] and returns a [`BenchReport`]; [`fill()`] writes the
-//! device before. The caller provides the volume, and the processes whose CPU time is measured.
+//! [`run()`] executes a [`Workload`] on any [`Device`] and returns a [`BenchReport`]; [`fill()`] prefills the device.
+//! The caller provides the volume, and the processes whose CPU time is measured.
 
 mod cpu;
 mod fill;

@@ -1,5 +1,4 @@
-//! Lets the test answer `getrandom` also where it is looked up by name while the test runs: see
-//! `tests/shells/kernel.rs`.
+//! Lets the test override `getrandom` even where it is looked up by name at run time: see `tests/shells/kernel.rs`.
 
 #![allow(clippy::print_stdout, reason = "the way to tell cargo")]
 

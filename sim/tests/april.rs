@@ -1,5 +1,5 @@
-//! What failed in April 2011, fact by fact: in a small zone with all protections and with none, and in the scenarios
-//! that are about one of them. Each test prints its figure.
+//! The failures of April 2011, fact by fact: in a small zone with all protections and with none, and in the scenarios
+//! that cover a single fact. Each test prints its figure.
 //!
 //! | fact | what happened |
 //! |---|---|
@@ -36,7 +36,7 @@ fn replay(protections: Protections) -> AprilReport {
     report
 }
 
-/// Runs a scenario with another seed than `scenarios.rs` has. Its file says what is expected of it.
+/// Runs a scenario with a different seed than `scenarios.rs` uses. The scenario's file states the expectations.
 fn survives(name: &str, figure: &str) {
     let scenario = scenarios().unwrap().iter().find(|scenario| scenario.name == name).unwrap();
     let options = SimOptions::of_scenario(scenario, 2);

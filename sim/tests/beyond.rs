@@ -1,5 +1,5 @@
-//! Seeds that lose more than is promised to be survived: nobody is shown wrong bytes, and what cannot be
-//! served is refused with its cause (`sim/src/faults/beyond.rs`); and the checker would notice if not.
+//! Seeds with more losses than Ashlar promises to survive (`sim/src/faults/beyond.rs`). No client reads wrong bytes,
+//! and requests that cannot be served are refused with the cause. Also tests that the checker detects violations.
 
 use crate::regressions::Findings;
 use crate::size::seeds;
@@ -10,9 +10,9 @@ fn options(seed: u64) -> SimOptions {
     SimOptions { beyond: true, ..SimOptions::of_many(seed) }
 }
 
-/// Among so many seeds there are some for everything.
+/// This many seeds cover every case.
 const FIRST: u64 = 24;
-/// What the seeds must show, so that they test something.
+/// What the seeds must exhibit to be meaningful.
 const SHOWN: [&str; 4] =
     ["chunks stuck and named", "chunks served", "all members lost", "salvages"];
 
@@ -21,7 +21,7 @@ fn what_is_lost_for_ever_is_refused_with_its_cause_and_nothing_wrong_is_shown() 
     let mut failures = Vec::new();
     let mut tally = Tally::default();
     let shows_all = |tally: &Tally| SHOWN.iter().all(|what| tally.of(what) > 0);
-    // The first five have every loss but that of blocks.
+    // The first five cover every kind of loss except block loss.
     let enough = seeds(6, FIRST);
     for seed in 0..enough.max(FIRST) {
         if seed >= enough && shows_all(&tally) {
@@ -38,7 +38,7 @@ fn what_is_lost_for_ever_is_refused_with_its_cause_and_nothing_wrong_is_shown() 
     assert!(shows_all(&tally), "{SHOWN:?}: {tally:?}");
 }
 
-/// Seeds that failed once, with what they found.
+/// Seeds that once failed, with the bug that each found.
 const SEEDS: &[(u64, &str)] = &[
     (19, "service demanded of a chunk with fewer replicas than writes need"),
     (42, "service demanded of a chunk whose lost replica nobody can remove"),
@@ -75,7 +75,7 @@ const SEEDS: &[(u64, &str)] = &[
     ),
 ];
 
-/// The same of smaller runs: seed, most requests in progress, milliseconds with faults.
+/// Likewise for smaller runs: seed, maximum requests in flight, milliseconds with faults.
 const SMALLER: &[(u64, usize, u64, &str)] =
     &[(28_944, 1, 5_000, "a restarted client that got its map from a member that lagged behind")];
 
@@ -91,7 +91,7 @@ fn no_seed_that_failed_once_fails_again() {
         if !findings.want(found) {
             continue;
         }
-        // The kinds of faults that there were.
+        // The kinds of faults that existed when these seeds were found.
         let options = SimOptions { kinds: Kinds::COMMON, ..options };
         let outcome = run(options);
         let shown: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
@@ -100,7 +100,7 @@ fn no_seed_that_failed_once_fails_again() {
     }
 }
 
-/// With a rule taken out, one of these seeds must break that of the checker.
+/// With a bug injected, one of these seeds must violate the checker's `rule`.
 fn must_break(rule: &str, bug: InjectedBug, mut tried: impl Iterator<Item = u64>) {
     let kinds = Kinds::NONE.with(FaultKind::CrashNode);
     let found = tried.any(|seed| {
@@ -117,6 +117,6 @@ fn a_status_that_does_not_name_what_is_stuck_is_caught() {
 
 #[test]
 fn a_store_that_shows_what_has_rotten_is_caught() {
-    // Of the first forty, those whose loss is that blocks rot in all replicas.
+    // The seeds among the first forty in which blocks rot in all replicas.
     must_break("unknown content", InjectedBug::NoChecksums, [18, 30, 28, 37, 39].into_iter());
 }

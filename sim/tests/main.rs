@@ -1,4 +1,4 @@
-//! Tests of this package: one program, as each costs a link.
+//! The tests of this package, in one binary to save link time.
 
 mod april;
 mod beyond;

@@ -1,11 +1,11 @@
-//! Every state of the two networks between a primary and a secondary has its outcome, and none makes
-//! roles flap (design.md section 5): at most two change.
+//! Every state of the two networks between a primary and a secondary has a defined outcome, and none makes roles flap
+//! (design.md section 5): at most two roles change.
 
 use crate::size::{is_night, seeds};
 use ashlar_sim::{SimOptions, network_states, run};
 
-/// States in which the primary network carries the pair's messages. `networks.rs` has the same between a node and all
-/// others, where even less may happen, so they are tried at night only.
+/// States in which the primary network carries the pair's messages. They run only nightly, because `networks.rs` tests
+/// them between a node and all others, with stricter expectations.
 fn is_harmless(name: &str) -> bool {
     ["networks-up-", "networks-slow-"].iter().any(|begins| name.starts_with(begins))
 }

@@ -1,4 +1,4 @@
-//! What becomes of a node whose networks are impaired: each cell of the table in `docs/networks.md`.
+//! The outcome for a node with impaired networks: each cell of the table in `docs/networks.md`.
 
 #![allow(
     clippy::print_stdout,
@@ -86,7 +86,7 @@ fn every_cell_has_a_test_and_its_outcome_on_the_page() {
     }
 }
 
-/// Where nodes know what their networks carry, data leaves a primary network that is poor for long, and returns.
+/// With ceilings configured, data leaves a primary network that stays poor, and later returns.
 #[test]
 fn slow_and_up_with_ceilings() {
     holds_in(truth_table_with_ceilings().unwrap(), "node-networks-slow-up-ceilings");

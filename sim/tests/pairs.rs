@@ -1,10 +1,10 @@
-//! All ordered pairs of faults within one second (F23): what no one had tried in 2011.
+//! All ordered pairs of faults within one second (F23), which had not been tested in 2011.
 
 use crate::size::is_night;
 use ashlar_sim::{FaultKind, SimOptions, run};
 
-/// Of so many pairs one is run; every night all. More than there are kinds, and without a common divisor: so every kind
-/// comes first in about one pair, and second in another.
+/// Stride through the pairs; nightly runs take all. It exceeds the number of kinds and is coprime to it, so every kind
+/// comes first in about one pair and second in another.
 fn step() -> usize {
     if is_night() { 1 } else { 37 }
 }

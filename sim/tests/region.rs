@@ -1,5 +1,5 @@
-//! Three zones under one clock: what a fault in one of them may not change in the others (I8), and that
-//! the checker would notice if it did. The scenarios of a region run in `scenarios.rs`.
+//! Three zones on one clock: a fault in one must not affect the others (I8), and the checker detects it if it does.
+//! Region scenarios run in `scenarios.rs`.
 
 use crate::size::seeds;
 use ashlar_sim::{
@@ -8,7 +8,7 @@ use ashlar_sim::{
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// How the lines of each zone begin in the log of a region.
+/// Prefix of each zone's lines in the region's log.
 const ZONES: [&str; 3] = ["a: ", "b: ", "c: "];
 
 /// The whole log of each zone, and how the run ended.
@@ -26,7 +26,7 @@ fn logs_of(options: SimOptions) -> ([Vec<String>; 3], SimOutcome) {
     (logs.take(), outcome)
 }
 
-/// Seeds of which the zone with faults asks nothing of the others.
+/// Seeds in which the faulty zone makes no calls to the others.
 fn seeds_of_silence() -> Vec<u64> {
     let silent =
         |seed: &u64| !SimOptions::of_scene(Topology::Region, *seed).zone_with_faults_asks();
@@ -36,7 +36,7 @@ fn seeds_of_silence() -> Vec<u64> {
 #[test]
 fn seeds_of_a_region_break_no_rule() {
     let mut failures = Vec::new();
-    // In the first two the zone with faults asks the others; the next test has one in which it does not.
+    // In the first two seeds the faulty zone calls the others; the next test covers one in which it does not.
     for seed in 0..seeds(2, 6) {
         let options = SimOptions::of_scene(Topology::Region, seed);
         let outcome = run(options);
@@ -66,7 +66,7 @@ fn a_zone_is_the_same_event_by_event_whether_another_has_faults_or_not() {
     assert_eq!(run(options), outcome);
 }
 
-/// With a rule of the gateways taken out, one of the first seeds must break that of the checker.
+/// With a bug injected into the gateways, one of the first seeds must violate the checker's rule.
 fn must_break(scenario: &'static SimScenario, bug: InjectedBug, seeds: &[u64]) {
     let found = seeds.iter().any(|seed| {
         let outcome = run(SimOptions { bug, ..SimOptions::of_scenario(scenario, *seed) });

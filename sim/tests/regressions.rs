@@ -1,5 +1,5 @@
-//! Seeds that failed once, with what they found. They stay for ever; what they run changes with the
-//! world, what they say about it does not. `all` stands for the kinds of faults that there were: `Kinds::COMMON`.
+//! Seeds that once failed, with the bug that each found. They are never removed: what a seed runs changes with the
+//! simulator, but its description does not. `all` means the kinds of faults that existed then: `Kinds::COMMON`.
 
 use crate::size::is_night;
 use ashlar_sim::{FaultKind, Kinds, SimOptions, Topology, run};
@@ -104,20 +104,20 @@ const SEEDS: &[(u64, &str, u64, &str)] = &[
     ),
 ];
 
-/// The same of nodes with two stores, with the faults that the seed draws.
+/// Likewise for nodes with two stores, with the faults that the seed draws.
 const TWO_STORES: &[(u64, &str)] = &[
     (83, "requests to a node that had lost their chunk, taken for a storm"),
     (143, "requests to a node that had lost their chunk, taken for a storm"),
     (207, "requests to a node that had lost their chunk, taken for a storm"),
 ];
 
-/// The same with the kinds that few seeds draw.
+/// Likewise with the rarely drawn kinds of faults.
 const OF_RARE_KINDS: &[(u64, &str)] = &[
     (1048, "a client that polled for its new size, and knew of no member but a follower"),
     (39763, "reads that were confirmed before a slow disk had their content, and never answered"),
 ];
 
-/// The same of the scene with 5 nodes.
+/// Likewise for the topology with 5 nodes.
 const ZONE: &[(u64, &str, u64, &str)] = &[(
     16,
     "crash-node,crash-all,power-off,slow,loss-burst,short-of-space,fail-sync,reattach,drift,stall-core,\
@@ -126,13 +126,13 @@ const ZONE: &[(u64, &str, u64, &str)] = &[(
     "a new chunk that served for a moment, taken for one that never had",
 )];
 
-/// What the seeds have found that were run. Of several that found the same, the first is run for each change; every
-/// night all are.
+/// Findings of the seeds run so far. Of several seeds with the same finding, only the first runs, except in nightly
+/// runs.
 #[derive(Default)]
 pub(crate) struct Findings(BTreeSet<&'static str>);
 
 impl Findings {
-    /// Whether a seed that has found this is to be run.
+    /// Whether to run a seed with this finding.
     pub(crate) fn want(&mut self, found: &'static str) -> bool {
         self.0.insert(found) || is_night()
     }

@@ -1,4 +1,4 @@
-//! Every scenario, with one seed or more: its faults struck, and no rule broke.
+//! Runs every scenario with one or more seeds: its faults must take effect, and no rule may break.
 
 use crate::size::{is_night, seeds};
 use ashlar_sim::{InjectedBug, SimOptions, SimScenario, run, scenarios};
@@ -31,14 +31,14 @@ fn every_scenario_of_a_region_is_survived_and_its_faults_struck() {
     must_be_survived(scenarios().unwrap().iter().filter(|scenario| scenario.has_zones()));
 }
 
-/// Each is for one rule about read leases, which a seed may do without: a stale read needs a read at the right moment.
+/// Each tests one read-lease rule. A single seed may miss it, because a stale read needs exact timing.
 const OF_LEASES: [&str; 2] = ["n16-granters-restart", "n57-clocks-far-apart"];
 
 #[test]
 fn leases_outlive_a_restart_and_a_fast_clock() {
     let scenarios =
         scenarios().unwrap().iter().filter(|scenario| OF_LEASES.contains(&scenario.name));
-    // The first seed has run with all scenarios. `cargo xtask mutants` takes out both rules, and tries twelve.
+    // Seed 1 already ran with all scenarios. `cargo xtask mutants` disables both rules and tries twelve seeds.
     let last = if is_night() { 12 } else { 4 };
     let runs: Vec<_> = scenarios
         .flat_map(|scenario| (2..=last).map(|seed| SimOptions::of_scenario(scenario, seed)))
@@ -50,17 +50,17 @@ fn leases_outlive_a_restart_and_a_fast_clock() {
     }
 }
 
-/// How long after its last step a run goes on whose faults do nothing. Steps wait some milliseconds for their moment.
+/// How long a run with disabled faults continues after its last step. Steps may be delayed by a few milliseconds.
 const GOES_ON: Duration = Duration::from_secs(2);
 
-/// What a scenario expects is worth what it notices.
+/// A scenario's expectations are useful only if they fail when its faults do nothing.
 #[test]
 fn a_scenario_whose_faults_do_nothing_is_noticed() {
     let mut unnoticed = Vec::new();
     for scenario in scenarios().unwrap().iter().filter(|scenario| !scenario.has_zones()) {
         let whole = SimOptions::of_scenario(scenario, 1);
-        // What only a fault can show is missing however few requests there are. Whether a scenario expects more than
-        // many requests, which come without any fault, is seen at night, with its own load.
+        // Evidence of a fault is missing at any load, so a light load is enough. Nightly runs use the scenario's own
+        // load, to check that it expects more than a high request count, which needs no fault.
         let storm = whole.storm.min(scenario.last_step() + GOES_ON);
         let options = if is_night() { whole } else { SimOptions { depth: 1, storm, ..whole } };
         let outcome = run(SimOptions { bug: InjectedBug::IdleFaults, ..options });

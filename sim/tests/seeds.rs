@@ -1,4 +1,4 @@
-//! Seeds of the simulation: none may break a rule, and the checker must notice when a rule is gone.
+//! Simulation seeds: none may break a rule, and the checker must detect a disabled rule.
 
 #![allow(clippy::print_stdout, reason = "a test says which seed was enough")]
 
@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// So many say what is wrong.
+/// This many failures are enough for a diagnosis.
 const FAILURES_MAX: usize = 8;
 
 #[test]
 fn no_seed_breaks_a_rule() {
-    // The CI runs more by `ashlar sim run`; here few are enough to find a broken world.
+    // CI runs more with `ashlar sim run`; a few are enough here to detect a broken simulator.
     let (mut failures, mut unaligned) = (Vec::new(), 0);
     for seed in 0..seeds(8, 40) {
         // Every fourth zone has two stores in each node.
@@ -36,7 +36,7 @@ fn no_seed_breaks_a_rule() {
     assert!(unaligned > 0, "no write began or ended within a block");
 }
 
-/// Data waits for its turn there, and everything small overtakes it.
+/// With ceilings, data queues and all small messages overtake it.
 #[test]
 fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
     let mut waited = 0;
@@ -50,7 +50,7 @@ fn no_seed_breaks_a_rule_where_networks_have_ceilings() {
     assert!(waited > 0, "nodes never had more to send than they may");
 }
 
-/// Beats are never lost by load of our own (design.md section 12, invariant 9).
+/// Our own load never causes lost beats (design.md section 12, invariant 9).
 #[test]
 fn load_alone_gets_nobody_removed() {
     for seed in 0..seeds(4, 16) {
@@ -126,8 +126,8 @@ fn processes_that_stand_still_are_part_of_the_swarm() {
     assert!(paused > least, "only {paused} nodes stood still");
 }
 
-/// What only some seeds draw, each allowed alone, so that few seeds are enough to see it: for a change the first that
-/// shows it.
+/// Enables each rarely drawn feature alone, so that few seeds are enough to see it. Except in nightly runs, stops at
+/// the first seed that does.
 #[test]
 fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
     let several = Kinds::NONE.with(FaultKind::SeveralVolumes);
@@ -152,7 +152,7 @@ fn volumes_members_nodes_and_names_come_and_go_in_the_swarm() {
     }
 }
 
-/// What few seeds draw: each up to the first seed that shows it.
+/// Rarely drawn features: each runs until the first seed that shows it.
 #[test]
 fn loads_salvages_age_and_size_are_part_of_the_swarm() {
     for (kind, shows, least) in [
@@ -175,13 +175,13 @@ fn loads_salvages_age_and_size_are_part_of_the_swarm() {
     }
 }
 
-/// Rules whose breaking loses or hides data.
+/// Rules whose violation loses or hides data.
 const RULES_OF_DATA: [&str; 4] = ["lost write", "two writers", "replicas differ", "stale read"];
 
-/// With a rule of Ashlar taken out, one of 200 seeds must break one of these rules of the checker.
+/// With a bug injected, one of 200 seeds must violate one of these rules of the checker.
 ///
-/// The search begins with `first`: a seed that is known to be enough. It prints the one that was, so that it can be
-/// named here when what seeds run has changed: each that shows nothing takes a second or two.
+/// The search starts at `first`, a seed known to find the bug. It prints the successful seed, so that `first` can be
+/// updated when the simulator changes: each unsuccessful seed costs a second or two.
 fn must_break_one_of(rules: &[&str], bug: InjectedBug, kinds: Kinds, first: u64) {
     let (mut broken, mut enough) = (BTreeMap::new(), None);
     let all = (first..).map(|seed| SimOptions { bug, kinds, ..SimOptions::of_many(seed) });
@@ -215,8 +215,8 @@ fn a_primary_that_acknowledges_before_its_secondaries_have_the_write_is_caught()
 
 #[test]
 fn a_replaced_primary_that_shows_what_it_remembers_is_caught() {
-    // The members confirm whatever the asking primary's epoch is: the stale read of N33.
-    // It takes a read at the right moment, which one seed in some hundreds draws.
+    // Secondaries confirm a read regardless of the primary's epoch: the stale read of N33. It needs exact timing, which
+    // one seed in several hundred draws.
     let kinds = Kinds::NONE.with(FaultKind::PauseNode);
     must_break_one_of(&RULES_OF_DATA, InjectedBug::ConfirmAlways, kinds, 270);
 }
@@ -258,7 +258,7 @@ fn a_learner_that_is_never_full_is_caught() {
 
 #[test]
 fn a_line_that_a_scenario_does_not_list_is_caught() {
-    // With the lines that they list they pass, as all scenarios do (`scenarios.rs`).
+    // With the log lines that they list, they pass like all scenarios (`scenarios.rs`).
     for name in ["n44-rot-in-the-primary", "n48-failed-sync", "n51-empty-disk"] {
         let options = SimOptions::of_scenario(ashlar_sim::scenario(name).unwrap(), 1);
         let outcome = run(SimOptions { bug: InjectedBug::ExpectNoLine, ..options });

@@ -1,9 +1,9 @@
-//! `cargo xtask chaos`: every scenario of `ashlar chaos`, on every kind of region that this host can have.
+//! `cargo xtask chaos`: runs every scenario of `ashlar chaos` on every kind of region that this host supports.
 //!
-//! Decides what runs in which order, and what the user gets: progress on standard error, the table on standard
-//! output, and a report of each run that fails. A region that has failed is replaced, so that the next scenario
-//! begins on a good one. If one does not start, others of its kind are not tried. Scenarios about a whole zone come
-//! last, each on a region of its own; where not all fits into the time, they are left to the nightly test of outages.
+//! Decides the order of the runs and the output: progress on stderr, the table on stdout, and a report for each failed
+//! run. A region is replaced after a failure, so that the next scenario starts on a healthy one. If a region fails to
+//! start, its kind is skipped. Whole-zone scenarios run last, each on its own region; if time is short, they are left
+//! to the nightly outage test.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -26,33 +26,33 @@ mod released;
 mod scenarios;
 mod table;
 
-/// Where the table goes.
+/// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
     FiguresPage { path: "docs/failures.md", command: "cargo xtask chaos --page" };
 
-/// The drawing beside that page, and its name there.
+/// The chart next to that page, and the name by which the page links it.
 const DRAWING: &str = "docs/longest-stalls.svg";
 const DRAWING_ON_PAGE: &str = "![longest stall of each scenario](longest-stalls.svg)";
 
-/// How long a run takes on average.
+/// Average duration of a run.
 const SECONDS_PER_RUN: u64 = 30;
 
-/// What was asked for.
+/// Command-line options.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ChaosOptions {
-    /// Kinds of regions; all that this host can have, if none is named.
+    /// Kinds of regions; empty: all that this host supports.
     backends: Vec<RegionKind>,
-    /// All, if none is named.
+    /// Empty: all scenarios.
     scenarios: Vec<String>,
     json: Option<PathBuf>,
-    /// Whether `docs/failures.md` gets the table.
+    /// Whether to write the table to `docs/failures.md`.
     page: bool,
-    /// Only what fits into this time, and other scenarios each day.
+    /// Time budget: run only what fits, and rotate the scenarios daily.
     time: Option<Duration>,
 }
 
 impl ChaosOptions {
-    /// From the command line; nothing, if it is not understood.
+    /// Parses the command line; `None` if it is invalid.
     pub(crate) fn parse(arguments: &[&str]) -> Option<Self> {
         let mut options = Self::default();
         for option in arguments.chunk_by(|_, next| !next.starts_with("--")) {
@@ -86,7 +86,7 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     let has_all = options.scenarios.is_empty() && options.time.is_none();
     ensure!(has_all || !options.page, "--page takes all scenarios, and no --minutes");
     if let Some(path) = &options.json {
-        // Tried now, because the runs take long.
+        // Open the file now to fail before the long runs.
         let file = File::options().create(true).append(true).open(path);
         file.with_context(|| format!("write {}", path.display()))?;
     }
@@ -119,8 +119,8 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
     Ok(crate::exit_code(table.rows.iter().all(|row| !row.outcome.is_failure())))
 }
 
-/// The kinds of regions that are named, or all that this host can have; but no plain processes beside namespaces, which
-/// have the same faults and more.
+/// The named kinds of regions, or all that this host supports. In the latter case plain processes are skipped if
+/// namespaces are available, which support the same faults and more.
 fn backends(named: &[RegionKind]) -> anyhow::Result<Vec<RegionKind>> {
     let wanted: &[RegionKind] = if named.is_empty() { &RegionKind::ALL } else { named };
     let mut found = Vec::new();
@@ -146,7 +146,7 @@ fn keep_runs_of_the_day<T>(runs: &mut Vec<T>, time: Duration, day: u64) {
     runs.truncate(usize::try_from(at_once).unwrap_or(usize::MAX));
 }
 
-/// Runs one after the other, each kind of region as long as it has its turn.
+/// Runs the scenarios in order, reusing a region for consecutive runs on the same kind.
 fn run_each(
     ashlar: &Path,
     runs: &[(RegionKind, &ListedScenario)],
@@ -171,7 +171,7 @@ fn run_each(
             table.rows.push(row);
             continue;
         }
-        // The one before ends first.
+        // Stop the previous region first.
         let is_usual = |region: &TestRegion| region.backend() == *backend && own.is_none();
         let region = match last.take().filter(is_usual) {
             Some(region) => Ok(region),

@@ -1,8 +1,7 @@
-//! `cargo xtask compare`: how fast Ashlar is, as a part of what nbdkit's memory plugin reaches in the same run.
+//! `cargo xtask compare`: Ashlar's speed relative to nbdkit's memory plugin in the same run.
 //!
-//! Decides what is measured in which order, and what the user gets: progress and losses on standard error, the
-//! table on standard output. Each load runs in turns: nbdkit, the client library, the NBD export, Ceph where it
-//! is installed, and again.
+//! Decides the order of measurements and the output: progress and regressions on stderr, the table on stdout. Each load
+//! runs in rounds: nbdkit, the client library, the NBD export, and Ceph if installed.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -26,35 +25,35 @@ mod subjects;
 mod table;
 mod tools;
 
-/// Where the table goes.
+/// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
     FiguresPage { path: "docs/performance.md", command: "cargo xtask compare --page" };
 
-/// Turns of each load, unless said otherwise.
+/// Default number of rounds per load.
 const TURNS: u32 = 3;
 
-/// So many take three hours.
+/// This many rounds take three hours.
 const TURNS_MAX: u32 = 100;
 
-/// Where the replicas are, unless said otherwise: in memory, so that no disk is measured.
+/// Default location of the replicas: in memory, so that no disk is measured.
 const PLACE: &str = "/dev/shm";
 
-/// What was asked for.
+/// Command-line options.
 #[derive(Debug, PartialEq)]
 pub(crate) struct CompareOptions {
     turns: u32,
-    /// The folder in which the replicas get a folder of their own.
+    /// Parent of the folder that holds the replicas.
     place: PathBuf,
     json: Option<PathBuf>,
     before: Option<PathBuf>,
-    /// Whether `docs/performance.md` gets the table.
+    /// Whether to write the table to `docs/performance.md`.
     page: bool,
-    /// Whether Ceph takes part if it is installed.
+    /// Whether to include Ceph if it is installed.
     ceph: bool,
 }
 
 impl CompareOptions {
-    /// From the command line; nothing, if it is not understood.
+    /// Parses the command line; `None` if it is invalid.
     pub(crate) fn parse(mut arguments: &[&str]) -> Option<Self> {
         let place = PathBuf::from(PLACE);
         let mut options =
@@ -95,7 +94,7 @@ impl CompareOptions {
 /// If a tool is missing, a program fails, a file cannot be read or written, or the user interrupts it.
 pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     tools::check_tools()?;
-    // Both files are tried now, because the measurement takes minutes.
+    // Open both files now to fail early: the measurement takes minutes.
     let former = options.before.as_deref().map(read_former).transpose()?;
     if let Some(path) = &options.json {
         let file = File::options().create(true).append(true).open(path);
@@ -175,7 +174,7 @@ fn row(
     }
 }
 
-/// Says what has become slower.
+/// Reports regressions.
 fn is_as_fast(table: &CompareTable, former: &PreviousRatios) -> bool {
     if table.host != former.host {
         eprintln!("compared with another host, whose ratios may differ: {}", former.host);

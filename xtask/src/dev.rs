@@ -1,4 +1,4 @@
-//! A region of `ashlar dev` that ends with this program.
+//! An `ashlar dev` region that stops when this program exits.
 
 use std::path::Path;
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use crate::programs::{self, ChildProcess};
 
-/// Folder of the region, seen from the one in which commands are run: paths of its sockets must be short.
+/// Folder of the region, relative to the commands' working directory because socket paths must be short.
 pub(crate) const FOLDER: &str = "region";
 
 /// Time limit for its start.
@@ -17,7 +17,7 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 /// Part of the last line that `ashlar dev` prints when everything is up.
 const UP: &str = "Ctrl-C stops everything";
 
-/// A running region, which ends when this is dropped.
+/// A running region; stops when dropped.
 #[derive(Debug)]
 pub(crate) struct DevRegion {
     _program: ChildProcess,
@@ -27,9 +27,9 @@ impl DevRegion {
     /// Starts it in a folder, with what [`command`] returns for `dev`, and waits until it is up.
     ///
     /// # Errors
-    /// If it does not start; the text is what it said.
+    /// If it does not start; the error contains its output.
     pub(crate) fn start(mut command: Command, folder: &Path) -> anyhow::Result<Self> {
-        // It ends with this program, also if that is killed.
+        // The region exits with this program, even if this program is killed.
         command.env("ASHLAR_DIE_WITH_PARENT", std::process::id().to_string());
         let mut program = ChildProcess::start("dev", &mut command, folder)?;
         programs::wait("the start of the region", READY_WITHIN, || {
@@ -40,11 +40,11 @@ impl DevRegion {
     }
 }
 
-/// A command of `ashlar` that finds the region in the folder in which it is run, and no other.
+/// An `ashlar` command that uses only the region in its working directory.
 pub(crate) fn command(ashlar: &Path, arguments: &str) -> Command {
     let mut command = Command::new(ashlar);
     command.args(arguments.split(' ')).env("ASHLAR_DEV_DIR", FOLDER).env("NO_COLOR", "1");
-    // It has precedence, and what it names is not to be touched.
+    // The variable would take precedence and point at a region that must not be touched.
     command.env_remove("ASHLAR_ENDPOINT");
     command
 }

@@ -1,4 +1,4 @@
-//! Measured figures in pages of the documentation, between two comments that no reader of the page sees.
+//! Measured figures in documentation pages, placed between two invisible marker comments.
 
 use std::fs;
 use std::path::Path;
@@ -10,9 +10,9 @@ const END: &str = "<!-- end of the figures -->";
 /// A page with figures.
 #[derive(Debug)]
 pub(crate) struct FiguresPage {
-    /// Its path, seen from the repository.
+    /// Its path, relative to the repository.
     pub(crate) path: &'static str,
-    /// What writes the figures.
+    /// The command that writes the figures.
     pub(crate) command: &'static str,
 }
 
@@ -25,7 +25,7 @@ impl FiguresPage {
     /// Replaces the figures in the page.
     ///
     /// # Errors
-    /// If the page cannot be read or written, or has no place for them.
+    /// If the page cannot be read or written, or lacks the markers.
     pub(crate) fn write(&self, repository: &Path, figures: &str) -> anyhow::Result<()> {
         let (path, begin) = (repository.join(self.path), self.begin());
         let page = fs::read_to_string(&path).with_context(|| format!("read {}", self.path))?;

@@ -15,7 +15,7 @@ pub(crate) fn describe(folder: &Path) -> String {
     )
 }
 
-/// The version without what a distribution has added to it.
+/// The version without the distribution's suffix.
 fn version(kernel: &str) -> &str {
     kernel.trim().split('-').next().unwrap_or_default()
 }
@@ -27,7 +27,7 @@ fn file_system<'a>(mounts: &'a str, folder: &Path) -> Option<&'a str> {
         Some((Path::new(fields.next()?), fields.next()?))
     });
     let around = mounts.filter(|(place, _)| folder.starts_with(place));
-    // Of several in one place the last one is seen, and `max_by_key` returns it.
+    // Of several mounts at one path the last is visible, and `max_by_key` returns the last.
     around.max_by_key(|(place, _)| place.components().count()).map(|(_, kind)| kind)
 }
 

@@ -1,7 +1,7 @@
-//! `cargo xtask`: checks on the repository itself, the long runs, and what is measured for the documentation.
+//! `cargo xtask`: repository checks, long test runs, and measurements for the documentation.
 //!
-//! Decides which check runs; each check lives in its own file below `tidy/`. It builds nothing of
-//! the product and judges no behaviour: that is what `cargo test --workspace` does.
+//! Decides which check runs; each check has its own file under `tidy/`. It does not build the product or test its
+//! behaviour: `cargo test --workspace` does that.
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
@@ -149,7 +149,7 @@ fn build_release() -> anyhow::Result<PathBuf> {
     Ok(nightly::release_binary())
 }
 
-/// Where cargo puts what it builds.
+/// Cargo's target directory.
 fn target_folder() -> PathBuf {
     let named = std::env::var_os("CARGO_TARGET_DIR");
     repository().join(named.map_or_else(|| PathBuf::from("target"), PathBuf::from))

@@ -1,6 +1,6 @@
-//! Starts programs, and ends them with this one: also if it fails, and after Ctrl-C.
+//! Starts child processes and stops them when this program exits, including on failure and Ctrl-C.
 //!
-//! They run in a folder that also gets what they print, and that is removed at the end.
+//! They run in a folder that also receives their output and is removed at the end.
 
 use std::ffi::c_int;
 use std::fs::{self, File};
@@ -15,34 +15,34 @@ use anyhow::{Context, bail, ensure};
 use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 
-/// Interval between two looks at what is waited for.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// Time limit for a program that was told to end. `ashlar dev` needs a few seconds for its processes.
+/// Time limit for a program to exit after a signal. `ashlar dev` needs a few seconds to stop its processes.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Time limit for a program that ends by itself. To fill a volume on a slow disk takes longest.
+/// Time limit for a program that exits by itself. Filling a volume on a slow disk takes longest.
 const RUNS_WITHIN: Duration = Duration::from_secs(600);
 
 /// The kernel counts CPU time in units of 10 ms on all supported systems (`USER_HZ`).
 const TICK: Duration = Duration::from_millis(10);
 
-/// Set by a signal that asks this program to end.
+/// Set by a termination signal.
 static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
 extern "C" fn stop(_signal: c_int) {
     IS_STOPPED.store(true, Ordering::Relaxed);
 }
 
-/// From now on Ctrl-C, SIGTERM and a closed terminal make [`wait`] fail instead of ending this program at once, so
-/// that it ends what it has started.
+/// After this call, Ctrl-C, SIGTERM and a closed terminal make [`wait`] fail instead of killing this program, so that
+/// it can stop its children.
 ///
 /// # Errors
-/// If the host refuses.
+/// If a handler cannot be installed.
 pub(crate) fn catch_signals() -> anyhow::Result<()> {
     for number in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
         let former = handle(number, SigHandler::Handler(stop))?;
-        // As under `nohup`.
+        // Leave an ignored signal ignored, as under `nohup`.
         if matches!(former, SigHandler::SigIgn) {
             handle(number, SigHandler::SigIgn)?;
         }
@@ -56,7 +56,7 @@ fn handle(number: Signal, handler: SigHandler) -> nix::Result<SigHandler> {
     unsafe { signal(number, handler) }
 }
 
-/// Fails if a signal has asked this program to end.
+/// Fails if a termination signal has arrived.
 ///
 /// # Errors
 /// Only then.
@@ -65,10 +65,10 @@ pub(crate) fn check_signals() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Looks until there is something.
+/// Polls until `look` returns a value.
 ///
 /// # Errors
-/// If `look` fails, `within` is over, or a signal asks this program to end.
+/// If `look` fails, `within` elapses, or a termination signal arrives.
 pub(crate) fn wait<T>(
     what: &str,
     within: Duration,
@@ -93,13 +93,13 @@ impl Folder {
     /// Creates it.
     ///
     /// # Errors
-    /// If it is there, or cannot be created.
+    /// If it already exists or cannot be created.
     pub(crate) fn create(path: PathBuf) -> io::Result<Self> {
         fs::create_dir(&path)?;
         Ok(Self(path))
     }
 
-    /// Where it is.
+    /// Its path.
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -113,7 +113,7 @@ impl Drop for Folder {
     }
 }
 
-/// A started program, which ends when this is dropped.
+/// A child process; stopped when dropped.
 #[derive(Debug)]
 pub(crate) struct ChildProcess {
     name: String,
@@ -122,14 +122,14 @@ pub(crate) struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts it in `folder`. Its output goes to files there that begin with `name`.
+    /// Starts it in `folder`. Its output goes to files there whose names start with `name`.
     ///
     /// # Errors
     /// If it cannot be started.
     pub(crate) fn start(name: &str, command: &mut Command, folder: &Path) -> anyhow::Result<Self> {
         let file = |ending: &str| File::create(folder.join(name).with_extension(ending));
         command.current_dir(folder).stdin(Stdio::null()).stdout(file("out")?).stderr(file("err")?);
-        // Ctrl-C in a terminal reaches all processes of a group, but here this program ends the others.
+        // Use a separate process group: Ctrl-C must reach only this program, which then stops its children.
         let child = command.process_group(0).spawn().with_context(|| format!("start {name}"))?;
         Ok(Self { name: name.to_owned(), folder: folder.to_owned(), child })
     }
@@ -139,10 +139,10 @@ impl ChildProcess {
         self.child.id()
     }
 
-    /// Whether it has ended with success.
+    /// Whether it has exited successfully.
     ///
     /// # Errors
-    /// If it has failed; the text is what it said.
+    /// If it has failed; the error contains its output.
     pub(crate) fn has_ended(&mut self) -> anyhow::Result<bool> {
         let Some(status) = self.child.try_wait()? else { return Ok(false) };
         if status.success() {
@@ -151,7 +151,7 @@ impl ChildProcess {
         bail!("{} failed ({status}): {}", self.name, self.said("err")?.trim())
     }
 
-    /// What it has written to its standard output so far.
+    /// Its standard output so far.
     ///
     /// # Errors
     /// If the file cannot be read.
@@ -176,13 +176,13 @@ impl Drop for ChildProcess {
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < until {
             std::thread::sleep(LOOK_EVERY);
         }
-        // Neither has an effect on a program that has ended.
+        // Both calls are no-ops if the program has exited.
         self.child.kill().ok();
         self.child.wait().ok();
     }
 }
 
-/// Runs a program to its end; returns what it has written to its standard output.
+/// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
 /// If it cannot be started or fails; see also [`wait`].
@@ -192,17 +192,17 @@ pub(crate) fn run(name: &str, command: &mut Command, folder: &Path) -> anyhow::R
     program.printed()
 }
 
-/// What a program has left that may also fail.
+/// The result of a program that is allowed to fail.
 #[derive(Debug)]
 pub(crate) struct ProgramOutput {
     pub(crate) status: ExitStatus,
-    /// What it has written to its standard output.
+    /// Its standard output.
     pub(crate) output: String,
-    /// What it has written to its standard error.
+    /// Its standard error.
     pub(crate) error: String,
 }
 
-/// Runs a program to its end, successful or not.
+/// Runs a program to completion, successful or not.
 ///
 /// # Errors
 /// If it cannot be started; see also [`wait`].

@@ -35,7 +35,7 @@ pub(crate) fn nbd(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     })
 }
 
-/// Needs the right to mount.
+/// Needs permission to mount.
 pub(crate) fn fuse(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     runtime()?.block_on(async {
         let (device, written) = device();
@@ -50,7 +50,7 @@ pub(crate) fn fuse(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     })
 }
 
-/// As the attach daemon has it.
+/// The same runtime as in the attach daemon.
 fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
@@ -76,7 +76,7 @@ fn device() -> (BlockDevice, WrittenBytes) {
     (BlockDevice { info: Arc::new(info), size: watch::channel(1 << 30).1, queue }, written)
 }
 
-/// Has fio write the load, in this folder and with these options. Its start counts as time without writes.
+/// Runs the load with fio, in this folder and with these options. Its startup counts as time without writes.
 async fn fio(
     name: &'static str,
     load: WriteLoad,

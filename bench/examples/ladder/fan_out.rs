@@ -1,7 +1,7 @@
-//! The least that three copies cost: a client, a primary and two secondaries pass writes on over TCP, and do nothing else.
+//! The minimum cost of three copies: a client, a primary and two secondaries that only forward writes over TCP.
 //!
-//! They are processes, as in a zone, because a change between processes costs more than one between threads. Each reads
-//! what has arrived and passes it on at once. Nothing is parsed, summed or stored.
+//! They are processes, as in a zone, because switching between processes costs more than between threads. Each forwards
+//! what it reads immediately. Nothing is parsed, checksummed or stored.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -14,13 +14,13 @@ use nix::unistd::Pid;
 
 use crate::{Cost, WriteLoad, own_cpu};
 
-/// First argument of this program as a node.
+/// First argument that makes this program run as a node.
 pub(crate) const NODE: &str = "fan-out-node";
 
-/// Most bytes of one read.
+/// Maximum size of one read.
 const READ_BYTES: usize = 1 << 20;
 
-/// A node that ends when this is dropped.
+/// A node process; stopped when dropped.
 struct RunningNode {
     process: Child,
     port: String,
@@ -44,7 +44,7 @@ impl RunningNode {
 
 impl Drop for RunningNode {
     fn drop(&mut self) {
-        // It may have ended with its connection.
+        // It may already have exited when its connection closed.
         self.process.kill().ok();
         self.process.wait().ok();
     }
@@ -81,7 +81,7 @@ fn connect(port: &str) -> anyhow::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Prints its port, and serves one connection with writes of so many bytes. `secondaries` are ports.
+/// Prints its port, and serves one connection with writes of the given size. `secondaries` are ports.
 pub(crate) fn node(bytes: usize, secondaries: &[&str]) -> anyhow::Result<()> {
     ensure!(bytes > 0, "a write has content");
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -99,7 +99,7 @@ fn serve(
     let (mut from, _) = listener.accept()?;
     from.set_nodelay(true)?;
     let (mut buffer, mut arrived) = (vec![0; READ_BYTES], 0);
-    // A client that ends with writes in flight resets the connection.
+    // A client that exits with writes in flight resets the connection.
     while let Ok(count @ 1..) = from.read(&mut buffer) {
         for secondary in &mut secondaries {
             secondary.write_all(buffer.split_at(count).0)?;

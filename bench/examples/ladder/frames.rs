@@ -13,7 +13,7 @@ use bytes::BytesMut;
 
 use crate::{Cost, WriteLoad, chunk};
 
-/// As much as a node reads at once.
+/// The size of a node's reads.
 const READ_BYTES: usize = 128 << 10;
 
 /// What the client does once for each write.
@@ -29,8 +29,8 @@ pub(crate) fn checksum(load: WriteLoad) -> Cost {
     Cost { name: "checksum", writes, elapsed, cpu: elapsed }
 }
 
-/// One hop: a write is encoded, and decoded with the verification of its blocks. The copy between the two is not counted,
-/// because it is the kernel's.
+/// One hop: encodes a write, then decodes it and verifies its blocks. The copy in between is not counted, because the
+/// kernel does it.
 pub(crate) fn framing(load: WriteLoad) -> anyhow::Result<Cost> {
     let (lsn, data) = (Lsn::ZERO, load.content());
     let mirror =

@@ -1,7 +1,7 @@
-//! The ladder: each stage of a write alone, so that a loss is found where it arises.
+//! The ladder: measures each stage of a write in isolation, to locate regressions.
 //!
-//! `ladder STAGE KIB DEPTH FOLDER` prints a line for each thing that the stage measures: its name, writes per second,
-//! and microseconds of CPU time per write. `cargo xtask ladder` runs all stages beside a whole zone.
+//! `ladder STAGE KIB DEPTH FOLDER` prints one line per measurement of the stage: name, writes per second, and
+//! microseconds of CPU time per write. `cargo xtask ladder` runs all stages and compares them with a whole zone.
 #![allow(clippy::print_stdout, reason = "a tool whose output is its purpose")]
 
 mod exports;
@@ -24,7 +24,7 @@ const USAGE: &str = "usage: ladder checksum|framing|fan-out|store|nbd|fuse KIB D
 /// Duration of a stage.
 const RUN_TIME: Duration = Duration::from_secs(2);
 
-/// Most writes in flight, as for a connection of a client.
+/// Maximum writes in flight, as on a client connection.
 const DEPTH_MAX: usize = 1024;
 
 /// Writes of one size.
@@ -81,7 +81,7 @@ impl WriteLoad {
         Ok(Self { bytes, depth, time: RUN_TIME })
     }
 
-    /// The content of a write at the start of a chunk. As on a node, only that of a large one is aligned.
+    /// The content of a write at the start of a chunk. As on a node, only large writes have aligned buffers.
     fn content(&self) -> BlockData {
         let skipped = usize::from(self.bytes < ashlar_proto::frame::LARGE_BYTES);
         let data = Bytes::from_owner(AlignedBuf::copied(&vec![0x5a; skipped + self.bytes]));

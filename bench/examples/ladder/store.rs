@@ -14,12 +14,12 @@ use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, NodeId};
 
 use crate::{Cost, WriteLoad, chunk, own_cpu};
 
-/// Bytes that are overwritten: what one of four nodes has of a volume of 1 GiB.
+/// Bytes that are overwritten: one node's share of a 1 GiB volume on four nodes.
 pub(crate) const SPAN_BYTES: u64 = 768 << 20;
 
 const CHUNK_BYTES: u64 = 64 << 20;
 
-/// The journal is all that a store does outside its apply thread. Large writes go to the data file there too.
+/// All work outside the apply thread counts as the journal, including large writes to the data file.
 pub(crate) fn measure(
     load: WriteLoad,
     folder: &Path,

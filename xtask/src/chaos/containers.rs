@@ -1,5 +1,5 @@
-//! A region in containers, from a file that `ashlar dev compose` writes. Its image is made of this host's own binary,
-//! without internet.
+//! A region in containers, from a file written by `ashlar dev compose`. The image is built offline from this host's
+//! binary.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -12,20 +12,20 @@ use serde_json::Value;
 use super::regions::succeeds;
 use crate::{dev, programs};
 
-/// The two programs that know compose files, the newer one first: `ashlar chaos` takes the same.
+/// The two Compose programs, newer first; `ashlar chaos` uses the same order.
 const TOOLS: [(&str, &[&str]); 2] = [("docker", &["compose"]), ("docker-compose", &[])];
 
-/// Its networks. No others of a host should have them.
+/// Its subnets, which should be unused on the host.
 const PRIMARY: &str = "10.215";
 const REPLICATION: &str = "10.216";
 
-/// Nodes in each of its two zones, as `ashlar dev compose` has them.
+/// Nodes in each of its two zones, as `ashlar dev compose` creates them.
 const NODES: usize = 4;
 
 /// Time limit for all nodes to be up, once their containers have started.
 const READY_WITHIN: Duration = Duration::from_secs(180);
 
-/// What this host lacks for it; `None` if nothing.
+/// The missing prerequisite on this host, if any.
 pub(super) fn missing() -> Option<&'static str> {
     if !succeeds("docker", &["info"]) {
         return Some("no Docker engine answers");
@@ -37,12 +37,12 @@ fn tool() -> Option<(&'static str, &'static [&'static str])> {
     TOOLS.into_iter().find(|(program, own)| succeeds(program, &[*own, &["version"]].concat()))
 }
 
-/// Variables for Compose and for `ashlar chaos`, whatever this process has in theirs.
+/// Variables for Compose and `ashlar chaos`; they override this process's environment.
 pub(super) fn environment() -> Vec<(&'static str, OsString)> {
     let project = format!("ashlar-chaos-{}", std::process::id());
     vec![
         ("COMPOSE_FILE", "docker-compose.yml".into()),
-        // Calls that end or remove all containers may take longer than a minute.
+        // Stopping or removing all containers may take longer than a minute.
         ("COMPOSE_HTTP_TIMEOUT", "300".into()),
         ("ASHLAR_IMAGE", format!("{project}:latest").into()),
         ("ASHLAR_PRIMARY", PRIMARY.into()),
@@ -52,7 +52,7 @@ pub(super) fn environment() -> Vec<(&'static str, OsString)> {
     ]
 }
 
-/// The containers; gone with their networks, disks and image when this is dropped.
+/// The containers. Dropping this removes them with their networks, disks and image.
 #[derive(Debug)]
 pub(super) struct Containers {
     ashlar: PathBuf,
@@ -60,7 +60,7 @@ pub(super) struct Containers {
 }
 
 impl Containers {
-    /// Makes the image and starts them, all but the client, with these options of `ashlar dev compose`.
+    /// Builds the image and starts all containers except the client, with these options of `ashlar dev compose`.
     ///
     /// # Errors
     /// If Docker fails, or not all nodes come up.
@@ -80,14 +80,14 @@ impl Containers {
         programs::wait("the start of all nodes", READY_WITHIN, || {
             let mut status = dev::command(ashlar, "status -o json --endpoint");
             status.arg(format!("{PRIMARY}.1.101:7100"));
-            // While no member answers, the command fails.
+            // The command fails until a member answers.
             let Ok(status) = programs::run("status", &mut status, folder) else { return Ok(None) };
             Ok(is_up(&serde_json::from_str(&status)?).then_some(()))
         })?;
         Ok(containers)
     }
 
-    /// What all containers have said.
+    /// The logs of all containers.
     pub(super) fn logs(&self) -> Vec<u8> {
         let logs = compose(&["logs", "--no-color"]).current_dir(&self.folder).output();
         logs.map_or_else(|error| error.to_string().into_bytes(), |logs| logs.stdout)
@@ -97,7 +97,7 @@ impl Containers {
 impl Drop for Containers {
     fn drop(&mut self) {
         let mut down = compose(&["down", "-v", "-t", "10"]);
-        // Ctrl-C in the terminal is for this program alone.
+        // Keep Ctrl-C in the terminal from reaching the child.
         let ended = down.current_dir(&self.folder).process_group(0).output();
         if !ended.is_ok_and(|ended| ended.status.success()) {
             eprintln!("not all containers are gone: `docker ps -a` shows them");
@@ -110,12 +110,12 @@ impl Drop for Containers {
         let image = environment().into_iter().find(|(name, _)| *name == "ASHLAR_IMAGE");
         let mut remove = Command::new("docker");
         remove.args(["rmi", "-f"]).args(image.map(|(_, image)| image));
-        // There is none if it could not be made.
+        // The image does not exist if its build failed.
         drop(remove.process_group(0).output());
     }
 }
 
-/// A command of Compose for these containers.
+/// A Compose command for these containers.
 fn compose(arguments: &[&str]) -> Command {
     let (program, own) = tool().unwrap_or(("docker-compose", &[]));
     let mut command = Command::new(program);

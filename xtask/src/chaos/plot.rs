@@ -4,19 +4,19 @@ use super::regions::RegionKind;
 use super::table::ChaosTable;
 
 const WIDTH: f64 = 900.0;
-/// Where the bars begin, and where the longest one ends.
+/// Where the bars start, and where the longest one ends.
 const LEFT: f64 = 240.0;
 const RIGHT: f64 = 840.0;
-/// Height of what is above the bars, of a bar, and of the gap between two scenarios.
+/// Heights of the header, of a bar, and of the gap between two scenarios.
 const TOP: f64 = 50.0;
 const BAR: f64 = 9.0;
 const GAP: f64 = 6.0;
 
-/// Seconds between two marks, and the most marks.
+/// Possible tick intervals in seconds, and the maximum number of ticks.
 const MARK_SECONDS: [f64; 7] = [0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 60.0];
 const MARKS_MAX: f64 = 10.0;
 
-/// The drawing of all runs that have a report.
+/// The chart of all runs that have a report.
 pub(super) fn svg(table: &ChaosTable) -> String {
     let backends = table.backends();
     let stalls = table.rows.iter().filter_map(|row| row.stall);

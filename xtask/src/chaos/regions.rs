@@ -1,6 +1,6 @@
-//! Regions of each kind: what they take, how they start, and how a scenario runs on one.
+//! The kinds of regions: their prerequisites, how they start, and how a scenario runs on one.
 //!
-//! All have two zones, so that the verdict is about the neighbour of a zone that is hit too.
+//! All have two zones, so that the verdict also covers the zone without faults.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,13 +15,13 @@ use super::table::RunOutcome;
 use crate::dev::{self, DevRegion};
 use crate::programs::{self, Folder, ProgramOutput};
 
-/// What the table says of them.
+/// Their description in the table.
 pub(super) const SIZE: &str = "two zones, each with three members and four nodes";
 
-/// Options of `ashlar dev` for what some scenarios hurt, and not every host can give.
+/// Options of `ashlar dev` that some scenarios need and not every host supports.
 const EQUIPMENT: [&str; 2] = ["--disks", "--clocks"];
 
-/// Tools that hurt networks.
+/// Tools that inject network faults.
 const NETWORK_TOOLS: [&str; 5] = ["ip", "nsenter", "nft", "tc", "iptables"];
 
 /// A kind of region, as `ashlar chaos` knows it.
@@ -47,7 +47,7 @@ impl RegionKind {
         Self::ALL.into_iter().find(|backend| backend.name() == name)
     }
 
-    /// What this host lacks for it; `None` if nothing.
+    /// The missing prerequisite on this host, if any.
     pub(super) fn missing(self) -> Option<String> {
         match self {
             Self::Processes => None,
@@ -69,11 +69,11 @@ pub(super) fn succeeds(program: &str, arguments: &[&str]) -> bool {
     Command::new(program).args(arguments).output().is_ok_and(|output| output.status.success())
 }
 
-/// The equipment that this host can give to processes: found out by small regions that have it. With
-/// `other_release` the last release too, if the repository has it.
+/// The equipment that this host supports, probed by starting small regions with it. With `other_release`, includes the
+/// last release if the repository has it.
 ///
 /// # Errors
-/// If the user interrupts it, there is no place for them, or that release cannot be built.
+/// If the user interrupts, the regions' folder cannot be created, or that release cannot be built.
 pub(super) fn equipment(ashlar: &Path, other_release: bool) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     if other_release && let Some(program) = released::program()? {
@@ -98,17 +98,17 @@ fn create_folder() -> anyhow::Result<Folder> {
     Folder::create(path.clone()).with_context(|| format!("create {}", path.display()))
 }
 
-/// A running region; ends when it is dropped.
+/// A running region; stops when dropped.
 #[derive(Debug)]
 pub(super) struct TestRegion {
     backend: RegionKind,
     ashlar: PathBuf,
-    // Dropped in this order: the folder goes when nobody uses it.
+    // Fields drop in this order, so the folder is removed last.
     parts: RegionParts,
     folder: Folder,
 }
 
-/// What it consists of.
+/// The processes or containers of a region.
 #[derive(Debug)]
 enum RegionParts {
     Processes { _dev: DevRegion },
@@ -116,7 +116,7 @@ enum RegionParts {
 }
 
 impl TestRegion {
-    /// Starts one with this equipment, or with these options of `ashlar dev` alone.
+    /// Starts a region with this equipment, or with only these options of `ashlar dev`.
     ///
     /// # Errors
     /// If it does not start.
@@ -151,8 +151,8 @@ impl TestRegion {
         self.backend
     }
 
-    /// Runs a scenario; returns how it ended, and its longest stall in seconds. If it fails, `reports` gets its report,
-    /// as a page and as JSON.
+    /// Runs a scenario; returns its outcome and its longest stall in seconds. On failure, writes the report to
+    /// `reports`, as a page and as JSON.
     ///
     /// # Errors
     /// If the user interrupts it, or the report cannot be written.
@@ -178,7 +178,7 @@ impl TestRegion {
         };
         let data = page.with_extension("json");
         let (outcome, stall) = outcome(scenario, &ended);
-        // One of an earlier run, if this one has none.
+        // Remove the file of an earlier run, in case this run writes none.
         drop(fs::remove_file(&data));
         if !outcome.is_failure() {
             drop(fs::remove_file(&page));
@@ -188,13 +188,13 @@ impl TestRegion {
         Ok((outcome, stall))
     }
 
-    /// Keeps what the parts of the region have logged.
+    /// Saves the region's logs.
     ///
     /// # Errors
-    /// If there is no place for it.
+    /// If they cannot be written.
     pub(super) fn keep_logs(&self, scenario: &str, reports: &Path) -> anyhow::Result<()> {
         let logs = reports.join(format!("{scenario}-{}-logs", self.backend.name()));
-        // Those of an earlier run.
+        // Remove the logs of an earlier run.
         drop(fs::remove_dir_all(&logs));
         fs::create_dir(&logs).with_context(|| format!("create {}", logs.display()))?;
         match &self.parts {
@@ -212,7 +212,7 @@ impl TestRegion {
     }
 }
 
-/// What `ashlar chaos run -o json` has said: a report, or an error in the last line.
+/// Parses the output of `ashlar chaos run -o json`: a report, or an error in the last line.
 fn outcome(scenario: &str, ended: &ProgramOutput) -> (RunOutcome, Option<f64>) {
     let report: Option<Value> = serde_json::from_str(&ended.output).ok();
     if let Some(report) = report {

@@ -1,6 +1,6 @@
-//! The program of the last release, for scenarios in which processes run it beside today's.
+//! The binary of the last release, for mixed-version scenarios.
 //!
-//! It is built once, from the history of the repository, in the profile that builds fastest.
+//! It is built once, from the repository's history, with the fastest-building profile.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 /// The last release: `CHANGELOG.md` is about upgrades from it.
 const COMMIT: &str = "69206d0";
 
-/// Builds it, unless it is there; returns where it is. `None` if the repository lacks its history.
+/// Builds the binary if necessary and returns its path. `None` if the repository lacks that commit.
 ///
 /// # Errors
 /// If the build fails.

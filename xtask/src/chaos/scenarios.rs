@@ -1,4 +1,4 @@
-//! Which scenarios run, in which order, and which of them need a region for themselves.
+//! Which scenarios run, in which order, and which of them need a dedicated region.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,21 +14,21 @@ use super::table::{ChaosRow, RunOutcome};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ListedScenario {
     pub(super) name: String,
-    /// Options of `ashlar dev` for the region that it needs for itself, because it is about a whole zone.
+    /// Options of `ashlar dev` for its dedicated region, if it affects a whole zone.
     pub(super) own_region: Option<String>,
-    /// Processes run another release in it.
+    /// Whether some processes run another release.
     pub(super) other_release: bool,
 }
 
 impl ListedScenario {
-    /// From an entry of `ashlar chaos list`.
+    /// Parses an entry of `ashlar chaos list`.
     fn read(entry: &Value) -> Option<Self> {
         let text = |name: &str| Some(entry.get(name)?.as_str()?.to_owned());
         let other_release = entry.get("other_release") == Some(&Value::Bool(true));
         Some(Self { name: text("name")?, own_region: text("own_region"), other_release })
     }
 
-    /// Its row for a kind of region that cannot have it; none if it has to be run there.
+    /// Its table row if this kind of region cannot run it; otherwise `None`.
     pub(super) fn impossible_on(&self, backend: RegionKind) -> Option<ChaosRow> {
         let options = self.own_region.as_deref()?;
         let has_networks = options.split(' ').any(|option| option == "--netns");
@@ -45,11 +45,11 @@ impl ListedScenario {
     }
 }
 
-/// The scenarios that are named, or all of this build; if time is short, all but those that need a region of their
-/// own, which come last, or the build of another release, which come first.
+/// The named scenarios, or all of this build. Those that need another release come first, those that need a dedicated
+/// region last; both are skipped if time is short.
 ///
 /// # Errors
-/// If there is none with such a name, or the program cannot be run.
+/// If a name is unknown, or the program cannot be run.
 pub(super) fn chosen(
     ashlar: &Path,
     named: &[String],
@@ -81,7 +81,7 @@ fn choose(
             !is_short || (scenario.own_region.is_none() && !scenario.other_release)
         });
     }
-    // The others share a region, and may bar its way back to an earlier release.
+    // The others share a region, and may make its rollback to an earlier release impossible.
     chosen.sort_by_key(|scenario| (scenario.own_region.is_some(), !scenario.other_release));
     Ok(chosen)
 }
@@ -90,7 +90,7 @@ fn choose(
 mod tests {
     use super::*;
 
-    /// As `ashlar chaos list` has them.
+    /// All scenarios that `ashlar chaos list` prints.
     fn all() -> Vec<ListedScenario> {
         let listed = serde_json::json!([
             { "name": "april", "own_region": "--netns --nodes 12,4" },

@@ -11,9 +11,9 @@ use super::regions::{RegionKind, SIZE};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RunOutcome {
     Passed,
-    /// With what did not hold, or why there is no verdict.
+    /// With the failed checks, or the reason why there is no verdict.
     Failed(String),
-    /// The region cannot do it, for this reason.
+    /// The region does not support the scenario, for this reason.
     Impossible(String),
 }
 
@@ -35,7 +35,7 @@ pub(super) struct ChaosRow {
     pub(super) took: Duration,
 }
 
-/// As a line of the progress.
+/// Formats a progress line.
 impl fmt::Display for ChaosRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} on {}: ", self.scenario, self.backend.name())?;
@@ -54,23 +54,23 @@ impl fmt::Display for ChaosRow {
 /// All runs.
 #[derive(Debug)]
 pub(super) struct ChaosTable {
-    /// What they ran on.
+    /// Description of the host.
     pub(super) host: String,
     pub(super) rows: Vec<ChaosRow>,
 }
 
 impl ChaosTable {
-    /// The kinds of regions, in the order of their turns.
+    /// The kinds of regions, in run order.
     pub(super) fn backends(&self) -> Vec<RegionKind> {
         distinct(self.rows.iter().map(|row| row.backend))
     }
 
-    /// Names of the scenarios, in the order of their first turn.
+    /// Names of the scenarios, in order of their first run.
     pub(super) fn scenarios(&self) -> Vec<&str> {
         distinct(self.rows.iter().map(|row| row.scenario.as_str()))
     }
 
-    /// A certain run; not all fit into a short time.
+    /// Finds a run; it may be missing under a time budget.
     pub(super) fn row(&self, scenario: &str, backend: RegionKind) -> Option<&ChaosRow> {
         self.rows.iter().find(|row| row.scenario == scenario && row.backend == backend)
     }
@@ -102,7 +102,7 @@ impl ChaosTable {
         text
     }
 
-    /// Why kinds of regions cannot do some scenarios.
+    /// Why some scenarios are unsupported on some kinds of regions.
     fn reasons(&self) -> Vec<(RegionKind, &RunOutcome)> {
         let impossible = |row: &&ChaosRow| matches!(row.outcome, RunOutcome::Impossible(_));
         distinct(self.rows.iter().filter(impossible).map(|row| (row.backend, &row.outcome)))
@@ -145,7 +145,7 @@ fn seconds(time: f64) -> String {
     format!("{time:.1} s")
 }
 
-/// Each item once, where it comes first.
+/// Removes duplicates, keeping first occurrences.
 fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     let mut all = Vec::new();
     for item in items {

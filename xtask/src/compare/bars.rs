@@ -1,4 +1,4 @@
-//! Draws where the CPU time of a write goes: a bar for each load, in parts of the whole.
+//! Draws the CPU time of a write: one bar per load, divided into shares.
 
 use std::fmt::Write as _;
 
@@ -10,16 +10,16 @@ const LEGEND_HEIGHT: f64 = 34.0;
 const ROW_HEIGHT: f64 = 54.0;
 const BAR_HEIGHT: f64 = 26.0;
 
-/// Narrower parts have no room for their number.
+/// Narrower segments have no room for a label.
 const LABELLED_MIN: f64 = 30.0;
 
-/// Width of a letter, about.
+/// Approximate width of a letter.
 const LETTER: f64 = 6.4;
 
-/// Of the parts, in order.
+/// Colours of the segments, in order.
 const COLOURS: [&str; 6] = ["#1a5fb4", "#613583", "#26734d", "#c64600", "#865e3c", "#5e5c64"];
 
-/// A load with the microseconds of its parts, which are the same for all loads.
+/// A load and the microseconds of its segments. All loads have the same segments.
 type Bar<'a> = (&'a str, Vec<(&'a str, f64)>);
 
 pub(super) fn svg(bars: &[Bar<'_>]) -> String {

@@ -1,7 +1,7 @@
 //! Ceph RBD, for the comparison: one monitor and three OSDs with BlueStore, on loopback, with an image of three replicas.
 //!
-//! It has Ceph's defaults, except that nobody authenticates, the client has no cache, and the three replicas may be on
-//! one host. All its files are in the folder of the comparison; a cluster that the host belongs to is not asked.
+//! Uses Ceph's defaults, except that authentication and the client cache are off and all three replicas may be on one
+//! host. All files are in the comparison's folder; an existing cluster of the host is never contacted.
 
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
@@ -21,13 +21,13 @@ const OSD_MIB: u64 = 3 << 10;
 
 const CONFIGURATION: &str = "ceph.conf";
 
-/// Id of the cluster. Nobody else connects to it.
+/// Id of the cluster, which has no other clients.
 const FSID: &str = "a5b1a400-0000-4000-8000-000000000000";
 
-/// A running cluster, which ends when this is dropped.
+/// A running cluster; stops when dropped.
 #[derive(Debug)]
 pub(super) struct Ceph {
-    /// The OSDs, then the monitor, which they tell that they end.
+    /// The OSDs, then the monitor, because OSDs notify it when they stop.
     daemons: Vec<ChildProcess>,
     folder: PathBuf,
 }
@@ -53,7 +53,7 @@ impl Ceph {
             ceph.start_daemon(&format!("osd-{osd}"), &format!("ceph-osd -f -i {osd}"))?;
         }
         ceph.run("ceph osd pool create rbd 32")?;
-        // It waits until the pool serves.
+        // Blocks until the pool is ready.
         ceph.run("rbd create compare --size 1G")?;
         Ok(ceph)
     }
@@ -79,7 +79,7 @@ impl Ceph {
     }
 }
 
-/// A command that finds this cluster in the folder in which it is run, and no other.
+/// A command that uses only the cluster in its working directory.
 fn command(line: &str) -> Command {
     let mut command = super::fio::command(line);
     command.env("CEPH_CONF", CONFIGURATION).env_remove("CEPH_ARGS");

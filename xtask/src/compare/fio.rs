@@ -9,16 +9,16 @@ use crate::programs;
 /// How fio reaches a volume.
 #[derive(Debug)]
 pub(super) struct Fio {
-    /// Where it runs.
+    /// Working directory.
     pub(super) folder: PathBuf,
     /// Its options for the engine and the volume.
     pub(super) target: String,
-    /// Makes a command of a line, with the environment that the engine needs.
+    /// Builds a command from a command line, with the environment that the engine needs.
     pub(super) command: fn(&str) -> Command,
 }
 
 impl Fio {
-    /// For an NBD socket, seen from the folder: a short path without special characters, whatever the folder is.
+    /// For an NBD socket. The path is relative to the folder, so it is always short and has no special characters.
     pub(super) fn nbd(folder: &Path, socket: &str) -> Self {
         let target = format!("--ioengine=nbd --uri=nbd+unix:///?socket={socket}");
         Self { folder: folder.to_owned(), target, command }
@@ -43,15 +43,14 @@ impl Fio {
     }
 
     fn report(&self, options: &str) -> anyhow::Result<String> {
-        // As a thread the job ends with fio. The map of blocks already written would cost time, and
-        // `ashlar bench` has none.
+        // As a thread, the job exits with fio. The map of written blocks would cost time, and `ashlar bench` has none.
         let always = "fio --name=compare --thread --norandommap --output-format=json";
         let line = format!("{always} {} {options}", self.target);
         programs::run("fio", &mut (self.command)(&line), &self.folder)
     }
 }
 
-/// A program with its arguments, none of which has a space.
+/// A program with its arguments, which must not contain spaces.
 pub(super) fn command(line: &str) -> Command {
     let mut words = line.split(' ');
     let mut command = Command::new(words.next().unwrap_or_default());

@@ -1,6 +1,6 @@
 //! `cargo xtask ladder`: where the CPU time of a write goes.
 //!
-//! Runs each stage alone (`bench/examples/ladder/`), in turns with nbdkit and a whole zone.
+//! Runs each stage in isolation (`bench/examples/ladder/`), alternating with nbdkit and a whole zone.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -17,17 +17,17 @@ use super::{CompareOptions, bars};
 use crate::figures::FiguresPage;
 use crate::{host, programs};
 
-/// Where the table goes.
+/// The page that receives the table.
 pub(crate) const PAGE: FiguresPage =
     FiguresPage { path: "docs/performance.md", command: "cargo xtask ladder --page" };
 
-/// Where the drawing goes.
+/// Path of the chart.
 const DRAWING: &str = "docs/write-cost.svg";
 
 /// Arguments of the ladder, in the order in which they are run.
 const STAGES: [&str; 6] = ["checksum", "framing", "fan-out", "store", "nbd", "fuse"];
 
-/// What a write through the library is made of: name in the ladder's output, how often a write passes it, and what it is.
+/// Components of a write through the library: name in the ladder's output, times per write, and description.
 const PARTS: [(&str, f64, &str); 5] = [
     ("fan-out", 1.0, "TCP to three nodes"),
     ("checksum", 1.0, "checksums in the client"),
@@ -36,13 +36,13 @@ const PARTS: [(&str, f64, &str); 5] = [
     ("apply", 3.0, "three data files"),
 ];
 
-/// The difference between these and the whole.
+/// The total minus these components.
 const REST: &str = "the rest";
 
-/// What was measured of one load in one turn, by name.
+/// Results of one load in one round, by name.
 type LadderRound = BTreeMap<String, BenchRun>;
 
-/// The turns of one load.
+/// The rounds of one load.
 #[derive(Debug)]
 struct Column {
     load: &'static str,
@@ -80,7 +80,7 @@ pub(crate) fn run(options: &CompareOptions) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Builds the ladder. The binary's package is named too, so that both share what they depend on.
+/// Builds the ladder together with the binary's package, so that they share compiled dependencies.
 fn build() -> anyhow::Result<PathBuf> {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.current_dir(crate::repository()).args(["build", "--release", "--locked"]);
@@ -98,7 +98,7 @@ fn measure(subjects: &Subjects, ladder: &Path, load: &BenchLoad) -> anyhow::Resu
         command.arg(stage).args(load.for_ladder()).arg(".");
         match programs::run("ladder", &mut command, subjects.folder()) {
             Ok(output) => turn.extend(parse(&output)?),
-            // Not everybody may mount.
+            // Mounting needs privileges.
             Err(error) if stage == "fuse" => eprintln!("FUSE is not measured: {error:#}"),
             Err(error) => return Err(error.context(stage)),
         }
@@ -117,7 +117,7 @@ fn parse(output: &str) -> anyhow::Result<LadderRound> {
 }
 
 impl Column {
-    /// The median of the turns that have a value; not a number if none has.
+    /// The median of the rounds that have a value; NaN if none has.
     fn median(&self, value: impl Fn(&LadderRound) -> Option<f64>) -> f64 {
         median(&sorted(self.turns.iter().filter_map(value)))
     }
@@ -126,12 +126,12 @@ impl Column {
         self.median(|turn| Some(turn.get(name)?.cpu_micros))
     }
 
-    /// Writes per second as a part of nbdkit's.
+    /// Writes per second relative to nbdkit.
     fn ratio(&self, name: &str) -> f64 {
         self.median(|turn| Some(turn.get(name)?.iops / turn.get("nbdkit")?.iops))
     }
 
-    /// Microseconds of each part of a write. The rest is negative if the stages cost more alone than together.
+    /// Microseconds per component. The rest is negative if the stages cost more in isolation than together.
     fn parts(&self) -> Vec<(&'static str, f64)> {
         let parts = PARTS.map(|(name, times, what)| (what, times * self.micros(name)));
         let rest = self.micros("library") - parts.iter().map(|(_, micros)| micros).sum::<f64>();

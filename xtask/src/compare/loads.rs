@@ -102,7 +102,7 @@ impl BenchRun {
     /// # Errors
     /// If an operation has failed, or the text is no such report.
     pub(super) fn of_fio(report: &str, cpu: Duration) -> anyhow::Result<Self> {
-        // Warnings may stand before the report.
+        // Warnings may precede the report.
         let json = report.find('{').and_then(|start| report.get(start..)).unwrap_or_default();
         let report: Value = serde_json::from_str(json).context("read the report of fio")?;
         let error = report.pointer("/jobs/0/error").and_then(Value::as_i64);

@@ -1,7 +1,7 @@
 //! What is compared: nbdkit's memory plugin, a zone of this build through its client library and over NBD, and Ceph.
 //!
-//! Starts them in a folder of their own, fills their volumes, and runs loads on them. Dropping them ends
-//! everything and removes the folder.
+//! Starts them in a dedicated folder, fills their volumes, and runs loads on them. Dropping them stops everything and
+//! removes the folder.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -28,7 +28,7 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 /// Everything that is compared.
 #[derive(Debug)]
 pub(super) struct Subjects {
-    // Dropped in this order: the folder goes when nobody uses it.
+    // Fields drop in this order, so the folder is removed last.
     yardstick: Baseline,
     zone: DevZone,
     ceph: Option<Ceph>,
@@ -67,7 +67,7 @@ impl Subjects {
         self.zone.wait_until_whole()
     }
 
-    /// Runs a load on the yardstick, through the library and over NBD, one after the other.
+    /// Runs a load on the baseline, through the library and over NBD, in that order.
     ///
     /// # Errors
     /// If an operation fails.
@@ -76,7 +76,7 @@ impl Subjects {
         Ok([yardstick, library, self.zone.export.run(load, &self.zone.processes()?)?])
     }
 
-    /// Runs a load on Ceph, if that takes part.
+    /// Runs a load on Ceph, if it is included.
     ///
     /// # Errors
     /// If an operation fails.
@@ -84,7 +84,7 @@ impl Subjects {
         self.ceph.as_ref().map(|ceph| ceph.fio().run(load, &ceph.processes())).transpose()
     }
 
-    /// Runs a load on the yardstick and through the library.
+    /// Runs a load on the baseline and through the library.
     ///
     /// # Errors
     /// If an operation fails.
@@ -118,7 +118,7 @@ impl Baseline {
         let socket = "nbdkit.sock";
         let mut nbdkit = Command::new("nbdkit");
         nbdkit.args(["--foreground", "--exit-with-parent", "--unix", socket]);
-        // It writes the file when it accepts connections.
+        // nbdkit writes the pid file once it accepts connections.
         nbdkit.args(["--pidfile", "nbdkit.pid", "memory", "size=1G"]);
         let mut program = ChildProcess::start("nbdkit", &mut nbdkit, folder)?;
         programs::wait("the start of nbdkit", READY_WITHIN, || {
@@ -160,10 +160,10 @@ impl DevZone {
         BenchRun::of_bench(&self.ashlar(&format!("bench {VOLUME} --overwrite {options} -o json"))?)
     }
 
-    /// Waits until no replica is missing: filling one takes time from the load.
+    /// Waits until no replica is missing, because filling one would slow the load.
     fn wait_until_whole(&self) -> anyhow::Result<()> {
         programs::wait("filling the replicas", READY_WITHIN, || {
-            // While no member answers, the command fails.
+            // The command fails until a member answers.
             let Ok(status) = self.ashlar("status -o json") else { return Ok(None) };
             Ok(is_whole(&serde_json::from_str(&status)?).then_some(()))
         })

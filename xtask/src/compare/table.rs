@@ -1,28 +1,28 @@
-//! The table of a comparison: medians, ratios to the yardstick, and what has become slower since another table.
+//! The table of a comparison: medians, ratios to the baseline, and regressions against an earlier table.
 //!
-//! A ratio is made of two runs in the same turn, so that a host that is slow for a while does not change it.
+//! A ratio compares two runs of the same round, so that a temporarily slow host does not distort it.
 
 use std::fmt::{self, Write as _};
 
 use anyhow::Context;
 use serde_json::{Value, json};
 
-/// From this on a ratio that got worse is a loss.
+/// A ratio that worsens by this much is a regression.
 const LOSS_PERCENT: f64 = 10.0;
 
-/// How Ashlar is used in the second and third value of each turn.
+/// The Ashlar clients behind the second and third value of each round.
 const CLIENTS: [&str; 2] = ["library", "NBD"];
 
-/// A row: what was measured of one load.
+/// A row: the results of one load.
 #[derive(Debug)]
 pub(super) struct CompareRow {
     /// The load.
     pub(super) name: String,
-    /// Whether these are microseconds, of which fewer are better, and not operations per second.
+    /// Whether the values are microseconds (lower is better) instead of operations per second.
     pub(super) is_cost: bool,
-    /// A value of nbdkit, of the library and of the NBD export for each turn.
+    /// Values of nbdkit, the library and the NBD export for each round.
     pub(super) turns: Vec<[f64; 3]>,
-    /// Ceph's value for each turn, if it has taken part.
+    /// Ceph's value for each round, if it was included.
     pub(super) ceph: Vec<f64>,
 }
 
@@ -34,12 +34,12 @@ struct Ratio {
     high: f64,
 }
 
-/// All that was measured.
+/// All results.
 #[derive(Debug)]
 pub(super) struct CompareTable {
-    /// What it was measured on.
+    /// Description of the host.
     pub(super) host: String,
-    /// The version of Ceph, if it has taken part.
+    /// The version of Ceph, if it was included.
     pub(super) ceph: Option<String>,
     pub(super) rows: Vec<CompareRow>,
 }
@@ -50,7 +50,7 @@ impl CompareRow {
         [of(|[yardstick, _, _]| *yardstick), of(|[_, library, _]| *library), of(|[_, _, nbd]| *nbd)]
     }
 
-    /// Of the library and the NBD export.
+    /// The ratios of the library and of the NBD export.
     fn ratios(&self) -> [Ratio; 2] {
         [
             Ratio::of(self.turns.iter().map(|[yardstick, library, _]| library / yardstick)),
@@ -80,7 +80,7 @@ pub(super) fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
     values
 }
 
-/// Of an even number of values, the middle of the two in the middle.
+/// For an even number of values, the mean of the middle two.
 pub(super) fn median(sorted: &[f64]) -> f64 {
     let at = |place: usize| sorted.get(place).copied().unwrap_or(f64::NAN);
     f64::midpoint(at(sorted.len().saturating_sub(1) / 2), at(sorted.len() / 2))
@@ -134,7 +134,7 @@ impl CompareTable {
         json!({ "host": self.host, "rows": self.rows.iter().map(row).collect::<Vec<_>>() })
     }
 
-    /// What has become slower since `former`, a sentence each.
+    /// Regressions since `former`, one sentence each.
     pub(super) fn losses(&self, former: &PreviousRatios) -> Vec<String> {
         let mut losses = Vec::new();
         for row in &self.rows {
@@ -164,7 +164,7 @@ impl CompareTable {
 /// The ratios of an earlier table.
 #[derive(Debug)]
 pub(super) struct PreviousRatios {
-    /// What it was measured on.
+    /// Description of the host.
     pub(super) host: String,
     /// Name of a row, ratio of the library, ratio of the NBD export.
     rows: Vec<(String, [f64; 2])>,
@@ -174,7 +174,7 @@ impl PreviousRatios {
     /// From the JSON of [`CompareTable::json`].
     ///
     /// # Errors
-    /// If it is something else.
+    /// If the text is not such a table.
     pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let table: Value = serde_json::from_str(text)?;
         let host = table.get("host").and_then(Value::as_str).context("it names no host")?;
@@ -193,7 +193,7 @@ impl PreviousRatios {
     }
 }
 
-/// A whole number with a comma after each three digits.
+/// An integer with thousands separators.
 fn grouped(value: f64) -> String {
     let digits = format!("{value:.0}");
     let mut text = String::new();

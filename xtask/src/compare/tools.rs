@@ -1,4 +1,4 @@
-//! The programs that the comparison needs, and its free space.
+//! Checks for the programs and the free space that the comparison needs.
 
 use std::path::Path;
 use std::process::Command;
@@ -10,7 +10,7 @@ use nix::sys::statvfs::statvfs;
 struct Tool {
     /// What is needed, and the Debian package that has it.
     name: &'static str,
-    /// A command that prints `line` if it is there.
+    /// A command that prints `line` if the tool is installed.
     command: &'static [&'static str],
     line: &'static str,
 }
@@ -40,7 +40,7 @@ fn has_line(text: &str, wanted: &str) -> bool {
     text.lines().any(|line| line.trim() == wanted)
 }
 
-/// Checks that all tools are there.
+/// Checks that all tools are installed.
 ///
 /// # Errors
 /// If some are missing; the text names each with its package.
@@ -51,7 +51,7 @@ pub(super) fn check_tools() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The version of Ceph, if all is installed that a comparison with it needs.
+/// The version of Ceph, if everything needed to compare with it is installed.
 pub(super) fn ceph_version() -> Option<String> {
     let version = |program| {
         let output = Command::new(program).arg("--version").output().ok()?;

@@ -1,4 +1,4 @@
-//! Keeps documents true to the tree: one title per page, and no link or named file that is gone.
+//! Checks documents against the tree: one title per page, and no link or reference to a missing file.
 //!
 //! `ARCHITECTURE.md`, `README.md` and `CONTRIBUTING.md` name files in backticks; each must exist, and a
 //! test named `path.rs::test_name` must be in that file. Other pages are only checked for their links.
@@ -10,7 +10,7 @@ use super::{SourceFile, TidyReport};
 /// Documents whose backticked paths must exist.
 const TRUE_TO_THE_TREE: &[&str] = &["ARCHITECTURE.md", "README.md", "CONTRIBUTING.md"];
 
-/// Longest that `ARCHITECTURE.md` may be: one sitting.
+/// Maximum length of `ARCHITECTURE.md`, so that it can be read in one sitting.
 const ARCHITECTURE_LINES_MAX: usize = 400;
 
 /// All checks on Markdown pages.
@@ -85,7 +85,7 @@ fn files_named_in(prose: &[&str]) -> Vec<String> {
         for quoted in line.split('`').skip(1).step_by(2) {
             let path = quoted.split("::").next().unwrap_or_default();
             let suffix = path.rsplit('.').next().unwrap_or_default();
-            // An absolute one is of the host that Ashlar runs on.
+            // An absolute path refers to the host that Ashlar runs on.
             let is_file =
                 matches!(suffix, "rs" | "md" | "toml" | "proto") && !path.starts_with('/');
             if is_file && path.contains('/') && !path.contains([' ', '*', '<', '~', '{']) {

@@ -1,7 +1,7 @@
-//! Holds the imports between our crates one way, and the cores pure.
+//! Enforces one-way dependencies between our crates, and the purity of the cores.
 //!
-//! The list below is the law; a `Cargo.toml` that asks for an edge that is not here fails. Adding
-//! one is its own commit with a reason. Siblings never see each other, cores never see a runtime.
+//! A `Cargo.toml` with an edge that is not in the list below fails the check. Add an edge in its own commit, with a
+//! reason. Siblings never depend on each other, and cores never depend on a runtime.
 
 use super::TidyReport;
 use super::metadata::{Metadata, Package};
@@ -34,7 +34,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("ashlar-client", &["ashlar-types", "ashlar-proto", "ashlar-env", "ashlar-client-core"]),
     (
         "ashlar-sim",
-        // The members run whole: their own log on a simulated disk, their own messages.
+        // The simulation runs whole members, with their real log on a simulated disk and their real messages.
         &[
             "ashlar-types",
             "ashlar-proto",
@@ -47,7 +47,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client-core",
         ],
     ),
-    // Tests alone: members, nodes and clients talk to each other there.
+    // Tests only: they connect members, nodes and clients.
     (
         "ashlar-shells",
         &[
@@ -61,7 +61,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client",
         ],
     ),
-    // Says the protocol again in its own words, so that a mistake in the cores is not repeated.
+    // Restates the protocol independently, so that it does not repeat a mistake in the cores.
     ("ashlar-model", &[]),
     // Its ladder measures the parts of a node one by one.
     (
@@ -75,7 +75,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-client",
         ],
     ),
-    // Judges a running region from outside: its API, and volumes through the client library.
+    // Checks a running region from outside: its API, and volumes through the client library.
     ("ashlar-chaos", &["ashlar-proto", "ashlar-env", "ashlar-client"]),
     (
         "ashlar-cli",
@@ -91,7 +91,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "ashlar-chaos",
         ],
     ),
-    // Its histories and their judge are those of `ashlar chaos`. `sockets` runs members and nodes in its own process.
+    // Shares histories and their checker with `ashlar chaos`. `sockets` runs members and nodes in-process.
     (
         "ashlar-tests",
         &[
@@ -110,14 +110,14 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Crates that decide and never do. They may link only what is `no_std` and has no effects.
+/// Crates without I/O. They may link only `no_std` crates without side effects.
 const PURE: &[&str] =
     &["ashlar-types", "ashlar-node-core", "ashlar-controlplane-core", "ashlar-client-core"];
 
 /// The third-party crates a pure crate may link.
 const PURE_MAY_LINK: &[&str] = &["bytes", "thiserror", "tracing"];
 
-/// Edges of the workspace against the list, and purity of the cores.
+/// Checks the workspace's edges against the list, and the purity of the cores.
 pub(crate) fn check(metadata: &Metadata, report: &mut TidyReport) {
     for package in metadata.ours() {
         check_package(package, metadata, report);
@@ -202,7 +202,7 @@ mod tests {
 
     #[test]
     fn the_allowed_edges_have_no_cycle() {
-        // A crate may only import crates that stand before it in some order: peel off the leaves.
+        // The graph must be acyclic: remove leaves repeatedly.
         let mut left: Vec<(&str, Vec<&str>)> =
             ALLOWED.iter().map(|(name, edges)| (*name, edges.to_vec())).collect();
         while !left.is_empty() {

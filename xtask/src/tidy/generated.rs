@@ -1,12 +1,12 @@
-//! Holds the generated gRPC code to its schema.
+//! Checks that the generated gRPC code matches its schema.
 //!
-//! `proto/generator` writes it with fingerprints in its first line. A schema that was changed
-//! without running the generator, or generated code that was changed by hand, fails.
+//! `proto/generator` puts fingerprints in the code's first line. The check fails if the schema changed without
+//! regeneration, or if the generated code was edited by hand.
 
 use super::ties::fnv1a;
 use super::{SourceFile, TidyReport};
 
-/// The folder that no other check on sources looks at.
+/// Excluded from all other source checks.
 pub(crate) const FOLDER: &str = "proto/generated/";
 const CODE: &str = "proto/generated/ashlar.v1.rs";
 const SCHEMA: &str = "proto/ashlar/v1/";

@@ -1,4 +1,4 @@
-//! Judges a licence expression (SPDX, and the old `A/B` form) against the allow-list.
+//! Checks a licence expression (SPDX, and the old `A/B` form) against the allow-list.
 //!
 //! `OR` needs one allowed side, `AND` both; `WITH` names an exception that only widens a licence.
 

@@ -36,7 +36,7 @@ pub(crate) struct Dependency {
     pub(crate) build_only: bool,
 }
 
-/// All packages, and who links whom.
+/// All packages and their dependency graph.
 #[derive(Debug, Default)]
 pub(crate) struct Metadata {
     /// By cargo's package id.
@@ -52,10 +52,10 @@ impl Metadata {
     }
 }
 
-/// Asks cargo. The target is fixed so that no package of another platform has to be downloaded.
+/// Runs cargo. The target is fixed so that no package of another platform has to be downloaded.
 ///
 /// # Errors
-/// When cargo fails, as it does on a stale lockfile, or prints something else than its format 1.
+/// When cargo fails, as it does on a stale lockfile, or its output is not in format 1.
 pub(crate) fn load(root: &Path) -> anyhow::Result<Metadata> {
     let output = Command::new(env!("CARGO"))
         .current_dir(root)

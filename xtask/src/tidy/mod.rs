@@ -1,8 +1,7 @@
-//! Runs every check on the repository and gathers what they found.
+//! Runs every repository check and collects the findings.
 //!
-//! A check returns problems (each fails the run, names its file and says what to do) and notes
-//! (figures to look at). It reads the files that git knows or would add, so a stray build folder
-//! is never judged.
+//! A check returns problems (each fails the run, names its file and says what to do) and notes (informational figures).
+//! It reads only files that git tracks or would add, so a stray build folder is never checked.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +25,7 @@ mod waits;
 pub(crate) struct TidyReport {
     /// One sentence each; any of them fails the run.
     pub(crate) problems: Vec<String>,
-    /// Figures that are printed and judged by a reader.
+    /// Informational figures, which are only printed.
     pub(crate) notes: Vec<String>,
 }
 

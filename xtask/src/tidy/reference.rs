@@ -1,8 +1,7 @@
-//! Holds `docs/cli.md` and `docs/configuration.md` to the program that they describe.
+//! Checks that `docs/cli.md` and `docs/configuration.md` match the program.
 //!
-//! The pages are what the binary prints of itself, so this check builds the binary: quick after a build
-//! of the workspace, and the only check here that compiles anything. The same builds serve to write
-//! the pages anew (`cargo xtask reference`).
+//! The binary prints these pages, so this check builds it. That is quick after a workspace build, and no other check
+//! compiles anything. `cargo xtask reference` uses the same build to regenerate the pages.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,11 +10,11 @@ use anyhow::{Context, bail};
 
 use super::{SourceFile, TidyReport};
 
-/// The pages, each with the name that the binary has for it.
+/// The pages, each with the name under which the binary prints it.
 pub(crate) const PAGES: [(&str, &str); 2] =
     [("docs/cli.md", "cli"), ("docs/configuration.md", "configuration")];
 
-/// The pages against what the binary prints.
+/// Compares the pages with the binary's output.
 ///
 /// # Errors
 /// When the binary cannot be built or run.
@@ -44,7 +43,7 @@ fn compare(page: &str, wanted: &str, files: &[SourceFile], report: &mut TidyRepo
     ));
 }
 
-/// What a page has to be.
+/// The expected text of a page.
 ///
 /// # Errors
 /// When the binary cannot be built or run.
@@ -63,7 +62,7 @@ pub(crate) fn text(root: &Path, name: &str) -> anyhow::Result<String> {
 fn binary(root: &Path) -> anyhow::Result<PathBuf> {
     let built = Command::new(env!("CARGO"))
         .current_dir(root)
-        // A test beside it, as libraries have other features where no test is built: all would be compiled once more.
+        // Also build a test: without one, libraries get other features and everything is recompiled.
         .args(["build", "--quiet", "--locked", "--workspace", "--bin", "ashlar", "--test", "live"])
         .status()
         .context("run cargo build")?;

@@ -1,8 +1,8 @@
 //! Checks on every file, and on Rust files in particular.
 //!
-//! Every `.rs` file opens with `//!`, stays below the line limit, ignores no test, is reached by a
-//! `mod`, and holds no bare to-do. No file names a path of the machine it was written on. The
-//! density of assertions in the cores is printed, not judged: a number to look at.
+//! Every `.rs` file opens with `//!`, stays below the line limit, ignores no test, is reached by a `mod`, and holds no
+//! bare to-do. No file names a path of the machine it was written on. The density of assertions in the cores is
+//! printed, but not enforced.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ fn check_text(file: &SourceFile, report: &mut TidyReport) {
     }
 }
 
-/// A to-do without an issue number directly behind it.
+/// A to-do that is not directly followed by an issue number.
 fn has_bare_todo(line: &str) -> bool {
     let marker = concat!("TO", "DO");
     line.match_indices(marker).any(|(at, _)| {

@@ -1,7 +1,7 @@
-//! What we link from outside: licences, banned crates, sources.
+//! Checks third-party crates: licences, bans, sources.
 //!
-//! The same rules stand in `deny.toml` for those who have cargo-deny; this check needs nothing but
-//! cargo. It does not know advisories: that needs a database.
+//! `deny.toml` has the same rules for cargo-deny; this check needs only cargo. It does not check advisories, which
+//! needs a database.
 
 use super::TidyReport;
 use super::licence;
@@ -23,8 +23,8 @@ const BANNED: &[(&str, &str)] = &[
 /// Crates of which exactly one version may be linked.
 const ONE_VERSION: &[&str] = &["tokio", "prost", "tonic", "rustls", "sled"];
 
-/// The crates that may link rust-protobuf 2 (RUSTSEC-2024-0437): raft and its own build. Bytes from
-/// outside are parsed by our own prost messages and never reach it.
+/// The crates that may link rust-protobuf 2 (RUSTSEC-2024-0437): raft and its own build. External input is parsed by
+/// our own prost messages and never reaches it.
 const MAY_LINK_PROTOBUF_2: &[&str] = &["raft", "raft-proto", "protobuf-build", "protobuf-codegen"];
 
 /// Licences, bans and sources of every linked package.

@@ -1,12 +1,11 @@
 //! Ties the documents of wire and disk formats to the code that they describe.
 //!
-//! A document ends with a fingerprint of its source files. When one of them changes, this check
-//! fails until somebody has read the change against the document and set the new fingerprint. It
-//! cannot know whether the document is right; it makes sure that somebody looked.
+//! A document ends with a fingerprint of its source files. When one of them changes, this check fails until the author
+//! has reviewed the document and updated the fingerprint. It cannot verify the document; it only forces a review.
 
 use super::{SourceFile, TidyReport};
 
-/// What stands before the fingerprint, on a line of its own.
+/// Prefix of the line that holds the fingerprint.
 const MARK: &str = "Fingerprint of what this page describes: ";
 
 /// A document and the files it describes, by path or by the folder and ending of several.
@@ -30,7 +29,7 @@ const TIES: &[Tie] = &[
     },
 ];
 
-/// Every tied document against its files.
+/// Checks every tied document against its files.
 pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     for tie in TIES {
         let Some(document) = files.iter().find(|file| file.path == tie.document) else {
@@ -49,7 +48,7 @@ pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     }
 }
 
-/// Over paths and texts: it finds forgotten changes, not forged ones.
+/// Hashes paths and contents. It detects forgotten changes, not forged ones.
 fn fingerprint(tie: &Tie, files: &[SourceFile]) -> String {
     let mut described: Vec<&SourceFile> = files
         .iter()

@@ -1,12 +1,12 @@
-//! Holds retries to the one backoff (`types/src/backoff.rs`). Nodes that tried again without a pause, all at once, kept a
-//! zone down for days in April 2011.
+//! Enforces that all retries use the one backoff (`types/src/backoff.rs`). In April 2011, nodes that all retried
+//! without a pause kept a zone down for days.
 //!
-//! A wait between two tries takes its time from `next_wait`. Whatever else sleeps is in the list below, with what it waits
-//! for. Tests, and what injects faults or measures, are not looked at.
+//! A retry takes its delay from `next_wait`. Every other sleep is listed below with its purpose. Tests, fault injection
+//! and benchmarks are exempt.
 
 use super::{SourceFile, TidyReport};
 
-/// Sources of what runs in a region.
+/// Sources of the production code.
 const SHIPPED: &[&str] = &[
     "cli/src/",
     "client/src/",
@@ -17,7 +17,7 @@ const SHIPPED: &[&str] = &[
     "proto/src/",
 ];
 
-/// What waits are for that are no retries, and how many each file has.
+/// Sleeps that are not retries: their purpose, and their number per file.
 const WAITS: &[(&str, &[(&str, usize)])] = &[
     (
         "something that ends on this host: a process, a mount, a lock, a port in use",
@@ -87,7 +87,7 @@ const WAITS: &[(&str, &[(&str, usize)])] = &[
     ),
 ];
 
-/// Every wait in the shipped sources against the list.
+/// Checks every sleep in the production sources against the list.
 pub(crate) fn check(files: &[SourceFile], report: &mut TidyReport) {
     let listed = || WAITS.iter().flat_map(|(_, files)| files.iter().copied());
     for (path, _) in listed() {
@@ -113,7 +113,7 @@ fn is_shipped(path: &str) -> bool {
     path.ends_with(".rs") && !is_test && SHIPPED.iter().any(|folder| path.starts_with(folder))
 }
 
-/// How often a file sleeps for anything but its backoff, up to its own tests.
+/// Number of sleeps other than backoff in a file, excluding its tests.
 fn waits_in(text: &str) -> usize {
     let code = text.split("\n#[cfg(test)]\nmod tests").next().unwrap_or_default();
     let has_backoff = code.contains(".next_wait(");

@@ -1,4 +1,4 @@
-//! Calls of clients, while members come and go.
+//! Client calls while members fail and return.
 
 use crate::play::play;
 use crate::stage::{Cast, LEFT_ALONE, Stage, timed};
@@ -11,7 +11,7 @@ use tonic::Status;
 
 const MIB: u64 = 1 << 20;
 
-/// A volume without a name: only the token keeps a repeated call from making another one.
+/// An unnamed volume: only the client token keeps a repeated call from creating a second one.
 fn volume(token: &str, chunks: u64) -> v1::CreateVolumeRequest {
     v1::CreateVolumeRequest {
         size_bytes: chunks * MIB,
@@ -22,12 +22,12 @@ fn volume(token: &str, chunks: u64) -> v1::CreateVolumeRequest {
     }
 }
 
-/// Makes a volume through a member.
+/// Creates a volume through a member.
 pub(crate) async fn create(stage: &Stage, member: u64, token: &str) -> Result<String, Status> {
     create_of(stage, member, token, 1).await
 }
 
-/// The same with so many chunks.
+/// Likewise, with the given number of chunks.
 pub(crate) async fn create_of(
     stage: &Stage,
     member: u64,

@@ -1,4 +1,4 @@
-//! Members that are told to end.
+//! Graceful shutdown of members.
 
 use crate::play::play;
 use crate::stage::{Cast, Left, Stage, timed};
@@ -7,7 +7,7 @@ use ashlar_proto::v1;
 use std::time::Duration;
 use tonic::Streaming;
 
-/// Calls under way may take 3 s.
+/// Calls in flight may take 3 s.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);
 
 async fn watch(stage: &Stage, member: u64) -> Streaming<v1::WatchVolumesResponse> {
@@ -21,7 +21,7 @@ async fn watch(stage: &Stage, member: u64) -> Streaming<v1::WatchVolumesResponse
 fn members_end_in_order_with_streams_open_and_leave_nothing() {
     play(Cast::ZONE, async |stage| {
         let leader = stage.ready().await;
-        // A follower first, which passes on what the leader tells.
+        // First a follower, which forwards the leader's messages.
         let follower = stage.members().find(|id| *id != leader).unwrap();
         for id in [follower, leader] {
             let mut news = watch(&stage, id).await;

@@ -1,10 +1,9 @@
-//! Time and chance of a simulated world, given where everybody asks for them: at the C library.
+//! Simulated time and randomness, injected at the C library.
 //!
-//! The shells, tokio, hyper and the standard library read clocks and draw numbers in a hundred places.
-//! Instead of a seam in each of them this test has a `clock_gettime` and a `getrandom` of its own, which
-//! the linker prefers to those of the C library. On a thread on which a world runs they answer from its
-//! time and its seed; on all others the kernel does. So the code is the one that is shipped, and the
-//! same seed gives the same run (docs/testing.md).
+//! The shells, tokio, hyper and the standard library read clocks and random numbers in a hundred places. Instead of a
+//! seam in each, this test defines its own `clock_gettime` and `getrandom`, which the linker prefers to those of the C
+//! library. On a thread that runs a world they answer from its time and seed; on other threads they call the kernel. So
+//! the production code runs unchanged, and the same seed gives the same run (docs/testing.md).
 
 #![allow(unsafe_code, reason = "functions of the C library have no safe form")]
 
@@ -13,12 +12,12 @@ use libc::{c_int, c_long, c_uint, c_void, clockid_t, size_t, ssize_t, timespec};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// What clocks that count from the start of the machine show when a world begins: any time will do.
+/// Initial value of the monotonic clocks; arbitrary.
 const BOOTED_FOR: Duration = Duration::from_secs(86_400);
-/// The same since 1970.
+/// Initial value of the wall clock.
 const SINCE_1970: Duration = Duration::from_secs(1_300_000_000);
 
-/// Questions for the time within one turn of all hosts: some hundred are usual.
+/// Maximum clock reads within one turn of all hosts; a few hundred are usual.
 const QUESTIONS_MAX: u32 = 200_000;
 
 #[derive(Clone, Copy)]
@@ -26,7 +25,7 @@ struct World {
     elapsed: Duration,
     /// State of the generator (splitmix64).
     drawn: u64,
-    /// How often somebody has asked for the time since it moved.
+    /// Clock reads since the time last advanced.
     asked: u32,
 }
 
@@ -34,12 +33,12 @@ thread_local! {
     static WORLD: Cell<Option<World>> = const { Cell::new(None) };
 }
 
-/// From now on this thread has the time and the chance of a world.
+/// Switches this thread to a world's time and randomness.
 pub(crate) fn begin(seed: u64) {
     WORLD.set(Some(World { elapsed: Duration::ZERO, drawn: seed, asked: 0 }));
 }
 
-/// Moves the world's clocks.
+/// Advances the world's clocks.
 pub(crate) fn set_elapsed(elapsed: Duration) {
     let world = WORLD.get().expect("a world has begun on this thread");
     WORLD.set(Some(World { elapsed, asked: 0, ..world }));
@@ -50,12 +49,12 @@ pub(crate) fn elapsed() -> Duration {
     world().map_or(Duration::ZERO, |world| world.elapsed)
 }
 
-/// The world of this thread, if there is one; also while the thread ends.
+/// The world of this thread, if any. Also works during thread teardown.
 fn world() -> Option<World> {
     WORLD.try_with(Cell::get).ok().flatten()
 }
 
-/// Ends the process when somebody asks and asks and never waits: time would stand still for ever.
+/// Ends the process on a busy loop that reads the clock without waiting: simulated time would never advance.
 fn note_question(world: World) {
     if world.asked == QUESTIONS_MAX {
         WORLD.set(None);
@@ -69,7 +68,7 @@ fn note_question(world: World) {
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_int {
     let Some(world) = world() else {
-        // SAFETY: the system call takes the same arguments, and the caller answers for them.
+        // SAFETY: the system call takes the same arguments, and the caller guarantees that they are valid.
         let result = unsafe { libc::syscall(libc::SYS_clock_gettime, c_long::from(clock), out) };
         return c_int::try_from(result).unwrap_or(-1);
     };
@@ -77,7 +76,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_in
     let wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     let now = world.elapsed + if wall { SINCE_1970 } else { BOOTED_FOR };
     let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    // SAFETY: the caller gives a place for the answer, as for the function of the C library.
+    // SAFETY: the caller passes a valid output pointer, as for the C library's function.
     unsafe { out.write(timespec { tv_sec: seconds, tv_nsec: i64::from(now.subsec_nanos()) }) };
     0
 }
@@ -85,7 +84,7 @@ unsafe extern "C" fn clock_gettime(clock: clockid_t, out: *mut timespec) -> c_in
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(out: *mut c_void, bytes: size_t, flags: c_uint) -> ssize_t {
     let Some(mut world) = world() else {
-        // SAFETY: the system call takes the same arguments, and the caller answers for them.
+        // SAFETY: the system call takes the same arguments, and the caller guarantees that they are valid.
         let result = unsafe { libc::syscall(libc::SYS_getrandom, out, bytes, flags) };
         return ssize_t::try_from(result).unwrap_or(-1);
     };
@@ -95,7 +94,7 @@ unsafe extern "C" fn getrandom(out: *mut c_void, bytes: size_t, flags: c_uint) -
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         let [byte, ..] = (mixed ^ (mixed >> 31)).to_be_bytes();
-        // SAFETY: the caller gives room for so many bytes.
+        // SAFETY: the caller passes a buffer of this length.
         unsafe { out.cast::<u8>().add(at).write(byte) };
     }
     WORLD.set(Some(world));

@@ -1,4 +1,4 @@
-//! Whoever says more than may be said.
+//! Peers that exceed message size limits.
 
 use crate::calls::create;
 use crate::play::play;
@@ -12,7 +12,7 @@ use ashlar_zone_raft::PAYLOAD_VERSION;
 use tokio_stream::iter;
 use tonic::{Code, Status};
 
-/// One who claims to be another member sends a piece of a message that is to have so many bytes.
+/// Poses as another member and sends one part of a message with the given total size.
 async fn claim(stage: &Stage, to: u64, total: u64) -> Status {
     let part = v1::MessagePart { offset: 0, total, data: vec![0; 1_024].into() };
     let envelope = v1::RaftEnvelope {
@@ -26,7 +26,7 @@ async fn claim(stage: &Stage, to: u64, total: u64) -> Status {
     RaftServiceClient::new(stage.channel(to)).exchange(iter([envelope])).await.unwrap_err()
 }
 
-/// A node whose first message is longer than any may be.
+/// A node whose first message exceeds the size limit.
 async fn shout(stage: &Stage, to: u64) -> Status {
     let registration =
         v1::Registration { rack: "r".repeat(GRPC_MESSAGE_BYTES_MAX), ..Default::default() };
@@ -44,7 +44,7 @@ fn what_lies_beyond_limits_ends_its_own_stream_and_no_other() {
         assert_eq!(shout(&stage, leader).await.code(), Code::OutOfRange);
         let long = "x".repeat(8 << 20);
         assert_eq!(create(&stage, leader, &long).await.unwrap_err().code(), Code::OutOfRange);
-        // Nodes and members have noticed nothing.
+        // Nodes and members are unaffected.
         assert_eq!(stage.ready().await, leader);
         let gone = async || (stage.connections(leader, STORY) == 0).then_some(());
         stage.until("nothing of it is left", gone).await;

@@ -1,4 +1,4 @@
-//! What the hosts of a world log. There is one world in a process.
+//! The log of a world's hosts. A process has one world.
 
 use crate::kernel;
 use std::fmt;
@@ -9,7 +9,7 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
-/// What is shown of a story that fails.
+/// Log filter for the output of a failed story.
 const SHOWN: &str = "warn,turmoil=info,ashlar_controlplane=debug,ashlar_node=debug";
 
 static LINES: Mutex<Vec<u8>> = Mutex::new(Vec::new());
@@ -18,7 +18,7 @@ fn lines() -> MutexGuard<'static, Vec<u8>> {
     LINES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps what this thread logs, and shows it when anybody panics.
+/// Captures this thread's log, and prints it on any panic.
 pub(crate) fn begin() -> DefaultGuard {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -34,7 +34,7 @@ pub(crate) fn begin() -> DefaultGuard {
     tracing::subscriber::set_default(subscriber)
 }
 
-/// Warnings and errors that hold none of these texts.
+/// Warnings and errors that contain none of these texts.
 pub(crate) fn unexpected(expected: &[&str]) -> Vec<String> {
     let is_bad = |line: &&str| line.contains(" WARN ") || line.contains(" ERROR ");
     let is_new = |line: &&str| !expected.iter().any(|known| line.contains(known));
@@ -43,7 +43,7 @@ pub(crate) fn unexpected(expected: &[&str]) -> Vec<String> {
     text.lines().filter(is_bad).filter(is_new).map(str::to_owned).collect()
 }
 
-/// Shows everything, once.
+/// Prints the whole log, once.
 pub(crate) fn print() {
     let lines = std::mem::take(&mut *lines());
     print!("{}", String::from_utf8_lossy(&lines));
@@ -62,7 +62,7 @@ impl Write for Lines {
     }
 }
 
-/// Lines begin with the time of the world.
+/// Prefixes lines with the simulated time.
 struct Elapsed;
 
 impl FormatTime for Elapsed {

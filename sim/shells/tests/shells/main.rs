@@ -1,8 +1,7 @@
 //! The network shells of members, nodes and clients on a simulated network, in virtual time.
 //!
-//! Each test is a story: it runs on a host of its own beside three members with their real services and
-//! three nodes with their real streams, does things to them, and says what must hold. See "The gRPC layer"
-//! in docs/testing.md.
+//! Each test is a story. It runs on its own host, alongside three members with their real services and three nodes with
+//! their real streams, injects faults and asserts the results. See "The gRPC layer" in docs/testing.md.
 
 #![allow(
     clippy::unwrap_used,

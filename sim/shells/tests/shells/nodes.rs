@@ -1,4 +1,4 @@
-//! Nodes whose streams break without a word.
+//! Nodes whose streams break silently.
 
 use crate::calls::create;
 use crate::play::play;
@@ -6,7 +6,7 @@ use crate::stage::{Cast, LEFT_ALONE, member, node, timed};
 use ashlar_proto::v1;
 use std::time::Duration;
 
-/// Whoever falls silent is asked for a sign of life after 2 s, and given up after as long again.
+/// A silent peer is pinged after 2 s, and dropped after another 2 s.
 const NOTICED_WITHIN: Duration = Duration::from_secs(6);
 
 #[test]
@@ -18,7 +18,7 @@ fn nodes_find_the_next_leader_when_theirs_falls_silent() {
         let (took, next) = timed(stage.ready()).await;
         assert_ne!(next, former);
         assert!(took < Duration::from_secs(10), "it took {took:?}");
-        // What the former leader had to say until then arrives now.
+        // The former leader's delayed messages arrive now.
         stage.rejoin(former);
         let ended = async || (stage.connections(former, &node(1)) == 0).then_some(());
         stage.until("the former stream has ended", ended).await;
@@ -38,7 +38,7 @@ fn a_node_that_vanishes_leaves_no_stream_behind() {
     play(Cast::ZONE, async |stage| {
         let leader = stage.ready().await;
         assert_eq!(stage.connections(leader, &node(1)), 1);
-        // A machine that loses power says nothing any more.
+        // A host that loses power just goes silent.
         stage.silence(&member(leader), &node(1));
         stage.kill(node(1)).await;
         let gone = stage.until("its stream has ended", async || {

@@ -1,7 +1,7 @@
-//! Plays a story from one seed, twice; every night from 200.
+//! Plays a story twice with one seed; nightly runs use 200 seeds.
 //!
-//! Each seed gets a process of its own, so that nothing that ran before, or runs beside it, changes what
-//! happens, and a panic in a task, which ends the process, ends that one alone.
+//! Each seed runs in its own process, so that other tests cannot influence it, and a panic in a task, which aborts the
+//! process, fails only that seed.
 
 use crate::stage::{Cast, STORY, Stage};
 use crate::{kernel, log};
@@ -12,25 +12,25 @@ use std::time::Duration;
 
 /// Plays one seed in this process.
 const SEED: &str = "ASHLAR_SHELLS_SEED";
-/// The last line of a seed begins with it.
+/// Prefix of a seed's last output line.
 const TOLD: &str = "told in";
-/// Hosts take turns of this length. What is sent arrives in the receiver's next turn at the earliest.
+/// Length of a host's turn. A message arrives in the receiver's next turn at the earliest.
 const TURN: Duration = Duration::from_millis(5);
-/// Messages take so long.
+/// Range of message latencies.
 const DELAY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(15));
-/// A story that takes longer hangs.
+/// A story that takes longer is considered hung.
 const STORY_MAX: Duration = Duration::from_secs(180);
-/// Segments that may wait at the end of a connection.
+/// Segments that may queue at the receiving end of a connection.
 const WINDOW: usize = 1_024;
 
-/// Plays a story. Fails with what its hosts logged, and with the command that plays it again.
+/// Plays a story. On failure, prints the hosts' logs and the replay command.
 pub(crate) fn play<F>(cast: Cast, story: impl FnOnce(Stage) -> F + Send + 'static)
 where
     F: Future<Output = ()> + 'static,
 {
     if let Ok(seed) = std::env::var(SEED) {
         let seed = seed.parse().expect("a seed is a number");
-        // A thread of its own, which has drawn nothing yet.
+        // Use a fresh thread, which has drawn no random numbers yet.
         let world = thread::spawn(move || live(seed, cast, story));
         if world.join().is_err() {
             std::process::exit(1);
@@ -48,7 +48,7 @@ where
     }
 }
 
-/// Plays one seed to its end, and gives what its hosts logged.
+/// Plays one seed to its end, and returns the hosts' logs.
 fn in_a_process(test: &str, seed: u64) -> String {
     let program = std::env::current_exe().expect("the path of this test");
     let output = Command::new(program)

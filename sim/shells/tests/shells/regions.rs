@@ -8,7 +8,7 @@ use ashlar_proto::v1;
 use futures::future::join_all;
 use std::time::Duration;
 
-/// Zones that a list of all volumes misses.
+/// Zones missing from a list of all volumes.
 async fn missing(stage: &Stage, asked: u64) -> Option<Vec<String>> {
     let ask = v1::ListVolumesRequest::default();
     let list = stage.volumes(asked).list_volumes(ask).await.ok()?.into_inner();

@@ -1,15 +1,15 @@
-//! Snapshots that do not arrive at the first try.
+//! Snapshots whose first transfer fails.
 
 use crate::calls::{create, create_of};
 use crate::play::play;
 use crate::stage::{Cast, member};
 use ashlar_proto::v1;
 
-/// Chunks of as many volumes: their state is more than a connection takes at once.
+/// Chunks per volume: enough that the state exceeds a connection's window.
 const CHUNKS: [u64; 8] = [1_024; 8];
-/// So much of it has come when the member is killed.
+/// Bytes of the snapshot received when the member is killed.
 const BEGINNING: u64 = 64 << 10;
-/// It is larger than this.
+/// Lower bound of the snapshot's size.
 const WHOLE: u64 = 3 << 19;
 
 #[test]

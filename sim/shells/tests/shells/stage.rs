@@ -1,4 +1,4 @@
-//! The hosts of a story, what can happen to them, and the calls that somebody beside them makes.
+//! The hosts of a story, the faults that it can inject, and the calls that it can make.
 
 use crate::wires::Wires;
 use ashlar_client::control::ControlPlane;
@@ -23,33 +23,33 @@ pub(crate) use member::Left;
 mod member;
 mod node;
 
-/// How long a call may take that says nothing else.
+/// Default deadline of a call.
 pub(crate) const CALL_WITHIN: Duration = Duration::from_secs(5);
-/// What a leader logs that no other member hears any more.
+/// What a leader logs when it loses contact with all other members.
 pub(crate) const LEFT_ALONE: &str = "stepped down to follower since quorum is not active";
 /// Longest wait for anything.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A long way, so that something can happen while much is on it.
+/// Latency of a slow link: long enough to inject a fault while much data is in flight.
 const SLOW: Duration = Duration::from_millis(50);
-/// Between two looks at what is waited for: a turn of all hosts.
+/// Polling interval: one turn of all hosts.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// The host that a story is told on.
+/// The host that runs the story.
 pub(crate) const STORY: &str = "story";
 
-/// Who takes part.
+/// The participants of a story.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cast {
     pub(crate) members: u64,
     pub(crate) nodes: u32,
     /// Entries after which a member takes a snapshot.
     pub(crate) compact_after: usize,
-    /// There is another zone, with one member and no node.
+    /// Whether there is a second zone, with one member and no node.
     pub(crate) abroad: bool,
 }
 
 impl Cast {
-    /// A zone as most have it.
+    /// The default zone.
     pub(crate) const ZONE: Self =
         Self { members: 3, nodes: 3, compact_after: 8_192, abroad: false };
 }
@@ -69,7 +69,7 @@ struct Hosts {
     expected: RefCell<Vec<&'static str>>,
 }
 
-/// What is done to a process, or to the way between two, between two turns.
+/// An action on a process or a link, applied between two turns.
 #[derive(Debug)]
 enum Order {
     Kill(String),
@@ -89,7 +89,7 @@ pub(crate) fn node(number: u32) -> String {
 }
 
 impl Stage {
-    /// Sets hosts up; they run from the first turn on.
+    /// Sets up the hosts; they run from the first turn on.
     pub(crate) fn set(sim: &mut turmoil::Sim<'_>, cast: Cast) -> Self {
         let [zone, other]: [ZoneId; 2] = ["a", "b"].map(|zone| zone.parse().expect("a name"));
         let at = |id| (id, format!("{}:{PORT}", sim.lookup(member(id))));
@@ -130,7 +130,7 @@ impl Stage {
         }))
     }
 
-    /// Between two turns: kills and starts what the story has ordered.
+    /// Applies the story's pending orders between two turns.
     pub(crate) fn carry_out(&self, sim: &mut turmoil::Sim<'_>) {
         for order in self.0.orders.take() {
             match order {
@@ -146,12 +146,12 @@ impl Stage {
         }
     }
 
-    /// Kills a process: its connections break, and what it had not synced may be lost.
+    /// Kills a process: its connections break, and unsynced data may be lost.
     pub(crate) async fn kill(&self, host: String) {
         self.order(Order::Kill(host)).await;
     }
 
-    /// Starts a process that was killed, or has ended.
+    /// Restarts a process that was killed or has exited.
     pub(crate) async fn start(&self, host: String) {
         self.order(Order::Start(host)).await;
     }
@@ -166,23 +166,22 @@ impl Stage {
         sleep(LOOK_EVERY).await;
     }
 
-    /// Nothing gets through between two hosts any more, and neither of them is told. What they send
-    /// arrives when they hear each other again.
+    /// Silently partitions two hosts. Their messages are held until they are reconnected.
     pub(crate) fn silence(&self, one: &str, other: &str) {
         turmoil::hold(one, other);
     }
 
-    /// They hear each other again.
+    /// Reconnects two hosts.
     pub(crate) fn reconnect(&self, one: &str, other: &str) {
         turmoil::release(one, other);
     }
 
-    /// A member hears no other one, and no node; whoever calls it is still heard.
+    /// Cuts a member off from all other members and nodes. Callers still reach it.
     pub(crate) fn isolate(&self, id: u64) {
         self.others(id).for_each(|other| self.silence(&member(id), &other));
     }
 
-    /// It hears all of them again.
+    /// Ends the isolation of a member.
     pub(crate) fn rejoin(&self, id: u64) {
         self.others(id).for_each(|other| self.reconnect(&member(id), &other));
     }
@@ -192,7 +191,7 @@ impl Stage {
         members.chain(self.0.nodes.keys().copied().map(node))
     }
 
-    /// Tells a member to end in order, and says what is left of it then.
+    /// Shuts a member down gracefully, and returns what it leaked.
     pub(crate) async fn end(&self, id: u64) -> Left {
         let host = Rc::clone(&self.0.members[&id]);
         host.end();
@@ -209,7 +208,7 @@ impl Stage {
         self.0.members[&id].wires.open_to(turmoil::lookup(host))
     }
 
-    /// A warning or an error that belongs to the story.
+    /// Declares a warning or error as expected in this story.
     pub(crate) fn expect(&self, line: &'static str) {
         self.0.expected.borrow_mut().push(line);
     }
@@ -223,7 +222,7 @@ impl Stage {
         self.0.members.keys().copied().collect::<Vec<_>>().into_iter()
     }
 
-    /// What a program has that attaches volumes: the real one, with all members to choose from.
+    /// The real control-plane client of an attaching program, configured with all members.
     pub(crate) fn client(&self) -> ControlPlane {
         let addresses: Vec<String> = self.0.addresses.values().cloned().collect();
         let network = std::sync::Arc::new(self.0.wires.clone());
@@ -236,12 +235,12 @@ impl Stage {
         self.0.wires.way(&endpoint.expect("an address"))
     }
 
-    /// Calls about volumes, to one member.
+    /// A volume service client for one member.
     pub(crate) fn volumes(&self, id: u64) -> VolumeServiceClient<BoundedChannel> {
         self.volumes_within(id, CALL_WITHIN)
     }
 
-    /// The same with another deadline.
+    /// Likewise, with another deadline.
     pub(crate) fn volumes_within(
         &self,
         id: u64,
@@ -250,7 +249,7 @@ impl Stage {
         VolumeServiceClient::new(DefaultDeadline(within).on(self.channel(id)))
     }
 
-    /// Calls about the zone, to one member.
+    /// A cluster service client for one member.
     pub(crate) fn cluster(&self, id: u64) -> ClusterServiceClient<BoundedChannel> {
         ClusterServiceClient::new(DefaultDeadline(CALL_WITHIN).on(self.channel(id)))
     }
@@ -269,7 +268,7 @@ impl Stage {
         .await
     }
 
-    /// Waits until somebody leads and all nodes have a stream to it.
+    /// Waits until there is a leader and all nodes have a stream to it.
     pub(crate) async fn ready(&self) -> u64 {
         self.until("all nodes are up", async || {
             let status = self.status().await;
@@ -279,7 +278,7 @@ impl Stage {
         .await
     }
 
-    /// Waits for something, with patience that ends.
+    /// Waits for a condition, with a timeout.
     pub(crate) async fn until<T>(&self, what: &str, look: impl AsyncFn() -> Option<T>) -> T {
         let looked = async {
             loop {
@@ -293,7 +292,7 @@ impl Stage {
     }
 }
 
-/// Has a host run a member, each time that it is started.
+/// Makes a host run a member each time it starts.
 fn run(sim: &mut turmoil::Sim<'_>, name: String, host: &Rc<MemberHost>) {
     let host = Rc::clone(host);
     sim.host(name, move || {

@@ -1,4 +1,4 @@
-//! Watchers that go from member to member.
+//! Watchers that fail over between members.
 
 use crate::calls::create;
 use crate::play::play;
@@ -12,15 +12,15 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// A watcher hears something every 2 s at least: after so long without a word it goes elsewhere.
+/// A watcher gets a message at least every 2 s. After this much silence it switches members.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// A watcher and what it has been told.
+/// A watcher and the state that it has received.
 #[derive(Debug, Default)]
 struct Watcher {
     alive: BTreeSet<String>,
     deleted: BTreeSet<String>,
-    /// It has been told everything up to here.
+    /// It has received every change up to this revision.
     revision: u64,
 }
 
@@ -38,7 +38,7 @@ impl Watcher {
                     Ok(None) => panic!("member {id} ended the watch without a word"),
                     Err(status) => {
                         let typed = ApiError::from_status(&status);
-                        // Its process may have been killed.
+                        // The member may have been killed.
                         let broken = status.code() == tonic::Code::Unknown
                             || status.code() == tonic::Code::Unavailable;
                         assert!(typed.is_some() || broken, "{status:?}");

@@ -1,4 +1,4 @@
-//! The simulated network behind the seam of the shells, and who has connections open on it.
+//! The simulated network behind the shells' seam, with counts of open connections.
 
 use ashlar_proto::connector::Connector;
 use futures::Stream;
@@ -16,13 +16,13 @@ use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Error};
 use turmoil::net::{TcpListener, TcpStream};
 
-/// The network as one host has it.
+/// One host's view of the network.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Wires(Arc<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    /// By the host at the other end.
+    /// Open connections by remote host.
     open: Mutex<BTreeMap<IpAddr, usize>>,
     received: AtomicU64,
 }
@@ -34,17 +34,17 @@ impl Counts {
 }
 
 impl Wires {
-    /// Connections of gRPC that this host has open, made or accepted.
+    /// Open gRPC connections of this host, outgoing and incoming.
     pub(crate) fn open(&self) -> usize {
         self.0.open().values().sum()
     }
 
-    /// Those to one other host.
+    /// Open connections to one other host.
     pub(crate) fn open_to(&self, host: IpAddr) -> usize {
         self.0.open().get(&host).copied().unwrap_or(0)
     }
 
-    /// Bytes that came over all of them.
+    /// Bytes received over all connections.
     pub(crate) fn received(&self) -> u64 {
         self.0.received.load(Ordering::Relaxed)
     }
@@ -66,7 +66,7 @@ impl Wires {
         Wire { stream, other, counts: Arc::clone(&self.0) }
     }
 
-    /// Makes connections for tonic.
+    /// A connector for tonic.
     fn connector(
         &self,
     ) -> impl tower::Service<Uri, Response = TokioIo<Wire>, Error = io::Error, Future: Send + Unpin>

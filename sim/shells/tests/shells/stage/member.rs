@@ -1,4 +1,4 @@
-//! A host with a member of the control plane: the real one with its real services, disks in memory.
+//! A host with a real control-plane member and its real services, on in-memory disks.
 
 use crate::wires::Wires;
 use ashlar_controlplane::member::{Member, MemberDisks, MemberOptions};
@@ -19,15 +19,15 @@ use tokio_util::sync::CancellationToken;
 
 /// Where every member listens.
 pub(crate) const PORT: u16 = 7_100;
-/// How long what a member has begun may need to end after it.
+/// Time that a member's tasks may need to finish after it stops.
 const AFTER_THE_END: Duration = Duration::from_secs(5);
 
-/// What a member left behind that was told to end.
+/// What a member leaked after a graceful shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Left {
-    /// Tasks that live on.
+    /// Tasks still running.
     pub(crate) tasks: usize,
-    /// Connections that are open.
+    /// Connections still open.
     pub(crate) connections: usize,
 }
 
@@ -83,7 +83,7 @@ impl MemberHost {
         }
     }
 
-    /// A process of it, from its start to its end.
+    /// Runs one process of the member, from start to exit.
     pub(crate) async fn live(&self) -> turmoil::Result {
         let shutdown = CancellationToken::new();
         self.shutdown.replace(shutdown.clone());
@@ -107,17 +107,17 @@ impl MemberHost {
         Ok(())
     }
 
-    /// Tells the process to end in order.
+    /// Requests a graceful shutdown.
     pub(crate) fn end(&self) {
         self.shutdown.borrow().cancel();
     }
 
-    /// What is left of a process that has ended in order.
+    /// What the process leaked after a graceful shutdown.
     pub(crate) fn left(&self) -> Option<Left> {
         self.left.get()
     }
 
-    /// The process was killed: what it had not synced is lost, or some of it.
+    /// Simulates a kill: some or all unsynced data is lost.
     pub(crate) fn lose_unsynced(&self) {
         let mut rng = SeededRng::system();
         self.log.crash(&mut rng);

@@ -1,5 +1,5 @@
-//! A host with a node: its real stream to the control plane, and behind it, in the machine's place,
-//! somebody who adopts at once whatever he is told, says so, and stores nothing.
+//! A host with a node: its real stream to the control plane, and a stub in place of the core that adopts and reports
+//! every configuration at once and stores nothing.
 
 use crate::wires::Wires;
 use ashlar_node::stream::{Control, ControlEvent, keep};
@@ -20,9 +20,9 @@ use tokio::sync::mpsc::{self, error::TrySendError};
 use tokio::time::interval;
 use turmoil::net::TcpListener;
 
-/// Where nodes listen on their two networks: only a member that misses them looks whether they do.
+/// The nodes' ports on their two networks. A member probes them only when a node is silent.
 const PORTS: [u16; 2] = [7_000, 7_001];
-/// How often a node says that it lives.
+/// Heartbeat interval.
 const BEAT: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl NodeHost {
         Self { zone, number, members, folder, wires: Wires::default(), starts: Cell::default() }
     }
 
-    /// A process of it; it never ends by itself.
+    /// Runs one process of the node; it never exits by itself.
     pub(crate) async fn live(&self) -> turmoil::Result {
         self.starts.set(self.starts.get() + 1);
         let me = turmoil::lookup(format!("node-{}", self.number));
@@ -94,11 +94,11 @@ async fn listen(port: u16) -> turmoil::Result {
     }
 }
 
-/// What stands in the machine's place.
+/// The stub that replaces the core.
 struct Machine {
     me: NodeId,
     up: Option<mpsc::Sender<NodeUp>>,
-    /// What the stream has no room for yet.
+    /// Messages waiting for room in the stream.
     waiting: VecDeque<NodeUp>,
     held: BTreeMap<ChunkId, ReplicaReport>,
     term: ControlTerm,
@@ -175,7 +175,7 @@ impl Machine {
         }
     }
 
-    /// Waits until something that waits can be said; for ever if nothing does.
+    /// Waits until a queued message can be sent; for ever if none is queued.
     async fn room(&self) {
         match &self.up {
             Some(up) if !self.waiting.is_empty() => drop(up.reserve().await),
