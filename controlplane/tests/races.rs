@@ -1,7 +1,7 @@
-//! The gate before another zone and the notices of Raft to the member over the lock and the atomics of `shuttle`, which
-//! tries orders of threads by chance: see `node/tests/races.rs` and `docs/testing.md`.
+//! Tests the gate for calls to another zone, and Raft's notifications to the member, under random thread interleavings
+//! from `shuttle`: see `node/tests/races.rs` and `docs/testing.md`.
 //!
-//! With `ASHLAR_NIGHTLY` set a hundred times as many orders.
+//! With `ASHLAR_NIGHTLY` set, tries a hundred times as many interleavings.
 #![allow(dead_code, unreachable_pub, reason = "sources of the crate, of which a part is used here")]
 #![allow(clippy::print_stdout, reason = "what was tried is the product of a test without harness")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "it is a test")]
@@ -44,8 +44,8 @@ fn gate() -> ZoneGate {
     })
 }
 
-/// Callers come and go by every way there is: they end, they drop their pass, they go away while they
-/// wait, they are refused. Never do more run than may, and afterwards every place is free again.
+/// Callers leave in every possible way: they finish, drop their pass, cancel while waiting, or are refused. The
+/// concurrency limit is never exceeded, and every permit is free afterwards.
 fn every_place_comes_back() {
     let (gate, running) = (gate(), Arc::new(AtomicUsize::new(0)));
     let deadline = now() + Duration::from_secs(3_600);
@@ -54,7 +54,7 @@ fn every_place_comes_back() {
             let (gate, running) = (gate.clone(), running.clone());
             shuttle::thread::spawn(move || {
                 if nth % 3 == 2 {
-                    // Asks, looks once, and goes away: it may have been let in just then.
+                    // Polls once and cancels: the caller may have been admitted at that very moment.
                     let mut enter = pin!(gate.enter(deadline));
                     drop(enter.as_mut().poll(&mut Context::from_waker(Waker::noop())));
                     return;
@@ -69,7 +69,7 @@ fn every_place_comes_back() {
         })
         .collect();
     callers.into_iter().for_each(|caller| caller.join().unwrap());
-    // Whoever still holds a place now holds it for ever.
+    // A permit that is still held now has leaked.
     let mut passes = Vec::new();
     for _ in 0..RUNNING_MAX {
         let mut enter = pin!(gate.enter(deadline));
@@ -80,8 +80,8 @@ fn every_place_comes_back() {
     }
 }
 
-/// One thread has news and gives notice, the other one looks whenever a notice comes. However they alternate, it has
-/// seen the last news in the end.
+/// One thread publishes updates and notifies; the other reads on each notification. In every interleaving it ends up
+/// seeing the last update.
 fn no_notice_is_lost() {
     const NEWS: usize = 3;
     let (notice, news) = (Arc::new(Notice::new()), Arc::new(AtomicUsize::new(0)));

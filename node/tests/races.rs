@@ -1,12 +1,12 @@
-//! Orders of threads that a machine seldom tries: the store and the store_events over the locks of `shuttle`.
+//! Rare thread interleavings of the store and its event queue, explored with the locks of `shuttle`.
 //!
-//! `shuttle` runs all threads of a test on one, and at every lock, condition and atomic decides by
-//! chance who goes on; it finds a lost wake-up as a deadlock, and replays what failed. The sources are
-//! those of the crate, compiled once more over another `seam`: nothing is copied or imitated. What
-//! each test covers stands in `docs/testing.md`. Why not `loom`: it tries all orders, which for the whole
-//! store are too many; here some thousands are drawn, of which most differ.
+//! `shuttle` runs all threads of a test on one thread, and picks the next one at random at every lock, condition
+//! variable and atomic. It detects a lost wake-up as a deadlock, and can replay failures. The crate's real sources are
+//! recompiled over another `seam`; nothing is copied or mocked. `docs/testing.md` lists what each test covers. `loom`
+//! is not used because it tries all interleavings, too many for the whole store. These tests sample a few thousand,
+//! most of them distinct.
 //!
-//! A few seconds; with `ASHLAR_NIGHTLY` set a hundred times as many orders.
+//! Takes a few seconds; with `ASHLAR_NIGHTLY` set, tries a hundred times as many interleavings.
 #![allow(
     dead_code,
     unreachable_pub,
@@ -125,7 +125,7 @@ impl Ear {
         self.more.notify_all();
     }
 
-    /// Waits for what must come: a wake-up that is lost on the way is a deadlock.
+    /// Waits for an expected event; a lost wake-up shows as a deadlock.
     fn until(&self, there: impl Fn(&Heard) -> bool) {
         let mut heard = self.heard.lock().unwrap();
         while !there(&heard) {
@@ -156,8 +156,8 @@ fn open(disk: &MemDisk) -> (OpenedStore, Arc<Ear>) {
     (opened, ear)
 }
 
-/// A store that was made, has moved a part of its blocks to their places, and ended in order: what
-/// every order begins with.
+/// The starting point of every interleaving: a store that was created, applied some of its blocks, and shut down
+/// cleanly.
 fn made() -> MemDisk {
     let disk = MemDisk::new();
     let kept = disk.clone();
@@ -181,7 +181,7 @@ fn config() -> shuttle::Config {
     config
 }
 
-/// The block's content at the end, as another process finds it.
+/// The block's final content, as a new process finds it.
 fn found(disk: &MemDisk, block: u32) -> Option<u8> {
     let (opened, ear) = open(disk);
     let range = BlockRange::new(block, 1);
@@ -193,16 +193,16 @@ fn found(disk: &MemDisk, block: u32) -> Option<u8> {
     ear.answer(9)
 }
 
-/// Blocks that the writer goes round in, far from each other.
+/// Widely spaced blocks that the writer cycles through.
 const PLACES: u32 = 8;
 
 const fn place(nth: u32) -> u32 {
     nth % PLACES * 30
 }
 
-/// A writer over several checkpoints, readers and a verification beside it, and the end: what a read
-/// begun after another gives is no older, what it looks at is not overwritten meanwhile, and whatever
-/// was handed over is there afterwards.
+/// A writer runs over several checkpoints, concurrently with readers and a verification, and then the store shuts down.
+/// A later read never returns older data, blocks are not overwritten while being read, and everything appended is there
+/// afterwards.
 fn reads_and_checkpoints(made: &MemDisk) {
     let disk = made.fork();
     let (opened, ear) = open(&disk);
@@ -235,7 +235,7 @@ fn reads_and_checkpoints(made: &MemDisk) {
     let mut last = 0;
     for mark in 2..32_u8 {
         last += 1;
-        // Every fifth is large: it goes to a place of its own.
+        // Every fifth write is large, and so gets newly allocated blocks.
         let count = if mark.is_multiple_of(5) { 16 } else { 3 };
         let record = fill(place(u32::from(mark)), count, mark);
         store.append(&mut vec![(JournalSeq(last), record)]).unwrap();
@@ -247,7 +247,7 @@ fn reads_and_checkpoints(made: &MemDisk) {
     assert_eq!(found(&disk, place(31)), Some(31));
 }
 
-/// The handle is dropped while records are queued and reads are under way: both are finished.
+/// The handle is dropped while records are queued and reads are in flight: both complete.
 fn the_end_finishes_what_was_handed_over(made: &MemDisk) {
     let disk = made.fork();
     let (opened, ear) = open(&disk);
@@ -266,8 +266,8 @@ fn the_end_finishes_what_was_handed_over(made: &MemDisk) {
     assert_eq!(found(&disk, 1), Some(9));
 }
 
-/// The file system has no space for the state of many replicas: the store says so, and its end waits
-/// for nobody. Here no time-out ever passes.
+/// The file system has no space for the state of many replicas: the store reports it, and shutdown does not hang. No
+/// timeout ever fires here.
 fn a_store_without_space_for_its_state_ends(made: &MemDisk) {
     let disk = made.fork();
     let size = |name: &String| disk.open(name, OpenHow::EXISTING).unwrap().size().unwrap();
@@ -285,7 +285,7 @@ fn a_store_without_space_for_its_state_ends(made: &MemDisk) {
     assert!(open(&disk).0.state.len() >= durable);
 }
 
-/// A sync fails somewhere: that is reported once, and the end waits for nobody in vain.
+/// A sync fails at some point: it is reported once, and shutdown does not hang.
 fn a_failed_sync_ends_all_threads(made: &MemDisk, file: &str) {
     let disk = made.fork();
     let (opened, ear) = open(&disk);
@@ -301,7 +301,7 @@ fn a_failed_sync_ends_all_threads(made: &MemDisk, file: &str) {
     assert!(heard.durable < 26, "nothing counts after it");
 }
 
-/// Threads of two stores put in while the machine's task empties the box: nothing is left in it.
+/// Threads of two stores push events while the machine's task drains the queue: no event is left behind.
 fn no_mail_is_lost() {
     let store_events = Arc::new(StoreEvents::default());
     let putters: Vec<_> = (0..2)
@@ -326,8 +326,8 @@ fn no_mail_is_lost() {
     putters.into_iter().for_each(|putter| putter.join().unwrap());
 }
 
-/// Tries so many orders by chance, and a tenth of them by priorities that change at few places, which
-/// finds what needs an unlikely delay of one thread.
+/// Tries the given number of random interleavings, and a tenth of that with priorities that change at a few points,
+/// which finds bugs that need an unlikely delay of one thread.
 fn try_orders(name: &str, orders: usize, body: impl Fn() + Send + Sync + 'static) {
     let orders = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 100 * orders } else { orders };
     let body = Arc::new(body);

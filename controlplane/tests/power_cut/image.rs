@@ -1,4 +1,4 @@
-//! File systems in images, processes that are stopped on them, and copies that are judged.
+//! File system images: suspends a process that writes to one, and checks a copy.
 
 use crate::{FOLDER, SUBJECT, find};
 use ashlar_env::rng::{Rng, SeededRng};
@@ -13,13 +13,13 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Cuts power several times under `subject`; what was lost.
+/// Cuts power several times under `subject`; returns what was lost.
 pub(crate) fn cut_often(subject: &str) -> Vec<String> {
     let cuts = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 250 } else { 6 };
     cut(subject, cuts, usize::MAX)
 }
 
-/// Cuts power until something is lost, a few times at most; what was.
+/// Cuts power until something is lost, at most a few times; returns what was lost.
 pub(crate) fn cut_until_lost(subject: &str) -> Option<String> {
     cut(subject, 6, 1).into_iter().next()
 }
@@ -45,7 +45,7 @@ fn cut(subject: &str, cuts: usize, enough: usize) -> Vec<String> {
     lost
 }
 
-/// Whether a file system can be made and mounted here.
+/// Whether a file system can be created and mounted here.
 pub(crate) fn is_possible() -> bool {
     let dir = folder();
     make(dir.path(), "ext4").is_ok()
@@ -65,8 +65,8 @@ fn make(dir: &Path, file_system: &str) -> Result<Mounted, String> {
     Mounted::new(&image, &dir.join("live"), file_system)
 }
 
-/// One cut: how much was acknowledged and found again, or what is missing; an outer error if it
-/// cannot be tried here.
+/// One cut. Returns how much acknowledged data survived, or what is missing; the outer error means that this host
+/// cannot run it.
 fn cut_once(
     subject: &str,
     file_system: &str,
@@ -94,7 +94,7 @@ struct Mounted(PathBuf);
 impl Mounted {
     fn new(image: &Path, at: &Path, file_system: &str) -> Result<Self, String> {
         std::fs::create_dir_all(at).unwrap();
-        // No periodic commit of ext4's own may do the member's work.
+        // ext4's periodic commit must not hide a missing sync.
         let options = if file_system == "ext4" { "loop,commit=300" } else { "loop,nouuid" };
         run(Command::new("mount").args(["-o", options]).arg(image).arg(at))?;
         Ok(Self(at.to_owned()))
@@ -104,7 +104,7 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         let now = run(Command::new("umount").arg(&self.0));
-        // Something may still be letting go of it.
+        // The mount may still be busy.
         if let Err(e) = now.or_else(|_| run(Command::new("umount").arg("-l").arg(&self.0))) {
             eprintln!("{e}");
         }
@@ -139,7 +139,7 @@ impl Writer {
         Self { child, acknowledged }
     }
 
-    /// Waits for so many acknowledgements, then stops the process where it is.
+    /// Waits for the given number of acknowledgements, then suspends the process.
     fn stop_after(&self, count: u32) -> u32 {
         let mut last = 0;
         while last < count {
@@ -150,11 +150,11 @@ impl Writer {
         }
         let id = Pid::from_raw(i32::try_from(self.child.id()).unwrap());
         kill(id, Signal::SIGSTOP).unwrap();
-        // The signal stops the threads one after the other; one that still ran while the image is
-        // copied would be half before the cut and half after it.
+        // The signal stops the threads one by one. A thread that still ran during the copy would make the image
+        // inconsistent.
         let stopped = waitpid(id, Some(WaitPidFlag::WUNTRACED)).unwrap();
         assert!(matches!(stopped, WaitStatus::Stopped(..)), "{stopped:?}");
-        // What was said before the copy is made counts too.
+        // Acknowledgements printed before the copy count too.
         self.acknowledged.try_iter().last().unwrap_or(last)
     }
 }

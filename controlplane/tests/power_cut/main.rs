@@ -1,14 +1,12 @@
-//! Power cuts under a member of a control plane on a real file system: what it has committed is
-//! there after one, and it starts again.
+//! Power cuts of a control-plane member on a real file system: committed state survives, and the member restarts.
 //!
-//! A zone of one member works in a folder on a file system in an image in memory: Raft's log,
-//! snapshots taken every few entries, applied state in sled. At a random moment its process is
-//! stopped, the image as it is then is copied, the copy mounted and a member started on it. What sat in
-//! the page cache is lost. A control without the fdatasync of its log's segments must lose, or the harness
-//! shows nothing.
+//! A single-member zone runs on a file system in an in-memory image: the Raft log, snapshots taken every few entries,
+//! and applied state in sled. At a random moment its process is stopped, the image is copied, and a member is started
+//! on the mounted copy. This loses the page cache. A negative control without the fdatasync of its log segments must
+//! lose data; otherwise the harness proves nothing.
 //!
-//! Needs the right to mount a loop device; without it the test says so and judges nothing. 6 cuts
-//! (ext4 and xfs in turn), 250 with `ASHLAR_NIGHTLY` set.
+//! Needs permission to mount a loop device; without it the test prints a notice and checks nothing. 6 cuts (alternating
+//! ext4 and xfs), 250 with `ASHLAR_NIGHTLY` set.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -70,8 +68,8 @@ fn copy_folder(from: &Path, to: &Path) {
     }
 }
 
-/// The metadata store is a cache: flipped bits, a cut-off file, nothing left. The log was cut behind
-/// snapshots meanwhile, so that neither alone leads to the state.
+/// The metadata store is a cache, so it may have flipped bits, be truncated or be missing. The log has been compacted,
+/// so neither it nor the snapshot alone yields the state.
 #[test]
 fn a_member_rebuilds_a_damaged_metadata_store_from_snapshot_and_log() {
     const NODES: u32 = 130;
@@ -175,7 +173,7 @@ impl Zone {
         let rng = || Box::new(SeededRng::system());
         let member =
             Member::open(options, disks, rng(), rng()).map_err(|error| error.to_string())?;
-        // The parts of the folder are entries of the folder itself.
+        // Sync the folder itself, to make its entries durable.
         std::fs::File::open(folder).and_then(|folder| folder.sync_all()).unwrap();
         Ok(Self { member, millis: 1_000 })
     }
@@ -198,7 +196,7 @@ impl Zone {
         panic!("the only member never leads");
     }
 
-    /// Commits that there is a node of this number.
+    /// Commits the registration of a node with this number.
     fn register(&mut self, n: u32) {
         let session = SessionKey(n.into());
         let [_, a, b, c] = n.to_be_bytes();

@@ -1,5 +1,4 @@
-//! The zone's API, as clients and operators use it: any member answers, and calls are repeated while there is no
-//! leader.
+//! The zone's API, as clients and operators use it: any member answers, and calls are retried while there is no leader.
 
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
@@ -16,9 +15,9 @@ use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS
 use std::time::Duration;
 use tonic::{Response, Status};
 
-/// For a call with all its repetitions.
+/// Deadline of a call, including its retries.
 const CALL_WITHIN: Duration = Duration::from_secs(600);
-/// For one try: what an attachment may take. Other calls are refused sooner.
+/// Deadline of one attempt: the time that an attach may take. Other calls are refused sooner.
 const TRY_WITHIN: Duration = Duration::from_secs(60);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const COPIES: u32 = 3;
@@ -58,7 +57,7 @@ impl Api {
         asked.await.unwrap()
     }
 
-    /// Reads a volume. That there is none is an answer, too.
+    /// Reads a volume. "Not found" also counts as an answer.
     pub(crate) async fn read(&mut self, volume: &str) {
         let request = v1::GetVolumeRequest { volume: volume.to_owned(), ..Default::default() };
         let asked = self.call(|channel| {
@@ -68,7 +67,7 @@ impl Api {
         asked.await.ok();
     }
 
-    /// Makes a volume of so many chunks. One that cannot have them at once grows to them.
+    /// Creates a volume with the given number of chunks, growing it if they cannot be created at once.
     pub(crate) async fn make(&mut self, volume: &str, chunks: u64) {
         let mut size = chunks.min(CHUNKS_AT_CREATION_MAX);
         self.create(volume, size).await;
@@ -94,7 +93,7 @@ impl Api {
         asked.await.unwrap();
     }
 
-    /// Has a volume grow to so many chunks, or says why it may not.
+    /// Grows a volume to the given number of chunks, or returns the refusal.
     pub(crate) async fn grow(&mut self, volume: &str, chunks: u64) -> Result<(), Status> {
         let request = v1::GrowVolumeRequest {
             volume: volume.to_owned(),
@@ -109,7 +108,7 @@ impl Api {
         asked.await.map(drop)
     }
 
-    /// Attaches a volume: on return its nodes have adopted that.
+    /// Attaches a volume; on return its nodes have adopted the attachment.
     pub(crate) async fn attach(&mut self, volume: &str) {
         let request = v1::AttachVolumeRequest {
             volume: volume.to_owned(),
@@ -140,7 +139,7 @@ impl Api {
         asked.await.unwrap();
     }
 
-    /// The last entry that a member has applied, by its own word.
+    /// The last applied entry, as the member itself reports it.
     pub(crate) async fn applied(&mut self) -> u64 {
         let asked = self.call(|channel| async move {
             let consistency = v1::Consistency::Stale.into();
@@ -151,7 +150,7 @@ impl Api {
     }
 }
 
-/// Whether the same call may succeed later: there is no leader, say, or the growth before is not over.
+/// Whether a retry may succeed, for example because there is no leader or an earlier growth is unfinished.
 fn is_passing(status: &Status) -> bool {
     ApiError::from_status(status).is_none_or(|error| match error.reason {
         Reason::IncorrectState => true,

@@ -1,10 +1,10 @@
-//! A trial of a zone's control plane at its promised size (docs/limits.md): three members, each a process of its own,
-//! and nodes that are simulated.
+//! Tests a zone's control plane at its promised size (docs/limits.md): three members in separate processes, and
+//! simulated nodes.
 //!
-//! Volumes of three replicas are made and grown while a member is away, and attached. A node is lost until all its
-//! chunks do without it, and returns. The leader is killed, the next one is told to end, and both come back. The
-//! largest volume is deleted. Somebody reads a volume and asks for the status all the time. Each step prints what it
-//! took; one that does not end within a generous time fails the test.
+//! Volumes with three replicas are created and grown while a member is down, then attached. A node is down until all
+//! its chunks have dropped it, and returns. The leader is killed, the next one is shut down, and both return. The
+//! largest volume is deleted. An observer continuously reads a volume and the status. Each step prints its cost, and
+//! fails the test if it exceeds a generous timeout.
 //!
 //! 1,200 chunks; a million with `ASHLAR_NIGHTLY=1`, a quarter of that with 4. Any other size:
 //!
@@ -43,14 +43,14 @@ use observer::Observer;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-/// Calls that make or attach volumes at the same time.
+/// Concurrent calls that create or attach volumes.
 const CALLS_AT_ONCE: usize = 16;
-/// One volume in so many is attached.
+/// Every n-th volume is attached.
 const ATTACHED_EACH: usize = 100;
 /// The node that is lost.
 const LOST: u32 = 1;
 
-/// What is asked for.
+/// The requested size.
 #[derive(Clone, Copy, Debug)]
 struct Size {
     chunks: u64,
@@ -66,7 +66,7 @@ impl Size {
             .map(|part| CHUNKS_PER_ZONE_MAX as u64 / part.parse::<u64>().unwrap_or(1).max(1));
         // Just enough volumes for one in a hundred to be attached.
         let chunks = number("ASHLAR_SCALE_CHUNKS").or(nightly).unwrap_or(1_200);
-        // As many as there may be, if they have some ten chunks each.
+        // The maximum number of volumes, provided that each has about ten chunks.
         let volumes = (chunks / 10).min(VOLUMES_MAX as u64);
         let nodes = number("ASHLAR_SCALE_NODES").unwrap_or(12);
         Self {
@@ -76,7 +76,7 @@ impl Size {
         }
     }
 
-    /// How many chunks each volume has: the first one as many as it may have, the others alike.
+    /// Chunks per volume: the maximum for the first one, equal shares for the others.
     fn chunks_of_each(self) -> Vec<u64> {
         let first = (self.chunks / 4 * 3).min(CHUNKS_MAX);
         let (rest, others) = (self.chunks - first, self.volumes - 1);
@@ -84,12 +84,12 @@ impl Size {
         std::iter::once(first).chain((0..others).map(other)).collect()
     }
 
-    /// For each step: much more than it takes.
+    /// A generous timeout for each step.
     fn patience(self) -> Duration {
         Duration::from_secs(60 + self.chunks / 500)
     }
 
-    /// Whether everything is there, and well.
+    /// Whether everything is present and healthy.
     fn is_whole(self, status: &v1::GetStatusResponse) -> bool {
         let chunks = status.chunks.unwrap_or_default();
         let is_made = |volume: &v1::Volume| {
@@ -145,8 +145,8 @@ impl Trial {
         trial
     }
 
-    /// Prints what a step took: its time, the longest waits for a read and for the status, how many terms began (each
-    /// with another leader, or with none), and the memory of the members.
+    /// Prints the cost of a step: its duration, the longest waits for a read and for the status, the number of new
+    /// terms (each with a new leader or none), and the members' memory.
     fn end_step(&mut self, step: &str) {
         let (began, term) = self.step_began;
         self.step_began = (Instant::now(), self.observer.status().term);
@@ -167,7 +167,7 @@ impl Trial {
         follower
     }
 
-    /// Starts a member again. Of a large zone it gets a snapshot, which must not hold up the leader's heartbeats.
+    /// Restarts a member. In a large zone it receives a snapshot, which must not delay the leader's heartbeats.
     async fn catch_up(&mut self, id: u64, step: &str) {
         let applied = self.observer.status().applied_index;
         self.members.start(id);
@@ -233,7 +233,7 @@ impl Trial {
         self.end_step("the node is back, and all its replicas are in sync");
     }
 
-    /// Ends the leader, and has its successor attach a volume, which needs the reports of the nodes.
+    /// Stops the leader, and makes its successor attach a volume, which needs the nodes' reports.
     async fn replace_leader(&mut self, signal: Signal, volume: &str) {
         let (size, leader) = (self.size, self.observer.status().leader);
         self.members.end(leader, signal).await;
@@ -259,7 +259,7 @@ impl Trial {
 
     async fn end(self) {
         println!("simulated nodes, MB (most): {}", memory(std::process::id()));
-        // Whoever still asked would wait in vain.
+        // Stop the callers first: they would get no more answers.
         drop((self.observer, self.nodes));
         self.members.end_all().await;
     }

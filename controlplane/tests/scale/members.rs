@@ -1,4 +1,4 @@
-//! The members of the control plane: processes of their own, which run this very program.
+//! The members of the control plane: child processes that run this test binary.
 
 use crate::address::free_address;
 use ashlar_controlplane::{MemberSettings, run_blocking};
@@ -16,14 +16,14 @@ use tokio::time::timeout;
 /// Tells a process which member it is.
 const CONFIG: &str = "ASHLAR_SCALE_MEMBER";
 const COUNT: u64 = 3;
-/// A member that is told to end keeps its state before.
+/// A member saves its state during a graceful shutdown.
 const ENDS_WITHIN: Duration = Duration::from_secs(300);
 
-/// The process of a member: this test does nothing unless [`Members::start`] begins it.
+/// The process of a member: this test does nothing unless [`Members::start`] launches it.
 #[test]
 fn process() {
     let Some(config) = std::env::var_os(CONFIG) else { return };
-    // However the trial ends, nothing of it stays.
+    // Leave no process behind, however the test ends.
     set_pdeathsig(Signal::SIGKILL).unwrap();
     run_blocking(MemberSettings::load(Path::new(&config)).unwrap()).unwrap();
 }
@@ -44,7 +44,7 @@ impl Members {
         members
     }
 
-    /// Starts a member for the first time, or again. It ends with the thread that calls this.
+    /// Starts or restarts a member. It exits with the calling thread.
     pub(crate) fn start(&mut self, id: u64) {
         let peer = |(id, address): (&u64, &String)| format!("{id} = \"{address}\"");
         let peers: Vec<String> = self.addresses.iter().map(peer).collect();
@@ -67,7 +67,7 @@ impl Members {
         self.processes.insert(id, command.spawn().unwrap());
     }
 
-    /// Ends a member by a signal, and waits for that.
+    /// Stops a member with a signal, and waits for it to exit.
     pub(crate) async fn end(&mut self, id: u64, signal: Signal) {
         let mut process = self.processes.remove(&id).unwrap();
         let pid = i32::try_from(process.id().unwrap()).unwrap();
@@ -76,7 +76,7 @@ impl Members {
         assert!(status.success() || signal == Signal::SIGKILL, "member {id}: {status}");
     }
 
-    /// Ends all that run.
+    /// Stops all running members.
     pub(crate) async fn end_all(mut self) {
         for id in 1..=COUNT {
             self.end(id, Signal::SIGKILL).await;
@@ -92,14 +92,14 @@ impl Members {
         self.addresses.values().cloned().collect()
     }
 
-    /// What each takes of the memory, and the most that it has taken since its start.
+    /// Current and peak memory of each member.
     pub(crate) fn memory(&self) -> String {
         let of = |process: &Child| memory(process.id().unwrap());
         self.processes.values().map(of).collect::<Vec<_>>().join("  ")
     }
 }
 
-/// Resident memory of a process in MB, and in parentheses the most that it was.
+/// Resident memory of a process in MB, with the peak in parentheses.
 pub(crate) fn memory(pid: u32) -> String {
     let text = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let megabytes = |field: &str| {

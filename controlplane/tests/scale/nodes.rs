@@ -1,5 +1,5 @@
-//! Simulated nodes: ports that accept connections, and a stream to the control plane with what a node says on it
-//! (`proto/ashlar/v1/node.proto`). What they hold is in `replicas.rs`.
+//! Simulated nodes: ports that accept connections, and a stream to the control plane with a node's messages
+//! (`proto/ashlar/v1/node.proto`). Their replicas are in `replicas.rs`.
 
 use crate::address::free_address;
 use crate::replicas::Replicas;
@@ -21,17 +21,17 @@ use tokio::time::{interval, sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// So much that no node is ever fuller than another by the measure of the balance.
+/// Large enough that rebalancing never considers one node fuller than another.
 const CAPACITY_BYTES: u64 = 1 << 50;
-/// Messages that wait in the stream, as in that of a node.
+/// Queue length of the stream, as in a real node.
 const UP_MAX: usize = 2;
 const BEAT_EVERY: Duration = Duration::from_millis(300);
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Between two streams.
+/// Delay before reconnecting.
 const REDIAL: Duration = Duration::from_millis(50);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// Which nodes run: what each learns of the others by its beats.
+/// Which nodes run; stands in for what real nodes learn from beats.
 #[derive(Clone, Debug)]
 pub(crate) struct Running(Arc<[AtomicBool]>);
 
@@ -54,7 +54,7 @@ impl Running {
         self.0.iter().all(|runs| runs.load(Ordering::SeqCst))
     }
 
-    /// What a node says of all others: their ports answer, or refuse.
+    /// A node's report on all others: their ports answer or refuse connections.
     fn seen_by(&self, node: u32) -> Vec<v1::PeerEvidence> {
         let path = |runs: bool| {
             let up = path_state::State::Up(path_state::Up {});
@@ -86,13 +86,13 @@ pub(crate) struct Nodes {
     /// Addresses of the control plane.
     members: Vec<String>,
     running: Running,
-    /// How each introduced itself last.
+    /// The last registration of each node.
     registrations: BTreeMap<u32, v1::Registration>,
     processes: BTreeMap<u32, Task<()>>,
 }
 
 impl Nodes {
-    /// So many nodes, all of them running.
+    /// Starts the given number of nodes.
     pub(crate) fn start_all(count: u32, members: Vec<String>) -> Self {
         let registrations = (1..=count).map(|node| (node, registration(node))).collect();
         let running = Running::none_of(count);
@@ -101,7 +101,7 @@ impl Nodes {
         nodes
     }
 
-    /// Starts a node for the first time, or again.
+    /// Starts or restarts a node.
     pub(crate) fn start(&mut self, node: u32) {
         let registration = self.registrations.get_mut(&node).unwrap();
         registration.start += 1;
@@ -110,7 +110,7 @@ impl Nodes {
         self.processes.insert(node, spawn_named("node", life).abort_on_drop());
     }
 
-    /// Ends a node: its stream breaks, its ports refuse.
+    /// Kills a node: its stream breaks, and its ports refuse connections.
     pub(crate) async fn kill(&mut self, node: u32) {
         let process = self.processes.remove(&node).unwrap();
         process.abort();
@@ -132,9 +132,9 @@ fn registration(node: u32) -> v1::Registration {
     }
 }
 
-/// A node's life: finds the leader, stays with it, finds the next one.
+/// A node's main loop: finds the leader, stays connected, finds the next one.
 async fn live(me: v1::Registration, members: Vec<String>, running: Running) {
-    // Whoever tries a port only connects.
+    // Probes only connect, so listening is enough.
     let _primary = TcpListener::bind(&me.primary_address).await.unwrap();
     let _replication = TcpListener::bind(&me.replication_address).await.unwrap();
     let mut replicas = Replicas::new(me.node, running.clone());
@@ -152,7 +152,7 @@ fn channel(member: &str) -> Channel {
     endpoint.connect_timeout(CONNECT_WITHIN).connect_lazy()
 }
 
-/// One stream. Gives the leader's address if it ends with that.
+/// Runs one stream. Returns the leader's address if the stream ends with a redirect.
 async fn session(
     me: &v1::Registration,
     member: &str,
@@ -181,7 +181,7 @@ async fn session(
                         return refusal.metadata.remove("leader_address");
                     }
                 };
-                // Only a leader that has taken the registration says anything.
+                // Only a leader that has accepted the registration sends anything.
                 if !std::mem::replace(&mut is_open, true) {
                     replicas.tell_all();
                 }

@@ -1,5 +1,4 @@
-//! Somebody who reads a volume and asks for the status all the time: how long the answers take, and what the status
-//! says.
+//! An observer that continuously reads a volume and the status, and records the latencies and the last status.
 
 use crate::api::Api;
 use ashlar_env::task::{Task, spawn_named};
@@ -9,9 +8,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Between two reads.
+/// Interval between reads.
 const READ_EVERY: Duration = Duration::from_millis(20);
-/// Between two looks at the status, at least and at most.
+/// Minimum and maximum interval between status calls.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(2);
 
@@ -19,7 +18,7 @@ const LOOK_EVERY_MAX: Duration = Duration::from_secs(2);
 #[derive(Debug, Default)]
 struct Waits {
     longest: Duration,
-    /// Since when somebody waits now.
+    /// Start of the current wait.
     since: Option<Instant>,
 }
 
@@ -41,7 +40,7 @@ impl Clocked {
         answer
     }
 
-    /// The longest wait since this was asked last, the present one included.
+    /// The longest wait since the last call, including the current one.
     fn take_longest(&self) -> Duration {
         let mut waits = self.waits();
         let present = waits.since.map_or(Duration::ZERO, |since| since.elapsed());
@@ -50,7 +49,7 @@ impl Clocked {
 }
 
 pub(crate) struct Observer {
-    /// For how long anything is waited for.
+    /// Timeout of every wait.
     patience: Duration,
     status: watch::Receiver<v1::GetStatusResponse>,
     reads: Clocked,
@@ -75,19 +74,19 @@ impl Observer {
         self.status.borrow()
     }
 
-    /// The longest waits for a read and for the status since this was asked last.
+    /// The longest waits for a read and for the status since the last call.
     pub(crate) fn longest_waits(&self) -> (Duration, Duration) {
         (self.reads.take_longest(), self.looks.take_longest())
     }
 
-    /// Waits until the status says so.
+    /// Waits until the status satisfies the condition.
     pub(crate) async fn until(
         &mut self,
         what: &str,
         is_so: impl Fn(&v1::GetStatusResponse) -> bool,
     ) {
         let is_so = |status: &v1::GetStatusResponse| {
-            // One node at a time is lost here. A new leader that hears the others late would miss many.
+            // Only one node is lost at a time here. A new leader that hears the others late would count many as lost.
             assert!(status.interruption.is_none(), "{}", summary(status));
             is_so(status)
         };
@@ -108,12 +107,12 @@ async fn look(mut api: Api, told: watch::Sender<v1::GetStatusResponse>, looks: C
     loop {
         let began = Instant::now();
         told.send_replace(looks.wait(api.status()).await);
-        // The leader has more to do than this.
+        // Back off, to leave the leader time for other work.
         sleep((began.elapsed() * 4).clamp(LOOK_EVERY, LOOK_EVERY_MAX)).await;
     }
 }
 
-/// What is wrong, without thousands of volumes.
+/// Summarises the problems without listing thousands of volumes.
 fn summary(status: &v1::GetStatusResponse) -> String {
     let node = |node: &v1::Node| (node.id, node.state(), node.replicas, node.primaries);
     let nodes: Vec<_> = status.nodes.iter().map(node).collect();

@@ -1,9 +1,9 @@
-//! What a simulated node holds, and what it says of it.
+//! The replicas of a simulated node, and its reports about them.
 //!
-//! It has no content, so everything is done at once: a configuration is adopted, a term is open, a learner lacks
-//! nothing. As a primary it asks for the changes that a node asks for when another one goes or comes back
-//! (`node/core/src/primary/propose.rs`), and about as often. What the trial has no need for is left out: it looks
-//! for no new homes, and hands nothing over.
+//! The node stores no content, so adopting a configuration, opening a term and filling a learner are instant. As a
+//! primary it proposes the same changes as a real node when a peer leaves or returns
+//! (`node/core/src/primary/propose.rs`), and about as often. It never searches for new replicas or hands over, which
+//! the test does not need.
 //!
 //! Small, because there are millions of them: a replica takes some 60 bytes, and 200 at the primary.
 
@@ -15,10 +15,10 @@ use ashlar_proto::v1::remove_secondary::Reason;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Reports or proposals in one message, as many as of a node.
+/// Reports or proposals per message, as in a real node.
 const TOLD_AT_ONCE_MAX: usize = 1_024;
-/// Chunks that nobody uses for which a primary's node has a silent secondary removed or taken back between two looks
-/// (`QUIET_CHANGES_PER_SECOND` of `node/core/src/machine.rs`).
+/// Idle chunks per scan for which a node proposes to remove or readopt a secondary (`QUIET_CHANGES_PER_SECOND` of
+/// `node/core/src/machine.rs`).
 const QUIET_PER_LOOK: usize = 500;
 
 /// The number of a volume in [`Replicas::volumes`], and the index of the chunk.
@@ -53,13 +53,13 @@ struct Other {
 struct Led {
     elected: u64,
     copies_wanted: usize,
-    /// It was attached: its writes wait for what is missing.
+    /// The volume was attached, so its writes wait for missing replicas.
     in_use: bool,
     others: Vec<Other>,
 }
 
 impl Led {
-    /// What its primary asks for now.
+    /// The change that its primary wants now.
     fn change(&self, running: &Running) -> Option<Change> {
         let find = |role: Role, runs: bool| {
             let is_it = |other: &&Other| other.role == role && running.has(other.node) == runs;
@@ -84,7 +84,7 @@ impl Led {
         Some(Change::ReadoptStale(v1::ReadoptStale { replica: Some(back) }))
     }
 
-    /// Whether nobody waits for a change, so that it has its turn.
+    /// Whether no client waits for the change, so that it is rate-limited.
     const fn is_quiet(&self, change: &Change) -> bool {
         !self.in_use && matches!(change, Change::RemoveSecondary(_) | Change::ReadoptStale(_))
     }
@@ -101,13 +101,13 @@ pub(crate) struct Replicas {
     led: BTreeMap<Chunk, Led>,
     /// Replicas that are to be reported.
     unreported: BTreeSet<Chunk>,
-    /// Chunks of which a change is wanted.
+    /// Chunks that need a change.
     wanting: BTreeSet<Chunk>,
-    /// Those of them for which it is to be proposed, or proposed again.
+    /// Those whose change is due to be proposed, or proposed again.
     unproposed: BTreeSet<Chunk>,
-    /// Reports have their turn next, not proposals.
+    /// Whether the next message carries reports instead of proposals.
     reports_next: bool,
-    /// All nodes ran at the last look.
+    /// Whether all nodes were running at the last scan.
     all_ran: bool,
 }
 
@@ -129,13 +129,13 @@ impl Replicas {
         }
     }
 
-    /// Another leader listens: it has to be told everything.
+    /// A new leader needs a report of everything.
     pub(crate) fn tell_all(&mut self) {
         self.unreported = self.held.keys().copied().collect();
         self.unproposed.clone_from(&self.wanting);
     }
 
-    /// Proposals may be lost: once all of them were made, they are made again.
+    /// Proposals may be lost, so they are repeated once all have been sent.
     pub(crate) fn propose_again(&mut self) {
         if self.unproposed.is_empty() {
             self.unproposed.clone_from(&self.wanting);
@@ -169,7 +169,7 @@ impl Replicas {
         }
     }
 
-    /// Notes a chunk of which this node is the primary, and asks at once for what it wants.
+    /// Records a chunk of which this node is the primary, and immediately proposes any change that it needs.
     fn lead(&mut self, chunk: Chunk, config: &v1::ChunkConfig) {
         let others = replicas(config).filter(|(_, replica)| replica.node != self.me);
         let other = |(role, replica): (Role, &v1::ReplicaId)| Other {
@@ -190,7 +190,7 @@ impl Replicas {
         self.led.insert(chunk, led);
     }
 
-    /// Erases a replica of a deleted volume, and reports that, also if it has done so before.
+    /// Erases a replica of a deleted volume and reports it, even if it was already erased.
     pub(crate) fn erase(&mut self, order: &v1::EraseReplica) {
         let (Some(id), Some(replica)) = (&order.chunk, &order.replica) else { return };
         let chunk = (self.number(&id.volume), id.index);
@@ -200,7 +200,7 @@ impl Replicas {
         self.led.remove(&chunk);
     }
 
-    /// Looks for chunks of which a replica has gone with its node, or come back. Due once a second.
+    /// Scans for chunks with a replica whose node has left or returned. Call once a second.
     pub(crate) fn look_around(&mut self) {
         let all_ran = std::mem::replace(&mut self.all_ran, self.running.has_all());
         if all_ran && self.all_ran {
@@ -214,7 +214,7 @@ impl Replicas {
             let Some(change) = led.change(&self.running) else { continue };
             if led.is_quiet(&change) {
                 if quiet == QUIET_PER_LOOK {
-                    // The rest has its turn at the next look, though all nodes may run again.
+                    // The rest is handled in the next scan, even if all nodes are running again.
                     self.all_ran = false;
                     continue;
                 }
@@ -225,12 +225,12 @@ impl Replicas {
         }
     }
 
-    /// Whether there is anything to say.
+    /// Whether there is anything to send.
     pub(crate) fn has_news(&self) -> bool {
         !self.unreported.is_empty() || !self.unproposed.is_empty()
     }
 
-    /// The next message. Reports and proposals take turns: somebody may wait for either.
+    /// The next message. Reports and proposals alternate, because a client may wait for either.
     pub(crate) fn say(&mut self) -> Option<Message> {
         self.reports_next = !self.reports_next;
         if self.reports_next {
@@ -293,7 +293,7 @@ impl Replicas {
         v1::ChunkId { volume: self.volumes[volume as usize].to_string(), index }
     }
 
-    /// The number of a volume, a new one if it has none.
+    /// The number of a volume; assigns one if necessary.
     fn number(&mut self, volume: &str) -> u32 {
         if let Some(number) = self.numbers.get(volume) {
             return *number;

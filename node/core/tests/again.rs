@@ -1,4 +1,4 @@
-//! A change that was proposed in vain is proposed again ever more rarely, unless a client may wait for it.
+//! A refused change is proposed again with backoff, unless a client may be waiting for it.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -15,7 +15,7 @@ use std::time::Duration;
 /// Proposals in ten seconds without backoff: there is one every 200 ms.
 const WITHOUT_BACKOFF: usize = 48;
 
-/// Time passes, while these peers beat. Gives what is proposed, and after how many milliseconds.
+/// Advances time while these peers beat. Returns each proposal with its time in milliseconds.
 fn pass(hands: &mut Hands, millis: u64, beating: &[u32]) -> Vec<(u64, Change)> {
     let mut proposed = vec![];
     for tick in 1..=millis / 50 {
@@ -43,7 +43,7 @@ fn without_3(epoch: u64) -> ChunkConfig {
     ChunkConfig { in_sync: vec![replica(1), replica(2)], stale: vec![left(3)], ..config(epoch) }
 }
 
-/// Node 3 has left and is there again. The control plane does not let it be filled.
+/// Node 3 left and is back. The control plane refuses to refill it.
 fn refused() -> Hands {
     let mut hands = serving(config(1));
     adopts(&mut hands, without_3(2));
@@ -63,7 +63,7 @@ fn a_change_that_is_refused_is_proposed_again_ever_more_rarely() {
     assert!(waits.max() <= Some(5_050), "it may be granted by now: {times:?}");
 }
 
-/// When the longest wait of a minute begins.
+/// When the longest wait of a minute starts.
 fn long_wait() -> u64 {
     let proposed = pass(&mut refused(), 60_000, &[2, 3]);
     let waits = proposed.iter().zip(proposed.iter().skip(1));
@@ -72,7 +72,7 @@ fn long_wait() -> u64 {
     begins
 }
 
-/// A node that waits since then.
+/// A node that has just started that wait.
 fn waiting(begins: u64) -> Hands {
     let mut hands = refused();
     pass(&mut hands, begins + 500, &[2, 3]);
@@ -138,7 +138,7 @@ fn a_removal_that_a_client_waits_for_has_no_backoff() {
     }
 }
 
-/// Clients may wait for that without having come here, and volumes that are being created.
+/// Clients that have not connected yet may be waiting for it, as may volumes that are being created.
 #[test]
 fn a_removal_that_the_opening_of_a_term_waits_for_has_no_backoff() {
     let (mut hands, _) = Hands::with(1, config(1));
@@ -162,7 +162,7 @@ fn writes_wait_for_the_first_replica_that_is_taken_back_and_not_for_the_next_one
     let first = pass(&mut hands, 10_000, &[2, 3]);
     assert!(first.iter().all(|(_, change)| *change == taken_back(2)), "{first:?}");
     assert!(first.len() >= WITHOUT_BACKOFF, "{first:?}");
-    // It is filled now, and the disk here takes its time.
+    // Node 2 is being filled now, and the local disk is slow.
     adopts(&mut hands, one_left(3, vec![replica(2)]));
     hands.tick_after(Duration::from_millis(50));
     hands.sync();
@@ -173,7 +173,7 @@ fn writes_wait_for_the_first_replica_that_is_taken_back_and_not_for_the_next_one
     let next = pass(&mut hands, 20_000, &[2, 3]);
     assert!(next.iter().all(|(_, change)| *change == taken_back(3)), "{next:?}");
     assert!((4..=30).contains(&next.len()), "in 20 s: {next:?}");
-    // Without room it may never be in sync: then the next one is the first.
+    // Without space it may never get in sync, so the next replica takes priority.
     let mut without_room = 0;
     for _ in 0..80 {
         let full = DataMessage::Beat {
@@ -206,7 +206,7 @@ fn a_promotion_has_no_backoff() {
     assert!(proposed.len() >= WITHOUT_BACKOFF, "{proposed:?}");
 }
 
-/// Node 2 lives, and node 1 does not reach it. Two have to be in sync, so it stays until there is a third one.
+/// Node 2 is alive but unreachable from node 1. Two replicas must be in sync, so it stays until a third one is.
 #[test]
 fn a_removal_that_is_refused_keeps_no_promotion_back_and_is_proposed_as_often_as_before() {
     let mut hands = with_filled_learner();
@@ -220,13 +220,13 @@ fn a_removal_that_is_refused_keeps_no_promotion_back_and_is_proposed_as_often_as
     let (removals, promotions) = (times(removes), times(promotes));
     assert!(removals.len() >= WITHOUT_BACKOFF, "{removals:?}");
     assert!(promotions.len() >= WITHOUT_BACKOFF, "{promotions:?}");
-    // The control plane judges the newest proposal for a chunk.
+    // The control plane evaluates only the newest proposal for a chunk.
     let apart =
         proposed.iter().zip(proposed.iter().skip(1)).map(|((one, _), (next, _))| next - one);
     assert!(apart.min() >= Some(100), "{proposed:?}");
 }
 
-/// After the loss of a node tens of thousands of chunks have their turn, so each is looked at every few ticks.
+/// After a node loss, tens of thousands of chunks are queued, so each is visited only every few ticks.
 #[test]
 fn a_removal_that_is_refused_keeps_no_promotion_back_where_both_are_due_each_time() {
     let mut hands = with_filled_learner();
@@ -253,7 +253,7 @@ fn a_removal_that_is_refused_keeps_no_replica_back_that_returns() {
     assert!((9..=60).contains(&returns), "nobody waits: {proposed:?}");
 }
 
-/// After the loss of two nodes there are tens of thousands of them.
+/// After the loss of two nodes there are tens of thousands of such chunks.
 #[test]
 fn chunks_that_are_refused_together_are_not_proposed_again_together() {
     let of = |uuid| {

@@ -1,5 +1,4 @@
-//! Ticks look at replicas that have something to do, and at no others. What a replica waits for still comes in time,
-//! however long it has rested.
+//! Ticks visit only replicas that have work. A replica's timers still fire on time, however long it has been idle.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -16,7 +15,7 @@ use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// Ticks for so long, while these peers beat. Returns what was sent.
+/// Ticks for the given time, while these peers beat. Returns what was sent.
 fn pass(hands: &mut Hands, millis: u64, beating: &[u32]) -> Vec<(NodeId, DataMessage)> {
     let mut sent = vec![];
     for _ in 0..millis / 50 {
@@ -28,7 +27,7 @@ fn pass(hands: &mut Hands, millis: u64, beating: &[u32]) -> Vec<(NodeId, DataMes
     sent
 }
 
-/// Nobody has used the node's replica for a minute.
+/// The node's replica has been idle for a minute.
 fn rested(mut hands: Hands) -> Hands {
     pass(&mut hands, 60_000, &[1, 2, 3, 4]);
     let before = hands.core.looks();
@@ -38,7 +37,7 @@ fn rested(mut hands: Hands) -> Hands {
     hands
 }
 
-/// Nobody uses the node's twenty thousand volumes. Each has one chunk, and no other replica of it.
+/// A node with twenty thousand idle volumes, each with one chunk and a single replica.
 fn with_idle_primaries() -> Hands {
     let mut found = DurableState::default();
     let alone =
@@ -71,7 +70,7 @@ fn a_tick_looks_at_none_of_twenty_thousand_idle_primaries() {
     assert!((1..6).contains(&looks), "{looks} looks for one write");
 }
 
-/// After a failure of their network all clients come back within a moment.
+/// After a network failure, all clients reconnect at once.
 #[test]
 fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
     let mut hands = with_idle_primaries();
@@ -87,7 +86,7 @@ fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
     assert_eq!(hands.core.looks() - before, 20, "one as it comes, and one as it goes");
 }
 
-/// After a failure of the node's network all peers come back within a moment.
+/// After a failure of the node's network, all peers reconnect at once.
 #[test]
 fn a_peer_that_comes_and_goes_costs_no_look_at_chunks_that_it_has_no_replica_of() {
     let mut hands = with_idle_primaries();
@@ -150,7 +149,7 @@ fn nth(index: u32) -> ChunkId {
     ChunkId { index: ChunkIndex(index), ..chunk() }
 }
 
-/// Node 1 leads so many chunks with these secondaries, and has found that node 3 is gone.
+/// Node 1 is primary of this many chunks with these secondaries, and has detected that node 3 is gone.
 fn without_node_3(chunks: u32, secondaries: &[u32], serves: bool) -> Hands {
     let in_sync: Vec<_> = [1].iter().chain(secondaries).copied().map(replica).collect();
     let mut found = DurableState::default();
@@ -183,7 +182,7 @@ fn without_node_3(chunks: u32, secondaries: &[u32], serves: bool) -> Hands {
     hands
 }
 
-/// Few replicas of a node leave at a time while nobody waits for that.
+/// Removals that no client waits for are made only a few at a time.
 #[test]
 fn a_removal_that_a_client_waits_for_does_not_wait_for_hundreds_of_others() {
     for (secondaries, most) in [(&[2, 3][..], 200), (&[3], 300)] {
@@ -217,7 +216,7 @@ fn chunks_that_are_down_to_their_last_replica_wait_for_no_restart() {
     assert!(without_node_3(300, &[3], true).proposed.len() > 200);
 }
 
-/// Otherwise the more messages come, the longer ticks take, and the more come meanwhile.
+/// Otherwise more messages would make ticks longer, during which still more messages would arrive.
 #[test]
 fn messages_for_thousands_of_chunks_that_nobody_uses_do_not_make_a_tick_longer() {
     let mut hands = without_node_3(2_500, &[2, 3], false);
@@ -313,7 +312,7 @@ fn a_configuration_is_sent_again_over_a_new_connection_only_if_it_may_be_lacking
     assert!(sends_config(&hands.tick_after(TICK)));
 }
 
-/// Its store has lost records. Without the configuration it could not tell the control plane that it lacks the replica.
+/// Its store has lost records. It needs the configuration to report the missing replica to the control plane.
 #[test]
 fn a_secondary_that_does_not_know_the_chunk_any_more_is_sent_the_configuration_once() {
     let mut hands = rested(serving(config(1)));
@@ -372,7 +371,7 @@ fn a_secondary_confirms_another_primary_as_soon_as_the_former_one_has_no_lease()
     assert!(answers(&pass(&mut hands, 150, &[])));
 }
 
-/// After the loss of a node every chunk waits for something. A tick that looked at all would leave no time for messages.
+/// After a node loss every chunk waits for something. A tick that visited all would leave no time for messages.
 #[test]
 fn a_tick_looks_at_few_of_twenty_thousand_that_wait_and_at_those_with_clients_each_time() {
     let mut found = DurableState::default();
@@ -383,7 +382,7 @@ fn a_tick_looks_at_few_of_twenty_thousand_that_wait_and_at_those_with_clients_ea
             config: ChunkConfig { chunk, ..config(1) },
         });
     }
-    // Nobody answers the primaries.
+    // The primaries get no answers.
     let (mut hands, _) = Hands::new(1, 1, found);
     pass(&mut hands, 3_000, &[]);
     hands.client_says(write(1, 1, block(0, 1)));

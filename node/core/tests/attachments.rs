@@ -1,4 +1,4 @@
-//! An attachment that has ended: nothing is acknowledged to its client any more (design.md 4.8).
+//! After an attachment ends, nothing more is acknowledged to its client (design.md 4.8).
 
 use crate::common::{
     block, chunk, config, is_done, lsn, order, replica, serving, stamp, term, write,
@@ -7,7 +7,7 @@ use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, Refusal, Stamp};
 use ashlar_types::{ChunkConfig, Generation, NodeId, RequestId, SessionId};
 
-/// The number of the newer generation that a client is told of.
+/// The newer generation that is reported to a client.
 fn told(sent: &[(NodeId, DataMessage)], request: u64) -> Option<Generation> {
     sent.iter().find_map(|(_, message)| match message {
         DataMessage::Refused { id, refusal: Refusal::WrongGeneration { current } } => {
@@ -26,7 +26,7 @@ fn a_primary_that_hears_of_a_newer_attachment_late_acknowledges_nothing_of_the_f
     let mut sent = hands.feed(order(ControlDown::Configs(vec![newer])));
     assert_eq!(told(&sent, 7), Some(Generation(2)));
     sent.clear();
-    // The write has its place: the secondaries take it under the new epoch.
+    // The write already has an LSN: the secondaries accept it under the new epoch.
     for peer in [2, 3] {
         sent.extend(hands.ack(peer, lsn(term(1, 1), 1)));
     }

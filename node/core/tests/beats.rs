@@ -1,4 +1,4 @@
-//! The half of a node that beats, and what the data core makes of it.
+//! The beat core of a node, and how the data core uses its output.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
@@ -26,7 +26,7 @@ fn beat_behind(behind_millis: u32) -> DataMessage {
     DataMessage::Beat { number: 1, adopted, short_of_space, has_control: false, behind_millis }
 }
 
-/// The beats of node 1, which began at 1 s, and what they do with an input.
+/// The beat core of node 1, started at 1 s, with helpers to feed it input.
 struct Beats(BeatCore);
 
 impl Beats {
@@ -66,13 +66,13 @@ fn a_beat_says_for_how_long_the_data_core_has_not_moved() {
     assert_eq!(behind(&beats.take(1_150, BeatInput::Tick)), Some(10));
     assert_eq!(behind(&beats.take(1_200, BeatInput::Tick)), None, "too early");
     assert_eq!(behind(&beats.take(1_900, BeatInput::Tick)), Some(760));
-    // Told late: that it moved then is all that is known.
+    // The progress report arrives late: it proves only that the data core was running at that earlier time.
     beats.order(2_000, moved(at(1_150)));
     assert_eq!(behind(&beats.take(2_050, BeatInput::Tick)), Some(900));
 }
 
-/// What the beats say of their only path after 16 s in which each was answered by the `behind`th one after it, and so
-/// many packets of a hundred were sent again.
+/// The reported quality of the only path after 16 s in which each answer lagged by `behind` beats and `resent_percent`
+/// of the packets were retransmitted.
 fn quality_after(behind: u64, resent_percent: u32) -> Option<PoorPath> {
     let mut beats = Beats::new();
     let mut said = vec![];
@@ -103,7 +103,7 @@ fn answers_that_come_late_and_packets_that_are_lost_are_told_of_a_path() {
     assert_eq!((slow.round_trip_millis, slow.lost_permille), (450, 0));
     let lossy = quality_after(0, 2).unwrap();
     assert_eq!((lossy.round_trip_millis, lossy.lost_permille), (0, 20));
-    // Only the last eight beats are remembered: it took a second at least.
+    // Only the last eight beats are remembered, so the round trip is known only to be at least a second.
     assert_eq!(quality_after(10, 0).unwrap().round_trip_millis, 1_050);
 }
 
@@ -140,7 +140,7 @@ fn an_exception_is_in_force_with_its_order_and_names_the_end_of_the_last_grant()
         ),
         "{answered:?}"
     );
-    // Nothing was granted by this process, but what the one before granted is not known.
+    // This process has granted nothing, but the grants of its predecessor are unknown.
     let mut young = Beats::new();
     let told = young.order(1_100, except(1, 2));
     let news = BeatNews::Excepted { number: 1, chunk: chunk(), until: at(1_500) };
@@ -154,7 +154,7 @@ fn a_secondary_whose_data_core_stands_still_is_proposed_for_removal_although_it_
         hands.tick_after(Duration::from_millis(150));
         hands.peer_says(2, beat_behind(0));
         hands.peer_says(3, beat_behind(beats * 150));
-        // Its thread answers too, which proves no more.
+        // Its beat thread also answers, which proves nothing more.
         let (number, start, clock) = (u64::from(beats), StartNumber(1), Time::ZERO);
         let (granted, except) = (true, vec![]);
         let answer = DataMessage::BeatReply { number, start, clock, granted, except };
@@ -182,7 +182,7 @@ impl Alone {
         alone
     }
 
-    /// Whether an adoption is confirmed by it; all records become durable.
+    /// Returns whether the input leads to a confirmed adoption. All records become durable.
     fn feed(&mut self, now: u64, input: NodeInput) -> bool {
         let mut confirmed = false;
         let mut inputs = vec![input];
@@ -258,7 +258,7 @@ fn exceptions_that_are_too_many_for_one_answer_leave_nothing_granted() {
     assert_eq!(granted(&beats.frame(1_000, beat_behind(0))), Some((true, 64)));
     beats.order(1_000, except(64));
     assert_eq!(granted(&beats.frame(1_000, beat_behind(0))), Some((false, 64)));
-    // The holder has adopted the epoch of one: there is room again.
+    // The lease holder has adopted the epoch of one chunk, which makes room again.
     let settled = vec![(chunk(), epoch)];
     let beat = DataMessage::Beat {
         number: 2,

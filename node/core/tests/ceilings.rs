@@ -1,4 +1,4 @@
-//! What a node sends over a network whose capacity it knows: data has a ceiling, and nothing small waits for it.
+//! Sending over a network of known bandwidth: data has a ceiling, and small messages never queue behind it.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -43,7 +43,7 @@ fn write_many(hands: &mut Hands, count: u64) -> Sent {
     sent
 }
 
-/// The time between two ticks passes; both secondaries beat.
+/// Advances time by one tick; both secondaries beat.
 fn tick(hands: &mut Hands) -> Sent {
     let mut sent = hands.tick_after(TICK);
     for peer in [2, 3] {
@@ -90,7 +90,7 @@ fn data_takes_four_fifths_of_a_network_and_no_more_in_any_second() {
 #[test]
 fn what_is_small_waits_behind_data_of_its_own_chunk_alone() {
     let mut hands = on_a_network_with_a_ceiling();
-    // Node 2 leads another chunk, and opens its term while writes wait for it.
+    // Node 2 is primary of another chunk, and opens its term while writes to it are queued.
     let chunk = ChunkId { index: ChunkIndex(1), ..chunk() };
     let other = ChunkConfig { chunk, primary: replica(2), ..config(1) };
     hands.feed(order(ControlDown::Configs(vec![other.clone()])));
@@ -103,7 +103,7 @@ fn what_is_small_waits_behind_data_of_its_own_chunk_alone() {
     let is_answer = |message: &DataMessage| matches!(message, DataMessage::Collected { .. });
     assert!(answers.iter().any(|(to, message)| to.0 == 2 && is_answer(message)));
     sent.extend(answers);
-    // After half a second without an answer it is asked how far it has read: that means all that was sent before.
+    // After half a second without an answer, node 2 is asked how far it has read. That covers everything sent before.
     sent.extend(ticks(&mut hands, 20));
     let question = sent
         .iter()
@@ -139,7 +139,7 @@ fn another_configuration_does_not_wait_behind_data_of_the_former_one() {
     assert_eq!(mirrored(&sent, 3), [0; 0], "it would refuse what was written before");
 }
 
-/// Node 2 has on stable media what it is sent, and node 3 acknowledges nothing.
+/// Node 2 makes everything that it receives durable; node 3 acknowledges nothing.
 fn only_node_2_answers(hands: &mut Hands, count: usize) {
     for _ in 0..count {
         if let Some(last) = mirrored(&tick(hands), 2).last() {
@@ -159,7 +159,7 @@ fn nobody_is_slow_while_data_waits_here_for_its_turn() {
     assert!(!hands.proposed.is_empty(), "all has left long ago");
 }
 
-/// Node 1 leads another chunk as well, where so much is written that data waits for ten seconds.
+/// Node 1 is also primary of another chunk, with enough writes to queue data for ten seconds.
 fn another_chunk_is_written(hands: &mut Hands) {
     let chunk = ChunkId { index: ChunkIndex(1), ..chunk() };
     hands.feed(order(ControlDown::Configs(vec![ChunkConfig { chunk, ..config(1) }])));
@@ -189,7 +189,7 @@ fn a_replica_whose_disk_hangs_is_slow_while_data_of_other_chunks_waits_for_its_n
     hands.sync();
     assert!(mirrored(&tick(&mut hands), 3).contains(&1), "each chunk has its turn");
     hands.ack(2, lsn(term(1, 1), 1));
-    // A second, and the time that 39 MB may take on a slow network.
+    // One second, plus the time that 39 MB may take on a slow network.
     ticks(&mut hands, 130);
     assert!(!mirrored(&tick(&mut hands), 3).is_empty(), "nothing waits");
     let is_slow = |change: &Change| match change {
@@ -220,7 +220,7 @@ fn a_learner_is_sent_copies_while_writes_wait_for_room() {
     another_chunk_is_written(&mut hands);
     let base = Lsn::opening(term(1, 1));
     hands.ack_of(3, base, Some(base));
-    // First the store says where there is data.
+    // First the store reports which blocks have data.
     let mut sent = answer_reads_with_data(&mut hands);
     sent.extend(answer_reads_with_data(&mut hands));
     sent.extend(tick(&mut hands));
@@ -232,7 +232,7 @@ fn a_learner_is_sent_copies_while_writes_wait_for_room() {
 
 #[test]
 fn content_that_a_primary_asks_for_again_while_it_waits_is_sent_once() {
-    // 64 KiB take longer than what may leave at once.
+    // 64 KiB exceed the allowed burst.
     let timing = NodeTiming { primary_bytes_per_second: CAPACITY / 8, ..NodeTiming::default() };
     TIMING.set(Some(timing));
     let (chunk, epoch, term, range) = (chunk(), Epoch(1), term(1, 1), BlockRange::new(0, 16));

@@ -1,4 +1,4 @@
-//! Copies give way to requests at both of their ends, and keep to the rate of the zone (`src/copy_pace.rs`).
+//! Copies yield to requests on both source and target, and respect the zone's rate (`src/copy_pace.rs`).
 
 use crate::common::{Hands, TIMING, beat, block, chunk, config, order, replica, serving, write};
 use ashlar_node_core::{NodeInput, NodeTiming};
@@ -10,10 +10,10 @@ use std::time::Duration;
 const BLOCK: u64 = 4096;
 const BLOCKS: u32 = 128;
 const STEP: Duration = Duration::from_millis(10);
-/// Requests in a step that load a node fully.
+/// Requests per step that fully load a node.
 const REQUESTS: u64 = 40;
 
-/// What happens beside the fill.
+/// Conditions during the fill.
 #[derive(Clone, Copy, Default)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a circumstance of its own")]
 struct Scene {
@@ -21,9 +21,9 @@ struct Scene {
     target_is_busy: bool,
     zone_blocks: u64,
     has_one_replica: bool,
-    /// The other one of two replicas is silent, and a write waits for it.
+    /// The second of two replicas is silent, and a write waits for it.
     is_cut_off: bool,
-    /// The learner hears nothing for a moment, while more is written than it may lag.
+    /// The learner briefly receives nothing, while writes exceed its allowed lag.
     is_outrun: bool,
 }
 
@@ -39,7 +39,7 @@ fn relay(
     answers
 }
 
-/// A step of a node. Its requests are of an old epoch: they are refused, but count.
+/// One step of a node. Its requests have an old epoch: they are refused, but count as load.
 fn step(hands: &mut Hands, peers: &[u32], is_busy: bool) -> Vec<(NodeId, DataMessage)> {
     let mut sent: Vec<_> = peers.iter().flat_map(|peer| hands.peer_says(*peer, beat())).collect();
     for id in (0..REQUESTS).filter(|_| is_busy) {
@@ -49,7 +49,7 @@ fn step(hands: &mut Hands, peers: &[u32], is_busy: bool) -> Vec<(NodeId, DataMes
     sent
 }
 
-/// Writes that the replicas in sync commit, and that do not reach the learner.
+/// Writes that the in-sync replicas commit but that do not reach the learner.
 fn write_ahead(source: &mut Hands) {
     for id in 0..8 {
         source.client_says(write(id, 2, block(0, 1)));
@@ -59,7 +59,7 @@ fn write_ahead(source: &mut Hands) {
     }
 }
 
-/// Blocks that node 1 sends its learner in two seconds, where a node that is fully loaded copies 8 a second.
+/// Blocks that node 1 sends to its learner in two seconds; a fully loaded node copies 8 per second.
 fn copied(scene: Scene) -> u32 {
     TIMING.set(Some(NodeTiming {
         copy_bytes_per_second_min: 8 * BLOCK,
@@ -87,7 +87,7 @@ fn copied(scene: Scene) -> u32 {
             write_ahead(&mut source);
         }
         sent.extend(step(&mut source, peers, scene.source_is_busy));
-        // A survey that fails has every block read.
+        // If the survey fails, every block is read.
         for (ticket, _) in
             source.reads.extract_if(.., |(_, range)| range.count > 1).collect::<Vec<_>>()
         {

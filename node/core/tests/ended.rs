@@ -1,5 +1,5 @@
-//! Notes of erased replicas go once the control plane says that their volume has ended, and never before. One stays for
-//! the volume.
+//! Records of erased replicas are dropped only once the control plane reports that their volume has ended. One record
+//! remains for the volume.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const HEARTBEAT: Duration = Duration::from_millis(300);
 
-/// Node 2 with a stream, and a replica erased.
+/// Node 2 with a stream and an erased replica.
 fn erased() -> Hands {
     let (mut hands, _) = following();
     hands.feed(NodeInput::ControlUp);
@@ -22,7 +22,7 @@ fn erased() -> Hands {
     hands
 }
 
-/// Heartbeats for so long.
+/// Sends heartbeats for the given time.
 fn pass(hands: &mut Hands, time: Duration) {
     let end = hands.now + time;
     while hands.now < end {
@@ -95,7 +95,7 @@ fn a_volume_that_has_ended_does_not_come_back_after_a_restart() {
     let (mut hands, _) = Hands::new(2, 2, checkpoint);
     hands.link_up(1, 1);
     assert!(!comes_back(&mut hands), "by a primary that was away");
-    // A control plane that was rescued, and does not know that the volume was deleted, asks for all of its chunks.
+    // A rescued control plane that does not know of the deletion asks for all chunks of the volume.
     let mut out = NodeOutbox::default();
     let asked = order(ControlDown::TellConfigs(vec![chunk(), second]));
     hands.core.handle(hands.now, asked, &mut out);
@@ -105,7 +105,7 @@ fn a_volume_that_has_ended_does_not_come_back_after_a_restart() {
     });
     let gone = |chunk| HeldConfig { chunk, config: None, erased: true };
     assert_eq!(told, Some(vec![gone(chunk()), gone(second)]));
-    // It is not asked about again.
+    // The node does not ask about the volume again.
     hands.feed(NodeInput::ControlUp);
     pass(&mut hands, Duration::from_secs(30));
     assert_eq!(hands.noted, []);

@@ -1,6 +1,6 @@
-//! What is left of a replica that was erased: the epochs that it refused stay refused. Found by
-//! `model/`: otherwise an old primary that sleeps through a retirement finds its secondary again,
-//! empty and willing, and acknowledges beside the new one.
+//! An erased replica keeps refusing the epochs that it refused before. Found by `model/`: otherwise an old primary that
+//! is paused during a retirement finds its secondary empty and willing, and acknowledges writes alongside the new
+//! primary.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use ashlar_types::{
     ChunkConfig, ChunkId, ChunkIndex, Epoch, Incarnation, NodeId, ReplicaId, VolumeId,
 };
 
-/// Node 2 was a secondary of node 1, has taken over in epoch 2, and was retired and erased later.
+/// Node 2 was a secondary of node 1, took over in epoch 2, and was later retired and erased.
 fn erased() -> Hands {
     let (mut hands, _) = following();
     let elected = ChunkConfig {
@@ -30,7 +30,7 @@ fn erased() -> Hands {
     hands
 }
 
-/// The primary of epoch 1 wakes in a new process and opens a term.
+/// The primary of epoch 1 restarts and opens a term.
 fn old_primary_collects(hands: &mut Hands) {
     let collect = DataMessage::Collect { config: Box::new(config(1)), term: term(1, 2) };
     let mut sent = hands.peer_says(1, collect);
@@ -48,7 +48,7 @@ fn an_erased_replica_is_not_brought_back_by_an_older_configuration() {
     assert!(hands.core.durable(chunk()).is_none());
 }
 
-/// What nobody may bring back: the replica under its own name, by whatever configuration.
+/// No configuration may recreate the replica under its old identity.
 fn stays_erased(hands: &mut Hands, by: ChunkConfig) {
     let collect = DataMessage::Collect { config: Box::new(by.clone()), term: term(1, 2) };
     let mut sent = hands.peer_says(1, collect);
@@ -87,13 +87,13 @@ fn the_confirmation_of_an_erasure_waits_until_it_is_durable() {
     assert_eq!(hands.erasures, 0);
     hands.sync();
     assert_eq!(hands.erasures, 1);
-    // Asked again, there is nothing left to be written.
+    // A repeated order has nothing left to write.
     hands.feed(order(ControlDown::Erase(vec![(chunk(), replica(2))])));
     assert_eq!(hands.erasures, 2);
 }
 
-/// A crash may keep the adoption of a configuration that names the node's next replica, and not the
-/// replica that it made.
+/// A crash may preserve the adoption of a configuration that names the node's next replica, but lose the creation of
+/// that replica.
 #[test]
 fn an_erasure_leaves_the_incarnation_alone_that_is_still_to_come() {
     let (mut hands, _) = following();
@@ -170,7 +170,7 @@ fn what_has_changed_makes_the_new_state_out_of_the_old_one() {
     state.apply(&Record::Refuse { chunk: of(4, 0), upto: Epoch(u64::MAX) });
     let mut found = state.clone();
     let before = state.clone();
-    // One more is erased, one comes back, and two volumes have ended.
+    // One more replica is erased, one returns, and two volumes have ended.
     state.apply(&Record::Erase { chunk: of(1, 0) });
     state.apply(&adopt(of(2, 1)));
     state.apply(&Record::Erase { chunk: of(3, 0) });

@@ -1,5 +1,5 @@
-//! Fills of learners when messages overtake each other and processes restart in the middle: what
-//! `model/` found. Each test fails when its rule is taken out.
+//! Fills of learners with reordered messages and restarts in the middle: cases found by `model/`. Each test fails when
+//! its rule is removed.
 
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 type Sent = Vec<(NodeId, DataMessage)>;
 
-/// Node 1 alone in sync, node 4 being filled; one block, so that one copy is everything.
+/// Only node 1 is in sync, and node 4 is being filled. The chunk has one block, so one copy completes the fill.
 fn one_block() -> ChunkConfig {
     ChunkConfig {
         blocks: 1,
@@ -29,7 +29,7 @@ fn one_block() -> ChunkConfig {
     }
 }
 
-/// Hands over what was sent to a node; gives what it answers, also after its group commit.
+/// Delivers messages to a node; returns its answers, including those after its group commit.
 fn relay(sent: Sent, from: u32, to: &mut Hands) -> Sent {
     let name = to.node;
     let mut answers = vec![];
@@ -54,8 +54,8 @@ fn content(hands: &Hands) -> Option<u8> {
     })
 }
 
-/// A primary whose learner is being filled, has the first write, and restarts; with what the learner says
-/// that it has when it is asked.
+/// A primary whose learner receives the first write during its fill and restarts. Also returns the state that the
+/// learner reports when asked.
 fn learner_restarts_with_one_write() -> (Hands, Hands, Sent) {
     let mut primary = serving(one_block());
     let (mut learner, _) = Hands::with(4, one_block());
@@ -79,7 +79,7 @@ fn learner_restarts_with_one_write() -> (Hands, Hands, Sent) {
 #[test]
 fn a_write_that_overtakes_the_opening_of_a_fill_is_not_lost() {
     let (mut primary, mut learner, history) = learner_restarts_with_one_write();
-    // Another chunk keeps the journal busy: what waits for it is overtaken by mirrors.
+    // Another chunk keeps the journal busy, so mirrors overtake messages that wait for it.
     let other = ChunkId { index: ChunkIndex(1), ..chunk() };
     let elsewhere = ChunkConfig { chunk: other, primary: replica(2), ..config(1) };
     primary.feed(order(ControlDown::Configs(vec![elsewhere])));
@@ -87,7 +87,7 @@ fn a_write_that_overtakes_the_opening_of_a_fill_is_not_lost() {
         primary.peer_says(4, message);
     }
     assert!(!opens_a_fill(&primary.tick_after(Duration::from_millis(50))), "it waits");
-    // The learner says again what it has, before it has heard of the fill.
+    // The learner reports its state again, before it has heard of the fill.
     let mut to_primary = learner.link_up(1, 1);
     to_primary.extend(learner.sync());
     let mut late = vec![];
@@ -178,7 +178,7 @@ fn an_answer_to_a_copy_of_an_earlier_fill_ends_none_of_the_next() {
     primary.ack_of(4, base, Some(base));
     let first = copies(&primary.answer_reads(1));
     assert_eq!(first.len(), 1);
-    // The learner is given up and added again: the same process, the same term, the same base.
+    // The learner is dropped and added again, with the same process, term and base.
     let without = ChunkConfig {
         learners: vec![],
         stale: vec![(replica(4), Default::default())],
@@ -222,8 +222,8 @@ fn an_acknowledgement_from_outside_the_fill_does_not_open_it() {
     assert!(!primary.reads.is_empty());
 }
 
-/// Seed 61548 of the simulation: the node took so long to answer that its former replica was erased and the
-/// next one was to be filled from the same base.
+/// Seed 61548 of the simulation: the node answered so late that its former replica had been erased and the next one was
+/// about to be filled from the same base.
 #[test]
 fn an_acknowledgement_of_a_former_replica_on_the_node_does_not_open_the_fill_of_the_next() {
     let mut primary = serving(one_block());
@@ -245,7 +245,7 @@ fn an_acknowledgement_of_a_former_replica_on_the_node_does_not_open_the_fill_of_
     assert!(!primary.reads.is_empty());
 }
 
-/// The chunk of another number, being filled like [`one_block`].
+/// A chunk with another index, being filled like [`one_block`].
 fn another(index: u32) -> ChunkConfig {
     ChunkConfig { chunk: ChunkId { index: ChunkIndex(index), ..chunk() }, ..one_block() }
 }
@@ -253,7 +253,7 @@ fn another(index: u32) -> ChunkConfig {
 #[test]
 fn a_primary_that_is_erased_in_the_middle_of_a_fill_leaves_its_place_to_others() {
     let fills = u32::try_from(NodeTiming::default().fills_max).unwrap();
-    // Large enough to take a place.
+    // Large enough to count against the limit on concurrent fills.
     let another = |index| ChunkConfig { blocks: 1_024, ..another(index) };
     let (mut hands, _) = Hands::with(1, another(0));
     let chunks: Vec<_> = (0..fills).map(another).collect();
@@ -296,7 +296,7 @@ fn a_learner_that_was_promoted_keeps_nothing_of_its_fill() {
         _ => None,
     };
     assert_eq!(sent.iter().find_map(|(_, message)| fill(message)), Some(None));
-    // A copy that was sent twice, and comes late, changes nothing.
+    // A late duplicate of a copy changes nothing.
     let before = learner.journal.len();
     learner.peer_says(
         1,
@@ -312,7 +312,7 @@ fn a_learner_that_was_promoted_keeps_nothing_of_its_fill() {
     assert_eq!(learner.journal.len(), before);
 }
 
-/// Writes of no bytes, as trims are, that the learner is told of and never acknowledges.
+/// Writes without payload (trims) that are sent to the learner and never acknowledged.
 fn trims_without_an_answer(primary: &mut Hands, ids: std::ops::Range<u64>) {
     for id in ids {
         primary.client_says(write(id, 2, BlockData::holes(BlockRange::new(0, 1))));
@@ -340,10 +340,10 @@ fn what_is_kept_for_a_learner_is_bounded_in_number_and_a_lagging_fill_starts_ove
     assert_eq!(kept(&primary), 0, "nobody needs them: the fill has ended");
     let after = primary.tick_after(Duration::from_millis(50));
     assert!(opens_a_fill(&at_the_tick) || opens_a_fill(&after), "another fill begins");
-    // Between two ticks as well there is a bound; what is beyond it waits, and goes on afterwards.
+    // The bound also holds between two ticks; requests beyond it wait and continue afterwards.
     trims_without_an_answer(&mut primary, 10_000..10_000 + 3 * most as u64);
     assert_eq!(kept(&primary), 2 * most);
-    // A learner that has heard of its fill is not given so long.
+    // A learner that knows of its fill gets less time.
     second_of(&mut primary);
     assert!(kept(&primary) < most);
 }
@@ -353,7 +353,7 @@ fn second_of(primary: &mut Hands) -> Sent {
     (0..11).flat_map(|_| primary.tick_after(Duration::from_millis(100))).collect()
 }
 
-/// Answers all reads, and has every learner acknowledge what it is sent of that.
+/// Answers all reads, and makes every learner acknowledge the resulting copies.
 fn copies_arrive(primary: &mut Hands) {
     for (to, message) in primary.answer_reads(1) {
         if let DataMessage::Copy { number, .. } = message {
@@ -382,7 +382,7 @@ fn a_learner_that_has_all_is_kept_while_another_ones_promotion_is_undecided() {
         _ => None,
     };
     assert_eq!(primary.proposed.iter().find_map(promoted), Some(3));
-    // The control plane is away.
+    // The control plane is down.
     for _ in 0..70 {
         (3..=4).for_each(|peer| drop(primary.peer_says(peer, beat())));
         primary.tick_after(Duration::from_millis(100));
@@ -397,7 +397,7 @@ fn a_learner_that_has_all_is_kept_while_another_ones_promotion_is_undecided() {
     assert!(mirrored(3) && mirrored(4), "it goes on as it was");
 }
 
-/// A learner says that it has read everything that it was sent before the last question.
+/// A learner confirms that it has read everything sent before the last query.
 fn has_read(primary: &mut Hands, learner: u32, sent: &Sent) {
     let question = sent.iter().rev().find_map(|(to, message)| match message {
         DataMessage::Confirm { round, .. } if to.0 == learner => Some(*round),
@@ -424,7 +424,7 @@ fn a_copy_that_a_slow_disk_takes_late_counts_and_is_not_sent_again() {
         again.extend(copies(&primary.answer_reads(1)));
     }
     assert_eq!(again, [], "a sync may take a second");
-    // Much later it may be lost; if it was not, the first answer is as good as that to the second copy.
+    // Much later the copy may be presumed lost. If it was not, an answer to either copy counts.
     for _ in 0..40 {
         primary.peer_says(4, beat());
         let sent = primary.tick_after(Duration::from_millis(100));
@@ -470,7 +470,7 @@ fn a_learner_that_does_not_answer_is_asked_less_and_less_often() {
     assert!((3..=6).contains(&openings), "{openings} in 9 s");
 }
 
-/// They are as many bytes as half of what a chunk may have in flight.
+/// The writes amount to half of a chunk's in-flight limit.
 #[test]
 fn writes_that_are_not_committed_cut_no_fill_off() {
     let chunk_bytes_max = 16 * ashlar_types::BLOCK_SIZE;
@@ -488,7 +488,7 @@ fn writes_that_are_not_committed_cut_no_fill_off() {
     }
 }
 
-/// Chunks of node 1 alone, each with a learner on node 4.
+/// Chunks whose only in-sync replica is on node 1, each with a learner on node 4.
 fn many(count: u32, blocks: u32) -> Hands {
     let configs = (0..count).map(|index| ChunkConfig { blocks, ..another(index) }).collect();
     let (mut hands, _) = Hands::with(1, another(count));
@@ -498,7 +498,7 @@ fn many(count: u32, blocks: u32) -> Hands {
     hands
 }
 
-/// After a short absence all chunks of a node are filled at once: live writes share the link with that.
+/// After a short absence all chunks of a node are filled at once, and live writes share the link with the fills.
 #[test]
 fn small_fills_are_bounded_by_what_they_copy() {
     let mut hands = many(256, 256);
@@ -522,7 +522,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
         for (_, message) in hands.answer_reads(1) {
             if let DataMessage::Copy { chunk, number, data, .. } = message {
                 copied += data.range.count;
-                // The control plane decides on no promotion: others are filled all the same.
+                // The control plane commits no promotion; the other chunks are still filled.
                 hands.peer_says(4, copy_done(chunk, number));
             }
         }
@@ -534,7 +534,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
     assert_eq!(copied, 256 * 256, "all get their turn");
 }
 
-/// Two learners open nothing; the others are filled at once, when it is their turn.
+/// Two learners never open their fills; the others complete as soon as it is their turn.
 #[test]
 fn learners_that_hang_do_not_pass_the_places_on_among_themselves() {
     crate::common::TIMING.set(Some(NodeTiming { fills_max: 1, ..NodeTiming::default() }));

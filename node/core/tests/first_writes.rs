@@ -1,5 +1,5 @@
-//! A node has few first writes in flight to each store, so that a store which fills up has a slot for each of them
-//! (design.md section 8).
+//! A node limits the first writes in flight to each store, so that a store that fills up still has a slot for each of
+//! them (design.md section 8).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 type Sent = Vec<(NodeId, DataMessage)>;
 
-/// Of writes to one part each, so many get a position at once.
+/// Number of single-part writes that get a position at once.
 const AT_ONCE: usize = 13;
 
 fn chunk_of(index: u32) -> ChunkId {
@@ -95,7 +95,7 @@ fn each_store_has_to_answer_before_more_follow() {
     let mut hands = serving_all(&[[2, 3], [2, 3]]);
     write_parts(&mut hands, 0, 0..13);
     assert_eq!(write_parts(&mut hands, 1, 0..30), 0);
-    // The first of the queue may have two more.
+    // The chunk at the head of the queue may start two more.
     assert_eq!(begun(&hands.sync()), [1, 1]);
     assert_eq!(begun(&ack(&mut hands, 2, 0, 13)), []);
     assert_eq!(begun(&ack(&mut hands, 3, 0, 13)).len(), 13);
@@ -145,7 +145,7 @@ fn chunks_that_wait_behind_a_slow_store_propose_its_removal_as_well() {
     assert_eq!(hands.proposed.len(), 3, "one of them has no write in flight");
 }
 
-/// So many tenths of a second, in which the secondaries receive everything and acknowledge nothing.
+/// Advances by tenths of a second, in which the secondaries receive everything and acknowledge nothing.
 fn pass_while_questions_are_answered(hands: &mut Hands, tenths: u32) {
     for _ in 0..tenths {
         for peer in 2..=4 {

@@ -1,4 +1,4 @@
-//! A primary that is asked to follow another: it agrees if it is of use, and stays in sync.
+//! A primary that is asked to hand over agrees if that helps, and stays in sync.
 
 use crate::common::{Hands, block, chunk, config, lsn, order, replica, serving, term, write};
 use ashlar_node_core::NodeInput;
@@ -26,7 +26,7 @@ fn a_primary_agrees_while_it_reaches_every_other_replica_in_sync() {
     assert_eq!(ask(&mut secondary, 1), [], "it is no primary");
 }
 
-/// The new primary hears of the write that this one had not committed, as of any other replica.
+/// The old primary reports its uncommitted write to the new one, like any other replica.
 #[test]
 fn a_former_primary_that_stays_in_sync_tells_what_it_has() {
     let mut hands = serving(config(1));

@@ -1,6 +1,6 @@
-//! Every replica in sync shows readers what it has itself: committed content alone, and at a pace of its own.
+//! Every in-sync replica lets readers inspect its own content: committed content only, and rate-limited.
 //!
-//! Each test fails when its rule is taken out.
+//! Each test fails when its rule is removed.
 
 use crate::common::{
     Hands, block, chunk, config, following, lsn, mirror, order, replica, serving, stamp, term,
@@ -84,7 +84,7 @@ fn what_is_not_known_to_be_committed_is_not_shown() {
     assert!(hands.reads.is_empty());
     hands.peer_says(1, committed(lsn(of, 1)));
     assert_eq!(refused(&hands.client_says(inspect(1, written()))), None);
-    // The store may have read before this write or behind it.
+    // The store may have read before or after this write.
     hands.peer_says(1, mirror(1, lsn(of, 2), block(3, 8)));
     let sent = hands.answer_reads(8);
     assert_eq!((shown(&sent), refused(&sent)), (None, UNCOMMITTED));
@@ -156,7 +156,7 @@ fn one_read_at_a_time_and_no_more_than_the_limit_in_a_second() {
         hands.answer_reads(7);
         reads += 1;
     }
-    // A read costs a block, and each block that it finds another one.
+    // A read costs one block, plus one for each block that it finds.
     assert_eq!(reads, 512);
     hands.tick_after(Duration::from_secs(1));
     assert_eq!(refused(&hands.client_says(inspect(1, written()))), None);

@@ -1,4 +1,4 @@
-//! What arrives late, after the world has moved on.
+//! Messages that arrive after the state has moved on.
 
 use crate::common::{Hands, chunk, config, order, replica};
 use ashlar_types::message::cluster::ControlDown;
@@ -17,8 +17,8 @@ fn an_older_configuration_with_another_incarnation_is_no_alarm_an_equal_one_is()
     assert_eq!(hands.alarms, 1, "two configurations of one epoch");
 }
 
-/// Seed 2130 of the simulation: adopting a configuration and making the replica that it names are two
-/// records, and a crash came between them.
+/// Seed 2130 of the simulation: adopting a configuration and creating the replica that it names are two records, and a
+/// crash came between them.
 #[test]
 fn a_replica_that_a_crash_left_behind_gives_way_to_the_one_that_its_configuration_names() {
     let named = |epoch, learner| ChunkConfig { learners: vec![learner], ..config(epoch) };
@@ -27,7 +27,7 @@ fn a_replica_that_a_crash_left_behind_gives_way_to_the_one_that_its_configuratio
     let before = hands.journal.len();
     hands.feed(order(ControlDown::Configs(vec![named(3, later)])));
     assert_eq!(hands.core.durable(chunk()).unwrap().replica, later);
-    // Of what this wrote, the first record survives.
+    // Only the first of these records survives.
     hands.journal.truncate(before + 1);
     let (mut hands, _) = Hands::new(4, 2, hands.crash());
     let left = hands.core.durable(chunk()).unwrap();
@@ -37,8 +37,8 @@ fn a_replica_that_a_crash_left_behind_gives_way_to_the_one_that_its_configuratio
     assert_eq!(hands.core.durable(chunk()).unwrap().replica, later);
 }
 
-/// Seed 18105 of the simulation: a node that was away came back to the newest configuration in band,
-/// and then to those of the control plane in order, one of which had made it a replica for a moment.
+/// Seed 18105 of the simulation: a returning node received the newest configuration in band, then the older ones from
+/// the control plane in order. One of those had briefly given it a replica.
 #[test]
 fn an_older_configuration_with_a_later_incarnation_than_is_held_is_no_alarm() {
     let named = |epoch, learner| ChunkConfig { learners: vec![learner], ..config(epoch) };

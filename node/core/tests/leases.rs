@@ -1,4 +1,4 @@
-//! Read leases, each rule on one node alone; what several nodes do together is judged in `sim/`.
+//! Read leases, each rule on a single node; `sim/` tests several nodes together.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -26,7 +26,7 @@ fn asks(sent: &Sent) -> bool {
     sent.iter().any(|(_, m)| matches!(m, DataMessage::Confirm { .. }))
 }
 
-/// Number of the beat among what was sent, and what it says of exceptions to `peer`.
+/// The number of the beat sent to `peer`, and what it says about exceptions.
 fn beat_to(sent: &Sent, peer: u32) -> Option<(u64, Vec<(ChunkId, Epoch)>)> {
     sent.iter().find_map(|(to, message)| match message {
         DataMessage::Beat { number, adopted, .. } if *to == NodeId(peer) => {
@@ -40,13 +40,13 @@ fn grant(number: u64, start: u64, except: &[(ChunkId, Epoch)]) -> DataMessage {
     grant_at(number, start, Time::ZERO, except)
 }
 
-/// The same by a granter whose clock shows `clock`.
+/// Likewise, from a granter whose clock shows `clock`.
 fn grant_at(number: u64, start: u64, clock: Time, except: &[(ChunkId, Epoch)]) -> DataMessage {
     let except = except.to_vec();
     DataMessage::BeatReply { number, start: StartNumber(start), clock, granted: true, except }
 }
 
-/// A serving primary, 150 ms after its last beat; gives that beat's number.
+/// A serving primary, 150 ms after its last beat; returns that beat's number.
 fn beating() -> (Hands, u64) {
     let mut hands = serving(config(1));
     let sent = hands.tick_after(Duration::from_millis(150));
@@ -54,7 +54,7 @@ fn beating() -> (Hands, u64) {
     (hands, number)
 }
 
-/// The same with leases of both secondaries.
+/// Likewise, with leases from both secondaries.
 fn leased() -> (Hands, u64) {
     let (mut hands, number) = beating();
     hands.peer_says(2, grant(number, 1, &[]));
@@ -90,7 +90,7 @@ fn a_leased_primary_reads_without_asking_and_an_unleased_one_asks() {
     let sent = hands.client_says(read(1, 1));
     assert!(asks(&sent), "one of two leases is none");
     assert!(!is_read(&hands.answer_reads(7)));
-    // The other lease comes while the question is open: the read needs no answer any more.
+    // The other lease arrives while the confirmation is pending, so the read no longer needs it.
     hands.peer_says(3, grant(number, 1, &[]));
     assert!(is_read(&hands.tick_after(Duration::from_millis(10))));
     let sent = hands.client_says(read(2, 1));
@@ -110,7 +110,7 @@ fn a_lease_counts_from_the_sending_of_its_beat_and_is_looked_at_after_the_conten
     let sent = hands.answer_reads(7);
     assert!(!is_read(&sent), "a pause between the request and the reply went unnoticed");
     assert!(asks(&sent), "a read without a proof must ask for one");
-    // A reply that was long on its way renews from the sending of the beat, not from now.
+    // A delayed reply renews the lease from when the beat was sent, not from now.
     hands.peer_says(2, grant(number, 1, &[]));
     hands.peer_says(3, grant(number, 1, &[]));
     let sent = hands.feed(NodeInput::BatchEnd);
@@ -147,7 +147,7 @@ fn a_lease_of_a_process_that_has_not_acknowledged_the_term_covers_nothing() {
 fn an_excepted_chunk_is_not_covered_until_its_epoch_is_adopted_and_said_so() {
     let (mut hands, number) = leased();
     hands.peer_says(3, grant(number, 1, &[(chunk(), Epoch(2))]));
-    // The answer to the same beat over the other network, sent before: it brings nothing back.
+    // An earlier answer to the same beat arrives over the other network: it must not restore the lease.
     hands.peer_says(3, grant(number, 1, &[]));
     assert!(asks(&hands.client_says(read(1, 1))));
     let sent = hands.tick_after(Duration::from_millis(150));
@@ -188,7 +188,7 @@ fn granted(sent: &Sent) -> Option<Vec<(ChunkId, Epoch)>> {
     })
 }
 
-/// Node 2 follows node 1 and has been up for long enough that no earlier grant can stand.
+/// Node 2 follows node 1 and has been up long enough for all earlier grants to expire.
 fn settled_member() -> Hands {
     let (mut hands, _) = following();
     hands.tick_after(Duration::from_secs(1));
@@ -294,7 +294,7 @@ fn a_chunk_that_was_taken_is_excepted_until_the_holder_has_adopted_its_epoch() {
 fn after_a_restart_a_whole_grant_is_waited_for() {
     let mut hands = settled_member();
     hands.peer_says(1, beat());
-    // The adoption is durable, its confirmation is not out: the process ends.
+    // The process exits after the adoption is durable but before its confirmation is sent.
     hands.feed(order(ControlDown::Configs(vec![taken_from_1(2)])));
     hands.sync();
     let (mut hands, _) = Hands::new(2, 2, hands.crash());
@@ -328,8 +328,8 @@ fn a_new_primary_waits_for_the_lease_that_its_own_node_gave() {
     assert!(opened(&hands));
 }
 
-/// Whether a primary reads by its leases after seven seconds of beats whose answers take `way` each
-/// way, when node 3's clock shows `percent` of what this node's shows.
+/// Whether a primary serves reads from its leases after seven seconds of beats with a one-way delay of `way`, when node
+/// 3's clock runs at `percent` of this node's.
 fn reads_by_leases(percent: u64, way: Duration) -> bool {
     let mut hands = serving(config(1));
     let begun = hands.now;
@@ -373,7 +373,7 @@ fn what_was_erased_is_excepted_until_its_primary_has_gone_on() {
     assert_eq!(excepted(&hands.peer_says(1, beat())), Some(vec![(chunk(), Epoch(2))]));
 }
 
-/// A lease covers only what the present process has acknowledged, and a read asks those that it has no lease of.
+/// A lease covers only what the current process has acknowledged, and a read queries the replicas without a lease.
 #[test]
 fn a_secondary_that_is_asked_for_a_read_acknowledges_what_it_has() {
     let (mut hands, of) = following();

@@ -1,4 +1,4 @@
-//! The rules of a replica, each as the core alone shows them: one program, as each costs a link.
+//! The rules of a replica, tested on the core alone. One binary, to save link time.
 
 mod again;
 mod agenda;

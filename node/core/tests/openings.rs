@@ -1,4 +1,4 @@
-//! What replicas send each other to open terms. After the start of a node tens of thousands do so at once.
+//! The messages that open terms. After a node starts, tens of thousands of chunks do so at once.
 
 use crate::common::*;
 use ashlar_node_core::durable::DurableState;
@@ -25,7 +25,7 @@ fn an_opening_is_sent_again_only_if_its_answer_is_overdue() {
     assert_eq!(openings(hands.tick_after(Duration::from_millis(50))), 2);
 }
 
-/// A primary that has just started asks before the others have connected to it.
+/// A primary that has just started sends its query before the others have connected to it.
 #[test]
 fn a_secondary_says_again_what_it_has_over_a_new_connection_until_the_term_is_open() {
     let answers = |sent: Sent| {
@@ -41,18 +41,18 @@ fn a_secondary_says_again_what_it_has_over_a_new_connection_until_the_term_is_op
     assert_eq!(answers(hands.link_up(1, 1)), 0);
 }
 
-/// Chunks of a node that starts, and how many of them may ask at a time.
+/// Chunks of a starting node, and how many of them may query at a time.
 const CHUNKS: u32 = 60;
 const AT_ONCE: usize = 3;
-/// Between a question and its answer.
+/// Time from a query to its answer.
 const TURN: Duration = Duration::from_millis(60);
 
 fn nth(index: u32) -> ChunkId {
     ChunkId { index: ChunkIndex(index), ..chunk() }
 }
 
-/// A node that leads many chunks, has just started, and is connected to nodes 2 and 3. Some chunks have a replica on
-/// node 4 instead of node 3, which is away. Gives what the others are sent.
+/// A freshly started primary of many chunks, connected to nodes 2 and 3. Some chunks have a replica on node 4, which is
+/// down, instead of node 3. Returns the messages sent to the others.
 fn started(is_with_4: fn(u32) -> bool) -> (Hands, Sent) {
     TIMING.set(Some(NodeTiming { openings_max: AT_ONCE, ..NodeTiming::default() }));
     let mut found = DurableState::default();
@@ -91,8 +91,8 @@ fn answer(message: &DataMessage) -> Option<DataMessage> {
     }
 }
 
-/// Node 2 answers everything. Node 3 is busy: it answers a few messages, and the others later. `asked` has what is not
-/// answered yet.
+/// Node 2 answers everything. Node 3 is busy: it answers a few messages now and the rest later. `asked` holds the
+/// unanswered ones.
 fn pass_turn(hands: &mut Hands, asked: &mut Sent) {
     let mut sent = hands.tick_after(TURN);
     let (mut answered_by_3, mut later) = (0, vec![]);
@@ -123,7 +123,7 @@ fn served(hands: &Hands) -> Vec<ChunkId> {
     serving.map(|report| report.chunk).collect()
 }
 
-/// Chunks that ask node 3 and have no answer yet.
+/// Chunks that await an answer from node 3.
 fn waiting(asked: &[(NodeId, DataMessage)]) -> usize {
     let is_question = |(node, message): &&(NodeId, DataMessage)| {
         *node == NodeId(3) && matches!(message, DataMessage::Collect { .. })
@@ -131,7 +131,7 @@ fn waiting(asked: &[(NodeId, DataMessage)]) -> usize {
     asked.iter().filter(is_question).count()
 }
 
-/// If all asked at once, the last ones would wait for more than a second and a half, and node 3 would seem slow.
+/// If all queried at once, the last ones would wait for more than 1.5 s, and node 3 would seem slow.
 #[test]
 fn few_chunks_ask_at_a_time_and_nobody_seems_slow_because_there_are_many() {
     let (mut hands, mut asked) = started(|_| false);

@@ -1,4 +1,4 @@
-//! Orders of the control plane: the latest leadership that has spoken counts.
+//! Orders of the control plane: only the highest leader term seen counts.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 

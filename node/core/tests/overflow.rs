@@ -1,4 +1,4 @@
-//! A pair of nodes leaves a primary network that is up, but much too slow for long, if both networks have ceilings.
+//! If both networks have ceilings, a pair of nodes leaves a primary network that is up but stays far too slow.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 const TICKS_PER_SECOND: u64 = 20;
-/// How late node 3 answers beats over the primary network while that is much too slow: 250 ms.
+/// Delay of node 3's beat answers while the primary network is far too slow: 250 ms.
 const SLOW: u64 = 5;
 const GIGABIT: u64 = 125_000_000;
 const TEN_MEGABIT: u64 = 1_250_000;
@@ -22,9 +22,9 @@ struct Pair {
     /// Beats that node 3 answers over the primary network, and when.
     late: VecDeque<(u64, u64)>,
     writes: u64,
-    /// Writes of 4 KiB in a second.
+    /// Writes of 4 KiB per second.
     load: u64,
-    /// How often mirrored writes took another network than before.
+    /// How often mirrored writes switched networks.
     moves: usize,
 }
 
@@ -70,7 +70,7 @@ impl Pair {
         self.hands.mirrored_over.get(&NodeId(3)).copied()
     }
 
-    /// A second in which node 3 answers so many ticks late over the primary network.
+    /// One second in which node 3 answers the given number of ticks late over the primary network.
     fn second(&mut self, late: u64) {
         for tick in 0..TICKS_PER_SECOND {
             let sent = self.hands.tick_after(Duration::from_millis(1_000 / TICKS_PER_SECOND));
@@ -125,7 +125,7 @@ fn no_pair_leaves_a_primary_network_that_is_up_unless_both_networks_have_ceiling
 #[test]
 fn a_primary_network_that_may_be_slow_for_our_own_data_is_not_left() {
     let mut pair = Pair::new(TEN_MEGABIT, GIGABIT);
-    // Twice 4 KiB each: 60 % of what data may take.
+    // Twice 4 KiB each: 60 % of the ceiling.
     pair.load = 75;
     pair.seconds(110, SLOW);
     assert_eq!((pair.over(), pair.moves), (Some(Network::Primary), 0));

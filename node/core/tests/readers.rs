@@ -1,5 +1,4 @@
-//! Readers beside the attachment (docs/decisions/0021): they see what is committed, write nothing, and end
-//! nobody.
+//! Readers alongside the attachment (docs/decisions/0021): they see committed data, write nothing, and fence no client.
 
 use crate::common::{
     Hands, block, config, is_done, lsn, order, replica, serving, stamp, term, write,
@@ -8,7 +7,7 @@ use ashlar_types::message::cluster::ControlDown;
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
 use ashlar_types::{BlockRange, ChunkConfig, Generation, NodeId, RequestId, SessionId};
 
-/// A reader's stamp; its connections are numbered apart from those of the attachment.
+/// A reader's stamp; its connections are numbered separately from those of the attachment.
 fn reader(epoch: u64) -> Stamp {
     Stamp { generation: Generation::READER, session: SessionId(9), ..stamp(epoch) }
 }
@@ -57,7 +56,7 @@ fn a_reader_writes_and_trims_nothing() {
 
 #[test]
 fn a_reader_ends_no_session_of_the_attachment_and_none_of_them_ends_it() {
-    // Fewer in sync than `copies_min`: writes wait, and what comes behind them.
+    // Fewer in sync than `copies_min`: writes wait, as do the requests behind them.
     let alone = ChunkConfig { in_sync: vec![replica(1)], ..config(1) };
     let mut hands = serving(alone);
     assert!(hands.client_says(write(7, 1, block(3, 1))).is_empty(), "it waits");

@@ -1,4 +1,4 @@
-//! Nodes whose stream to the control plane is gone speak through a peer that has one.
+//! A node that has lost its stream to the control plane relays through a peer that has one.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const TICK: Duration = Duration::from_millis(50);
 
-/// Time passes; each peer named answers beats, and says whether it has a stream.
+/// Advances time; each listed peer answers beats and reports whether it has a stream.
 fn pass(hands: &mut Hands, ticks: u32, peers: &[(u32, bool)]) -> Vec<(NodeId, DataMessage)> {
     let mut all = vec![];
     for _ in 0..ticks {
@@ -48,7 +48,7 @@ fn pass(hands: &mut Hands, ticks: u32, peers: &[(u32, bool)]) -> Vec<(NodeId, Da
     all
 }
 
-/// What was sent to be relayed: by whom, and what.
+/// The messages sent for relaying, each with its relay.
 fn relayed(sent: &[(NodeId, DataMessage)]) -> Vec<(u32, ControlUp)> {
     let of = |(to, message): &(NodeId, DataMessage)| match message {
         DataMessage::Relay { store, message } => {
@@ -79,13 +79,13 @@ fn without_a_stream_a_peer_that_has_one_and_answers_is_asked() {
     let beats = ups.iter().filter(|(_, up)| matches!(up, ControlUp::Heartbeat(_))).count();
     assert!((6..=8).contains(&beats), "every 300 ms of 2 s: {beats}");
     assert_eq!(tells_all(&ups), 1, "whoever is new is told everything, once");
-    // Another takes over when the one before has lost its stream too, or does not answer.
+    // Another peer takes over when the relay loses its stream too, or does not answer.
     let ups = relayed(&pass(&mut hands, 20, &[(2, true), (3, false)]));
     assert_eq!(ups.last().map(|(to, _)| *to), Some(2));
     assert_eq!(tells_all(&ups), 1);
     let ups = relayed(&pass(&mut hands, 20, &[(3, true)]));
     assert_eq!(ups.last().map(|(to, _)| *to), Some(3));
-    // Nobody notices what is lost on the way: everything is told again every 3 s.
+    // Lost relayed messages are not detected, so everything is repeated every 3 s.
     let ups = relayed(&pass(&mut hands, 180, &[(3, true)]));
     assert_eq!(tells_all(&ups), 3, "in 9 s");
     hands.feed(NodeInput::ControlUp);
@@ -109,7 +109,7 @@ fn nth(index: u32) -> ChunkId {
     ChunkId { index: ChunkIndex(index), ..chunk() }
 }
 
-/// What the store of node 1 has, which follows node 2.
+/// The store contents of node 1, which follows node 2.
 fn three_thousand() -> DurableState {
     let mut found = DurableState::default();
     for index in 0..3_000 {
@@ -119,7 +119,7 @@ fn three_thousand() -> DurableState {
     found
 }
 
-/// The way may be a network of 10 Mbit/s, and the acknowledgements of writes take it too.
+/// The path may be a 10 Mbit/s network that also carries write acknowledgements.
 #[test]
 fn few_of_three_thousand_replicas_are_reported_again_at_a_time_and_all_in_turn() {
     let (mut hands, _) = Hands::new(1, 1, three_thousand());
@@ -136,7 +136,7 @@ fn few_of_three_thousand_replicas_are_reported_again_at_a_time_and_all_in_turn()
     assert_eq!(chunks.len(), 3_000);
 }
 
-/// Two have to be in sync: then writes wait until the control plane hears that one of them is none any more.
+/// Two replicas must be in sync, so writes wait until the control plane learns that one of them is damaged.
 #[test]
 fn a_replica_that_was_damaged_before_the_start_is_reported_before_three_thousand_others() {
     let mut found = three_thousand();
@@ -152,7 +152,7 @@ fn a_replica_that_was_damaged_before_the_start_is_reported_before_three_thousand
     assert!(relayed(&pass(&mut hands, 20, &[(2, true)])).iter().any(is_told));
 }
 
-/// A leader that begins to hear the node through a peer sends all its configurations, and knows of no replica.
+/// A leader that starts to hear the node through a peer sends all its configurations, and has no replica reports.
 #[test]
 fn a_configuration_that_is_told_although_it_is_adopted_is_answered_by_a_report() {
     let mut hands = serving(config(1));
@@ -223,7 +223,7 @@ fn an_order_that_is_relayed_counts_like_any_other_and_a_late_one_does_not() {
     assert_eq!(says(&mut hands, 5, 3), Epoch(3));
 }
 
-/// All members that it knows may have been replaced meanwhile.
+/// All members that the node knows may have been replaced meanwhile.
 #[test]
 fn addresses_that_a_peer_hands_on_are_for_the_shell_unless_an_earlier_leader_says_them() {
     let mut hands = serving(config(1));

@@ -1,6 +1,6 @@
-//! Blocks that cannot be read: repaired by an ordered write of committed content, or said to be lost.
+//! Unreadable blocks are repaired by an ordered write of committed content, or reported as lost.
 //!
-//! Each test fails when its rule is taken out.
+//! Each test fails when its rule is removed.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails by panicking")]
 
@@ -16,10 +16,10 @@ use std::time::Duration;
 
 type Sent = Vec<(NodeId, DataMessage)>;
 
-/// Longer than the wait before a question is asked again.
+/// Longer than the retry interval of a query.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// The store answers: whatever touches a bad block cannot be read, all else is filled with 9.
+/// The store answers: reads that touch a bad block fail, all others return bytes of 9.
 fn answer(hands: &mut Hands, bad: &[u32]) -> Sent {
     let mut sent = vec![];
     for _ in 0..64 {
@@ -89,7 +89,7 @@ fn writes(hands: &Hands) -> usize {
     hands.journal.iter().filter(|record| matches!(record, Record::Write { .. })).count()
 }
 
-/// Everybody has what was written up to `counter`; reads are confirmed.
+/// All replicas have the writes up to `counter`; reads are confirmed.
 fn settle(hands: &mut Hands, counter: u64) -> Sent {
     let at = lsn(term(1, 1), counter);
     let mut sent = hands.sync();
@@ -233,7 +233,7 @@ fn a_block_that_nobody_can_read_is_an_error_that_names_it_and_holds_nothing_up()
     hands.client_says(read(3, 6, 2));
     answer(&mut hands, &[5]);
     assert!(read_done(&settle(&mut hands, 1)), "its neighbours can be read");
-    // Who asks for it again holds nothing up: it is looked at once, wherever it may be.
+    // A repeated read blocks nothing: all replicas are checked once more.
     hands.client_says(read(4, 5, 1));
     answer(&mut hands, &[5]);
     hands.peer_says(2, damaged(5, 1));
@@ -241,13 +241,13 @@ fn a_block_that_nobody_can_read_is_an_error_that_names_it_and_holds_nothing_up()
     assert_eq!(unreadable(&answer(&mut hands, &[5])), Some(BlockRange::new(5, 1)));
 }
 
-/// Seeds 60 and 628 of the simulation: the secondaries are away, and the error passes after a while.
+/// Seeds 60 and 628 of the simulation: the secondaries are down, and the error is transient.
 #[test]
 fn an_error_of_the_disk_that_passes_loses_no_block_when_nobody_else_has_it() {
     let alone = ChunkConfig { in_sync: vec![replica(1)], copies_min: 1, ..config(1) };
     let mut hands = serving(alone);
     hands.client_says(read(1, 5, 1));
-    // The read, the one that begins the repair, and four looks; then the disk has recovered.
+    // The read, the read that starts the repair, and four retries; then the disk has recovered.
     let mut sent = answer(&mut hands, &[5]);
     for _ in 0..4 {
         sent.extend(hands.tick_after(RETRY));
@@ -274,7 +274,7 @@ fn what_a_member_cannot_read_is_written_anew_with_the_content_here() {
     hands.peer_says(3, damaged(4, 4));
     answer(&mut hands, &[]);
     assert_eq!(newest_write(&hands), (lsn(term(1, 1), 1), BlockRange::new(4, 4), 9));
-    // Half of it is damaged here too: that half comes from the third.
+    // Half of it is damaged here too: that half comes from the third replica.
     settle(&mut hands, 1);
     hands.peer_says(3, damaged(4, 4));
     let sent = answer(&mut hands, &[6]);
@@ -424,7 +424,7 @@ fn an_opening_that_nobody_can_help_asks_again_and_does_not_serve() {
     assert_eq!(fetches(&answer(&mut hands, &[5])), [2]);
 }
 
-/// Seed 30663 of the simulation: nobody else is in sync, and the disk fails for a moment.
+/// Seed 30663 of the simulation: no other replica is in sync, and the disk fails briefly.
 #[test]
 fn an_opening_that_has_nobody_to_ask_reads_its_own_disk_again() {
     let alone = ChunkConfig { in_sync: vec![replica(1)], copies_min: 1, ..config(1) };
@@ -442,7 +442,7 @@ fn an_opening_that_has_nobody_to_ask_reads_its_own_disk_again() {
     assert_eq!(hands.state(), ReplicaState::Serving);
 }
 
-/// Otherwise nothing of the chunk could be read or written any more.
+/// Otherwise the whole chunk could never be read or written again.
 #[test]
 fn an_opening_that_nobody_can_ever_help_goes_on_without_the_block() {
     let alone = ChunkConfig { in_sync: vec![replica(1)], copies_min: 1, ..config(1) };

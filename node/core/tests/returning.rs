@@ -1,4 +1,4 @@
-//! A replica that comes back is filled with what it lacks, and with everything where that is not known.
+//! A returning replica receives only what it missed, or everything if that is unknown.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -13,7 +13,7 @@ use ashlar_types::{
 use bytes::Bytes;
 use std::time::Duration;
 
-/// Pieces of four blocks, so that the chunk has some.
+/// Pieces of four blocks, so that the chunk has several.
 fn small_pieces() {
     TIMING.set(Some(NodeTiming { copy_blocks: 4, ..NodeTiming::default() }));
 }
@@ -37,7 +37,7 @@ fn adopts(hands: &mut Hands, config: ChunkConfig) {
     hands.sync();
 }
 
-/// The writes of a client, committed by the first two.
+/// Client writes, committed by the first two replicas.
 fn written(hands: &mut Hands, epoch: u64, blocks: &[u32]) {
     for at in blocks {
         hands.client_says(write(u64::from(*at), epoch, block(*at, 1)));
@@ -47,7 +47,7 @@ fn written(hands: &mut Hands, epoch: u64, blocks: &[u32]) {
     }
 }
 
-/// What is read for the learner once it has opened its fill; it says first that it has `history`.
+/// The ranges read for the learner after it has reported `history` and opened its fill.
 fn copied(hands: &mut Hands, history: History) -> Vec<BlockRange> {
     hands.reads.clear();
     hands.tick_after(Duration::from_millis(250));
@@ -65,7 +65,7 @@ fn history(last: Lsn, uncommitted: &[u32]) -> History {
     History { last, committed: Lsn::ZERO, uncommitted }
 }
 
-/// Node 3 has acknowledged the first write, and is removed while the second one is under way.
+/// Node 3 has acknowledged the first write, and is removed while the second one is in flight.
 fn node_3_leaves(hands: &mut Hands) -> Lsn {
     let first = lsn(term(1, 1), 1);
     written(hands, 1, &[0]);
@@ -128,7 +128,7 @@ fn a_former_primary_lacks_what_was_written_since_it_was_replaced() {
     hands.reads.clear();
     hands.tick_after(Duration::from_millis(250));
     hands.sync();
-    // It had a write on its way when it died.
+    // It had a write in flight when it died.
     hands.collected(3, of, history(lsn(term(1, 1), 7), &[14]));
     hands.sync();
     let base = hands.core.durable(chunk()).unwrap().last;
@@ -175,7 +175,7 @@ fn a_primary_that_has_started_anew_does_not_know_what_was_written_before() {
     assert_eq!(read, [BlockRange::new(0, 16)]);
 }
 
-/// A new home whose fill has three of four pieces acknowledged; the third one, at block 8, is still to come.
+/// A new replica whose fill has three of four pieces acknowledged; the third one, at block 8, is outstanding.
 fn three_of_four_copied(hands: &mut Hands) -> Lsn {
     let fresh = ReplicaId { incarnation: Incarnation(2), ..replica(3) };
     adopts(hands, filling(2, fresh));
@@ -218,8 +218,8 @@ fn a_fill_that_is_cut_off_goes_on_where_it_was() {
     assert_eq!(copied_by(&mut hands, 1, history(base, &[])), [BlockRange::new(8, 4)]);
 }
 
-/// A learner names what differed before its first fill each time that it is asked: to the primary of that fill too,
-/// which has copied it.
+/// A learner always reports the ranges that differed before its first fill, even to the primary that has already copied
+/// them.
 #[test]
 fn what_differed_when_a_replica_left_is_copied_once() {
     small_pieces();
@@ -237,7 +237,7 @@ fn what_differed_when_a_replica_left_is_copied_once() {
     assert_eq!(copied_by(&mut hands, 1, history), [BlockRange::new(8, 4)]);
 }
 
-/// Copies move no position: that a store has lost the last of them would not show.
+/// Copies advance no position, so a store's loss of the last ones would go undetected.
 #[test]
 fn another_process_of_a_learner_gets_all_copies_again() {
     small_pieces();
@@ -248,7 +248,7 @@ fn another_process_of_a_learner_gets_all_copies_again() {
     assert_eq!(copied_by(&mut hands, 2, history(base, &[])), [BlockRange::new(0, 16)]);
 }
 
-/// As [`copied`], of another process of the learner.
+/// Like [`copied`], for another process of the learner.
 fn copied_by(hands: &mut Hands, start: u64, history: History) -> Vec<BlockRange> {
     hands.reads.clear();
     hands.tick_after(Duration::from_millis(250));
@@ -268,7 +268,7 @@ fn a_node_that_stands_still_is_not_filled_before_it_answers() {
     let mut hands = serving(config(1));
     written(&mut hands, 1, &[0]);
     hands.ack(3, lsn(term(1, 1), 1));
-    // Its connection stays, as its kernel lives on.
+    // Its connection stays open, because its kernel is still running.
     let beats = |hands: &mut Hands, millis: u64, peers: &[u32]| {
         for _ in 0..millis / 100 {
             peers.iter().for_each(|peer| drop(hands.peer_says(*peer, beat())));
@@ -294,7 +294,7 @@ fn alone(epoch: u64, learners: Vec<ReplicaId>) -> ChunkConfig {
     ChunkConfig { in_sync: vec![replica(1)], learners, stale, ..config(epoch) }
 }
 
-/// So many seconds, in which these peers beat; gives what was proposed.
+/// Advances by whole seconds while these peers beat; returns the proposals.
 fn seconds_of(hands: &mut Hands, seconds: u64, peers: &[u32]) -> Vec<Change> {
     ticks_of(hands, Duration::from_millis(100), seconds, peers)
 }
@@ -326,7 +326,7 @@ fn who_left_last_is_taken_back_first_and_makes_way_if_its_disk_says_nothing() {
     assert_eq!(seconds_of(&mut hands, 1, &[2, 3]).first(), Some(&taken_back(3)));
 }
 
-/// Node 3 is filled with all of a large chunk, and gets on with it.
+/// Node 3 is making progress with a full fill of a large chunk.
 fn much_to_copy() -> Hands {
     small_pieces();
     let large = |config| ChunkConfig { blocks: 8_192, ..config };
@@ -348,7 +348,7 @@ fn much_to_copy() -> Hands {
     hands
 }
 
-/// So many seconds, in each of which node 3 acknowledges some copies.
+/// Advances by whole seconds, in each of which node 3 acknowledges some copies.
 fn copies_go_on(hands: &mut Hands, seconds: u64, peers: &[u32]) -> Vec<Change> {
     let mut proposed = vec![];
     for _ in 0..seconds {
@@ -372,7 +372,7 @@ fn a_learner_with_much_to_get_makes_way_for_one_that_lacks_next_to_nothing() {
     assert!(copies_go_on(&mut hands, 1, &[2, 3]).contains(&without));
 }
 
-/// It has left, and has acknowledged nothing.
+/// Node 3 has left without acknowledging anything.
 fn node_3_is_away() -> Hands {
     small_pieces();
     let mut hands = serving(config(1));
@@ -381,7 +381,7 @@ fn node_3_is_away() -> Hands {
     hands
 }
 
-/// Giving it up would end the last replica that might be put in sync if this disk fails for good.
+/// Dropping it would discard the last replica that could be put in sync if this disk fails permanently.
 #[test]
 fn a_learner_is_not_given_up_for_a_disk_here_that_says_nothing() {
     let mut hands = node_3_is_away();
@@ -393,7 +393,7 @@ fn a_learner_is_not_given_up_for_a_disk_here_that_says_nothing() {
     assert!(!seconds_of(&mut hands, 12, &[2, 3]).contains(&without));
 }
 
-/// Others want the place, and its primary goes on where it was.
+/// Other fills are waiting for its turn, and its primary later resumes where it stopped.
 #[test]
 fn a_learner_whose_disk_says_nothing_does_not_keep_its_place() {
     let mut hands = node_3_is_away();
@@ -424,7 +424,7 @@ fn a_learner_that_answers_nothing_is_given_up_for_another_home() {
     assert!(seconds_of(&mut hands, 20, &[2, 3]).contains(&without));
 }
 
-/// Of two replicas one is left; the node of the other one lives, and its disk does not.
+/// One of two replicas is left; the other one's node is alive, but its disk is not.
 #[test]
 fn a_single_copy_does_not_wait_as_long_and_looks_elsewhere_first() {
     let two = |epoch, learners: Vec<ReplicaId>| ChunkConfig {
@@ -449,7 +449,7 @@ fn a_single_copy_does_not_wait_as_long_and_looks_elsewhere_first() {
     assert!(proposed.contains(&taken_back), "there is no other home");
 }
 
-/// The end of a fill that nobody answers is no answer.
+/// The end of an unanswered fill does not count as an answer.
 #[test]
 fn a_silent_learner_makes_way_however_often_its_fill_has_ended() {
     let hands = serving(alone(3, vec![]));
@@ -478,7 +478,7 @@ fn a_pause_of_the_primary_is_no_silence_of_its_learner() {
     assert_eq!(hands.proposed, [], "its answers may wait to be read");
 }
 
-/// A learner has opened its fill from there, and is sent the first copy.
+/// A learner has opened its fill at that base, and is sent the first copy.
 fn copied_to(hands: &mut Hands, learner: u32, base: Lsn) {
     hands.tick_after(Duration::from_millis(50));
     hands.collected(learner, term(1, 1), history(base, &[]));
@@ -487,7 +487,7 @@ fn copied_to(hands: &mut Hands, learner: u32, base: Lsn) {
     hands.answer_reads(1);
 }
 
-/// It comes from a replica that the node held before, and whose end it had not heard of.
+/// The refusal concerns a former replica on that node, whose removal the node had not heard of.
 #[test]
 fn a_learner_is_gone_only_if_its_node_says_so_for_a_while() {
     let says_gone = |hands: &mut Hands| {
@@ -504,7 +504,7 @@ fn a_learner_is_gone_only_if_its_node_says_so_for_a_while() {
     assert_eq!(seconds_of(&mut hands, 1, &[2, 3]).first(), Some(&without));
 }
 
-/// Node 3 is filled beside two replicas in sync. It lacks one block of many, or all.
+/// Node 3 is filled while two replicas are in sync. It lacks one block of many, or all.
 fn third_replica_is_filled(lacks_all: bool) -> Hands {
     small_pieces();
     let large = |config| ChunkConfig { blocks: 8_192, ..config };

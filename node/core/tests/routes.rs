@@ -1,4 +1,4 @@
-//! The network that a pair of nodes uses: fail-over to the replication network and back.
+//! The network that a pair of nodes uses: failover to the replication network and back.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -100,7 +100,7 @@ fn a_pair_returns_to_its_primary_network_when_it_has_been_good_for_a_while() {
     };
     write_at(&mut hands, 1);
     assert_eq!(over(&hands, 3), Some(Network::Replication));
-    // Good for a second, bad again, good: it must be good without a break.
+    // Good for a second, bad again, then good: it must stay good without interruption.
     pass(&mut hands, 20, &ALL);
     pass(&mut hands, 12, &ALL_BUT_3_ON_PRIMARY);
     pass(&mut hands, 36, &ALL);

@@ -1,7 +1,6 @@
-//! Each safety rule of replication, on one node alone: fed by hand, its effects looked at.
+//! Each safety rule of replication on a single node: tests feed input and inspect the effects.
 //!
-//! Each test fails when its rule is taken out. Rules that need several nodes to show are judged in
-//! `sim/`.
+//! Each test fails when its rule is removed. Rules that need several nodes are tested in `sim/`.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -275,7 +274,7 @@ fn a_new_primary_takes_over_the_longest_history_as_uncommitted_first() {
         ..config(2)
     };
     let (mut hands, of) = following();
-    // Long enough after its start: no lease of an earlier process stands.
+    // Long enough after its start for all leases of an earlier process to expire.
     hands.tick_after(Duration::from_secs(1));
     hands.feed(order(ControlDown::Configs(vec![elected])));
     hands.sync();
@@ -375,7 +374,7 @@ fn a_learner_keeps_what_a_later_write_put_and_takes_no_copy_for_another_process(
     assert_eq!(filled, [BlockRange::new(2, 1), BlockRange::new(4, 1)], "block 3 is newer here");
 }
 
-/// Node 1 with learner 4, filled but for the acknowledgement of its last copy.
+/// Node 1 with learner 4, filled except for the acknowledgement of its last copy.
 fn almost_filled() -> (Hands, Term) {
     let mut hands = serving(with_learner(2));
     let of = term(1, 1);

@@ -1,5 +1,5 @@
-//! A stale replica that an operator's salvage makes the only one in sync: it opens a term alone, and
-//! serves what it holds. Nothing of this is special to the node: the committed configuration decides.
+//! A salvage makes a stale replica the only one in sync: it opens a term alone, and serves what it holds. The node has
+//! no special case for this; it follows the committed configuration.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -47,7 +47,7 @@ fn a_stale_replica_opens_a_term_alone_after_a_salvage_and_serves_what_it_holds()
     let mut hands = stale();
     let mut sent = hands.feed(order(ControlDown::Configs(vec![salvaged()])));
     sent.extend(hands.sync());
-    // What it does not know to be committed is given anew, with its own content, before it serves.
+    // Before serving, it rewrites with its own content whatever it does not know to be committed.
     sent.extend(hands.answer_reads(2));
     sent.extend(hands.sync());
     for _ in 0..10 {
@@ -72,7 +72,7 @@ fn a_stale_replica_opens_a_term_alone_after_a_salvage_and_serves_what_it_holds()
     hands.client_says(DataMessage::Write { id: RequestId(8), stamp, data: block(0, 9) });
     let written = hands.sync();
     assert!(is_done(&written, 8), "{written:?}");
-    // One of the attachment that ended does neither.
+    // A client of the ended attachment can do neither.
     let refused = hands.client_says(write(9, 3, block(0, 8)));
     assert!(!is_done(&refused, 9) && !is_done(&hands.sync(), 9));
 }

@@ -1,6 +1,6 @@
-//! The background scrub: what nobody reads is read, and replicas that differ are made equal.
+//! The background scrub reads idle data and repairs replicas that differ.
 //!
-//! Each test fails when its rule is taken out.
+//! Each test fails when its rule is removed.
 
 #![allow(clippy::indexing_slicing, reason = "a test fails by panicking")]
 
@@ -127,7 +127,7 @@ fn the_scrub_keeps_to_its_rate() {
             answer(&mut hands, Some(0));
         }
     }
-    // 4 s at 1 MiB/s, one second's worth more or less.
+    // 4 s at 1 MiB/s, plus or minus one second's worth.
     assert!((768..=1_280).contains(&blocks), "{blocks} blocks");
 }
 
@@ -179,7 +179,7 @@ fn what_the_scrub_of_a_secondary_cannot_read_its_primary_hears() {
     hands.tick_after(millis(1_000));
     assert_eq!(asked(&hands), [BlockRange::new(0, 16)]);
     assert_eq!(damaged(&answer(&mut hands, None)), Some(BlockRange::new(0, 16)));
-    // And what it can read is nobody's business.
+    // A successful read causes no messages.
     for _ in 0..61 {
         hands.tick_after(millis(1_000));
     }
@@ -222,7 +222,7 @@ fn secondaries_compare_what_the_primary_has_read() {
         let (mut secondary, _) = following();
         assert!(secondary.peer_says(1, compare(1, at, range)).is_empty());
         assert_eq!(damaged(&answer(&mut secondary, content)), differs.then_some(range));
-        // At another position it holds other content rightly.
+        // At another position its content may legitimately differ.
         secondary.peer_says(1, mirror(1, lsn(of, 1), block(3, 1)));
         secondary.peer_says(1, compare(1, at, range));
         secondary.peer_says(1, compare(1, lsn(of, 1), BlockRange::new(8, 16)));
@@ -248,7 +248,7 @@ fn content_that_a_write_may_have_changed_meanwhile_is_not_compared() {
     hands.tick_after(millis(1_000));
     hands.client_says(write(1, 1, block(3, 1)));
     assert!(compares(&answer(&mut hands, Some(7))).is_empty());
-    // A write elsewhere in the chunk changes nothing of it.
+    // A write elsewhere in the chunk does not affect this.
     scrub_at(MIB, Duration::from_secs(60));
     let mut hands = serving(large(1));
     hands.tick_after(millis(1_000));

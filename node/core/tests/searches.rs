@@ -1,4 +1,4 @@
-//! Searches for a new home: bounded when there is none (design.md section 7, I6).
+//! Searches for a new replica are bounded when there is no space (design.md section 7, I6).
 
 use crate::common::{Hands, block, chunk, config, order, replica, serving, stamp, write};
 use ashlar_node_core::{Endpoint, NodeInput};
@@ -15,7 +15,7 @@ fn searches(proposed: &[Change]) -> usize {
     proposed.iter().filter(|change| **change == Change::SeekLearner).count()
 }
 
-/// One replica left, nowhere another.
+/// One replica left, and no space for another.
 fn degraded(epoch: u64) -> ChunkConfig {
     ChunkConfig { in_sync: vec![replica(1)], ..config(epoch) }
 }
@@ -93,7 +93,7 @@ fn people_are_told_how_long_it_took_to_find_a_place_and_not_how_long_one_returne
         hands.search_times
     };
     assert_eq!(told(4, vec![]), [SearchTime { within_millis: 10, searches: 1 }]);
-    // Node 5 was not there before.
+    // Node 5 is new.
     assert!(told(5, vec![5]).is_empty());
 }
 
@@ -129,12 +129,12 @@ fn chunks_with_one_copy_left_get_the_next_search() {
         hands.feed(NodeInput::Frame { from: beat_of(2), message: heard() });
         hands.tick_after(TICK);
     }
-    // The first one may be made before the others have opened their terms.
+    // The first search may happen before the other chunks have opened their terms.
     let later = hands.searched.get(1..).unwrap_or_default();
     assert!(later.len() >= 3 && !later.contains(&chunk()), "{:?}", hands.searched);
 }
 
-/// A node that is away concerns thousands of chunks. If it is only restarted, few of them should notice.
+/// An absent node affects thousands of chunks. If it is only restarting, few of them should be reconfigured.
 #[test]
 fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_once() {
     const CHUNKS: u32 = 2_000;
@@ -148,7 +148,7 @@ fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_on
         hands.tick_after(after);
         hands.proposed.len()
     };
-    // Nobody answers.
+    // No peer answers.
     let first = (0..30).map(|_| proposed(&mut hands, TICK)).find(|count| *count > 0);
     assert_eq!(first, Some(256));
     assert_eq!(proposed(&mut hands, Duration::ZERO), 0);
@@ -168,7 +168,7 @@ fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_on
     assert!((450..=560).contains(&within_a_second), "{within_a_second}");
 }
 
-/// A second node that dies may leave one replica of some chunks while thousands of others still wait for their turn.
+/// A second node failure may leave some chunks with one replica while thousands of others are still queued.
 #[test]
 fn chunks_of_which_one_copy_answers_do_not_wait_behind_those_with_two() {
     let mut hands = serving(config(1));
@@ -177,7 +177,7 @@ fn chunks_of_which_one_copy_answers_do_not_wait_behind_those_with_two() {
     let last = ChunkConfig { in_sync: vec![replica(1), replica(4), replica(3)], ..of(1_999) };
     hands.feed(order(ControlDown::Configs((1..1_999).map(of).chain([last]).collect())));
     hands.sync();
-    // Only node 2 answers, and the last chunk has no replica there. The others leave half for such.
+    // Only node 2 answers, and the last chunk has no replica there. Half of the budget is reserved for such chunks.
     let is_of_last = |change: &Change| match change {
         Change::RemoveSecondary { replica, .. } => replica.node == NodeId(4),
         _other => false,

@@ -1,4 +1,4 @@
-//! The primary dies while another replica returns: the next primary knows what that one lacks.
+//! The primary dies while another replica returns: the next primary knows what that replica missed.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -44,8 +44,8 @@ fn adopts(hands: &mut Hands, config: ChunkConfig) {
     hands.sync();
 }
 
-/// What node 2 reads for node 3, which says that it has `history`. It was a secondary when these
-/// configurations came; a write over one more piece came under each.
+/// The ranges that node 2 reads for node 3, which reports `history`. Node 2 was a secondary under these configurations,
+/// and under each a write covered one more piece.
 fn copied(configs: &[ChunkConfig], history: History) -> Vec<BlockRange> {
     TIMING.set(Some(NodeTiming { copy_blocks: 4, ..NodeTiming::default() }));
     let (mut hands, first) = following();
@@ -58,7 +58,7 @@ fn copied(configs: &[ChunkConfig], history: History) -> Vec<BlockRange> {
         let data = block(u32::try_from(at).unwrap() * 4, 1);
         hands.peer_says(1, mirror(config.epoch.0, lsn(first, at + 1), data));
         hands.sync();
-        // Or the next term writes it again, and notes it then.
+        // Otherwise the next term would rewrite it, and record it then.
         let (epoch, committed) = (config.epoch, lsn(first, at + 1));
         hands.peer_says(1, DataMessage::Committed { chunk: chunk(), epoch, lsn: committed });
     }
@@ -108,7 +108,7 @@ fn it_is_filled_with_everything_if_it_has_less_than_was_committed() {
     assert_eq!(copied(&[without_3(2), with_3_again(3)], history), ALL);
 }
 
-/// Others may have gone on without the next primary meanwhile.
+/// Other replicas may have continued without the next primary meanwhile.
 #[test]
 fn it_is_filled_with_everything_if_a_configuration_was_not_seen() {
     let history = || says(lsn(term(1, 1), 1), &[History::KNOWS_FILLS]);
@@ -116,7 +116,7 @@ fn it_is_filled_with_everything_if_a_configuration_was_not_seen() {
     assert_eq!(copied(&[without_3(2), with_3_again(4)], history()), ALL);
 }
 
-/// A fill tells nothing of what is committed: the primary does.
+/// Only the primary reports what is committed; a fill does not.
 #[test]
 fn it_is_filled_with_everything_if_the_next_primary_did_not_know_what_was_committed() {
     let read = |is_told: bool| {
@@ -145,7 +145,7 @@ fn it_is_filled_with_everything_if_the_next_primary_did_not_know_what_was_commit
     assert_eq!(read(true), []);
 }
 
-/// Node 3 after its return: node 1 has begun to fill it.
+/// Node 3 after its return: node 1 has started to fill it.
 fn being_filled() -> Hands {
     let (mut hands, _) = Hands::with(3, config(1));
     let of = term(1, 1);
@@ -169,7 +169,7 @@ fn being_filled() -> Hands {
     hands
 }
 
-/// What it tells the primary of a term.
+/// What it reports to the primary of a term.
 fn told(hands: &mut Hands, to: u32, config: ChunkConfig, of: Term) -> History {
     let collect = DataMessage::Collect { config: Box::new(config), term: of };
     let mut sent = hands.peer_says(to, collect);
@@ -206,7 +206,7 @@ fn a_learner_that_has_started_anew_does_not_know_what_it_had() {
     assert!(!history.knows_fills());
 }
 
-/// Node 1 has proposed the promotion of node 4 and is started anew; node 2 has one write more than it.
+/// Node 1 has proposed the promotion of node 4 and restarts; node 2 has one more write than node 1.
 #[test]
 fn a_learner_that_may_be_in_sync_can_connect_again_while_a_term_is_opened() {
     let base = Lsn::opening(term(1, 1));

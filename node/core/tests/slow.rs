@@ -1,4 +1,4 @@
-//! One replica that all others wait for is replaced; when several lag, nobody is.
+//! A single replica that delays all others is replaced; when several lag, none is.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -9,7 +9,7 @@ use ashlar_types::message::data::{DataMessage, History, Network, Uncommitted};
 use ashlar_types::{BlockRange, ChunkConfig, RequestId, StartNumber, StoreId};
 use std::time::Duration;
 
-/// Time passes; secondaries beat all the while.
+/// Advances time while the secondaries beat.
 fn pass(hands: &mut Hands, millis: u64) {
     for _ in 0..millis / 100 {
         for peer in [2, 3] {
@@ -84,7 +84,7 @@ fn a_slow_secondary_stays_when_too_few_would_remain() {
     assert_eq!(slow(&hands), None);
 }
 
-/// The secondary on node 3 is taken out at this epoch.
+/// The secondary on node 3 is removed at this epoch.
 fn remove_3(hands: &mut Hands, epoch: u64) {
     let removed = ChunkConfig {
         in_sync: vec![replica(1), replica(2)],
@@ -110,7 +110,7 @@ fn a_secondary_that_was_too_slow_rests_before_it_is_filled_again() {
     );
 }
 
-/// The secondary was taken out at this epoch: what is proposed while time passes, first thing.
+/// The secondary was removed at this epoch: returns the first proposal as time passes.
 fn after_removal(hands: &mut Hands, epoch: u64, millis: u64) -> Option<Change> {
     remove_3(hands, epoch);
     hands.proposed.clear();
@@ -126,7 +126,7 @@ fn each_relapse_doubles_the_rest() {
     assert_eq!(slow(&hands), Some(3));
     let readopted = Some(Change::ReadoptStale { replica: replica(3) });
     assert_eq!(after_removal(&mut hands, 2, 31_000), readopted);
-    // It was filled, and everybody waits for it again.
+    // It was refilled, and delays the others again.
     hands.feed(order(ControlDown::Configs(vec![config(3)])));
     hands.sync();
     hands.proposed.clear();
@@ -142,7 +142,7 @@ fn each_relapse_doubles_the_rest() {
 
 #[test]
 fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
-    // A window as short as that of `ashlar dev`: it would be over long before.
+    // A readopt window as short as that of `ashlar dev`, which would expire much earlier.
     TIMING
         .set(Some(NodeTiming { readopt_window: Duration::from_secs(1), ..NodeTiming::default() }));
     let mut hands = serving(config(1));
@@ -150,7 +150,7 @@ fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
     pass(&mut hands, 1_100);
     assert_eq!(slow(&hands), Some(3));
     remove_3(&mut hands, 2);
-    // It cannot be reached, so it is not taken back.
+    // It is unreachable, so it is not readopted.
     let (node, network) = (ashlar_types::NodeId(3), Network::Primary);
     hands.feed(NodeInput::LinkDown { node, network, refused: false });
     hands.proposed.clear();
@@ -160,7 +160,7 @@ fn a_copy_that_was_lost_to_slowness_alone_starts_no_search_for_five_minutes() {
     assert_eq!(hands.proposed.first(), Some(&Change::SeekLearner));
 }
 
-/// With another disk it comes back without the replica.
+/// It returns with another disk, and so without the replica.
 #[test]
 fn a_copy_that_was_lost_to_slowness_and_then_with_its_disk_is_not_waited_for() {
     TIMING
@@ -186,7 +186,7 @@ fn a_gap_in_its_own_time_makes_nobody_slow() {
     assert!(hands.proposed.is_empty(), "its acknowledgement may wait to be read");
 }
 
-/// Nodes 1, 2 and 3 as before, and another election: node 1 opens its term.
+/// Nodes 1, 2 and 3 as before, after another election: node 1 opens its term.
 fn opening() -> Hands {
     let (mut hands, _) = Hands::with(1, config(1));
     hands.collected(2, term(1, 1), History::default());
@@ -220,8 +220,7 @@ fn an_opening_does_not_wait_for_the_one_member_that_content_is_fetched_from() {
     assert_eq!(slow(&hands), Some(3));
 }
 
-/// Time passes, in which node 3 sends no content, and may answer other questions. Returns how often it is asked for
-/// content.
+/// Advances time while node 3 sends no content but may answer other queries. Returns how often it is asked for content.
 fn fetches_within(hands: &mut Hands, millis: u64, answers: bool) -> usize {
     let mut fetches = 0;
     for _ in 0..millis / 100 {
@@ -250,7 +249,7 @@ fn content_is_fetched_again_only_when_it_cannot_be_on_its_way_and_ever_more_rare
     assert!((1..=4).contains(&fetches_within(&mut hands, 4_000, true)), "its disk may be busy");
 }
 
-/// At a node whose network has a ceiling, content waits for its turn, and other answers about the chunk behind it.
+/// On a node with a ceiling, content queues, and other answers about the chunk queue behind it.
 #[test]
 fn a_secondary_is_not_slow_while_fetched_content_may_be_on_its_way() {
     let mut hands = opening();
@@ -266,7 +265,7 @@ fn a_secondary_is_not_slow_while_its_acknowledgement_may_wait_behind_a_block_for
     let mut hands = serving(config(1));
     let range = BlockRange::new(5, 1);
     hands.client_says(DataMessage::Read { id: RequestId(9), stamp: stamp(1), range });
-    // The read fails, and so does that of the repair: node 2 is asked.
+    // The read fails, and so does the repair's read: node 2 is asked.
     while let Some((ticket, _)) = hands.reads.pop() {
         hands.feed(NodeInput::BlocksRead { ticket, content: None });
     }

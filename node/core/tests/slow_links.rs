@@ -1,4 +1,4 @@
-//! Links that take long and lose nothing: no write crosses them twice, and nobody is called slow for them.
+//! Slow but lossless links: no write is sent twice, and no replica is considered slow because of them.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -24,7 +24,7 @@ fn mirrored(sent: &Sent, to: u32) -> Vec<u64> {
     sent.iter().filter_map(mirror).collect()
 }
 
-/// Time passes; both secondaries beat, as beats wait behind no data.
+/// Advances time; both secondaries beat, because beats never queue behind data.
 fn pass(hands: &mut Hands, millis: u64) -> Sent {
     let mut sent = vec![];
     for _ in 0..millis / 100 {
@@ -61,7 +61,7 @@ fn what_a_follower_lacks_is_sent_again_once_however_often_it_says_so() {
         hands.client_says(write(id, 1, block(0, 1)));
     }
     hands.sync();
-    // The second one was lost: each later one is refused.
+    // The second write was lost, so each later one is refused.
     let asked = gap(&mut hands, 3, lsn(of, 1));
     assert!(mirrored(&asked, 3).is_empty(), "the others may be on their way");
     let sent = lacks(&mut hands, &asked, (3, Network::Primary), lsn(of, 1));
@@ -69,7 +69,7 @@ fn what_a_follower_lacks_is_sent_again_once_however_often_it_says_so() {
     assert_eq!(mirrored(&sent, 2), [0; 0]);
     let again = gap(&mut hands, 3, lsn(of, 1));
     assert!(mirrored(&again, 3).is_empty(), "this is about what was sent before");
-    // It has read all that, and still lacks the last: only now that means something.
+    // It has read everything and still lacks the last write: only now does that prove a loss.
     assert_eq!(mirrored(&lacks(&mut hands, &sent, (3, Network::Primary), lsn(of, 3)), 3), [4]);
 }
 
@@ -84,7 +84,7 @@ fn a_follower_that_is_connected_anew_is_sent_what_it_says_it_lacks() {
     assert_eq!(mirrored(&lacks(&mut hands, &sent, (3, Network::Primary), lsn(of, 2)), 3), [3]);
 }
 
-/// A learner answers every question by how far it is, also if nothing is missing.
+/// A learner answers every query with its position, even if nothing is missing.
 #[test]
 fn a_learner_is_not_sent_again_what_is_still_on_its_way() {
     let learning = ChunkConfig {
@@ -106,7 +106,7 @@ fn a_learner_is_not_sent_again_what_is_still_on_its_way() {
     assert!(mirrored(&sent, 3).is_empty(), "it had all that was sent before the question");
 }
 
-/// As much as a frame takes.
+/// The maximum size of a frame.
 fn large(at: u32) -> BlockData {
     let (range, count) = (BlockRange::new(at, 16), 16);
     let data = Bytes::from(vec![1; count * BLOCK_SIZE]);
@@ -124,18 +124,19 @@ fn nobody_is_slow_for_a_network_that_all_share() {
     hands.ack(2, lsn(term(1, 1), 1_024));
     let asked = confirmations(pass(&mut hands, 600));
     pass(&mut hands, 4_400);
-    // They have arrived. A sync may take a moment, and an acknowledgement may have to be sent again.
+    // The writes have arrived. A sync may take a moment, and an acknowledgement may need a retransmission.
     reads_done(&mut hands, asked);
     pass(&mut hands, 1_000);
     let asked = confirmations(pass(&mut hands, 600));
     assert_eq!(hands.proposed, []);
-    // It has had them for long: its disk is at fault.
+    // It received them long ago, so its disk is at fault.
     reads_done(&mut hands, asked);
     pass(&mut hands, 100);
     assert!(!hands.proposed.is_empty());
 }
 
-/// Seconds until node 3 is proposed for removal, which takes 2 MiB of 32 in each, while node 2 takes so many writes.
+/// Seconds until node 3 is proposed for removal. Each second it takes 2 MiB of 32, and node 2 the given number of
+/// writes.
 fn seconds_until_removal(writes_of_the_other: u64) -> Option<u64> {
     let mut hands = serving(config(1));
     for id in 1..=512 {
@@ -160,8 +161,9 @@ fn a_secondary_is_slow_for_a_link_of_its_own_while_the_other_one_has_nothing_to_
     assert_eq!(seconds_until_removal(512), Some(4));
 }
 
-/// Whether node 3 is proposed for removal within five seconds, in which it does not acknowledge a small write, answers
-/// questions so many tenths of a second late, and mirrors so many writes of 64 KiB a second of a chunk that it leads.
+/// Whether node 3 is proposed for removal within five seconds. Meanwhile it does not acknowledge a small write, answers
+/// queries late by the given tenths of a second, and mirrors the given number of 64 KiB writes per second as primary of
+/// another chunk.
 fn is_removed_while_it_sends(writes_per_second: u64, tenths_late: usize) -> bool {
     let mut hands = serving(config(1));
     hands.client_says(write(1, 1, block(0, 1)));
@@ -202,13 +204,13 @@ fn the_last_writes_of_a_queue_have_waited_for_all_before_them() {
     hands.sync();
     hands.ack(2, lsn(term(1, 1), 1_024));
     pass(&mut hands, 5_000);
-    // The client sends nothing more, and the queue runs empty.
+    // The client sends nothing more, and the queue drains.
     hands.ack(3, lsn(term(1, 1), 1_000));
     pass(&mut hands, 500);
     assert_eq!(hands.proposed, []);
 }
 
-/// The answers to the questions among what was sent.
+/// The answers to the queries among the sent messages.
 fn confirmations(sent: Sent) -> Sent {
     let answer = |(to, message)| match message {
         DataMessage::Confirm { chunk, term, round, .. } => {
@@ -219,7 +221,7 @@ fn confirmations(sent: Sent) -> Sent {
     sent.into_iter().filter_map(answer).collect()
 }
 
-/// The reads that are done because these answers arrive.
+/// The reads that these answers complete.
 fn reads_done(hands: &mut Hands, answers: Sent) -> Vec<u64> {
     let sent = answers.into_iter().flat_map(|(from, answer)| hands.peer_says(from.0, answer));
     let done = |(_, message)| match message {
@@ -238,7 +240,7 @@ fn read(hands: &mut Hands, id: u64) -> Sent {
     confirmations(sent)
 }
 
-/// No lease is of use on such a link: it has ended when it arrives.
+/// Leases are useless on such a link: they expire before they arrive.
 #[test]
 fn a_read_is_answered_although_each_confirmation_comes_after_the_next_question() {
     let mut hands = serving(config(1));

@@ -1,5 +1,5 @@
-//! A store whose file system is full: writes that need room get no position; trims,
-//! reads and writes over what is there go on (design.md section 8).
+//! A store on a full file system: writes that need space get no position, while trims, reads and overwrites continue
+//! (design.md section 8).
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -23,7 +23,7 @@ fn says_room(hands: &mut Hands, used_bytes: u64) {
 }
 
 fn says_short(hands: &mut Hands, peer: u32, short: bool) {
-    // Another store of the peer is short in any case: that is nothing to this chunk.
+    // Another store of the peer is always short of space, which must not affect this chunk.
     let mut short_of_space = vec![StoreId(77)];
     short_of_space.extend(short.then_some(StoreId(u128::from(peer))));
     hands.peer_says(
@@ -192,7 +192,7 @@ fn a_beat_that_was_overtaken_does_not_take_back_that_a_store_is_full() {
         DataMessage::Beat { number: 0, adopted, short_of_space, has_control, behind_millis };
     hands.peer_says(2, earlier.clone());
     assert!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))).is_empty());
-    // It is of another process.
+    // The beat comes from another process.
     hands.now = hands.now + Duration::from_secs(1);
     hands.peer_says(2, earlier);
     assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(50))), [1]);
@@ -283,7 +283,7 @@ fn filling_3() -> (Hands, Lsn) {
     (hands, base)
 }
 
-/// What its disk has no room for would stand before everything else that its store has to journal.
+/// Writes without space would block everything else that its store has to journal.
 #[test]
 fn a_learner_whose_store_is_full_is_sent_nothing() {
     let (mut hands, base) = filling_3();
@@ -307,7 +307,7 @@ fn a_learner_whose_store_is_full_is_sent_nothing() {
     assert!(is_sent(&hands.collected(3, term(1, 1), has), 3, opens), "there is room again");
 }
 
-/// So many seconds, in which node 3 goes on to say that its store is full; gives what was proposed.
+/// Advances by whole seconds while node 3 keeps reporting a full store; returns the proposals.
 fn stays_full(hands: &mut Hands, seconds: u32) -> Vec<Change> {
     hands.proposed.clear();
     for _ in 0..seconds * 2 {
@@ -330,6 +330,6 @@ fn a_learner_whose_store_stays_full_makes_way_for_another_home() {
     hands.feed(order(ControlDown::Configs(vec![left])));
     let proposed = stays_full(&mut hands, 20);
     assert_eq!(proposed.first(), Some(&Change::SeekLearner));
-    // Nobody else has room: it is taken back, and what it had is erased.
+    // No other node has space: it is readopted, and its old content is erased.
     assert!(proposed.contains(&Change::ReadoptStale { replica: replica(3) }), "{proposed:?}");
 }

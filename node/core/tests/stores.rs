@@ -1,5 +1,5 @@
-//! A node with several stores: what is said about a replica waits for the journal of its own store
-//! and no other, and a store that fails takes its own replicas with it and no others.
+//! A node with several stores: a message about a replica waits only for the journal of its own store, and a store
+//! failure affects only that store's replicas.
 
 #![allow(
     clippy::unwrap_used,
@@ -32,7 +32,7 @@ fn chunk(index: u32) -> ChunkId {
     ChunkId { volume: VolumeId { zone: "a".parse().unwrap(), uuid: 1 }, index: ChunkIndex(index) }
 }
 
-/// Of node 1, on a store.
+/// A replica of node 1 on the given store.
 fn ours(store: StoreId, incarnation: u64) -> ReplicaId {
     ReplicaId { node: NodeId(1), store, incarnation: Incarnation(incarnation) }
 }
@@ -232,7 +232,7 @@ fn an_acknowledgement_waits_for_the_journal_of_its_own_store_alone() {
     let mut sent = hands.peer_says(2, mirror(0, 1));
     sent.extend(hands.peer_says(2, mirror(1, 1)));
     assert_eq!(acks(&sent), [], "nothing is durable");
-    // The disk of A hangs; B's is as quick as ever.
+    // The disk of A hangs; that of B is unaffected.
     assert_eq!(acks(&hands.sync(B)), [(1, 1)]);
     hands.peer_says(2, mirror(1, 2));
     assert_eq!(acks(&hands.sync(B)), [(1, 2)], "A's disk holds up its own replicas alone");
@@ -249,7 +249,7 @@ fn a_failed_store_says_nothing_more_and_the_others_go_on() {
     let not_held = DataMessage::PeerRefused { chunk: chunk(0), refusal: PeerRefusal::NotHeld };
     assert!(sent.contains(&not_held), "the primary hears it at once: {sent:?}");
     assert_eq!(hands.alarms, [Alarm::StoreLost { store: A, replicas: 1 }]);
-    // The journal thread's last word comes late.
+    // The journal thread's last event arrives late.
     assert_eq!(hands.sync(A), []);
     assert_eq!(acks(&hands.sync(B)), [(1, 1)]);
     assert_eq!(hands.peer_says(2, mirror(0, 2)), [not_held]);
@@ -272,10 +272,10 @@ fn a_configuration_of_before_makes_no_replica_again_after_the_store_has_failed()
     hands.feed(NodeInput::StoreFailed { store: A });
     hands.told(ControlDown::Configs(vec![old]));
     assert!(hands.core.config(chunk(0)).is_none(), "the store is not there");
-    // Nor does one that names the other store, under an epoch that was adopted before.
+    // Nor does a configuration that names the other store under an already adopted epoch.
     hands.told(ControlDown::Configs(vec![config(0, 1, &[theirs(2), ours(B, 1), theirs(3)])]));
     assert!(hands.core.config(chunk(0)).is_none());
-    // A later one does: another replica of the node, to be filled on the store that works.
+    // A later one does: it gives the node a new replica, to be filled on the working store.
     let mut later = config(0, 4, &[theirs(2), theirs(3)]);
     later.learners = vec![ours(B, 4)];
     hands.told(ControlDown::Configs(vec![later]));
@@ -313,7 +313,7 @@ fn a_primary_on_a_failed_store_sends_its_clients_on() {
 
 #[test]
 fn of_two_replicas_of_a_chunk_the_later_configuration_keeps_one() {
-    // Store A was away while the chunk came to store B, to be filled and then in sync.
+    // While store A was absent, the chunk was filled on store B and got in sync.
     let before = following();
     let mut hands = Hands::new([(B, DurableState::default())]);
     let mut later = config(0, 6, &[theirs(2), theirs(3)]);
@@ -348,7 +348,7 @@ fn a_replica_that_comes_to_another_store_leaves_nothing_on_the_former_one() {
     hands.told(ControlDown::Configs(vec![later]));
     assert_eq!(hands.core.durable(chunk(0)).unwrap().replica, ours(B, 4));
     assert!(hands.journals[&A].contains(&Record::Erase { chunk: chunk(0) }));
-    // Whatever of it survives a crash, one replica is found.
+    // Whichever records survive a crash, one replica is found.
     for kept in 0..=hands.journals[&A].len() {
         let mut state = DurableState::default();
         hands.journals[&A].iter().take(kept).for_each(|record| state.apply(record));
@@ -403,7 +403,7 @@ fn an_erasure_is_confirmed_by_the_journal_of_its_store() {
     hands.sync(A);
     assert!(gone(&hands));
     assert!(hands.core.config(chunk(1)).is_some());
-    // Another store of that chunk's name is not meant.
+    // An order for the same chunk on another store erases nothing.
     hands.told(ControlDown::Erase(vec![(chunk(1), ours(A, 1))]));
     assert!(hands.core.config(chunk(1)).is_some());
 }
@@ -415,7 +415,7 @@ fn a_collect_is_answered_behind_the_right_journal() {
     let config =
         Box::new(ChunkConfig { elected: Epoch(2), ..config(0, 2, &[theirs(3), ours(A, 1)]) });
     hands.peer_says(3, DataMessage::Collect { config, term: later });
-    // The lease that was granted to the former primary is waited for.
+    // Wait for the lease granted to the former primary to expire.
     hands.now = hands.now + Duration::from_secs(2);
     let mut sent = hands.feed(NodeInput::Tick);
     sent.extend(hands.sync(B));

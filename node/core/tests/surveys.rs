@@ -1,5 +1,5 @@
-//! Which blocks have data is told by the rules of a read: once it is committed, and by a primary that has
-//! proved to be one.
+//! Surveys of which blocks have data follow the rules of a read: only committed content, and only from a confirmed
+//! primary.
 
 use crate::common::{Hands, block, chunk, config, lsn, serving, stamp, term, write};
 use ashlar_node_core::NodeInput;

@@ -1,6 +1,6 @@
-//! A replica that its store has lost part of: it takes no part, and comes back under another name.
+//! A replica that its store has partly lost does not participate, and returns as a new incarnation.
 //!
-//! Each test fails when its rule is taken out.
+//! Each test fails when its rule is removed.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -136,7 +136,7 @@ impl Hands {
         self.take(out)
     }
 
-    /// What a peer says, and all that follows once the journal has synced.
+    /// Delivers a peer's message; returns all effects, including those after the journal syncs.
     fn peer_says(&mut self, peer: u32, message: DataMessage) -> Vec<DataMessage> {
         let from = Endpoint::Peer(NodeId(peer), Network::Primary);
         let mut sent = self.feed(NodeInput::Frame { from, message });
@@ -167,7 +167,7 @@ impl Hands {
     }
 }
 
-/// What a store finds that held `replica` under `config` and marked it.
+/// The recovered state of a store that held `replica` under `config` and marked it suspect.
 fn marked(replica: ReplicaId, config: ChunkConfig) -> DurableState {
     let mut state = DurableState::default();
     state.apply(&Record::Adopt { replica, config });
@@ -184,7 +184,7 @@ fn is_not_held(sent: &[DataMessage]) -> bool {
     matches!(sent, [DataMessage::PeerRefused { refusal: PeerRefusal::NotHeld, .. }])
 }
 
-/// Everything that a primary may want of a secondary.
+/// Every request that a primary may send to a secondary.
 fn requests(config: &ChunkConfig, of: Term) -> Vec<DataMessage> {
     let (chunk, epoch) = (chunk(), config.epoch);
     let (range, lsn) = (BlockRange::new(0, 1), Lsn::opening(of));
@@ -226,7 +226,7 @@ fn a_suspect_member_refuses_everything_as_not_held_and_keeps_nothing_of_it() {
             assert!(is_not_held(&sent), "epoch {epoch}, {request:?}: {sent:?}");
         }
     }
-    // Nor does it speak of epochs: the one that it believes to have adopted proves nothing.
+    // Nor does it report epochs: its record of the adopted epoch is unreliable.
     for request in requests(&config(7), term(1)) {
         if matches!(request, DataMessage::Mirror { .. } | DataMessage::Confirm { .. }) {
             let sent = hands.peer_says(1, request.clone());
@@ -294,7 +294,7 @@ fn a_later_incarnation_takes_the_place_of_a_suspect_one_and_starts_empty() {
     assert_eq!((durable.replica, durable.suspect, durable.last), (anew, false, base));
     assert!(matches!(hands.state(), ReplicaState::Filling { .. }));
     assert!(hands.alarms.is_empty());
-    // The former name is not held any more: an order to erase it is confirmed and erases nothing.
+    // The former incarnation is gone: an order to erase it is confirmed and erases nothing.
     hands.control_says(ControlDown::Erase(vec![(chunk(), replica(3))]));
     let gone = hands.reported.iter().find(|report| report.state == ReplicaState::Gone);
     assert_eq!(gone.map(|report| report.replica), Some(replica(3)));
@@ -328,7 +328,7 @@ fn a_store_with_gaps_does_not_take_itself_for_an_empty_member_in_sync() {
     assert!(is_not_held(&sent), "told a primary that it has nothing: {sent:?}");
     assert!(matches!(hands.journal.last(), Some(Record::Suspect { .. })), "the mark is durable");
     assert_eq!(hands.state(), ReplicaState::Suspect);
-    // As a learner it is empty whatever it may have held.
+    // As a learner it starts empty, whatever it held before.
     let mut hands = Hands::new(3, state);
     hands.control_says(ControlDown::Configs(vec![refilling(5, incarnation(3, 5))]));
     assert!(matches!(hands.state(), ReplicaState::Filling { .. }));

@@ -1,5 +1,5 @@
-//! Two replicas are in sync, and the secondary does not answer. The control plane keeps it in sync as long as its node
-//! lives, so writes wait until another replica is filled and promoted. That must not wait for the writes in turn.
+//! Two replicas are in sync, and the secondary does not answer. The control plane keeps it in sync while its node is
+//! alive, so writes wait until another replica is filled and promoted. The fill must not in turn wait for those writes.
 
 use crate::common::*;
 use ashlar_node_core::NodeInput;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 type Sent = Vec<(NodeId, DataMessage)>;
 
-/// A chunk of one block: one copy is everything.
+/// A chunk of one block, so one copy completes a fill.
 fn in_sync(epoch: u64, in_sync: &[u32], learners: &[u32]) -> ChunkConfig {
     let replicas =
         |nodes: &[u32]| -> Vec<ReplicaId> { nodes.iter().copied().map(replica).collect() };
@@ -70,7 +70,7 @@ fn a_learner_takes_the_place_of_a_secondary_that_a_write_waits_for() {
     assert!(is_done(&adopts(&mut hands, in_sync(4, &[1, 4], &[])), 1));
 }
 
-/// Its disk hangs before it has the write that waits, so no copy may be sent to it.
+/// Its disk hangs before it has the pending write, so no copy may be sent to it.
 #[test]
 fn a_learner_that_never_gets_the_write_is_given_up_for_another_home() {
     let mut hands = serving(in_sync(1, &[1, 2], &[]));
@@ -88,7 +88,7 @@ fn a_learner_that_never_gets_the_write_is_given_up_for_another_home() {
     assert!(hands.proposed.contains(&Change::RemoveLearner { replica: replica(4) }));
 }
 
-/// It was in sync with the write that waits, left, and is back. An acknowledgement of then may still be on its way.
+/// It had the pending write while in sync, left, and is back. An old acknowledgement may still be in flight.
 #[test]
 fn a_replica_that_returns_is_promoted_only_with_all_that_it_has_ever_acknowledged() {
     let mut hands = serving(in_sync(1, &[1, 2, 4], &[]));
@@ -113,7 +113,7 @@ fn a_replica_that_returns_is_promoted_only_with_all_that_it_has_ever_acknowledge
     assert!(matches!(hands.proposed[..], [Change::PromoteLearner { .. }]), "{:?}", hands.proposed);
 }
 
-/// Node 3 is away, and may come back for another ten minutes.
+/// Node 3 is down, and has another ten minutes to return.
 #[test]
 fn another_home_is_sought_at_once_only_while_a_client_waits_for_the_secondary() {
     let searches = |request: Option<DataMessage>| {

@@ -1,9 +1,8 @@
-//! Writers that leave out one sync, or a wrapper: each must lose something that it has acknowledged, or
-//! the harness shows nothing of that sync.
+//! Negative controls: writers that skip one sync, or a wrapper. Each must lose acknowledged data; otherwise the harness
+//! proves nothing about that sync.
 //!
-//! Their files pass through the page cache, as on a file system that refuses O_DIRECT: what is written past
-//! it is in the image at once, synced or not. The same store with all of its syncs must keep everything
-//! there too.
+//! Their files use the page cache, as on a file system that refuses O_DIRECT, because direct writes reach the image at
+//! once, synced or not. With all its syncs, the same store must lose nothing in this mode either.
 
 use super::{PATIENCE, acknowledge, judge, judged, open_log_on, sized, value};
 use ashlar_env::disk::{Disk, RealDisk, Unsynced};
@@ -13,8 +12,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-/// Cuts within which a missing sync must show. Nearly all show it at the first one; one that matters at
-/// checkpoints only needs a cut behind one.
+/// Cuts within which a missing sync must show. Nearly all show at the first cut; a sync that matters only at
+/// checkpoints needs a cut after one.
 const CUTS_MAX: usize = 12;
 
 /// Cuts power until something is lost.
@@ -79,7 +78,7 @@ pub(super) fn leaves_out_a_sync(subject: &str) -> bool {
     subject.starts_with("store without ")
 }
 
-/// Everything so far is durable: that something was made is not what is to be lost.
+/// Makes everything so far durable: the test is about losing writes, not the creation of files.
 pub(super) fn settle(folder: &Path) {
     nix::unistd::syncfs(std::fs::File::open(folder).unwrap()).unwrap();
 }
@@ -95,7 +94,7 @@ fn open_raw_sled(folder: &Path) -> sled::Db {
     sled::Config::new().path(folder.join("meta")).flush_every_ms(None).open().unwrap()
 }
 
-/// What the metadata store does, without what it adds: sled says that it has flushed.
+/// Writes like the metadata store but without its extra syncs, trusting sled's own flush.
 pub(super) fn write_raw_sled(folder: &Path) {
     let db = open_raw_sled(folder);
     settle(folder);
@@ -107,7 +106,7 @@ pub(super) fn write_raw_sled(folder: &Path) {
 }
 
 pub(super) fn find_in_raw_sled(folder: &Path, acknowledged: u64) -> Result<(), String> {
-    // Damaged files make it panic, or wait for ever.
+    // Damaged files make sled panic or hang.
     let (tx, found) = channel();
     let folder = folder.to_owned();
     std::thread::spawn(move || {

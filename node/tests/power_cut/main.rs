@@ -1,16 +1,16 @@
-//! Power cuts on a real file system: what was acknowledged is there after one.
+//! Power cuts on a real file system: acknowledged data survives them.
 //!
-//! A writer works on a file system in an image in memory; at a random moment it is stopped, the
-//! image as it is then is copied, the copy mounted and judged. What sat in the page cache is lost, as
-//! at a power cut; a process kill would never show that. Judged are the three things that promise
-//! durability: the metadata store (sled with our own syncs), the log, the node's store.
+//! A writer runs on a file system in an in-memory image. At a random moment it is stopped, the image is copied, and the
+//! copy is mounted and checked. This loses the page cache, as a power cut does and a process kill does not. The test
+//! covers the three components that promise durability: the metadata store (sled with our own syncs), the log, and the
+//! node's store.
 //!
-//! The harness shows something only if the same judgement fails without a single sync. So these must lose,
-//! each within a few cuts (`controls.rs`): sled opened as it is, the log without the fdatasync of its
-//! segments, the store without that of its journal, its data, its map, its superblock.
+//! The harness is meaningful only if the same check fails when one sync is missing. So these must each lose data within
+//! a few cuts (`controls.rs`): plain sled, the log without the fdatasync of its segments, and the store without that of
+//! its journal, data, map or superblock.
 //!
-//! Needs the right to mount a loop device; without it the test says so and judges nothing.
-//! Ten cuts of the store, 750 with `ASHLAR_NIGHTLY=1`, a quarter of that with 4.
+//! Needs permission to mount a loop device; without it the test prints a notice and checks nothing. Ten cuts of the
+//! store, 750 with `ASHLAR_NIGHTLY=1`, a quarter of that with 4.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -48,10 +48,10 @@ const SUBJECT: &str = "ASHLAR_POWER_CUT_SUBJECT";
 const FOLDER: &str = "ASHLAR_POWER_CUT_FOLDER";
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Blocks that the store's writer uses, round and round.
+/// Blocks that the store's writer cycles through.
 const BLOCKS: u64 = 1500;
 
-/// Blocks of its large writes, which pass by the journal; every fourth is one.
+/// Blocks in its large writes, which bypass the journal; every fourth write is large.
 const LARGE_BLOCKS: u32 = 64;
 
 #[test]
@@ -87,8 +87,8 @@ fn judge(subject: &str, cuts: usize) {
     assert!(lost.is_empty(), "{lost:?}");
 }
 
-/// One cut, on each of the file systems in turn: how much was kept, or what was lost; nothing where it
-/// cannot be tried.
+/// One cut, alternating between the file systems. Returns how much survived or what was lost; `None` if the host cannot
+/// run it.
 fn judged(subject: &str, cut: usize, rng: &mut SeededRng) -> Option<Result<u64, String>> {
     let file_system = if cut.is_multiple_of(2) { "ext4" } else { "xfs" };
     match cut_once(subject, file_system, rng) {
@@ -118,7 +118,7 @@ struct Mounted(PathBuf);
 impl Mounted {
     fn new(image: &Path, at: &Path, file_system: &str) -> Result<Self, String> {
         std::fs::create_dir_all(at).unwrap();
-        // No periodic commit of ext4's own may do the writer's work.
+        // ext4's periodic commit must not hide a missing sync.
         let options = if file_system == "ext4" { "loop,commit=300" } else { "loop,nouuid" };
         run(Command::new("mount").args(["-o", options]).arg(image).arg(at))?;
         Ok(Self(at.to_owned()))
@@ -128,7 +128,7 @@ impl Mounted {
 impl Drop for Mounted {
     fn drop(&mut self) {
         let now = run(Command::new("umount").arg(&self.0));
-        // Something may still be letting go of it.
+        // The mount may still be busy.
         if let Err(e) = now.or_else(|_| run(Command::new("umount").arg("-l").arg(&self.0))) {
             eprintln!("{e}");
         }
@@ -163,7 +163,7 @@ impl Writer {
         Self { child, acknowledged }
     }
 
-    /// Waits for about `count` acknowledgements, then stops the process where it is.
+    /// Waits for about `count` acknowledgements, then suspends the process.
     fn stop_after(&self, count: u64) -> u64 {
         let began = Instant::now();
         let mut last = 0;
@@ -175,11 +175,11 @@ impl Writer {
         }
         let id = Pid::from_raw(i32::try_from(self.child.id()).unwrap());
         kill(id, Signal::SIGSTOP).unwrap();
-        // The signal stops the threads one after the other; a thread that still ran while the image
-        // is copied would be half before the cut and half after it.
+        // The signal stops the threads one by one. A thread that still ran during the copy would make the image
+        // inconsistent.
         let stopped = waitpid(id, Some(WaitPidFlag::WUNTRACED)).unwrap();
         assert!(matches!(stopped, WaitStatus::Stopped(..)), "{stopped:?}");
-        // What was said before the copy is made counts too.
+        // Acknowledgements printed before the copy count too.
         self.acknowledged.try_iter().last().unwrap_or(last)
     }
 }
@@ -413,8 +413,8 @@ fn find_in_store(folder: &Path, acknowledged: u64) -> Result<(), String> {
         }
         all.push((block, found));
     }
-    // Whole or not at all, also of what was not acknowledged: what has one block of a write has all
-    // of them, or later ones.
+    // Writes are atomic, even unacknowledged ones: if one block of a write is there, all others are too, or were
+    // overwritten later.
     let newest = all.iter().map(|(_, found)| *found).max().unwrap_or(0);
     let torn = all.iter().find(|(block, found)| {
         (found + 1..=newest).any(|n| covers(n, *block) && all.iter().any(|(_, f)| *f == n))

@@ -1,4 +1,4 @@
-//! One node alone with hands on everything around it: frames are fed in, effects are looked at.
+//! Test harness for a single node: tests feed in frames and inspect the effects.
 
 #![allow(dead_code, unreachable_pub, reason = "each test file uses its part of these helpers")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 thread_local! {
-    /// Durations of the nodes that a test makes from then on; each test has a thread of its own.
+    /// Timing of the nodes that a test creates afterwards; each test has its own thread.
     pub static TIMING: Cell<Option<NodeTiming>> = const { Cell::new(None) };
 }
 
@@ -54,7 +54,7 @@ pub fn config(epoch: u64) -> ChunkConfig {
     }
 }
 
-/// Later configurations, in which node 2 is not in sync: it learns, or is stale.
+/// Later configurations, in which node 2 is not in sync but a learner or stale.
 pub fn without_2_in_sync() -> [ChunkConfig; 2] {
     let (in_sync, learners) = (vec![replica(1), replica(3)], vec![replica(2)]);
     let learning = ChunkConfig { in_sync, learners, ..config(2) };
@@ -66,12 +66,12 @@ pub fn without_2_in_sync() -> [ChunkConfig; 2] {
     [learning, stale]
 }
 
-/// The present leader of the control plane says something.
+/// A message from the current control-plane leader.
 pub fn order(message: ControlDown) -> NodeInput {
     NodeInput::Control(Order { term: ControlTerm(1), message })
 }
 
-/// A process of a node with one store, which has the node's number.
+/// A node process with one store, whose id is the node's number.
 pub fn process(node: u32, start: u64) -> PeerProcess {
     PeerProcess { stores: vec![StoreId(u128::from(node))], start: StartNumber(start) }
 }
@@ -90,7 +90,7 @@ pub fn lsn(of: Term, counter: u64) -> Lsn {
     Lsn { term: of, counter }
 }
 
-/// A node with hands on everything around it.
+/// A node whose whole environment the test controls.
 pub struct Hands {
     pub node: u32,
     pub core: NodeCore,
@@ -99,16 +99,16 @@ pub struct Hands {
     pub newest: JournalSeq,
     pub reads: Vec<(ReadTicket, BlockRange)>,
     pub proposed: Vec<Change>,
-    /// Chunks that have searched for a new home, in order.
+    /// Chunks that have searched for a new replica, in order.
     pub searched: Vec<ChunkId>,
     /// How often an erasure was confirmed.
     pub erasures: usize,
     pub alarms: usize,
-    /// Volumes of erased replicas that the control plane was told of.
+    /// Volumes of erased replicas that were reported to the control plane.
     pub noted: Vec<NotedVolume>,
-    /// How long searches took, by the last heartbeat.
+    /// Search durations in the last heartbeat.
     pub search_times: Vec<SearchTime>,
-    /// What it sends over the primary and the replication network, by the last heartbeat.
+    /// Use of the primary and the replication network in the last heartbeat.
     pub network_use: [Option<NetworkUse>; 2],
     /// Network that the last mirror to each node took.
     pub mirrored_over: BTreeMap<NodeId, Network>,
@@ -261,7 +261,7 @@ impl Hands {
         self.ack_of(peer, at, None)
     }
 
-    /// An acknowledgement of a learner, in the fill from that base on.
+    /// A learner's acknowledgement for the fill that starts at that base.
     pub fn ack_of(&mut self, peer: u32, at: Lsn, fill: Option<Lsn>) -> Vec<(NodeId, DataMessage)> {
         let epoch = self.core.config(chunk()).unwrap().epoch;
         let start = StartNumber(1);
@@ -303,7 +303,7 @@ pub fn serving(config: ChunkConfig) -> Hands {
     hands
 }
 
-/// The same with a learner on node 4, which has everything and may be promoted.
+/// Likewise, with a fully filled learner on node 4 that is ready for promotion.
 pub fn with_filled_learner() -> Hands {
     let one_block = ChunkConfig {
         blocks: 1,
@@ -361,8 +361,8 @@ pub fn acked(sent: &[(NodeId, DataMessage)]) -> Option<Lsn> {
     })
 }
 
-/// A peer that was asked how far it has read, and lacks writes, says both: it has read all that was sent to it,
-/// and its prefix ends there.
+/// A peer that lacks writes answers how far it has read: it has read everything sent to it, and its prefix ends at the
+/// given position.
 pub fn lacks(
     hands: &mut Hands,
     sent: &[(NodeId, DataMessage)],
