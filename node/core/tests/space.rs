@@ -192,7 +192,7 @@ fn a_beat_that_was_overtaken_does_not_take_back_that_a_store_is_full() {
         DataMessage::Beat { number: 0, adopted, short_of_space, has_control, behind_millis };
     hands.peer_says(2, earlier.clone());
     assert!(mirrored(&hands.client_says(write(1, 1, block(0, 1)))).is_empty());
-    // The beat comes from another process.
+    // A second later, a beat with a lower number must come from a new process.
     hands.now = hands.now + Duration::from_secs(1);
     hands.peer_says(2, earlier);
     assert_eq!(mirrored(&hands.tick_after(Duration::from_millis(50))), [1]);

@@ -77,7 +77,7 @@ fn racks_of(zone: &Zone) -> Vec<usize> {
     zone.state.configs().map(racks).collect()
 }
 
-/// How many moves are under way, and the most at one node.
+/// The number of moves in progress, and the maximum at one node.
 fn under_way(zone: &Zone) -> (usize, usize) {
     let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
     for config in zone.state.configs_in_motion().filter(|config| !config.learners.is_empty()) {
@@ -118,7 +118,7 @@ fn a_node_that_is_added_is_filled_until_all_differ_by_a_tenth_at_most() {
     assert_eq!(due.values().map(|share| share.due_out).sum::<u32>(), coming);
     let begun = settle(&mut zone);
     assert!(spread(&zone) <= SPREAD_MAX, "{:?}", levels(&zone));
-    // 27 chunks bring it within a tenth; hardly more are moved.
+    // Moving 27 chunks brings it within a tenth; few more are moved.
     assert!((27..=30).contains(&begun) && coming == 27, "{begun} {coming}");
     assert!(shares(&zone).is_empty());
     for config in zone.state.configs() {
@@ -137,7 +137,7 @@ fn balance_ends_whatever_the_nodes_are_like_keeps_racks_apart_and_leaves_the_bou
             _ => racks[((node * 7 + seed) % 4) as usize],
         };
         let nodes = 4 + seed % 3;
-        // Every fifth has two stores, and so twice the capacity.
+        // Every fifth node has two stores, and so twice the capacity.
         let known = |node: u32| {
             let stores = (0..1 + u128::from(node.is_multiple_of(5)))
                 .map(|n| StoreId(u128::from(node) + 100 * n));
@@ -166,7 +166,7 @@ fn a_difference_that_one_chunk_makes_is_left_alone() {
     let mut left = levels(&zone);
     left.sort_unstable();
     assert_eq!(left, [500_000, 500_000, 500_000, 750_000, 750_000]);
-    // Nor is anything moved for less than a tenth.
+    // Nothing is moved for a difference of less than a tenth.
     let mut zone = Zone::new();
     fill(&mut zone, 12, CHUNK, Some(&[1, 2, 3]));
     assert!(spread(&zone) > SPREAD_MAX * 9 / 10 && spread(&zone) <= SPREAD_MAX);
@@ -194,7 +194,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica, evidence }).unwrap();
     assert_eq!(spares(&zone.plan()), 0);
-    // A drained node holds something: only that moves.
+    // A draining node still holds replicas: only those move.
     let mut zone = with_fifth();
     mark(&mut zone, 2, false).unwrap();
     let plan = zone.plan();
@@ -202,7 +202,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
         zone.state.config(change.chunk).unwrap().replicas().any(|r| r.node == NodeId(2))
     };
     assert!(plan.moves > 0 && plan.changes.iter().all(off), "{plan:?}");
-    // Also while none of that can begin to move.
+    // This holds even while none of them can start to move.
     let held: Vec<_> =
         zone.state.configs_of_node(NodeId(2)).map(|config| (config.chunk, config.epoch)).collect();
     assert!(held.len() < zone.state.configs().count());
@@ -236,7 +236,7 @@ fn only_nodes_that_are_well_give_or_take() {
     let mut zone = with_fifth();
     mark(&mut zone, 5, false).unwrap();
     assert_eq!(spares(&zone.plan()), 0);
-    // A chunk with a replica on a node that is slow, or silent, stays as it is; others move.
+    // A chunk with a replica on a slow or silent node stays put; others move.
     let mut slow = with_fifth();
     slow.seen.note_slow(slow.now, &[NodeId(1)]);
     let mut silent = with_fifth();
@@ -332,7 +332,7 @@ fn looks_go_on_behind_fruitless_ones_without_going_through_what_these_have_seen(
     let cost = looks(|| {
         let plan = plan(zone.now, state, seen, &verdicts, search, PEERS_PER_NODE_MAX);
         assert!(plan.moves > 0);
-        // 64 at a time, the 41st time.
+        // The 41st batch of 64.
         assert!(plan.changes.iter().all(|change| change.chunk.index.0 >= 40 * 64));
     });
     assert!(cost < 500, "{cost}");

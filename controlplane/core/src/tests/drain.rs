@@ -54,7 +54,7 @@ fn counts_are_right(zone: &Zone, node: NodeId) {
     let counts = [told.replicas, told.moving, told.blocked].map(|count| count as usize);
     assert_eq!(counts, [stages.len(), moving, stages.len() - moving - due], "{stages:?}");
     assert_eq!(told.named.len(), counts[2]);
-    // It is asked again whether it can be drained.
+    // Check again whether the node can be drained.
     check(zone, node.0).ok();
 }
 
@@ -83,7 +83,7 @@ fn all_report(zone: &mut Zone) {
     }
 }
 
-/// Primaries propose learners that are filled; those that are asked agree to follow.
+/// Primaries propose filled learners, and agree to follow when asked.
 fn nodes_act(zone: &mut Zone) {
     let configs: Vec<ChunkConfig> = zone.state.configs().cloned().collect();
     for config in configs {
@@ -101,7 +101,7 @@ fn nodes_act(zone: &mut Zone) {
     }
 }
 
-/// One round: what is planned is committed, and the nodes do their part.
+/// One round: commits the plan, then lets the nodes react.
 pub(super) fn round(zone: &mut Zone) -> LeaderPlan {
     all_report(zone);
     nodes_act(zone);
@@ -139,7 +139,7 @@ fn two_drains_do_not_count_on_the_same_copy() {
     mark(&mut zone, 1, false).unwrap();
     let mut rounds = 0;
     while zone.state.replicas_on(NodeId(1)) > 0 {
-        // Also while a chunk has a surplus in-sync replica: that one replaces node 1's.
+        // Likewise while a chunk has a surplus in-sync replica: that one replaces node 1's.
         let refused = check(&zone, 2);
         assert!(matches!(refused, Err(DrainRefusal::NoHome { .. })), "{rounds}: {refused:?}");
         round(&mut zone);
@@ -184,7 +184,7 @@ fn the_last_home_of_a_copy_that_is_missing_is_not_drained() {
         let index = u32::try_from(index).unwrap();
         assert!(zone.config(index).is_whole(), "only one lacks a replica");
     }
-    // Its third replica may come to either of two, and one of them must stay.
+    // Its third replica may go to either of two nodes, and one of them must stay.
     let spare = (1..=4).map(NodeId).filter(|n| config.replicas().all(|r| r.node != *n));
     let spare: Vec<NodeId> = spare.collect();
     assert_eq!(spare.len(), 2);
@@ -307,7 +307,7 @@ fn a_drain_that_leaves_too_few_or_finds_no_room_is_refused_by_name() {
         panic!("{:?}", check(&zone, other.0));
     };
     assert_eq!((node, of, in_sync), (other, chunk(0), 2));
-    // With one node of four away, no other node can take a third replica.
+    // With one of four nodes down, no other node can take a third replica.
     let mut zone = Zone::with_volume();
     zone.stop(4);
     zone.run(3_000);

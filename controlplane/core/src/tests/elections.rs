@@ -4,13 +4,13 @@ use super::*;
 use crate::command::RemovalEvidence;
 use alloc::vec;
 
-/// Chunks to elect for, as (volume, index), in order.
+/// Chunks that need an election, as (volume, index), in order.
 fn order(zone: &Zone) -> Vec<(u128, u32)> {
     let name = |change: &ChunkChange| (change.chunk.volume.uuid, change.chunk.index.0);
     zone.elections().iter().map(name).collect()
 }
 
-/// Node 1 is gone for good.
+/// Node 1 is permanently down.
 fn without_node_1(zone: &mut Zone) {
     zone.stop(1);
     zone.probe(1, [ProbeResult::Refused; 2]);
@@ -50,7 +50,7 @@ fn an_election_waits_for_no_other_change_of_its_chunk() {
     zone.seen.on_electing(zone.now, chunk(0), epoch);
     assert_eq!(order(&zone), vec![], "it is on its way itself");
     assert!(zone.seen.is_proposed(chunk(0), epoch), "other changes wait for it");
-    // The other change was committed first: the election is made again.
+    // The other change was committed first: the election is planned again.
     let replica = zone.config(0).secondaries().next().unwrap();
     let evidence = RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer: lost, replica, evidence }).unwrap();

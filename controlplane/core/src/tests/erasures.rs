@@ -6,7 +6,7 @@ use crate::index::counted::looks;
 use alloc::vec;
 use core::ops::Bound;
 
-/// All at once would not fit into an entry of the log, and would be proposed again for ever.
+/// All at once would not fit into a log entry, and would be proposed again for ever.
 #[test]
 fn very_many_confirmed_erasures_are_forgotten_one_part_after_the_other() {
     let mut zone = Zone::with_volume();
@@ -72,7 +72,7 @@ fn what_a_node_is_to_erase_is_gone_through_in_parts_store_by_store() {
     assert_eq!(found.into_iter().collect::<BTreeSet<_>>(), orders);
 }
 
-/// Such a disk never confirms anything. Of each full node that is replaced 250,000 orders stay.
+/// A replaced disk never confirms anything. Each replaced full node leaves 250,000 orders behind.
 #[test]
 fn replaced_disks_are_given_up_when_too_much_was_to_be_erased_there() {
     let mut zone = Zone::with_volume();

@@ -1,4 +1,4 @@
-//! Filters of lists: which volumes they let through.
+//! List filters: which volumes match.
 
 use super::*;
 use crate::describe::HealthCounts;
@@ -39,7 +39,7 @@ fn a_volume_is_listed_if_every_term_of_the_filter_holds() {
     let (degraded, stuck) =
         (HealthCounts { degraded: 1, ..whole }, HealthCounts { degraded: 1, stuck: 1, ..whole });
     assert_eq!(admitted(&zone, "name=v AND chunks=degraded", degraded), ["v"]);
-    // As it is shown: by its worst chunk.
+    // A volume is classified by its worst chunk, as in the output.
     assert_eq!(admitted(&zone, "name=v AND chunks=degraded", stuck), Vec::<String>::new());
     assert_eq!(admitted(&zone, "name=v AND chunks=stuck", stuck), ["v"]);
 }

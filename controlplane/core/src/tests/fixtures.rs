@@ -3,7 +3,7 @@
 use super::*;
 use crate::command::{COMMAND_VERSION, RemovalEvidence, StoreLocation};
 
-/// Version 6: replicas that are away with their store.
+/// Version 6: replicas whose store is absent.
 const VERSION_6: &str = "\
     06000900000000000000060200000061000000000000000100000000000000000000000000000000\
     00000003000000000000000001000000010000000000000000000000000000000100000000000000\
@@ -12,7 +12,7 @@ const VERSION_6: &str = "\
     0000000000000100000000000000020000004d000000000000000000000000000000020000000200\
     00000000000000000000000000000100000000000000";
 
-/// Version 7: what an operator states of an attachment.
+/// Version 7: an operator's statement about an attachment.
 const VERSION_7: &str = "\
     070009000000000000000e6100000000000000010000000000000000000000000000000300000000\
     00000003000000616461";
@@ -33,7 +33,7 @@ fn a_drain_is_written_as_version_8_has_it() {
     holds(VERSION_8, 8, ZoneAction::Drain { token, node: NodeId(3), cancel: true });
 }
 
-/// Version 9: racks of nodes. Before, a node ended with its other stores.
+/// Version 9: racks of nodes. Before, a node's encoding ended with its other stores.
 const VERSION_9: &str = "\
     0900090000000000000000070000000700000000000000000000000000000001000000000000000b\
     0000003132372e312e312e373a310b0000003132372e322e312e373a31010000006b000000000000\

@@ -237,7 +237,7 @@ fn a_growth_without_room_is_refused_by_chunk_and_node() {
     let refused = zone.placed(2_048 * MIB).unwrap_err();
     assert!(refused.chunk.0 >= 4 && refused.wanted == 3, "{refused}");
     assert!(refused.candidates.iter().all(|one| one.why.contains("needed for the")));
-    // Without a new chunk, the holders of the last one must have the room.
+    // Without a new chunk, the nodes of the last one must have the space.
     zone.grow(None, 257 * MIB).unwrap();
     zone.serve(4..5);
     zone.finish();

@@ -1,4 +1,4 @@
-//! Headroom: volumes leave it free, and lost replicas get it. Also space still occupied by deleted replicas.
+//! Headroom: new volumes leave it free, and rebuilt replicas may use it. Also space still occupied by deleted replicas.
 
 use super::*;
 use crate::place::explain::{NodeOutcome, explain_volume};
@@ -7,7 +7,7 @@ use crate::place::{NoPlacement, ZoneSpace, place_growth, place_volume};
 use crate::verdict::Verdict;
 use alloc::string::ToString;
 
-/// Each node has 16 places for such a chunk.
+/// Each node has space for 16 such chunks.
 const CHUNK: u64 = 64 * MIB;
 const NODE: u64 = 16 * CHUNK;
 
@@ -30,7 +30,7 @@ fn kept(zone: &Zone, dead: &[u32], percent: u8) -> u64 {
     space.headroom_on(NodeId(1))
 }
 
-/// Creates a volume of three replicas if new volumes can have so much.
+/// Creates a volume with three replicas if that much space is available to new volumes.
 fn create(zone: &mut Zone, size_bytes: u64, percent: u8) -> Result<(), NoPlacement> {
     let geometry = Geometry::new(size_bytes, CHUNK).unwrap();
     let placement = place_volume(geometry, 3, space(zone, &[]).without_headroom(percent))?;
@@ -59,7 +59,7 @@ fn as_much_is_kept_as_the_largest_node_has_within_the_limit() {
 fn a_zone_full_of_volumes_has_room_for_all_copies_of_any_one_node() {
     let mut zone = nodes(8);
     let refused = fill(&mut zone, HEADROOM_PERCENT);
-    // An eighth of each of them.
+    // An eighth of each node.
     assert_eq!(refused.headroom_bytes, NODE);
     let promised = |node| zone.state.promised_on(NodeId(node));
     for lost in 1..=8 {
@@ -80,7 +80,7 @@ fn the_copies_of_a_lost_node_get_the_room_that_volumes_left() {
         };
         zone.state.configs_of_node(NodeId(8)).filter(finds_none).count()
     };
-    // The last places may be on nodes that have the chunk already.
+    // The last free space may be on nodes that already have the chunk.
     assert!(homeless(HEADROOM_PERCENT) <= 3, "{}", homeless(HEADROOM_PERCENT));
     assert!(homeless(0) >= 12, "{}", homeless(0));
 }
@@ -116,7 +116,7 @@ fn nothing_is_kept_where_a_lost_copy_finds_no_other_home() {
 
 #[test]
 fn a_refusal_names_the_headroom_only_if_that_would_be_enough() {
-    // Volumes can have 12 of the 16 places of each node.
+    // Volumes can use 12 of the 16 chunks of space on each node.
     let mut zone = nodes(4);
     let refused = create(&mut zone, 17 * CHUNK, 20).unwrap_err();
     assert_eq!(refused.headroom_bytes, 4 * (NODE / 5));
@@ -148,7 +148,7 @@ fn volumes_do_not_grow_into_the_headroom() {
     assert!(grown(&zone, 16 * CHUNK, 20).is_ok());
     assert!(grown(&zone, 17 * CHUNK, 20).unwrap_err().headroom_bytes > 0);
     assert!(grown(&zone, 17 * CHUNK, 0).is_ok());
-    // Its last chunk alone does not either.
+    // Growing only the last chunk may not use the headroom either.
     for node in 1..=4 {
         zone.seen.on_heartbeat(zone.now, NodeId(node), beat_of(node, NODE - 100 * MIB));
     }

@@ -12,7 +12,7 @@ fn is_hidden(zone: &Zone, node: u32) -> bool {
     matches!(verdicts[&NodeId(node)], Verdict::Hidden { .. })
 }
 
-/// `node` and each of `peers` do not reach each other by the primary network.
+/// Partitions `node` from each of `peers` on the primary network.
 fn part(zone: &mut Zone, node: u32, peers: &[u32]) {
     for peer in peers {
         zone.off.extend([(node, *peer, SILENT), (*peer, node, SILENT)]);
@@ -33,7 +33,7 @@ fn a_node_without_its_primary_network_loses_its_primaries_and_can_be_filled_agai
         zone.run(600);
         assert!(is_hidden(&zone, 1));
         let old = zone.config(index);
-        // While its stream is open it is asked to stay in sync, and not waited for.
+        // While its stream is open it is asked to follow, but the leader does not wait for its answer.
         assert_eq!(zone.elections().is_empty(), heard_by_control);
         assert_eq!(zone.ask() > 0, heard_by_control);
         zone.run(300);
@@ -74,7 +74,7 @@ fn the_view_of_one_voter_and_a_tie_hide_nobody() {
     part(&mut zone, 1, &[2]);
     zone.run(600);
     assert!(!is_hidden(&zone, 1) && !is_hidden(&zone, 2));
-    // The control plane has lost it too; one peer still accuses it alone.
+    // The control plane has lost it too; still only one peer accuses it.
     zone.stop(1);
     zone.run(3_000);
     assert!(!is_hidden(&zone, 1));
@@ -97,7 +97,7 @@ fn halves_that_lose_each_other_hide_nobody() {
 #[test]
 fn who_has_lost_the_primary_network_itself_accuses_nobody() {
     let mut zone = Zone::with_volume();
-    // All have lost it, as in April 2011: there is no telling which node could serve.
+    // All nodes have lost the network, as in April 2011: it is impossible to tell which one could serve.
     for node in 1..=4 {
         let others: Vec<u32> = (node + 1..=4).collect();
         part(&mut zone, node, &others);
@@ -141,7 +141,7 @@ fn a_primary_that_hears_nobody_is_replaced_by_the_votes_of_its_secondaries_alone
         panic!("{config:?}")
     };
     let elected = |zone: &Zone| zone.elections().iter().any(|change| change.chunk == chunk(0));
-    // All but the first secondary are gone: one vote against it, no majority.
+    // All except the first secondary are gone: one vote against it, no majority.
     for node in (1..=4).filter(|node| ![primary, first].contains(node)) {
         zone.stop(node);
         zone.down.push((primary, node, SILENT));

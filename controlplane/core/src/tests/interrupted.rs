@@ -22,7 +22,7 @@ fn the_dead_and_those_that_half_of_their_peers_miss_are_lost_others_are_not() {
     assert_eq!(lost(&zone), [], "only the control plane has lost it");
     zone.probe(1, [ProbeResult::Refused; 2]);
     assert_eq!(lost(&zone), [1]);
-    // 2 and 3 lose 4 and it loses them: two of three votes against 4, one against each of them.
+    // Nodes 2 and 3 are partitioned from 4: two of three votes against 4, one against each of them.
     zone.down.extend([(2, 4, SILENT), (3, 4, SILENT), (4, 2, SILENT), (4, 3, SILENT)]);
     zone.run(600);
     assert_eq!(lost(&zone), [1, 4]);
@@ -32,7 +32,7 @@ fn the_dead_and_those_that_half_of_their_peers_miss_are_lost_others_are_not() {
     assert_eq!(unknown, None, "the leader has just begun to listen");
 }
 
-/// After a change of leaders each node reports all its replicas, and its heartbeats wait behind that.
+/// After a leader change each node reports all its replicas, and its heartbeats queue behind the reports.
 #[test]
 fn nodes_that_say_anything_are_not_lost_and_vote_once_they_are_heard() {
     let mut zone = Zone::with_volume();
@@ -41,7 +41,7 @@ fn nodes_that_say_anything_are_not_lost_and_vote_once_they_are_heard() {
     (1..=4).for_each(|node| zone.seen.on_connected(zone.now, NodeId(node)));
     for _ in 0..30 {
         zone.run(100);
-        // The last one is gone, and its stream is open still.
+        // The last node is gone, but its stream is still open.
         (1..=3).for_each(|node| zone.seen.on_word(zone.now, NodeId(node)));
         assert_eq!(lost(&zone), []);
     }
@@ -93,7 +93,7 @@ fn a_search_waits_for_the_end_of_a_large_interruption_unless_one_copy_is_left() 
     assert_eq!(zone.config(0).learners.len(), 1);
 }
 
-/// Both live, so neither is removed: writes wait for a third one.
+/// Both are alive, so neither is removed: writes wait for a third replica.
 #[test]
 fn a_search_does_not_wait_while_the_last_two_in_sync_do_not_reach_each_other() {
     let mut zone = Zone::with_volume();

@@ -15,7 +15,7 @@ fn geometry(chunks: u64) -> Geometry {
     Geometry::new(chunks * 64 * MIB, 64 * MIB).unwrap()
 }
 
-/// A volume as the state has it, without its chunks.
+/// A volume's record in the state, without its chunks.
 fn volume(number: u128, chunks: u64) -> VolumeRecord {
     VolumeRecord {
         id: volume_id(number),
@@ -55,7 +55,7 @@ fn a_zone_takes_10_000_volumes_and_another_one_when_one_is_deleted() {
 
 #[test]
 fn a_zone_takes_a_million_chunks() {
-    // So many would take hundreds of megabytes here; the trial in controlplane/tests/scale has them.
+    // That many would take hundreds of megabytes here; controlplane/tests/scale covers them.
     assert_eq!([1_000_000, 1_000_001].map(|chunks| may_have(10_000, chunks)), [true, false]);
 }
 
@@ -192,7 +192,7 @@ fn what_cannot_wait_is_taken_when_no_more_calls_can_be_remembered() {
         commit(&mut zone, now, admitted).unwrap();
     }
     assert_eq!(zone.state.volume(volume).unwrap().generation, Generation(2));
-    // They keep their tokens while there is room. Each call in flight takes some of it.
+    // Calls keep their tokens while the table has room. Each call in flight takes some of it.
     let admitted = |under_way| admit(attach(true), &zone.state, now + 5, under_way);
     assert_eq!([0, 1].map(|calls| admitted(calls) == Ok(attach(true))), [true, false]);
 }

@@ -96,7 +96,7 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     assert_eq!(elections(zone.now, &zone.state, &zone.seen, &verdicts).changes[0].chunk, chunk);
 }
 
-/// Volumes of so many chunks on three of four nodes, of which the first is dead. It leads them all.
+/// Volumes with these chunk counts on three of four nodes. The first node is dead, and is primary of all.
 fn led_by_the_dead(volumes: &[u64]) -> Zone {
     let mut zone = Zone::new();
     for chunks in volumes {
@@ -243,13 +243,13 @@ fn very_many_proposals_are_judged_one_part_after_the_other_those_in_need_first()
 /// A primary that is refused proposes the same again a moment later.
 #[test]
 fn proposals_that_are_refused_again_and_again_hold_up_no_others() {
-    // More than a plan judges at all, and more than it judges of this kind.
+    // More than a plan evaluates in total, and more than it evaluates of this kind.
     for in_need in [5_000, 3_500] {
         let mut zone = Zone::new();
         for chunks in [in_need, 10] {
             fill(&mut zone, chunks, 64 * MIB, Some(&[1, 2, 3]));
         }
-        // Of each chunk of the first volume a single replica is left.
+        // Each chunk of the first volume has a single replica left.
         for node in [2, 3] {
             change_all(&mut zone, 1, |config| without(config, node));
         }
@@ -270,7 +270,7 @@ fn proposals_that_are_refused_again_and_again_hold_up_no_others() {
     }
 }
 
-/// Until all others have recorded that they have the chunk.
+/// A stale replica is kept until all others have recorded that they have the chunk.
 #[test]
 fn stale_replicas_that_cannot_be_given_up_yet_hold_up_no_others() {
     let mut zone = Zone::new();
@@ -367,7 +367,7 @@ fn the_progress_of_a_drain_costs_a_bounded_look_and_counts_all_copies() {
     // The last one lacks a replica, which comes first.
     zone.change(4_999, without(&zone.config(4_999), 3)).unwrap();
     assert_eq!(counted(&zone), ([5_000, 0, 1], Some(chunk(4_999))));
-    // Only the fourth node had room.
+    // Only the fourth node had space.
     zone.stop(4);
     zone.probe(4, REFUSED);
     assert_eq!(counted(&zone), ([5_000, 0, 5_000], Some(chunk(0))));

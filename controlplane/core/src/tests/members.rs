@@ -104,7 +104,7 @@ fn commands_about_members_survive_the_log() {
         let command = ZoneCommand { at_millis: 5, action };
         assert_eq!(ZoneCommand::decode(&command.encode()), Ok(command));
     }
-    // What the release before wrote is read: version 1, then the same bytes.
+    // The previous release's format is still read: version 1, then the same bytes.
     let command =
         ZoneCommand { at_millis: 5, action: ZoneAction::MarkReady { volumes: vec![volume_id(1)] } };
     let mut old = command.encode();

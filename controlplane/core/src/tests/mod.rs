@@ -120,7 +120,7 @@ pub(super) fn beat_of(node: u32, used_bytes: u64) -> Heartbeat {
 }
 
 impl Zone {
-    /// Four nodes, all beating, heard for long enough; nothing stored.
+    /// Four empty nodes that have sent heartbeats for long enough.
     pub(super) fn new() -> Self {
         Self::of((1..=4).map(record))
     }
@@ -187,7 +187,7 @@ impl Zone {
         self.apply(action).answer
     }
 
-    /// A volume of four chunks with its places, to be created.
+    /// A command that creates a placed volume of four chunks.
     pub(super) fn creation(&self, name: &str) -> ZoneAction {
         let geometry = Geometry::new(256 * MIB, 64 * MIB).unwrap();
         let verdicts = judge_all(self.now, &self.state, &self.seen);
@@ -196,7 +196,7 @@ impl Zone {
         self.creation_at(name, geometry, placement)
     }
 
-    /// A volume with as many replicas as its chunks have places, to be created.
+    /// A command that creates a volume with as many replicas as each chunk has locations.
     pub(super) fn creation_at(
         &self,
         name: &str,
@@ -355,7 +355,7 @@ impl Zone {
         asks.len()
     }
 
-    /// What is planned, elections first.
+    /// The plan, elections first.
     pub(super) fn plan(&self) -> LeaderPlan {
         let mut elections = self.elections();
         let mut seen = self.seen.clone();
@@ -369,7 +369,7 @@ impl Zone {
         LeaderPlan { changes: elections, ..plan }
     }
 
-    /// Commits what is planned.
+    /// Commits the plan.
     pub(super) fn carry_out(&mut self) -> LeaderPlan {
         let plan = self.plan();
         for outcome in self.apply(ZoneAction::Change { changes: plan.changes.clone() }).outcomes {

@@ -54,7 +54,7 @@ fn a_node_that_loses_what_it_sends_is_named_although_only_it_notices() {
 fn two_nodes_are_named_and_not_those_that_reach_both() {
     let to = |of: u32| (1..=4).filter(move |by| *by != of).map(move |by| (by, of));
     assert_eq!(named(4, &to(1).chain(to(2)).collect::<Vec<_>>()), [1, 2]);
-    // Between two racks: those of one explain all.
+    // Poor paths between two racks: blaming the nodes of one rack explains them all.
     let racks: Vec<_> = (1..=3).flat_map(|by| (4..=6).map(move |of| (by, of))).collect();
     assert_eq!(named(6, &racks), [4, 5, 6]);
 }

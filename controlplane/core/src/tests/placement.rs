@@ -1,4 +1,4 @@
-//! Where replicas go: racks apart, few sharing nodes, room that is promised once.
+//! Replica placement: separate racks, few peers per node, and no space reserved twice.
 
 use super::*;
 use crate::command::{Placement, StoreLocation};
@@ -10,13 +10,13 @@ fn in_rack(node: u32, rack: &str) -> NodeRecord {
     NodeRecord { rack: rack.into(), ..record(node) }
 }
 
-/// Nodes in racks, each in the next one.
+/// Nodes assigned to racks round-robin.
 fn racks(nodes: u32, labels: &[&str]) -> Zone {
     let rack = |node: u32| labels[node as usize % labels.len()];
     Zone::of((1..=nodes).map(|node| in_rack(node, rack(node))))
 }
 
-/// A zone's nodes with much room, heard of just now.
+/// Sends a fresh heartbeat with much free space for each node of a zone.
 fn heard(zone: &mut Zone, capacity_bytes: u64) {
     let nodes: Vec<NodeRecord> = zone.state.nodes().cloned().collect();
     for node in nodes.iter().filter(|node| zone.beating.contains(&node.node.0)) {
@@ -56,7 +56,7 @@ fn most_peers(zone: &Zone) -> usize {
     zone.state.nodes().map(|node| zone.state.peers_of(node.node)).max().unwrap()
 }
 
-/// Bytes promised on the emptiest and on the fullest node.
+/// Bytes reserved on the emptiest and on the fullest node.
 fn spread(zone: &Zone) -> (u64, u64) {
     let on = |node: &NodeRecord| zone.state.allocated_on(node.node, node.stores[0]);
     (zone.state.nodes().map(on).min().unwrap(), zone.state.nodes().map(on).max().unwrap())
@@ -64,7 +64,7 @@ fn spread(zone: &Zone) -> (u64, u64) {
 
 #[test]
 fn the_copies_of_a_chunk_are_in_different_racks() {
-    // Most room is in one rack: it takes one replica of each chunk all the same.
+    // One rack has most of the space, but still takes only one replica of each chunk.
     let mut zone = racks(9, &["x", "y", "z"]);
     for node in zone.beating.clone() {
         let used = if node % 3 == 0 { 0 } else { 512 * MIB };
@@ -107,7 +107,7 @@ fn a_new_home_is_in_a_rack_without_a_copy_if_one_has_room_whichever_has_most() {
     let evidence = crate::command::RemovalEvidence::Unreachable {};
     zone.change(0, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence }).unwrap();
     zone.propose(0, Change::SeekLearner);
-    // Less room there than anywhere else.
+    // That node has less space than any other.
     zone.seen.on_heartbeat(zone.now, same, beat_of(same.0, 900 * MIB));
     let plan = zone.plan();
     let [ChunkChange { kind: ChangeKind::AddLearnerOn { place, .. }, .. }] = &plan.changes[..]
@@ -115,7 +115,7 @@ fn a_new_home_is_in_a_rack_without_a_copy_if_one_has_room_whichever_has_most() {
         panic!("{plan:?}")
     };
     assert_eq!(place.node, same);
-    // With none at all, a rack is shared: the replica comes first.
+    // With no space at all, a rack is shared: having the replica matters more.
     zone.seen.on_heartbeat(zone.now, same, beat_of(same.0, 1 << 30));
     let place = match &zone.plan().changes[..] {
         [ChunkChange { kind: ChangeKind::AddLearnerOn { place, .. }, .. }] => *place,
@@ -142,7 +142,7 @@ fn in_a_zone_of_a_hundred_nodes_none_shares_with_more_than_the_bound_and_all_are
         commit(&mut zone, action);
     }
     assert!(most_peers(&zone) <= PEERS_PER_NODE_MAX, "{}", most_peers(&zone));
-    // Recovery is spread: a node shares with many, not with a few.
+    // Recovery is spread out: each node shares chunks with many peers.
     let fewest = zone.state.nodes().map(|node| zone.state.peers_of(node.node)).min().unwrap();
     assert!(fewest >= 8, "{fewest}");
     let (least, most) = spread(&zone);
@@ -163,7 +163,7 @@ fn a_node_that_comes_alone_into_full_groups_takes_nothing_until_others_come_with
     heard(&mut zone, 1 << 40);
     let action = creation(&zone, 1_024, 3);
     commit(&mut zone, action);
-    // All nodes share with each other, and all are at the bound.
+    // All nodes share chunks with each other, and all are at the limit.
     assert_eq!(most_peers(&zone), PEERS_PER_NODE_MAX);
     come(&mut zone, 34);
     let action = creation(&zone, 128, 3);
@@ -226,7 +226,7 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
 
 #[test]
 fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
-    // Groups of six at most, of seven nodes: one of three, one of four.
+    // Seven nodes in groups of at most six: one group of three, one of four.
     let mut zone = Zone::of((1..=7).map(record));
     let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
     let geometry = Geometry::new(20 * 64 * MIB, 64 * MIB).unwrap();
@@ -271,7 +271,7 @@ fn what_is_on_its_way_to_be_committed_is_taken() {
     let refused = place_volume(geometry, 3, space(&zone)).unwrap_err();
     assert_eq!(refused.found, 0);
     assert!(refused.candidates.iter().all(|node| node.why.contains("needed for")), "{refused:?}");
-    // It is not committed after all: the room is there again.
+    // It is not committed after all, so the space is free again.
     zone.seen.on_entry_applied(7);
     assert!(place_volume(geometry, 3, space(&zone)).is_ok());
 }
@@ -288,7 +288,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
         zone.change(index, ChangeKind::RemoveSecondary { proposer, replica: lost, evidence })
             .unwrap();
     }
-    // Each node has room for one replica more.
+    // Each node has space for one more replica.
     for node in 1..=5 {
         zone.seen.on_heartbeat(zone.now, NodeId(node), beat_of(node, (1 << 30) - 64 * MIB));
     }
@@ -328,7 +328,7 @@ fn who_is_away_shares_as_others_do_and_the_count_is_the_same_however_the_state_c
 
 #[test]
 fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_then() {
-    // Racks x and y only; then a node of a third comes.
+    // Racks x and y only; then a node in a third rack joins.
     let mut zone = racks(4, &["x", "y"]);
     let action = creation(&zone, 1, 3);
     zone.apply(action).answer.unwrap();
@@ -346,7 +346,7 @@ fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_th
     assert_eq!(place.node, NodeId(5));
     let (proposer, replica) = (before.primary, zone.config(0).learners[0]);
     zone.change(0, ChangeKind::PromoteLearner { proposer, replica, durable: FILLED }).unwrap();
-    // One of the two that share leaves, never the primary, nor the one that has just come.
+    // One of the two replicas that share a rack leaves, never the primary or the new one.
     for replica in zone.config(0).in_sync {
         zone.report(0, replica, ReplicaState::Following);
     }

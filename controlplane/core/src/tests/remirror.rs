@@ -13,7 +13,7 @@ fn told(zone: &Zone) -> (Option<Remirror>, u64) {
     (remirror, copied)
 }
 
-/// The same, and how long it takes.
+/// Likewise, with the estimated time left.
 fn told_with_estimate(zone: &Zone) -> (Option<Remirror>, u64, Option<Duration>) {
     let (now, state, seen) = (zone.now, &zone.state, &zone.seen);
     let verdicts = judge_all(zone.now, state, seen);

@@ -39,7 +39,7 @@ fn a_node_is_removed_once_it_is_dead_and_holds_nothing() {
     let kept = kept_by(check(&zone, 1));
     assert_eq!(kept[0], holds);
     assert!(matches!(kept[1..], [RemovalObstacle::Lives { .. }]), "{kept:?}");
-    // Nor does a leader's mistake remove it.
+    // A leader's mistake cannot remove it either.
     assert_eq!(kept_by(remove(&mut zone, 1, 1)), [holds]);
     mark(&mut zone, 1, false).unwrap();
     let is_empty = (0..60).any(|_| {
@@ -65,7 +65,7 @@ fn a_node_is_removed_once_it_is_dead_and_holds_nothing() {
 #[test]
 fn what_a_removed_node_still_has_never_counts_again() {
     let mut zone = Zone::with_volume();
-    // Its disk was replaced, and the volume deleted since: the old disk still holds that.
+    // Its disk was replaced, and the volume was deleted later: the old disk still holds its replicas.
     register(&mut zone, 1, 77).unwrap();
     let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();

@@ -1,4 +1,4 @@
-//! Each rule of apply, by a case that only that rule refuses.
+//! Each rule of apply, tested by a case that only that rule refuses.
 
 use super::*;
 use crate::change::{ChangeRefusal, next};
@@ -71,7 +71,7 @@ fn fewer_than_copies_min_remain_only_if_the_node_is_dead_or_the_replica_says_so(
         assert_eq!(zone.change(0, first), Ok(Epoch(2)));
         let second = remove(&zone, 0, evidence);
         assert_eq!(zone.change(0, second).is_ok(), allowed, "{evidence:?}");
-        // The same holds for an election, which also takes one replica out.
+        // The same holds for an election, which also removes one replica.
         let mut zone = Zone::with_volume();
         let first = remove(&zone, 0, RemovalEvidence::Unreachable {});
         zone.change(0, first).unwrap();
@@ -352,7 +352,7 @@ fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     assert_eq!(zone.config(0).stale[1], (config.primary, stale_since(2)));
 }
 
-/// A leader plans from reports, but a registration by the node meanwhile is committed first.
+/// A leader plans from reports, but a new registration of the node is committed first.
 #[test]
 fn who_is_gone_with_its_store_is_neither_elected_nor_promoted_nor_counted() {
     let gone = || Err("the node does not have the replica's store any more".into());
@@ -607,7 +607,7 @@ fn a_clock_that_is_years_ahead_for_a_moment_makes_no_call_forgotten() {
     }
 }
 
-/// A client repeats its call, because some nodes take long to start after a weekend without power.
+/// A client retries its call, because some nodes are slow to start after a weekend without power.
 #[test]
 fn a_call_stays_known_while_the_clock_of_a_zone_that_was_off_catches_up() {
     let (mut zone, mut clock) = (Zone::new(), CommandClock::default());
@@ -633,7 +633,7 @@ fn a_clock_that_was_wrong_once_does_not_end_all_calls() {
     for passed in [0, HOUR / 2, 2 * HOUR] {
         call(passed, began + 100_000 * HOUR, "wrong").unwrap();
     }
-    // From here on all clocks are right, and more calls come than tokens are remembered.
+    // From here on all clocks are correct, and there are more calls than the token table holds.
     for hour in 3..=62 {
         for nth in 0..2_000 {
             let name = format!("{hour}-{nth}");

@@ -1,4 +1,4 @@
-//! Salvage: each rule by a case that only that rule refuses, and what follows from it.
+//! Salvage and its effects: each rule is tested by a case that only that rule refuses.
 
 use super::*;
 use crate::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
@@ -81,7 +81,7 @@ fn a_stale_replica_takes_over_once_all_that_were_in_sync_are_fenced() {
         after.stale.is_empty() && after.learners.is_empty(),
         "who was in sync is named no more"
     );
-    // The previous client has lost the volume, in all its chunks.
+    // The previous client is fenced in all chunks of the volume.
     assert_eq!(volume.attachment, None);
     assert_eq!(after.generation, before.generation.next());
     assert_eq!(lost.zone.config(1).generation, others.generation.next());
@@ -171,7 +171,7 @@ fn a_revoked_store_is_never_admitted_again_and_counts_as_gone_everywhere() {
         lost.zone.apply(ZoneAction::RegisterNode { node: back }).answer.map(|_| ()),
         refused
     );
-    // Nor under another number.
+    // Nor under another node number.
     let moved = NodeRecord { stores: alloc::vec![StoreId(88), store], ..record(9) };
     assert_eq!(lost.zone.state.check_registration(&moved), refused);
     // With an empty store in its place, the node is admitted.
@@ -252,7 +252,7 @@ fn salvages_of_command_version_5_are_read_for_ever() {
         let bytes: Vec<u8> = (0..fixture.len() / 2).map(digit).collect();
         let written: String = command.encode().iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(ZoneCommand::decode(&bytes).as_ref(), Ok(&command), "{written}");
-        // As long as this is the newest version it is what is written, too.
+        // While this is the newest version, it must also be what is written.
         if crate::command::COMMAND_VERSION == 5 {
             assert_eq!(written, fixture);
         }

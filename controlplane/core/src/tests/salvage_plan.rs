@@ -1,4 +1,4 @@
-//! What a leader plans when an operator asks for a salvage: each check by a case that only it stops.
+//! What a leader plans when an operator asks for a salvage: each check is tested by a case that only that check stops.
 
 use super::*;
 use crate::command::{ChunkSalvage, RemovalEvidence, StoreLocation};
@@ -7,8 +7,7 @@ use crate::salvage_plan::{
     SalvagePlan, SalvageRequest, SalvageRequestError, SalvageStep, UnusableReason, plan_salvage,
 };
 
-/// A zone whose chunk 0 has one stale replica on a node that is up, and two in sync on nodes that are
-/// dead.
+/// A zone whose chunk 0 has one stale replica on a live node, and two in-sync replicas on dead nodes.
 struct Lost {
     zone: Zone,
     stale: ReplicaId,
@@ -40,7 +39,7 @@ impl Lost {
         self.zone.beat();
     }
 
-    /// The statement that both are fenced, about chunk 0.
+    /// A request for chunk 0 that declares both nodes fenced.
     fn request(&self) -> SalvageRequest {
         SalvageRequest {
             chunks: [ChunkIndex(0)].into(),
@@ -69,7 +68,7 @@ fn the_stale_replica_takes_over_and_only_what_is_needed_is_revoked() {
     assert_eq!(plan.chunks[0].step, takes_over);
     assert_eq!(plan.revoked, lost.in_sync.iter().map(|r| StoreLocation::of(*r)).collect());
     assert_eq!(plan.blocked(), None);
-    // What was planned is allowed.
+    // The plan passes the rules of apply.
     let fenced = plan.revoked.iter().copied().collect();
     let (token, volume, by) = (None, volume_id(1), "an operator".into());
     let action = ZoneAction::Salvage { token, volume, chunks: plan.salvages(), fenced, by };
@@ -128,7 +127,7 @@ fn a_chunk_with_a_living_replica_in_sync_is_left_alone() {
     let takes_over = SalvageStep::TakesOver { primary, complete_to: Epoch(1), confirmed };
     assert_eq!(plan.chunks[0].step, takes_over);
     assert_eq!(plan.revoked, [StoreLocation::of(first)].into());
-    // Of all chunks that are not named, those that need nothing are left alone as well.
+    // If no chunks are named, those that need no salvage are left alone too.
     let request = SalvageRequest { chunks: BTreeSet::new(), ..request };
     let plan = lost.ask(&request).unwrap();
     assert_eq!((plan.chunks.len(), plan.salvages().len()), (4, 1));
@@ -191,7 +190,7 @@ fn only_a_replica_that_can_serve_now_takes_over() {
 fn of_several_the_replica_that_lost_least_takes_over() {
     let mut lost = Lost::new();
     let [primary, secondary] = lost.in_sync;
-    // The other secondary leaves as well, later: it has more.
+    // The other secondary leaves too, but later, so it has more writes.
     lost.returns(secondary.node);
     let evidence = RemovalEvidence::NodeDead {};
     let change = ChangeKind::RemoveSecondary { proposer: primary, replica: secondary, evidence };
@@ -215,7 +214,7 @@ fn of_several_the_replica_that_lost_least_takes_over() {
 fn a_store_that_was_gone_when_its_chunk_was_salvaged_never_comes_back() {
     let mut lost = Lost::new();
     let [first, second] = lost.in_sync;
-    // Its node has come without that store.
+    // Its node has registered without that store.
     let node = NodeRecord { stores: [StoreId(77)].into(), ..record(first.node.0) };
     lost.zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     lost.returns(first.node);
@@ -242,7 +241,7 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
     let config = zone.config(0);
     let last = config.primary;
     let others: Vec<ReplicaId> = config.secondaries().collect();
-    // Both others are away. The last one has no acknowledged write of its own: writes wait for two replicas.
+    // Both others are down. No write is acknowledged by the last one alone, because writes wait for two replicas.
     for replica in &others {
         zone.stop(replica.node.0);
         zone.probe(replica.node.0, [ProbeResult::Refused; 2]);
@@ -253,20 +252,20 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
         };
         zone.change(0, kind).unwrap();
     }
-    // Both come back, whole.
+    // Both come back intact.
     for replica in &others {
         zone.seen.on_connected(zone.now, replica.node);
         zone.beating.insert(replica.node.0);
     }
     zone.run(900);
-    // The primary wants them back, one proposal after the other, as soon as it reaches them. The second one
-    // keeps what it has until the first is in sync.
+    // The primary proposes to readopt each as soon as it is reachable. The second one keeps its data until the first is
+    // in sync.
     for (replica, filled) in others.iter().zip([1, 0]) {
         zone.propose(0, Change::ReadoptStale { replica: *replica });
         let plan = zone.carry_out();
         assert_eq!(plan.changes.len(), filled, "{plan:?}");
     }
-    // Now its disk dies, for good.
+    // Now the primary's disk fails permanently.
     let volume = zone.state.volume(volume_id(1)).unwrap().clone();
     zone.stop(last.node.0);
     zone.probe(last.node.0, [ProbeResult::Refused; 2]);

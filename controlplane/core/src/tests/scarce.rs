@@ -1,4 +1,4 @@
-//! A zone that has lost more than it has room for: the reserve, the gate, an operator's limit, and quarantine.
+//! A zone without space to rebuild all lost replicas: the reserve, the gate, an operator's limit, and quarantine.
 
 use super::*;
 use crate::command::RemovalEvidence;
@@ -9,10 +9,10 @@ use crate::place::{ZoneSpace, place_volume};
 use crate::quarantine::quarantine;
 use crate::state::Key;
 
-/// A node has room for 128 of them.
+/// A node has space for 128 such chunks.
 const CHUNK: u64 = 8 * MIB;
 
-/// Ten nodes, with a volume that takes so many percent of their room.
+/// Ten nodes, with a volume that takes the given percentage of their space.
 fn filled(percent: u64) -> Zone {
     let mut zone = Zone::of((1..=10).map(record));
     let geometry = Geometry::new(1_280 * percent / 300 * CHUNK, CHUNK).unwrap();
@@ -53,7 +53,7 @@ fn search(zone: &mut Zone) -> usize {
         .count()
 }
 
-/// The same until none does; what is placed is filled.
+/// Repeats that until no chunk finds a place, and fills the placed replicas.
 fn rebuild(zone: &mut Zone) {
     while search(zone) > 0 {
         let promotion = |config: &ChunkConfig| {
@@ -95,7 +95,7 @@ fn three_of_ten_nodes_that_are_lost_at_once_leave_nothing_stuck_however_early_so
             .map(|config| config.chunk.index.0)
             .collect::<Vec<_>>()
     };
-    // Each has asked for two more before the next one searches.
+    // Each chunk asks for two more replicas before the next one searches.
     for index in singles(&zone) {
         for _ in 0..2 {
             zone.propose(index, Change::SeekLearner);
@@ -208,7 +208,7 @@ fn a_node_that_has_failed_gets_no_new_replica_until_its_chunks_have_all_theirs()
         found.chunks == held && found.named.iter().all(|id| zone.state.is_short(*id)),
         "{found:?}"
     );
-    // It has as much room as any.
+    // It has as much space as any other node.
     let geometry = Geometry::new(100 * CHUNK, CHUNK).unwrap();
     let gets_some = |zone: &Zone, copies| {
         let placement = place_volume(geometry, copies, space(zone)).unwrap();

@@ -1,4 +1,4 @@
-//! Snapshots: their bytes, and what changes while they are made.
+//! Snapshots: their bytes, and changes while they are being built.
 
 use super::*;
 use crate::snapshot::SnapshotDraft;
@@ -52,7 +52,7 @@ fn a_snapshot_that_is_made_while_the_state_changes_is_one_of_its_end() {
     }
 }
 
-/// Between the parts calls are answered.
+/// Calls are answered between the parts.
 #[test]
 fn a_snapshot_is_made_in_parts_however_much_there_is_to_erase() {
     let mut zone = Zone::with_volume();

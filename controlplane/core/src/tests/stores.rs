@@ -1,4 +1,4 @@
-//! Nodes with several stores: where replicas go, and what a store that fails takes with it.
+//! Nodes with several stores: replica placement, and the effects of a store failure.
 
 use super::*;
 use crate::change::ChangeRefusal;
@@ -6,7 +6,7 @@ use crate::command::{Placement, StoreLocation};
 use alloc::vec;
 use ashlar_types::codec::{self, Wire};
 
-/// The stores of a node: its number, and that and a hundred.
+/// The stores of a node: its number, and its number plus 100.
 fn two_stores(node: u32) -> NodeRecord {
     let stores = vec![StoreId(node.into()), StoreId(u128::from(node) + 100)];
     NodeRecord { stores, ..record(node) }
@@ -89,7 +89,7 @@ fn a_store_that_fails_loses_its_replicas_and_its_node_holds_them_on_the_other_on
     lose(&mut zone, lost);
     assert!(zone.state.is_store_gone(lost));
     assert!(others.iter().all(|replica| !zone.state.is_store_gone(*replica)));
-    // Its primaries are elected anew although the process is up; nothing of the other store moves.
+    // Its chunks elect new primaries although the process is up; the other store is unaffected.
     zone.carry_out();
     assert_ne!(zone.config(0).primary, lost);
     let still = |replica: &ReplicaId| zone.state.configs().any(|c| c.is_in_sync(*replica));
@@ -106,7 +106,7 @@ fn a_store_that_fails_loses_its_replicas_and_its_node_holds_them_on_the_other_on
     let place = StoreLocation { node, store: left };
     zone.change(0, instead(place)).unwrap();
     assert_eq!(zone.config(0).learners[0].store, left);
-    // Nor does it hold another beside it, on whichever store.
+    // Nor may the node hold a second replica of the chunk, on any store.
     let again = zone.change(0, ChangeKind::AddLearnerOn { proposer, place });
     let holds = alloc::string::ToString::to_string(&ChangeRefusal::HoldsReplica);
     assert_eq!(again, Err(holds));
@@ -126,7 +126,7 @@ fn a_number_is_one_process_and_a_store_one_nodes() {
 
 #[test]
 fn what_was_committed_when_nodes_had_one_store_reads_as_before() {
-    // A node as version 1 of its value had it.
+    // A node as version 1 encoded it.
     let node = record(7);
     let mut old = Vec::new();
     node.node.put(&mut old);
@@ -135,7 +135,7 @@ fn what_was_committed_when_nodes_had_one_store_reads_as_before() {
     node.primary_address.put(&mut old);
     node.replication_address.put(&mut old);
     assert_eq!(codec::decode::<NodeRecord>(&old), Ok(node));
-    // A placement as command version 3 had it: nodes alone, each with its only store.
+    // A placement as command version 3 encoded it: only nodes, each with a single store.
     let nodes: Vec<Vec<NodeId>> = vec![vec![NodeId(1), NodeId(2)], vec![NodeId(3)]];
     let placement: Placement = codec::decode(&codec::encode(&nodes)).unwrap();
     let only = |node| StoreLocation { node: NodeId(node), store: StoreId(0) };

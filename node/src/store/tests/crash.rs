@@ -273,8 +273,7 @@ proptest! {
     }
 }
 
-/// Large writes over each other and over and under small ones, with trims between them and a new
-/// replica.
+/// Large writes that overlap each other and small writes, with trims in between and a new replica.
 fn everything_large() -> Vec<Op> {
     let mut ops = vec![Op::Adopt { n: 0, again: true }, Op::Adopt { n: 1, again: true }];
     for round in 0..2u32 {

@@ -195,7 +195,7 @@ fn without_room_of_the_file_system_what_has_a_position_is_taken_and_trims_bring_
     let disk = MemDisk::new();
     let mut rig = without_more(&disk);
     let room = SLOTS / 8 * 7;
-    // The reserve, and after that as much as can be carried over: 244 KiB.
+    // The reserve, plus the most that can be carried over: 244 KiB.
     let positioned = SLOTS - room + 61;
     for nth in room..room + positioned {
         assert!(rig.append([slot(nth, 2)]).is_err(), "it is not for others");
@@ -240,7 +240,7 @@ fn without_room_of_the_file_system_what_has_a_position_is_taken_and_trims_bring_
     assert_eq!(all(&mut Rig::try_open(&disk, &PROMISED).unwrap()), expected);
 }
 
-/// The content of this many slots, the first block of each.
+/// The first block of each of this many slots.
 fn firsts(rig: &mut Rig, slots: u32) -> Vec<u8> {
     let first = |nth: u32| {
         let data = rig.read(nth / 4, nth % 4 * 256, 1).unwrap();

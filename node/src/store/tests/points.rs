@@ -169,7 +169,7 @@ impl Load {
         self.moves = self.moves.map(|moves| moves + usize::from(is_out != goes_out));
     }
 
-    /// Notes what is durable by now.
+    /// Records what is durable so far.
     fn promise(&mut self) {
         let durable = self.base + usize::try_from(self.rig.durable()).unwrap();
         let start = self.rig.parts.superblock.start;

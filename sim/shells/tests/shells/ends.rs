@@ -21,7 +21,7 @@ async fn watch(stage: &Stage, member: u64) -> Streaming<v1::WatchVolumesResponse
 fn members_end_in_order_with_streams_open_and_leave_nothing() {
     play(Cast::ZONE, async |stage| {
         let leader = stage.ready().await;
-        // First a follower, which forwards the leader's messages.
+        // First a follower, which forwards the watch from the leader.
         let follower = stage.members().find(|id| *id != leader).unwrap();
         for id in [follower, leader] {
             let mut news = watch(&stage, id).await;
