@@ -626,7 +626,7 @@ impl Show for WouldAttach {
 /// Describes a daemon's access: its attachment's generation, or that it is a reader.
 pub(crate) fn right(status: &DaemonStatus) -> String {
     match status.generation {
-        0 => "reads beside whoever has it attached".to_owned(),
+        0 => "reader without an attachment".to_owned(),
         generation => format!("generation {generation}"),
     }
 }

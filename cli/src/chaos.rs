@@ -425,7 +425,7 @@ fn show(bar: &ProgressBar, notice: RunNotice) {
 }
 
 fn load_text(load: LoadStatus) -> String {
-    format!("{} requests, the oldest waits {:.1} s", load.requests, load.waits.as_secs_f64())
+    format!("{} requests, the oldest has waited {:.1} s", load.requests, load.waits.as_secs_f64())
 }
 
 /// Printable view of a scenario.

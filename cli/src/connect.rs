@@ -345,7 +345,7 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
     }
     match error.retry_after {
         Some(wait) if error.reason != Reason::InsufficientVolumeCapacity || error.awaits_room() => {
-            failure.try_next(format!("the same again in {wait:?}"))
+            failure.try_next(format!("again in {wait:?}"))
         }
         Some(_) => {
             failure.try_next("`ashlar status` shows the free space; add nodes, or delete volumes")
@@ -413,7 +413,7 @@ mod tests {
         let busy = ApiError::new(Reason::IncorrectState, "it is growing")
             .retry_after(Duration::from_secs(1));
         let said = from_status("grow volume x", &busy.to_status()).to_string();
-        assert!(said.ends_with("try: the same again in 1s"), "{said}");
+        assert!(said.ends_with("try: again in 1s"), "{said}");
     }
 
     #[test]
@@ -423,7 +423,7 @@ mod tests {
         let soon = full.clone().with("giving_back", "node-1").to_status();
         assert!(may_pass(&soon, false) && !may_pass(&full.to_status(), false));
         let said = from_status("create volume x", &soon).to_string();
-        assert!(said.ends_with("gives back room\n  try: the same again in 1s"), "{said}");
+        assert!(said.ends_with("gives back room\n  try: again in 1s"), "{said}");
     }
 
     #[test]

@@ -198,7 +198,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
     match mount::unmount(&place) {
         Ok(_) | Err(MountError::LastWrites { .. }) => {
             crate::failure::warn(&format!(
-                "{} had lost its attach daemon and is mounted anew; what programs had not synced is lost",
+                "{} had lost its attach daemon and was remounted; unsynced writes are lost",
                 place.display()
             ));
             Ok(())
@@ -237,7 +237,8 @@ fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonStatus]) -> F
         Some(place) => {
             failure.try_next(format!("ashlar umount {}", quoted(&place.to_string_lossy())))
         }
-        None => failure.try_next("name the mount point; `ashlar status` shows those of this host"),
+        None => failure
+            .try_next("specify the mount point; `ashlar status` lists this host's mount points"),
     }
 }
 

@@ -56,11 +56,11 @@ pub(crate) fn run(
     let control = ZoneClient::find(global)?;
     let (what, request) = match volume {
         Some(volume) => (
-            format!("explain the places of chunk {chunk} of volume {volume}"),
+            format!("explain the placement of chunk {chunk} of volume {volume}"),
             v1::ExplainPlacementRequest { volume, chunk, ..Default::default() },
         ),
         None => (
-            "explain the places of a new volume".to_owned(),
+            "explain the placement of a new volume".to_owned(),
             v1::ExplainPlacementRequest {
                 size_bytes: size.unwrap_or(0),
                 copies,

@@ -147,7 +147,9 @@ impl SimulationOptions {
     fn options(self, seed: u64) -> SimOptions {
         match (self.scenario, self.pair) {
             (Some(ScenarioArg::Steps(scenario)), _) => SimOptions::of_scenario(scenario, seed),
-            (Some(ScenarioArg::April), _) => unreachable!("`run` has taken it, or refused"),
+            (Some(ScenarioArg::April), _) => {
+                unreachable!("`run` has already handled or refused it")
+            }
             (None, Some(pair)) => {
                 SimOptions { stores: self.stores, ..SimOptions::of_pair(pair, seed) }
             }

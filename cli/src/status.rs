@@ -91,13 +91,13 @@ fn explain(zone: &str, failure: Failure) -> Failure {
         [Reason::ZoneUnreachable, Reason::ZoneShedding].iter().any(|one| failure.has_reason(*one));
     let failure = if is_of_another_zone {
         failure.because(
-            "probably fewer than a majority of the zone's members run; mounted volumes go on",
+            "probably fewer than a majority of the zone's members are running; mounted volumes keep working",
         )
     } else {
         // The timeout is only a symptom.
         failure.with_reason(Reason::NoQuorum.text()).only_because(format!(
-            "the control plane of zone {zone} has no leader: fewer than a majority of its members run and \
-             reach each other; mounted volumes go on"
+            "the control plane of zone {zone} has no leader: fewer than a majority of its members are \
+             running and connected; mounted volumes keep working"
         ))
     };
     failure.try_next("start its members; `ashlar health` names those that do not answer")
@@ -317,8 +317,9 @@ impl Show for StatusView {
         parts.push(String::new());
         parts.push(match self.new_volume_bytes_max {
             Some(_) => self.chunks.sentence(self.blocked.count),
-            None => "how nodes and chunks are, and how much room there is, only a leader knows"
-                .to_owned(),
+            None => {
+                "node states, chunk states and free space are unknown without a leader".to_owned()
+            }
         });
         parts.extend(self.remirror.as_ref().map(RemainingWork::sentence));
         parts.extend(self.volume_table());
@@ -366,7 +367,7 @@ impl StatusView {
         let mut parts = vec![columns(VolumeView::HEADER, rows)];
         if all > shown {
             let more = all - shown;
-            parts.push(format!("and {more} more that are well; `ashlar volume list` has them"));
+            parts.push(format!("and {more} more healthy volumes; `ashlar volume list` shows them"));
         }
         parts
     }
@@ -521,7 +522,7 @@ mod tests {
             Some(v1::ChunkCounts { total: 1, degraded: 1, ..Default::default() });
         let table = StatusView::from(&many).table();
         assert!(table.contains("vol-a-69") && table.contains("vol-a-48"), "{table}");
-        assert!(!table.contains("vol-a-49") && table.contains("and 20 more that are well"));
+        assert!(!table.contains("vol-a-49") && table.contains("and 20 more healthy volumes"));
     }
 
     #[test]

@@ -275,7 +275,7 @@ fn wait_made(
     let is_made = |volume: &v1::Volume| volume.state() != v1::VolumeState::Creating;
     watch::until(zone, what, made, is_made)?.ok_or_else(|| {
         Failure::new(FailureKind::Timeout, what.to_owned())
-            .because(format!("{id} is created, but not every primary serves yet"))
+            .because(format!("{id} is created, but not every primary is serving yet"))
             .try_next(format!("ashlar volume status {id}"))
     })
 }
@@ -467,7 +467,7 @@ impl ChunksView {
         let Self { total, whole, degraded, .. } = self;
         let moving = match self.stuck.saturating_sub(stuck) {
             0 => String::new(),
-            moving => format!("{moving} being made or taken over, "),
+            moving => format!("{moving} being created or failing over, "),
         };
         let all = counted(*total, "chunk", "chunks");
         format!("{all}: {whole} whole, {degraded} degraded, {moving}{stuck} stuck")
@@ -736,7 +736,7 @@ mod tests {
         let made = VolumeView::from(&volume);
         assert_eq!(made.row()[4], "being made");
         let table = made.table();
-        assert!(table.contains("4 being made or taken over, 0 stuck"), "{table}");
+        assert!(table.contains("4 being created or failing over, 0 stuck"), "{table}");
         volume.state = v1::VolumeState::InUse.into();
         assert_eq!(VolumeView::from(&volume).row()[4], "stuck");
         let fail_over = VolumeView::from(&volume).beside(&StuckChunks::default());

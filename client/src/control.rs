@@ -65,7 +65,7 @@ pub struct Attached {
 #[derive(Clone, Debug, Error)]
 pub enum ControlError {
     /// An endpoint is not a valid address.
-    #[error("{0} is not an endpoint of a control plane")]
+    #[error("{0} is not a valid control-plane endpoint")]
     Endpoint(String),
     /// No member answered in time.
     #[error("no member of the control plane answered within {within:?} at {endpoints}: {last}")]
@@ -90,8 +90,7 @@ pub enum ControlError {
     },
     /// The control plane runs a release that does not support readers.
     #[error(
-        "the control plane is of an earlier release, which lets nobody read beside the client that has \
-         the volume; upgrade its members"
+        "the control plane runs an earlier release, which does not support readers; upgrade its members"
     )]
     NoReaders,
     /// The response is malformed.

@@ -117,7 +117,7 @@ pub enum DaemonError {
     #[error(transparent)]
     Control(#[from] ControlError),
     /// The folder has a saved attachment of another volume.
-    #[error("{} keeps an attachment of {kept}; detach it or use another folder", dir.display())]
+    #[error("{} has a saved attachment of {kept}; detach it or use another folder", dir.display())]
     OtherVolume {
         /// Folder.
         dir: PathBuf,
@@ -125,7 +125,7 @@ pub enum DaemonError {
         kept: String,
     },
     /// There is nothing to resume: the folder has no saved attachment, or it has ended.
-    #[error("the attachment kept in {} has ended", .0.display())]
+    #[error("the attachment saved in {} has ended", .0.display())]
     Over(PathBuf),
     /// An export cannot be created.
     #[error("cannot export the volume by {what} at {}: {cause}", path.display())]

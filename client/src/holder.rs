@@ -200,7 +200,7 @@ impl Holder {
         };
         let said = tokio::time::timeout(ASK_WITHIN, caller.say(&told, kernel)).await;
         if let (Ok(Ok(())), HolderReply::Held(held)) = (said, told) {
-            tracing::info!("an attach daemon takes over");
+            tracing::info!("an attach daemon is taking over");
             self.again_before = std::mem::take(&mut self.held.again);
             self.held = HeldConnection { is_all_answered: false, ..held };
             (self.daemon, self.since, self.start_at) = (Some(caller), Instant::now(), None);
@@ -253,7 +253,7 @@ impl Holder {
         if let Some(daemon) = &mut self.daemon
             && let Err(error) = daemon.say(&HolderReply::Done, None).await
         {
-            tracing::debug!(%error, "the daemon did not take the reply");
+            tracing::debug!(%error, "the daemon did not accept the reply");
         }
     }
 

@@ -57,7 +57,7 @@ pub enum CompareError {
     #[error(transparent)]
     Control(#[from] ControlError),
     /// The node runs a release that does not support inspecting replicas.
-    #[error("{node} has an earlier release: {refusal}")]
+    #[error("{node} runs an earlier release: {refusal}")]
     Release {
         /// The node.
         node: NodeId,
@@ -104,7 +104,7 @@ pub async fn compare_all(
                 all.differences.extend(differences);
             }
             Err(error @ CompareError::Unsettled { .. }) if Instant::now() < deadline => {
-                tracing::debug!(%error, "a chunk is compared anew");
+                tracing::debug!(%error, "retrying the comparison of a chunk");
                 sleep(CHUNK_PAUSE).await;
                 map = control.map(volume, &[], CALL_WITHIN).await?.map;
             }

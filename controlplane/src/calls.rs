@@ -62,7 +62,7 @@ impl LocalCalls {
         is_forwarded: bool,
     ) -> Result<Reply, Status> {
         let Ok(_slot) = self.slots.try_acquire() else {
-            return Err(api_error::throttled("too many calls are under way").into());
+            return Err(api_error::throttled("too many calls are in progress").into());
         };
         let had = until.saturating_duration_since(Instant::now());
         let mut leadership = self.member.leadership();

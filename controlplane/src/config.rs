@@ -153,8 +153,8 @@ pub enum MemberConfigError {
     Join,
     /// A public address.
     #[error(
-        "listen: {0} is neither loopback nor private; nothing is encrypted yet, so say \
-         insecure = true if that is meant"
+        "listen: {0} is neither loopback nor private; nothing is encrypted yet, so set insecure = true \
+         to allow this"
     )]
     Public(IpAddr),
     /// The name of another zone.
@@ -181,7 +181,7 @@ pub enum MemberConfigError {
     /// More headroom than the loss of a node can require.
     #[error(
         "placement.headroom_percent: {0} is not between 0 and {HEADROOM_PERCENT_MAX}; leave it out for \
-         {HEADROOM_PERCENT}, or say 0 to keep no room for lost replicas"
+         {HEADROOM_PERCENT}, or set 0 to keep no room for lost replicas"
     )]
     Headroom(u8),
     /// Invalid timing values.

@@ -41,14 +41,14 @@ pub(crate) mod api_error {
 
     /// Nodes that are not eligible now may have free space shortly.
     pub(crate) fn homes_settling(nodes: &[NodeId]) -> ApiError {
-        settling(nodes, "too few others have room")
+        settling(nodes, "too few other nodes have free space")
     }
 
     /// Space will be free shortly: these nodes have yet to reclaim that of deleted replicas.
     pub(crate) fn room_returning(nodes: &[NodeId]) -> ApiError {
         let nodes = names(nodes);
         let text = format!(
-            "room of deleted volumes is being given back by {nodes}, and too little is free until then; try \
+            "space of deleted volumes is being freed by {nodes}, and too little is free until then; try \
              again"
         );
         ApiError::new(Reason::InsufficientVolumeCapacity, text)
@@ -64,7 +64,7 @@ pub(crate) mod api_error {
 
     /// The request depends on whether these nodes are alive, which will soon be decided.
     pub(crate) fn nodes_undecided(nodes: &[NodeId]) -> ApiError {
-        settling(nodes, "what is asked for depends on whether they live")
+        settling(nodes, "the result depends on whether they are up")
     }
 
     fn names(nodes: &[NodeId]) -> String {
@@ -74,15 +74,16 @@ pub(crate) mod api_error {
     fn settling(nodes: &[NodeId], why_it_matters: &str) -> ApiError {
         let names = names(nodes);
         let text = format!(
-            "{names} fell silent or came back a moment ago, or this leader is new and has not heard them \
-             yet, and {why_it_matters}; try again"
+            "{names} fell silent or came back a moment ago, or this leader is new and has not heard from \
+             them yet, and {why_it_matters}; try again"
         );
         ApiError::new(Reason::NoQuorum, text).with("nodes", names).retry_after(ELECTION_WAIT)
     }
 
     /// The caller's deadline passed before a reply that changes nothing.
     pub(crate) fn no_time() -> ApiError {
-        let text = "the caller's deadline came before the answer; repeat the call with more time";
+        let text =
+            "the caller's deadline expired before the answer; repeat the call with more time";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
@@ -101,7 +102,7 @@ pub(crate) mod api_error {
 
     /// The member that serves a watch is no longer the leader, or is gone.
     pub(crate) fn watch_interrupted() -> ApiError {
-        let text = "the member that served the watch is no longer the leader, or shuts down; watch \
+        let text = "the member that served the watch is no longer the leader, or is shutting down; watch \
                     again from the last revision";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
@@ -140,8 +141,8 @@ pub(crate) mod api_error {
     pub(crate) fn too_many_calls(wait_millis: u64) -> ApiError {
         let minutes = wait_millis.div_ceil(60_000);
         let text = format!(
-            "a zone takes at most {TOKENS_MAX} changing calls in 24 hours, and creates and grows no volume \
-             after {TOKENS_FOR_VOLUMES_MAX} of them; this one can be made in {minutes} min"
+            "a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours, and creates and grows no \
+             volume after {TOKENS_FOR_VOLUMES_MAX} of them; this one can be made in {minutes} min"
         );
         ApiError::new(Reason::Throttled, text)
             .retry_after(Duration::from_secs(wait_millis.div_ceil(1_000)))
@@ -156,8 +157,8 @@ pub(crate) mod api_error {
 
     /// The caller's deadline passed before the call started.
     pub(crate) fn too_late() -> ApiError {
-        let text = "the caller's deadline came before the call was begun; repeat it with more time, a \
-                    change with the same client token";
+        let text = "the caller's deadline expired before the call started; repeat it with more time (for \
+                    a change, with the same client token)";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
@@ -202,7 +203,7 @@ pub(crate) mod api_error {
     /// Too many calls to a zone are in flight and queued.
     pub(crate) fn zone_full(zone: ZoneId, api: &str, retry_after: Duration) -> ApiError {
         let text =
-            format!("too many calls of kind {api} to zone {zone} are under way; try again later");
+            format!("too many calls of kind {api} to zone {zone} are in progress; try again later");
         ApiError::new(Reason::ZoneShedding, text)
             .with("zone", zone.to_string())
             .with("api", api)
@@ -212,7 +213,7 @@ pub(crate) mod api_error {
     /// Several zones have a volume of the name.
     pub(crate) fn name_ambiguous(name: &str, ids: &[&str]) -> ApiError {
         let ids = ids.join(", ");
-        let text = format!("several zones have a volume {name:?}; name one by its id: {ids}");
+        let text = format!("several zones have a volume {name:?}; specify one by its id: {ids}");
         ApiError::new(Reason::VolumeNameAmbiguous, text).with("volume_ids", ids)
     }
 
@@ -441,7 +442,7 @@ pub(crate) fn not_drained(refusal: &DrainRefusal) -> ApiError {
 fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiError {
     let with_remedy = |obstacle: &RemovalObstacle| match obstacle {
         RemovalObstacle::Holds { .. } => {
-            format!("{obstacle} (`ashlar node drain {node}` has others take them)")
+            format!("{obstacle} (`ashlar node drain {node}` moves them to other nodes)")
         }
         RemovalObstacle::Unsettled { .. } => format!("{obstacle} (`ashlar status` names them)"),
         RemovalObstacle::Lives { .. } | RemovalObstacle::Returned => format!(
@@ -468,13 +469,13 @@ fn not_grown(refusal: &GrowthRefusal) -> ApiError {
     };
     match refusal {
         GrowthRefusal::Shrinks { size_bytes } => size(format!(
-            "name a size of more than {}, or copy what is needed to a smaller volume (`ashlar volume \
+            "specify a size of more than {}, or copy what is needed to a smaller volume (`ashlar volume \
              create`)",
             ByteSize(*size_bytes)
         ))
         .with("size_bytes", size_bytes.to_string()),
         GrowthRefusal::TooManyChunks { largest_bytes, .. } => size(
-            "make a new volume of that size, which has larger chunks, and copy the content (`ashlar \
+            "create a new volume of that size, which has larger chunks, and copy the content (`ashlar \
              volume export`, `ashlar volume import`)"
                 .to_owned(),
         )

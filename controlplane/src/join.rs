@@ -112,7 +112,7 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
     if port(&answer.address) != Some(checked.listen.port()) {
         tracing::warn!(
             zone_dials = %answer.address, listen = %checked.listen,
-            "the zone connects to this member at another port than it listens on"
+            "the zone connects to this member on a different port than the one it listens on"
         );
     }
     Ok(StartMode::Join)

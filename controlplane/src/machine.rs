@@ -182,7 +182,9 @@ impl MemberHandle {
 
     fn send(&self, event: MemberEvent) -> Result<(), ApiError> {
         self.events.try_send(event).map_err(|error| match error {
-            TrySendError::Full(_) => api_error::throttled("too many calls wait for this member"),
+            TrySendError::Full(_) => {
+                api_error::throttled("too many calls are waiting for this member")
+            }
             TrySendError::Closed(_) => shutting_down(),
         })
     }

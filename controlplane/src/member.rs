@@ -258,8 +258,8 @@ pub enum MemberError {
     },
     /// This member was removed from the zone.
     #[error(
-        "member {member} was removed from zone {zone}: its number is not used again; delete its \
-         folder; `ashlar controlplane add` gives a new member its number"
+        "member {member} was removed from zone {zone}: its number is never reused; delete its folder; \
+         `ashlar controlplane add` gives a new member its number"
     )]
     Removed {
         /// This member.

@@ -227,7 +227,7 @@ impl Reassembler {
         let expected = self.bytes.len() as u64;
         let end = expected + part.data.len() as u64;
         if part.offset != expected || end > part.total || part.total > MESSAGE_BYTES_MAX {
-            let text = "malformed Raft message: its pieces do not follow each other";
+            let text = "malformed Raft message: its pieces are out of sequence";
             return Err(ApiError::new(Reason::InvalidParameter, text).into());
         }
         self.bytes.extend_from_slice(&part.data);
@@ -258,7 +258,7 @@ impl RaftReceiver {
         let ours = envelope.zone == self.zone.to_string();
         if ours && members.removed.contains(&from) {
             let text = format!(
-                "member {from} was removed from zone {}; its number is not used again",
+                "member {from} was removed from zone {}; its number is never reused",
                 self.zone
             );
             let error = ApiError::new(Reason::MemberRemoved, text);

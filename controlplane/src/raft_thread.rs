@@ -94,7 +94,7 @@ impl RaftThread {
     pub(crate) fn stop(self) {
         self.raft.stop();
         if self.thread.join().is_err() {
-            tracing::error!("the thread that serves Raft has vanished");
+            tracing::error!("the Raft thread has exited");
         }
     }
 }

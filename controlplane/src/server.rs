@@ -193,7 +193,7 @@ fn accepted(listener: TcpListener) -> impl Stream<Item = io::Result<TcpStream>> 
     TcpListenerStream::new(listener).map(|accepted| {
         let connection = accepted?;
         if let Err(error) = connection.set_nodelay(true) {
-            tracing::debug!(%error, "a connection ended as soon as it was made");
+            tracing::debug!(%error, "a connection closed immediately after it was opened");
         }
         Ok(connection)
     })

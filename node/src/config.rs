@@ -315,7 +315,7 @@ fn rack(label: String) -> Result<String, NodeConfigError> {
     if is_rack_label(&label) {
         return Ok(label);
     }
-    let remedy = "give it at most 64 characters of a-z A-Z 0-9 . _ -";
+    let remedy = "use at most 64 characters of a-z A-Z 0-9 . _ -";
     Err(wrong("rack", format!("{label:?} is not a valid label"), remedy))
 }
 
@@ -325,28 +325,28 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
         return Err(wrong(
             "journal_bytes",
             format!("{} is not a supported size", raw.journal_bytes),
-            "give it 16 MiB (16777216) to 1 GiB, a multiple of 64 KiB",
+            "use 16 MiB (16777216) to 1 GiB, a multiple of 64 KiB",
         ));
     }
     if raw.capacity_bytes < CAPACITY_BYTES_MIN {
         return Err(wrong(
             "capacity_bytes",
             format!("{} is too small", raw.capacity_bytes),
-            "give it 64 MiB (67108864) or more: one chunk must fit",
+            "use 64 MiB (67108864) or more: one chunk must fit",
         ));
     }
     if raw.scrub_cycle_seconds == 0 {
         return Err(wrong(
             "scrub_cycle_seconds",
             "0 is invalid",
-            "give it 1 or more; scrub_bytes_per_second = 0 turns the scrub off",
+            "use 1 or more; scrub_bytes_per_second = 0 turns the scrub off",
         ));
     }
     if raw.hears_first_seconds > HEARS_FIRST_SECONDS_MAX {
         return Err(wrong(
             "hears_first_seconds",
-            format!("{} is too long: clients wait for that long", raw.hears_first_seconds),
-            "give it 60 or less",
+            format!("{} is too long: clients have to wait that long", raw.hears_first_seconds),
+            "use 60 or less",
         ));
     }
     if raw.control.is_empty() {
@@ -360,7 +360,7 @@ fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), No
         return Ok(());
     }
     let problem = format!("{bytes_per_second} bytes per second is below 10 Mbit/s");
-    Err(wrong(field, problem, "give it bytes: 125000000 for 1 Gbit/s; 0 if it is not known"))
+    Err(wrong(field, problem, "use bytes per second: 125000000 for 1 Gbit/s; 0 if it is not known"))
 }
 
 /// Parses a listen address, which must be a specific address of this host.

@@ -315,7 +315,7 @@ impl Control {
             let order = match Order::try_from(&message) {
                 Ok(order) => order,
                 Err(error) => {
-                    tracing::warn!(%member, %error, "a message of the control plane is malformed");
+                    tracing::warn!(%member, %error, "malformed message from the control plane");
                     continue;
                 }
             };
@@ -383,7 +383,7 @@ impl Control {
         };
         let marked = tokio::task::spawn_blocking(move || revoked::mark(&folder, store)).await;
         if let Ok(Err(error)) = marked {
-            tracing::error!(%store, %error, "a revoked store cannot be marked");
+            tracing::error!(%store, %error, "cannot mark a store as revoked");
         }
     }
 

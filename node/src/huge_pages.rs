@@ -36,7 +36,7 @@ fn stop_asking() {
     if std::env::var(variable).is_ok_and(|set| set.contains(value))
         && let Err(error) = nix::sys::prctl::set_thp_disable(true)
     {
-        tracing::debug!(%error, "huge pages stay on");
+        tracing::debug!(%error, "cannot disable huge pages");
     }
 }
 

@@ -274,7 +274,7 @@ async fn run_machine(
         }
         Ok(refusal) = stream => return Err(NodeError::Refused(refusal)),
     };
-    let Ok(stores) = ended else { unreachable!("nobody cancels the machine's task") };
+    let Ok(stores) = ended else { unreachable!("the machine's task is never cancelled") };
     Ok(stores?)
 }
 

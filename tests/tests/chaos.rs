@@ -557,7 +557,7 @@ fn what_is_missing_is_said_by_name() {
     assert_eq!(ashlar(&["chaos", "soak"]).0, Some(2));
     let (code, said) = ashlar(&["chaos", "soak", "--hours", "0"]);
     assert_eq!(code, Some(2), "{said}");
-    assert!(said.contains("as 8 and 0.5 are"), "{said}");
+    assert!(said.contains("for example 8 or 0.5"), "{said}");
     fs::write(folder.path().join("old.json"), "{\"scenario\": \"kill-primary\"}").unwrap();
     let (code, said) = ashlar(&["chaos", "replay", "old.json"]);
     assert_eq!(code, Some(2), "{said}");

@@ -98,7 +98,7 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
         (held_by(&cluster, "node-1") == 0 && rows.iter().all(is_parked)).then_some(())
     });
     let (code, _, said) = cluster.answer(&["node", "reuse", "node-1"]);
-    assert!(code != 0 && said.contains("may still need what it has: "), "{said}");
+    assert!(code != 0 && said.contains("may still need its data: "), "{said}");
     let (code, _, said) = cluster.answer(&["node", "reuse", "node-2", "--wait"]);
     assert!(code != 0 && said.contains("node drain node-2"), "a node in use: {said}");
 

@@ -82,7 +82,7 @@ fn a_zone_goes_on_with_the_only_member_that_came_back() {
     wait::until("the member to run", WITHIN, || TcpStream::connect(endpoint).ok());
     let (code, _, error) = cluster.ashlar(&rescue);
     assert_eq!(code, 1, "{error}");
-    assert!(error.contains("runs: stop it first"), "{error}");
+    assert!(error.contains("is running: stop it first"), "{error}");
     let mut processes: Vec<Process> =
         (1..=nodes).map(|node| Process::start(&folder, "node", &format!("node-{node}"))).collect();
     let before = writer.count();

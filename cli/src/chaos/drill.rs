@@ -178,7 +178,7 @@ impl Show for PreviewView {
         let volumes = ["WATCHED VOLUME", "CHUNKS", "WITH COPIES THERE", "PRIMARY THERE"];
         [
             format!("{scenario} in zone {zone} ({backend}): {about}"),
-            format!("only these are ever struck: {}", may_strike.join(", ")),
+            format!("faults are injected only into: {}", may_strike.join(", ")),
             String::new(),
             columns(["AT", "FOR", "FAULT", "TARGET", "MAY STRIKE"], self.0.faults.iter().map(row)),
             String::new(),
@@ -200,7 +200,7 @@ fn others(preview: &Preview) -> String {
     let others = format!("{} other volumes have replicas there", preview.other_volumes);
     match preview.unknown_volumes {
         0 => others,
-        unknown => format!("{others}; {unknown} more were not looked at"),
+        unknown => format!("{others}; {unknown} more were not checked"),
     }
 }
 

@@ -41,7 +41,9 @@ pub(crate) struct SoakArgs {
 fn hours(text: &str) -> Result<Duration, String> {
     let hours = text.parse::<f64>().ok().filter(|hours| HOURS.contains(hours));
     let time = hours.and_then(|hours| Duration::try_from_secs_f64(hours * 3_600.0).ok());
-    time.ok_or_else(|| format!("`{text}` is no number of hours up to 168, as 8 and 0.5 are"))
+    time.ok_or_else(|| {
+        format!("`{text}` is not a number of hours up to 168; use for example 8 or 0.5")
+    })
 }
 
 /// Runs the command.
@@ -138,7 +140,7 @@ mod tests {
         assert_eq!(hours("8"), Ok(Duration::from_secs(8 * 3_600)));
         assert_eq!(hours("0.5"), Ok(Duration::from_secs(1_800)));
         for wrong in ["", "0", "-1", "169", "inf", "NaN", "8h"] {
-            assert!(hours(wrong).unwrap_err().contains("as 8 and 0.5 are"), "{wrong}");
+            assert!(hours(wrong).unwrap_err().contains("for example 8 or 0.5"), "{wrong}");
         }
     }
 }

@@ -35,8 +35,8 @@ impl FromStr for NodeCounts {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let wrong = || {
             format!(
-                "`{text}` is neither a number of nodes from 1 to {NODES_MAX}, as 4 is, nor one for \
-                 each zone, as 12,4"
+                "`{text}` is not a number of nodes from 1 to {NODES_MAX} (such as 4), or one such number \
+                 per zone (such as 12,4)"
             )
         };
         let is_possible = |nodes: &u8| (1..=NODES_MAX).contains(nodes);

@@ -106,7 +106,7 @@ impl DevNetworks {
         // reach the other.
         if way_to(own) == Some(own) {
             return Err(Failure::new(FailureKind::Conflict, what)
-                .because(format!("another cluster or network gives this host {own} already"))
+                .because(format!("another cluster or network already uses {own} on this host"))
                 .try_next("stop the other cluster, or use --dir for a new one"));
         }
         let created = NetworkGuard(self);

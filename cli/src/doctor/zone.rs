@@ -250,7 +250,7 @@ impl CheckedZone {
             return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up + silent(status) >= wanted && up < wanted {
-            let remedy = "ask again: within seconds each silent node is heard or declared dead";
+            let remedy = "run this again: within seconds each silent node sends a heartbeat or is declared dead";
             return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up < wanted {
@@ -447,7 +447,7 @@ impl CheckedZone {
                     DoctorCheck::ok(code, &self.about, found)
                 }
                 Some(millis) => {
-                    let found = format!("{found}, and none was for {} min", millis / 60_000);
+                    let found = format!("{found}, and no progress for {} min", millis / 60_000);
                     DoctorCheck::warning(code, &self.about, found, remedy)
                 }
                 // A leader on an older release does not report whether erasing makes progress.

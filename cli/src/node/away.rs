@@ -58,7 +58,7 @@ impl AwayNode {
             }
             v1::NodeState::Dead => ("dead", anew.as_str()),
             v1::NodeState::Unspecified | v1::NodeState::Unknown => {
-                ("silent", "within seconds it is heard again or declared dead")
+                ("silent", "within seconds it sends a heartbeat again or is declared dead")
             }
         };
         // 0: no heartbeat since this member became leader.
@@ -107,12 +107,12 @@ impl AwayNode {
 }
 
 /// The next step if no node reports its wait window.
-const UNKNOWN_WINDOW: &str = "start it; if it stays away for `readopt_window_seconds` (600, unless \
-    the nodes are configured otherwise), its replicas are made anew on other nodes";
+const UNKNOWN_WINDOW: &str = "start it; if it stays away for `readopt_window_seconds` (600, unless the \
+    nodes are configured otherwise), its replicas are rebuilt on other nodes";
 
 /// The next step once the wait window has expired.
-const WINDOW_OVER: &str = "start it; meanwhile other nodes with room get its replicas (`ashlar \
-    remirror list`)";
+const WINDOW_OVER: &str = "start it; meanwhile its replicas are rebuilt on other nodes with free space \
+    (`ashlar remirror list`)";
 
 /// When a dead node's replicas will be rebuilt on other nodes. A large interruption can delay that.
 fn replicas_anew(silent_millis: u64, window: Option<u64>) -> String {
@@ -121,12 +121,14 @@ fn replicas_anew(silent_millis: u64, window: Option<u64>) -> String {
         // No heartbeat since this member became leader.
         Some(window) if silent_millis == 0 => {
             let window = duration::age(window);
-            format!("start it; if it stays away for {window}, other nodes get its replicas")
+            format!(
+                "start it; if it stays away for {window}, its replicas are rebuilt on other nodes"
+            )
         }
         Some(window) if silent_millis < window => {
             let left = duration::age(window - silent_millis);
             format!(
-                "start it; if it stays away, other nodes get its replicas, in {left} at the earliest"
+                "start it; if it stays away, its replicas are rebuilt on other nodes, in {left} at the earliest"
             )
         }
         Some(_over) => WINDOW_OVER.to_owned(),
@@ -184,10 +186,10 @@ mod tests {
             let up = v1::Node { readopt_window_millis: window_millis, ..up };
             AwayNode::all(&[dead, up]).remove(0).next
         };
-        assert!(next(95_400, 600_000).ends_with("its replicas, in 8 min at the earliest"));
-        assert!(next(0, 600_000).contains("stays away for 10 min, other nodes"));
+        assert!(next(95_400, 600_000).ends_with("other nodes, in 8 min at the earliest"));
+        assert!(next(0, 600_000).contains("stays away for 10 min, its replicas"));
         assert!(
-            next(600_000, 600_000).contains("meanwhile other nodes with room get its replicas")
+            next(600_000, 600_000).contains("meanwhile its replicas are rebuilt on other nodes")
         );
         assert!(next(95_400, 0).contains("readopt_window_seconds"));
     }

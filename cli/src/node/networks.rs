@@ -40,10 +40,10 @@ impl From<&v1::PoorNetwork> for PoorNetworkView {
                  if it lasts, drain it (`ashlar node drain`)",
             ),
             (v1::Network::Replication, false) => {
-                ("replication", "check its switches, and what else loads it")
+                ("replication", "check its switches, and other traffic on it")
             }
             (v1::Network::Primary | v1::Network::Unspecified, false) => {
-                ("primary", "check its switches, and what else loads it")
+                ("primary", "check its switches, and other traffic on it")
             }
         };
         Self {
@@ -153,7 +153,7 @@ mod tests {
         assert_eq!(
             sentences(&[lossy(0)]),
             ["replication network lossy at all nodes: 1.0 % of packets lost (limit 1 %), for \
-              15 s; next: check its switches, and what else loads it"]
+              15 s; next: check its switches, and other traffic on it"]
         );
         let many: Vec<_> = (1..=40).map(lossy).collect();
         let said = sentences(&many);

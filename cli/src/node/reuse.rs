@@ -93,7 +93,7 @@ impl From<&v1::Quarantine> for QuarantineView {
 
 impl QuarantineView {
     fn words(&self) -> String {
-        format!("{} may still need what it has", counted(self.chunks, "chunk", "chunks"))
+        format!("{} may still need its data", counted(self.chunks, "chunk", "chunks"))
     }
 
     /// In one line.
@@ -119,6 +119,6 @@ struct ReuseView {
 
 impl Show for ReuseView {
     fn table(&self) -> String {
-        format!("nothing holds {} back: it has no replica, and its disks can be emptied", self.node)
+        format!("{} can be reused: it has no replica, and its disks can be emptied", self.node)
     }
 }

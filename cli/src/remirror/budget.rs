@@ -47,7 +47,7 @@ fn ask(control: &ZoneClient, zone: &str, within: Duration) -> Result<v1::Remirro
         async move { ClusterServiceClient::new(channel).list_remirrors(request).await }
     });
     connect::runtime()?.block_on(asked)?.budget.ok_or_else(|| {
-        Failure::new(FailureKind::Error, what).because("its control plane is of an earlier release")
+        Failure::new(FailureKind::Error, what).because("its control plane runs an earlier release")
     })
 }
 

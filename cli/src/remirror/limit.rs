@@ -55,7 +55,7 @@ fn closed(text: &str) -> Result<CloseArg, String> {
             let number = name.strip_prefix("node-").unwrap_or(name).parse();
             number
                 .map(CloseArg::Node)
-                .map_err(|_| format!("`{name}` is no node; use node-2, 2 or all"))
+                .map_err(|_| format!("`{name}` is not a node; use node-2, 2 or all"))
         }
     }
 }
@@ -95,7 +95,7 @@ pub(super) fn run(
     });
     let request =
         v1::LimitRemirrorsRequest { limit, force, client_token: client_token(), dry_run, zone };
-    let answer = control.ask("limit how replicas are made again", |channel| {
+    let answer = control.ask("limit the rebuilding of replicas", |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
     })?;
@@ -173,7 +173,7 @@ struct LimitResultView {
 
 impl Show for LimitResultView {
     fn table(&self) -> String {
-        let none = || "no operator limits how replicas are made again".to_owned();
+        let none = || "no operator limit on rebuilding replicas".to_owned();
         let text = self.limit.as_ref().map_or_else(none, LimitView::sentence);
         if self.dry_run { format!("dry run: {text}") } else { text }
     }
@@ -189,7 +189,7 @@ mod tests {
             ["node-2", " 3", "all"].map(closed),
             [CloseArg::Node(2), CloseArg::Node(3), CloseArg::All].map(Ok)
         );
-        assert!(closed("node-x").unwrap_err().contains("is no node"));
+        assert!(closed("node-x").unwrap_err().contains("is not a node"));
         assert_eq!([rate("200MiB/s"), rate("1MiB")], [Ok(200 << 20), Ok(1 << 20)]);
         assert!(rate("0").is_err() && rate("4KiB").is_err());
     }

@@ -35,7 +35,7 @@ impl RemainingWork {
             Some(_) | None => "next: `ashlar remirror list` says what they wait for".to_owned(),
         };
         let chunks = counted(*chunks, "chunk", "chunks");
-        format!("replicas to be made: {chunks}, {filling} being filled; {next}")
+        format!("replicas to rebuild: {chunks}, {filling} being filled; {next}")
     }
 }
 

@@ -36,11 +36,11 @@ pub(super) enum ForeignFormat {
 
 use ForeignFormat::{Archive, Image, Other, Packed};
 
-const TAR: ForeignFormat = Archive("a tar archive (as an OVA is)", "tar -xvf", "");
+const TAR: ForeignFormat = Archive("a tar archive (such as an OVA)", "tar -xvf", "");
 const WEB_PAGE: ForeignFormat =
     Other("a web page", "download the image again, from the address of the file itself");
 const OF_CEPH: ForeignFormat = Other(
-    "a stream of Ceph with snapshots or differences",
+    "a Ceph stream with snapshots or diffs",
     "restore it in Ceph, and import what `rbd export --export-format 1` writes",
 );
 
@@ -91,16 +91,12 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     // POSIX.1-2017, pax, "ustar Interchange Format".
     (257, b"ustar", TAR),
     // The first bytes of what `vzdump` of Proxmox VE writes for a virtual machine.
-    (0, b"VMA\0", Archive("a backup of Proxmox VE", "vma extract", " FOLDER")),
+    (0, b"VMA\0", Archive("a Proxmox VE backup", "vma extract", " FOLDER")),
     // Used blocks of a file system, as Clonezilla and Android keep them.
-    (
-        0,
-        b"partclone-image",
-        Archive("an image of Partclone", "partclone.restore -W -s", " -o DISK"),
-    ),
-    (0, b"\0ntfsclone-image", Archive("an image of ntfsclone", "ntfsclone -r -o DISK", "")),
-    (0, b"\x3a\xff\x26\xed", Archive("a sparse image of Android", "simg2img", " DISK")),
-    (0, b"EVF\t\r\n\xff\0", Archive("an image in the format EWF", "ewfexport -f raw", "")),
+    (0, b"partclone-image", Archive("a Partclone image", "partclone.restore -W -s", " -o DISK")),
+    (0, b"\0ntfsclone-image", Archive("an ntfsclone image", "ntfsclone -r -o DISK", "")),
+    (0, b"\x3a\xff\x26\xed", Archive("an Android sparse image", "simg2img", " DISK")),
+    (0, b"EVF\t\r\n\xff\0", Archive("an EWF image", "ewfexport -f raw", "")),
     (0, b"rbd image v2\n", OF_CEPH),
     (0, b"rbd diff v", OF_CEPH),
     // A web page downloaded instead of the image.
@@ -108,7 +104,7 @@ const AT_THE_BEGINNING: [(usize, &[u8], ForeignFormat); 37] = [
     (0, b"<!doctype html", WEB_PAGE),
     (0, b"<!DOCTYPE HTML", WEB_PAGE),
     (0, b"<html", WEB_PAGE),
-    (0, b"version https://git-lfs", Other("a pointer of Git LFS", "git lfs pull, then import it")),
+    (0, b"version https://git-lfs", Other("a Git LFS pointer", "git lfs pull, then import it")),
 ];
 
 /// Offsets and values in the last sector.

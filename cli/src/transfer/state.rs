@@ -212,7 +212,7 @@ pub(super) fn discard(file: &Path, state: Option<TransferState>, with_notes: boo
     if let Err(error) = std::fs::remove_file(file)
         && error.kind() != io::ErrorKind::NotFound
     {
-        failure::warn(&format!("{} has no content and is left: {error}", file.display()));
+        failure::warn(&format!("{} has no content but cannot be removed: {error}", file.display()));
     }
     if with_notes {
         state.forget();

@@ -29,13 +29,15 @@ pub(super) fn sentence(volume: &str, attachment: &AttachmentView) -> Option<Stri
             )
         }
         (None, millis) if millis >= SILENT_AFTER_MILLIS => {
-            format!("{client} is down, cut off from the control plane, or of an earlier release; ")
+            format!(
+                "{client} is down, cut off from the control plane, or runs an earlier release; "
+            )
         }
         (Some(_) | None, _) => String::new(),
     };
     Some(format!(
-        "{silence}`ashlar attach {volume} --force` takes the volume from {client}: it can write no more, and \
-         what its programs have not synced is lost"
+        "{silence}`ashlar attach {volume} --force` takes the volume from {client}: it can no longer \
+         write, and its unsynced writes are lost"
     ))
 }
 

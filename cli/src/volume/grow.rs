@@ -114,7 +114,7 @@ fn wait_grown(
     let has_grown = |volume: &v1::Volume| volume.growing_to_bytes == 0;
     watch::until(zone, what, grown, has_grown)?.ok_or_else(|| {
         Failure::new(FailureKind::Timeout, what.to_owned())
-            .because(format!("{id} is growing, but not every new primary serves yet"))
+            .because(format!("{id} is growing, but not every new primary is serving yet"))
             .try_next(format!("ashlar volume show {id}"))
     })
 }

@@ -40,7 +40,7 @@ pub(super) async fn attach(
             }
             // A later attachment or a detach has ended ours: attach again.
             Ok(Attached { map, .. }) if map.generation > cached.generation => {
-                tracing::warn!(ours = %cached.generation, now = %map.generation, "the kept attachment has ended");
+                tracing::warn!(ours = %cached.generation, now = %map.generation, "the saved attachment has ended");
                 held::give_up(&config.state_dir)?;
                 state.forget()?;
                 kept = SavedAttach::new(&config.volume, config.read_only);
@@ -62,7 +62,7 @@ pub(super) async fn attach(
                 kept = SavedAttach::new(&config.volume, config.read_only);
             }
             Err(error) => {
-                tracing::warn!(%error, "the control plane does not answer; resuming the kept attachment");
+                tracing::warn!(%error, "the control plane does not answer; resuming the saved attachment");
                 return Ok((attached, cached));
             }
         }

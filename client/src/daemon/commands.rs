@@ -54,7 +54,7 @@ fn ask_for_status(
         | ControlReply::Ended(_)
         | ControlReply::Stuck(_)
         | ControlReply::NotFenced(_) => {
-            Err(DaemonError::Refused("an answer of the wrong kind".to_owned()))
+            Err(DaemonError::Refused("unexpected reply type".to_owned()))
         }
     }
 }
@@ -107,7 +107,7 @@ fn ask_to_stop(
         ControlReply::NotFenced(why) => Err(DaemonError::NotFenced(why)),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
         ControlReply::Status(_) | ControlReply::Content(_) => {
-            Err(DaemonError::Refused("an answer of the wrong kind".to_owned()))
+            Err(DaemonError::Refused("unexpected reply type".to_owned()))
         }
     }
 }

@@ -81,7 +81,7 @@ pub(crate) fn first_content(state_dir: &Path, mut from: u64) -> Result<Option<u6
             | ControlReply::Ended(_)
             | ControlReply::Stuck(_)
             | ControlReply::NotFenced(_) => {
-                return Err(DaemonError::Refused("an answer of the wrong kind".to_owned()));
+                return Err(DaemonError::Refused("unexpected reply type".to_owned()));
             }
         }
     }

@@ -102,7 +102,7 @@ impl PendingCommand {
         if answer.send(reply).is_err() {
             tracing::debug!("the caller did not wait for the answer");
         } else if tokio::time::timeout(ANSWER_OUT_WITHIN, written).await.is_err() {
-            tracing::debug!("the caller does not take its answer");
+            tracing::debug!("the caller did not read the answer in time");
         }
     }
 }

@@ -274,13 +274,12 @@ impl VolumeCopy {
         match ask().map_err(|cause| DaemonError::Ask { socket: socket.clone(), cause })? {
             (copy, CopyLine::Begun(size_bytes)) => Ok(copy.of_size(size_bytes)),
             (_, CopyLine::Failed(why)) if why.starts_with(NOT_A_QUESTION) => {
-                let why =
-                    "it is of an earlier release and exports nothing that is attached; restart it";
+                let why = "it runs an earlier release, which cannot export an attached volume; restart it";
                 Err(DaemonError::Refused(why.to_owned()))
             }
             (_, CopyLine::Failed(why)) => Err(DaemonError::Refused(why)),
             (_, CopyLine::Region(_) | CopyLine::Complete) => {
-                Err(DaemonError::Refused("an answer of the wrong kind".to_owned()))
+                Err(DaemonError::Refused("unexpected reply type".to_owned()))
             }
         }
     }

@@ -403,7 +403,7 @@ impl Daemon {
         }
         // The volume has answered everything: the connections have only replies to send.
         if !self.nbd_clients.wait_none(CLIENTS_LEAVE_WITHIN).await {
-            tracing::warn!("an NBD client does not take its last replies");
+            tracing::warn!("an NBD client did not read its last replies");
         }
         if !detach {
             return Ok(());
@@ -458,7 +458,7 @@ impl Daemon {
         let members = volume.cached_map().borrow().members.clone();
         let given_up = volume.status().await.requests;
         if tokio::time::timeout(GIVE_UP_WITHIN, volume.give_up()).await.is_err() {
-            tracing::warn!("the volume's task does not end");
+            tracing::warn!("the volume's task did not stop in time");
         }
         self.stop_exports.cancel();
         let session = self.fuse.take();

@@ -43,7 +43,9 @@ fn lock_memory() -> io::Result<()> {
     let (soft, _) = getrlimit(Resource::RLIMIT_MEMLOCK)?;
     // Under a limit, later allocations would fail, which is worse than being paged out.
     if soft != RLIM_INFINITY && !may_lock_memory(&std::fs::read_to_string("/proc/self/status")?) {
-        return Err(io::Error::other("RLIMIT_MEMLOCK is a limit, and CAP_IPC_LOCK is missing"));
+        return Err(io::Error::other(
+            "RLIMIT_MEMLOCK is not unlimited, and CAP_IPC_LOCK is missing",
+        ));
     }
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | MCL_ONFAULT;
     #[allow(unsafe_code, reason = "nix knows no MCL_ONFAULT")]

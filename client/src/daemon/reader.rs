@@ -39,7 +39,7 @@ pub(super) async fn attach(
     let Attached { map, token } = match (asked, known) {
         (Ok(attached), _) => attached,
         (Err(error), Some(known)) if error.reason() != Some(Reason::VolumeNotFound) => {
-            tracing::warn!(%error, "the control plane does not answer; reading with the kept token and map");
+            tracing::warn!(%error, "the control plane does not answer; reading with the saved token and map");
             return Ok(known);
         }
         (Err(error), _) => return Err(error.into()),

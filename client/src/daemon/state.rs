@@ -304,7 +304,7 @@ impl StateDir {
         let text = std::fs::read(self.dir.join("map.json")).map_err(|e| e.to_string())?;
         let map: KeptMap = serde_json::from_slice(&text).map_err(|e| e.to_string())?;
         if map.version != VERSION || map.generation != generation {
-            return Err("of another version or generation".to_owned());
+            return Err("from another version or generation".to_owned());
         }
         let mut configs = Vec::with_capacity(map.configs.len());
         for text in &map.configs {

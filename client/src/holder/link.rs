@@ -205,7 +205,7 @@ fn remove(mut holder: Child) {
     let end = move || holder.kill().and_then(|()| holder.wait());
     // On a detached thread, because the process may hang. Without the wait it would remain a zombie.
     if let Err(error) = spawn_thread("client-holder", end) {
-        tracing::debug!(%error, "the process of a holder is left over");
+        tracing::debug!(%error, "cannot clean up a holder process");
     }
 }
 

@@ -120,8 +120,8 @@ pub enum MountError {
     UsersNotSeen(String),
     /// The volume is empty or has content of an unknown kind, and `--mkfs` was not given.
     #[error(
-        "the volume has no file system that this command knows; if it is new, pass --mkfs ext4 or --mkfs xfs to \
-         make one"
+        "the volume has no file system that this command recognises; if it is new, pass --mkfs ext4 or \
+         --mkfs xfs to make one"
     )]
     Empty,
     /// The volume has content that cannot be mounted here.
@@ -140,7 +140,7 @@ pub enum MountError {
     Partitions(Vec<Partition>),
     /// The volume lacks this partition, or has only part of it, as with a truncated image.
     #[error(
-        "the volume has no partition {number}, or ends before it does; its complete partitions: {}",
+        "the volume has no partition {number}, or that partition is truncated; its complete partitions: {}",
         partition::list(found)
     )]
     NoPartition {

@@ -81,8 +81,8 @@ const MARKS: [(usize, &[u8], &str); 21] = [
     (65_600, b"_BHRfS_M", "btrfs"),
     (0, b"LUKS\xba\xbe", "LUKS"),
     (4086, b"SWAPSPACE2", "swap"),
-    (512, b"LABELONE", "a physical volume of LVM"),
-    (4096, b"\xfc\x4e\x2b\xa9", "a member of a RAID"),
+    (512, b"LABELONE", "an LVM physical volume"),
+    (4096, b"\xfc\x4e\x2b\xa9", "a RAID member"),
     (32, b"NXSB", "APFS"),
     (1024, b"H+", "HFS+"),
     (1024, b"HX", "HFS+"),
@@ -94,8 +94,8 @@ const MARKS: [(usize, &[u8], &str); 21] = [
     (1024, b"\x10\x20\xf5\xf2", "F2FS"),
     (54, b"FAT1", "FAT"),
     (82, b"FAT32", "FAT"),
-    (0, b"QFI\xfb", "an image in the format qcow2"),
-    (0, b"KDMV", "an image in the format VMDK"),
+    (0, b"QFI\xfb", "a qcow2 image"),
+    (0, b"KDMV", "a VMDK image"),
     (4096, b"EFI PART", "a GUID partition table"),
     (512, b"EFI PART", "a GUID partition table"),
     (510, b"\x55\xaa", "a partition table"),
@@ -110,7 +110,7 @@ fn recognise(start: &[u8]) -> DeviceContent {
     let mut ours = ours.filter(|kind| is_there(kind.mark().0, kind.mark().1));
     match ours.next() {
         Some(FileSystem::Xfs) if start.get(XFS_IN_PROGRESS).is_some_and(|byte| *byte != 0) => {
-            return DeviceContent::Other { what: "an XFS whose format was cut short", at: 0 };
+            return DeviceContent::Other { what: "an incompletely formatted XFS", at: 0 };
         }
         Some(kind) => return DeviceContent::Mountable(kind),
         None => {}

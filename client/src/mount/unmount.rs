@@ -46,7 +46,7 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountError> {
         if !is_cut_off(&mounted.file) {
             return Err(MountError::LastWrites { dir: dir.to_owned(), cause });
         }
-        tracing::warn!(dir = %dir.display(), "the attach daemon had crashed: what was not synced before is lost");
+        tracing::warn!(dir = %dir.display(), "the attach daemon had crashed: unsynced writes are lost");
     }
     Ok(Unmounted::of(mounted, device))
 }

@@ -24,7 +24,7 @@ pub(crate) enum CopyError {
     #[error("the volume is attached here only for reading")]
     Reader,
     /// A write has waited too long.
-    #[error("it was too slow: a write had waited for {HELD_MAX:?} or longer, and goes on now")]
+    #[error("it was too slow: a write had waited for {HELD_MAX:?} or longer, and was released")]
     TooSlow,
     /// The volume is closed.
     #[error("the volume is being detached, or its attach daemon is ending")]
@@ -202,7 +202,7 @@ impl Running {
         }
         let now = self.now();
         if self.copy_due().is_some_and(|due| now >= due) {
-            tracing::warn!("writes have waited too long for an export, which is given up");
+            tracing::warn!("aborting an export: writes have waited too long for it");
             self.end_copy(CopyError::TooSlow);
         }
         // The rest follows as the core completes other requests; nothing new is accepted until then.

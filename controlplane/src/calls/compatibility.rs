@@ -54,7 +54,7 @@ impl LocalCalls {
             return Ok(());
         }
         let text = format!(
-            "every member has to know the removal of nodes, or it ends when it learns of one: {}",
+            "every member must support node removal, or it exits when a node is removed: {}",
             obstacles.join("; ")
         );
         Err(ApiError::new(Reason::UnsupportedVersion, text))
@@ -90,7 +90,7 @@ fn tells_nothing(status: &Status) -> bool {
 fn obstacle(member: u64, answer: &Result<(), Status>) -> Option<String> {
     match answer {
         Err(status) if status.code() == Code::Unimplemented => {
-            Some(format!("member {member} does not know it: upgrade it first"))
+            Some(format!("member {member} does not support it: upgrade it first"))
         }
         Err(status) if tells_nothing(status) => Some(format!(
             "member {member} does not answer: start it, or remove it (`ashlar controlplane remove \
@@ -128,7 +128,9 @@ mod tests {
         let said = |status: Status| obstacle(2, &Err(status)).unwrap_or_default();
         assert_eq!(said(api_error::invalid("node", "no node has number 0").into()), "");
         assert_eq!(said(api_error::no_quorum().into()), "", "a follower refuses all calls");
-        assert!(said(Status::unimplemented("")).contains("member 2 does not know it: upgrade it"));
+        assert!(
+            said(Status::unimplemented("")).contains("member 2 does not support it: upgrade it")
+        );
         for silent in [Status::unavailable("refused"), Status::deadline_exceeded("late")] {
             assert!(said(silent).contains("member 2 does not answer"));
         }

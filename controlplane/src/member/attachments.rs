@@ -66,7 +66,7 @@ impl Member {
         request: &v1::AttachVolumeRequest,
     ) -> Result<MemberReply, ApiError> {
         if request.force || request.old_client_fenced {
-            let problem = "a reader takes the volume from no other client; leave out force and \
+            let problem = "a reader does not take the volume from another client; leave out force and \
                            old_client_fenced";
             return Err(api_error::invalid("read_only", problem));
         }
@@ -280,7 +280,7 @@ fn stated(request: &v1::AttachVolumeRequest) -> Result<Option<String>, ApiError>
     let by = &request.operator;
     if by.is_empty() || by.len() > CLIENT_NAME_BYTES_MAX {
         let problem =
-            format!("name who states it, for the record: 1 to {CLIENT_NAME_BYTES_MAX} bytes");
+            format!("give the operator's name, for the record: 1 to {CLIENT_NAME_BYTES_MAX} bytes");
         return Err(api_error::invalid("operator", problem));
     }
     Ok(Some(by.clone()))

@@ -269,12 +269,12 @@ impl LeaderState {
     fn refuse(&mut self, refused: Vec<(Proposal, String)>, out: &mut Vec<MemberOutput>) {
         let is_logged = refused.len() <= CHANGES_LOGGED_MAX;
         if !is_logged {
-            tracing::info!(refused = refused.len(), "refused proposals of primaries");
+            tracing::info!(refused = refused.len(), "refused proposals from primaries");
         }
         for (proposal, reason) in refused {
             let (chunk, epoch, node) = (proposal.chunk, proposal.epoch, proposal.proposer.node);
             if is_logged {
-                tracing::info!(%chunk, %epoch, %reason, "refused a proposal of a primary");
+                tracing::info!(%chunk, %epoch, %reason, "refused a proposal from a primary");
             }
             if self.takes_more(node) {
                 let message = ControlDown::ProposalRefused { chunk, epoch, reason };
@@ -458,7 +458,7 @@ impl Member {
     fn carry_out(&mut self, now: Now, plan: LeaderPlan) -> bool {
         let mut proposed = false;
         if !plan.changes.is_empty() {
-            tracing::info!(changes = plan.changes.len(), "proposing changes of configurations");
+            tracing::info!(changes = plan.changes.len(), "proposing configuration changes");
             if plan.changes.len() <= CHANGES_LOGGED_MAX {
                 for ChunkChange { chunk, epoch, kind } in &plan.changes {
                     tracing::debug!(%chunk, %epoch, ?kind, "proposing a change");
@@ -564,7 +564,7 @@ impl Member {
             return;
         }
         for StoreLocation { node, store } in &stores {
-            tracing::info!(%node, %store, "a disk that was replaced is given up: it must be emptied before it is used");
+            tracing::info!(%node, %store, "giving up a replaced disk: it must be emptied before it is used");
         }
         self.propose(now, ZoneAction::GiveUpStores { stores }).ok();
     }
@@ -586,7 +586,9 @@ impl Member {
             note_not_taken(error);
             match error {
                 ProposeError::NotLeader => self.not_leader(),
-                ProposeError::Busy => crate::errors::api_error::throttled("too many changes wait"),
+                ProposeError::Busy => {
+                    crate::errors::api_error::throttled("too many changes are waiting")
+                }
                 ProposeError::TooLong(_) => {
                     crate::errors::api_error::invalid("size_bytes", error.to_string())
                 }
@@ -606,7 +608,7 @@ impl Member {
             |lead: &LeaderState| lead.pending.len() + lead.attachments.len() + lead.unsure.len();
         let waiting = self.lead.as_ref().map_or(0, waits);
         if waiting >= PENDING_MAX {
-            return Err(crate::errors::api_error::throttled("too many calls wait"));
+            return Err(crate::errors::api_error::throttled("too many calls are waiting"));
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ impl Member {
         let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
         // A zone that has a limit has such a command in its log already.
         if present.is_none() && !request.force && !self.raft.all_read(LIMIT_VERSION.into()) {
-            let text = "a member does not answer, or is of a release that would end when it learns of a limit: \
+            let text = "a member does not answer, or runs a release that would exit when a limit is set: \
                         upgrade or start it; if it is upgraded and cannot be started now, force the call";
             return Err(ApiError::new(Reason::UnsupportedVersion, text));
         }

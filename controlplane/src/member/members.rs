@@ -293,7 +293,7 @@ impl Member {
             ChangeError::Leads(_) if self.raft.hand_over() => {
                 // The same error as without a leader: a member that forwards the call tries the
                 // next leader.
-                let text = format!("{text}; it transfers leadership now");
+                let text = format!("{text}; it is transferring leadership");
                 ApiError::new(Reason::NoQuorum, text).retry_after(CHANGE_WAIT)
             }
             ChangeError::Leads(_) | ChangeError::NoMajority { .. } if self.expects_voters(now) => {

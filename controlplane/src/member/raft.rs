@@ -277,7 +277,7 @@ impl SharedRaft {
             raft.writer.take()
         };
         if writer.is_some_and(|writer| writer.join().is_err()) {
-            tracing::error!("the thread that writes snapshots has vanished");
+            tracing::error!("the snapshot writer thread has exited");
         }
     }
 
@@ -419,7 +419,7 @@ impl SharedRaft {
         match compaction.write(state.into_bytes()) {
             // Not fatal: all members would exit at about the same entry, and again after each restart.
             Err(error @ StorageError::Disk(DiskError::NoSpace { .. })) => {
-                tracing::warn!(%error, "no space for a snapshot: the log grows until there is some");
+                tracing::warn!(%error, "no space for a snapshot: the log grows until space is freed");
                 self.lock().driver.postpone_compaction();
                 Ok(())
             }

@@ -198,14 +198,14 @@ impl Member {
             record.stores.contains(&store) && self.state.check_revoked(record).is_ok()
         });
         if !known || verdict::is_fresh(now.time, node, &lead.seen) {
-            tracing::debug!(%node, %by, known, "ignored a message of a node that a peer relayed");
+            tracing::debug!(%node, %by, known, "ignored a node's message relayed by a peer");
             return;
         }
         if let Some(start) = start {
             let registered = self.state.node(node).map_or(start, |record| record.start);
             let last = lead.starts.entry(node).or_insert(registered);
             if start < *last {
-                tracing::debug!(%node, %by, "ignored a relayed message of an earlier process");
+                tracing::debug!(%node, %by, "ignored a relayed message from an earlier process");
                 return;
             }
             *last = start;
@@ -216,7 +216,7 @@ impl Member {
             lead.plan_due = true;
         }
         let Some(relay) = lead.relays.get_mut(&node) else {
-            unreachable!("{node} has a relay by now")
+            unreachable!("{node} now has a relay")
         };
         relay.heard = now.time;
         match *message {

@@ -61,17 +61,17 @@ pub enum RescueError {
     #[error(transparent)]
     Member(#[from] MemberError),
     /// The member's process is running.
-    #[error("member {0} runs: stop it first")]
+    #[error("member {0} is running: stop it first")]
     Runs(u64),
     /// A member named as lost is reachable.
     #[error(
         "member {0} is not lost: something answers at {1}. Two control planes of one zone would each \
-         elect primaries; stop it for good, or start it with what it has"
+         elect primaries; stop it for good, or start it with its existing data"
     )]
     Lives(u64, String),
     /// The member is not a voter.
     #[error(
-        "member {0} does not vote: it may lack what was committed long ago; rescue one that does"
+        "member {0} does not vote: it may lack entries committed long ago; rescue one that does"
     )]
     NoVoter(u64),
     /// Some members were not named as lost.
@@ -255,7 +255,7 @@ impl Member {
             settled = of_settled.len(),
             newer = of_found.len(),
             unsettled = self.state.unsettled().len(),
-            "nodes have reported what they hold of chunks"
+            "nodes have reported their replicas"
         );
         let proposed = self.propose(now, ZoneAction::Settle { chunks: settled, found });
         if let (Err(_), Some(lead)) = (&proposed, &mut self.lead) {

@@ -43,8 +43,9 @@ impl Member {
         let wanted = salvage_request_of(request)?;
         let by = request.operator.clone();
         if by.is_empty() || by.len() > OPERATOR_BYTES_MAX {
-            let problem =
-                format!("name who states it, for the record: 1 to {OPERATOR_BYTES_MAX} bytes");
+            let problem = format!(
+                "give the operator's name, for the record: 1 to {OPERATOR_BYTES_MAX} bytes"
+            );
             return Err(api_error::invalid("operator", problem));
         }
         let volume = self.find(&request.volume)?;
@@ -75,8 +76,8 @@ impl Member {
         if chunks.is_empty() {
             check_decided(now, lead, &verdicts, &plan.chunks)?;
             let text = format!(
-                "no chunk of {} that was asked for needs a salvage: each has a living replica in \
-                 sync; a dry run names it",
+                "no requested chunk of {} needs a salvage: each has a live in-sync replica; a dry run \
+                 names it",
                 volume.id
             );
             return Err(ApiError::new(Reason::NothingToSalvage, text));
@@ -228,7 +229,7 @@ fn chunk_of(volume: &VolumeRecord, one: &ChunkPlan) -> v1::ChunkSalvage {
             chunk.complete_to = complete_to.0;
             (chunk.offset_bytes, chunk.length_bytes) = range_of(volume, one.chunk.index);
             chunk.cause = format!(
-                "{} takes over; what was acknowledged after epoch {complete_to} may be lost",
+                "{} takes over; writes acknowledged after epoch {complete_to} may be lost",
                 primary.node
             );
         }

@@ -195,8 +195,8 @@ impl Member {
         }
         let (node, address) = (known.node, &known.primary_address);
         let text = format!(
-            "{node} runs already, at {address}, and this process has the same stores: they were copied. \
-             Give it empty folders and a number of its own, or stop the other one"
+            "{node} is already running at {address}, and this process has the same stores: they were \
+             copied. Give it empty folders and a number of its own, or stop the other one"
         );
         Err(ApiError::new(Reason::NodeIdTaken, text).with("address", address))
     }
@@ -210,7 +210,7 @@ impl Member {
         let stores = &registration.stores;
         if stores.is_empty() || stores.contains(&StoreId(0)) || registration.start == StartNumber(0)
         {
-            return invalid("a node has a store id and a start number, neither of them 0".into());
+            return invalid("a node needs a non-zero store id and start number".into());
         }
         if stores.len() > STORES_PER_NODE_MAX {
             let count = stores.len();
@@ -308,7 +308,7 @@ impl Member {
                 session.waiting.push(message);
             } else {
                 lead.sessions.remove(&key);
-                let error = errors::api_error::throttled("the registration waits for too long");
+                let error = errors::api_error::throttled("the registration has waited too long");
                 out.push(MemberOutput::CloseNode { session: key, error });
             }
             return;

@@ -26,7 +26,7 @@ use std::sync::Arc;
 /// The store's own index cannot decrease, but this one must when a damaged store is rebuilt from an older snapshot. No
 /// entry kind ([`Key::KINDS`]) has this prefix.
 const APPLIED: [u8; 1] = [0x10];
-const _: () = assert!(APPLIED[0] > *Key::KINDS.end(), "the applied index is no entry");
+const _: () = assert!(APPLIED[0] > *Key::KINDS.end(), "the applied index is not an entry");
 
 /// Maximum entries of a state that the metadata store holds. Small in tests, so that they cover both cases.
 const STORED_ENTRIES_MAX: usize = if cfg!(test) { 60 } else { 10_000 };

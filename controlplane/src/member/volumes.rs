@@ -231,7 +231,7 @@ pub(super) fn error_after(millis: u64) -> Result<ErrorAfter, ApiError> {
     }
     let problem = format!(
         "{millis} ms is out of range: {ERROR_AFTER_MILLIS_MIN} (a fail-over takes some seconds) to \
-         {ERROR_AFTER_MILLIS_MAX}, or 0 to wait for ever"
+         {ERROR_AFTER_MILLIS_MAX}, or 0 to wait forever"
     );
     Err(api_error::invalid("error_after_millis", problem))
 }
@@ -265,8 +265,9 @@ pub(super) fn geometry(
 ) -> Result<Geometry, ApiError> {
     if chunk_bytes != 0 && chunk_bytes < CHUNK_BYTES_MIN && !small {
         let problem = format!(
-            "a chunk has at least {}; name a power of two from there on, or 0 for one that fits the \
-             volume (only a zone for tests, whose members have small_chunks = true, has smaller ones)",
+            "a chunk has at least {}; specify a power of two of at least that size, or 0 for one that \
+             fits the volume (only a zone for tests, whose members have small_chunks = true, has \
+             smaller ones)",
             ByteSize(CHUNK_BYTES_MIN)
         );
         return Err(api_error::invalid("chunk_bytes", problem));

@@ -42,7 +42,7 @@ impl RouteError {
                 ApiError::new(Reason::UnknownZone, text).with("zone", zone).with("zones", known)
             }
             Self::Unnamed => {
-                let text = format!("name one of the zones of this region: {known}");
+                let text = format!("specify one of the zones of this region: {known}");
                 ApiError::field(Reason::InvalidParameter, "zone", text)
             }
         }

@@ -146,7 +146,7 @@ impl FuseSession {
         }
         if let Err(error) = self.kernel.send(parts) {
             // The program was interrupted, or the file unmounted.
-            tracing::debug!(%error, "the kernel did not take a reply");
+            tracing::debug!(%error, "the kernel did not accept a reply");
         }
     }
 }

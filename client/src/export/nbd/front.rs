@@ -67,8 +67,8 @@ async fn greet(
                 let Err(error) = handover::give(client, greeted, &mut input, daemon).await else {
                     return Ok(());
                 };
-                tracing::warn!(volume = %export.name, %error, "the volume's daemon accepts no client");
-                let why = format!("its daemon does not run: ashlar attach {}", export.name);
+                tracing::warn!(volume = %export.name, %error, "the volume's daemon does not accept clients");
+                let why = format!("its daemon is not running: ashlar attach {}", export.name);
                 Handshake::refuse(&mut input, &mut out, &why)?;
             }
         }

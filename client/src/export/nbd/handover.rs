@@ -73,16 +73,17 @@ async fn take_from(
     let mut start = vec![0; LINE_BYTES_MAX];
     let received = front.async_io(Interest::READABLE, || receive(&front, &mut start));
     let (count, descriptor) = received.await?;
-    let descriptor = descriptor.ok_or_else(|| malformed("no client came with it"))?;
+    let descriptor =
+        descriptor.ok_or_else(|| malformed("the client's file descriptor is missing"))?;
     start.truncate(count);
     (&mut front).take(INPUT_BYTES_MAX).read_to_end(&mut start).await?;
     let end = start.iter().position(|byte| *byte == b'\n');
     let (line, behind) = end
         .and_then(|end| start.split_at_checked(end))
-        .ok_or_else(|| malformed("its first line does not end"))?;
+        .ok_or_else(|| malformed("its first line is not terminated"))?;
     let head: HandoverHead = serde_json::from_slice(line).map_err(io::Error::from)?;
     if head.version != VERSION {
-        return Err(malformed("it is of another version"));
+        return Err(malformed("version mismatch"));
     }
     let socket = if head.tcp {
         Socket::Tcp(TcpStream::from_std(descriptor.into())?)

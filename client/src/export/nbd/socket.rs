@@ -47,8 +47,8 @@ impl Listener {
     /// The address is public and `insecure` is not set, or it cannot be bound.
     pub fn tcp(address: SocketAddr, insecure: bool) -> io::Result<Self> {
         if !insecure && !is_private(address.ip()) {
-            let why = "whoever reaches it may read and write, and nothing is encrypted: name a loopback or \
-                       private address, or pass --insecure if that is meant";
+            let why = "anyone who can connect could read and write, and nothing is encrypted: use a \
+                       loopback or private address, or pass --insecure to allow this";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         let listener = std::net::TcpListener::bind(address)?;
@@ -121,11 +121,11 @@ impl Socket {
                 let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
                 // The kernel gives 0 for a process that is not visible here.
                 let pid = pid.and_then(|pid| u32::try_from(pid).ok()).filter(|pid| *pid > 0);
-                pid.map_or_else(|| "a process of another container".to_owned(), name_of_process)
+                pid.map_or_else(|| "a process in another container".to_owned(), name_of_process)
             }
             Self::Tcp(stream) => match stream.peer_addr() {
                 Ok(address) => address.to_string(),
-                Err(_) => "somebody who has left".to_owned(),
+                Err(_) => "a disconnected client".to_owned(),
             },
         }
     }

@@ -188,7 +188,7 @@ fn hold_surely_over(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
         (Err(error), held) if error.kind() == io::ErrorKind::TimedOut => {
             let device = held
                 .map_or_else(|_| "a device".to_owned(), |held| held.device.display().to_string());
-            let why = format!("{device} does not tell whether it belongs to this volume");
+            let why = format!("timed out checking whether {device} belongs to this volume");
             Some(Err(MountError::NoLoop(io::Error::new(error.kind(), why))))
         }
         (Err(_), Err(error)) => (found.behind == file).then_some(Err(error)),
