@@ -1,7 +1,7 @@
-//! Gives a test a process of its own: this program again, with that test alone.
+//! Runs a test in its own process, by starting this program again with only that test.
 //!
-//! For tests that measure or change what a process shares, and for those that mount: a program that another thread
-//! starts has all files of the process open until its exec, and a mount with open files cannot be unmounted.
+//! For tests that measure or change process-wide state, and for tests that mount: a child that another thread forks
+//! holds all open files of the process until its exec, and a mount with open files cannot be unmounted.
 
 use crate::wait::{TEST_TIME_MAX, within};
 use std::process::{Command, Stdio};
@@ -14,7 +14,7 @@ pub(crate) fn test_name() -> String {
     std::thread::current().name().expect("the thread of a test").to_owned()
 }
 
-/// True in the test's own process. Elsewhere it runs the test there, and gives false once it has passed.
+/// True in the test's own process. Otherwise runs the test in one, and returns false once it has passed.
 pub(crate) fn in_own_process() -> bool {
     if std::env::var_os(IS_APART).is_some() {
         return true;
@@ -22,7 +22,7 @@ pub(crate) fn in_own_process() -> bool {
     let said = tempfile::NamedTempFile::new().unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", &test_name(), "--nocapture"]).env(IS_APART, "1");
-    // A file: a pipe would stay open for as long as anything that the test has left behind.
+    // Use a file: a pipe would stay open as long as any process that the test leaves behind.
     let file = || said.as_file().try_clone().unwrap();
     let mut child = command.stdin(Stdio::null()).stdout(file()).stderr(file()).spawn().unwrap();
     let ended = within(*TEST_TIME_MAX, || child.try_wait().unwrap());
@@ -35,15 +35,15 @@ pub(crate) fn in_own_process() -> bool {
     false
 }
 
-/// The same for tests that mount, one at a time: a new mount namespace keeps the mounts of other tests alive, and
-/// loop devices are the host's.
+/// The same for tests that mount, one at a time: a new mount namespace keeps the mounts of other tests alive, and loop
+/// devices are shared by the whole host.
 pub(crate) fn in_turn_to_mount() -> bool {
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     in_own_process()
 }
 
-/// Whether this program says that it ran one test: a name that matches none is a success too.
+/// Whether this program reports that it ran one test: it also succeeds if the name matches no test.
 pub(crate) fn has_passed(said: &str) -> bool {
     said.contains("test result: ok. 1 passed")
 }

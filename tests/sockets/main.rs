@@ -1,6 +1,6 @@
 //! Tests of clients, members and nodes over real sockets, in one process and on one kind of zone (`zone`).
 //!
-//! Nothing here starts the binary: that is for the program `live`.
+//! Nothing here starts the binary: the `live` test program does that.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

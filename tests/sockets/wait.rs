@@ -1,4 +1,4 @@
-//! Waits for conditions, each with a limit, and a limit for whole tests.
+//! Waits for conditions, each with a time limit, and a time limit for whole tests.
 
 use ashlar_proto::reason::{ApiError, Reason};
 use std::io::Write;
@@ -7,16 +7,16 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 use tonic::{Response, Status};
 
-/// Longest wait for anything. What takes milliseconds may be a dozen flushes in a row, each of which
-/// takes a second on a loaded host.
+/// Longest wait for anything. An operation of milliseconds may need a dozen flushes in a row, each of which takes a
+/// second on a loaded host.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A test that takes longer hangs.
+/// A test that takes longer is considered hung.
 pub(crate) static TEST_TIME_MAX: LazyLock<Duration> =
     LazyLock::new(|| Duration::from_secs(if ashlar_tests::is_night() { 3_600 } else { 300 }));
 
-/// Ends the program, and names the test, unless it is dropped in time: the limit of calls that have none of their
-/// own, such as a volume's requests, tools and joins. A thread that hangs cannot be ended alone.
+/// Ends the program and names the test, unless dropped in time. This limits calls that have no timeout, such as a
+/// volume's requests, tools and joins. A hung thread cannot be killed by itself.
 pub(crate) struct Watchdog {
     _alive: Sender<()>,
 }
@@ -27,7 +27,7 @@ impl Watchdog {
         let test = crate::apart::test_name();
         std::thread::spawn(move || {
             if dropped.recv_timeout(*TEST_TIME_MAX) == Err(RecvTimeoutError::Timeout) {
-                // Not `eprintln`, whose text is kept until the test ends.
+                // Not `eprintln`, whose output is captured until the test ends.
                 writeln!(std::io::stderr(), "{test} hangs").ok();
                 std::process::exit(101);
             }
@@ -36,7 +36,7 @@ impl Watchdog {
     }
 }
 
-/// Looks again and again until there is something, or the time is over.
+/// Polls until there is a result or the time limit expires.
 pub(crate) fn within<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + time;
     loop {
@@ -48,7 +48,7 @@ pub(crate) fn within<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> 
     }
 }
 
-/// The same; it fails if there never is anything.
+/// The same, but fails on timeout.
 pub(crate) fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     within(PATIENCE, look).unwrap_or_else(|| panic!("waited too long for {what}"))
 }
@@ -66,8 +66,7 @@ pub(crate) async fn awaited<T>(what: &str, look: impl AsyncFn() -> Option<T>) ->
     tokio::time::timeout(PATIENCE, found).await.unwrap_or_else(|_| panic!("never: {what}"))
 }
 
-/// Makes a call again while it is refused for a reason that passes by itself: on a busy host any
-/// member may be silent for a moment.
+/// Retries a call while it is refused for a transient reason: on a busy host any member may be silent for a moment.
 pub(crate) async fn repeat_while<T>(
     passing: Reason,
     call: impl AsyncFn() -> Result<Response<T>, Status>,
@@ -80,8 +79,8 @@ pub(crate) async fn repeat_while<T>(
     .await
 }
 
-/// Fails unless one of a few measurements is below `limit`: on a busy host any of them may have a
-/// pause that is none of the product's.
+/// Fails unless one of a few measurements is below `limit`: on a busy host any of them may have a pause that the
+/// product did not cause.
 pub(crate) async fn is_quick(limit: Duration, measure: impl AsyncFn() -> Duration) {
     let mut times = Vec::<Duration>::new();
     while times.iter().all(|time| *time >= limit) {

@@ -27,11 +27,11 @@ const READY_WITHIN: Duration = Duration::from_secs(120);
 /// Time limit for an orderly stop.
 const STOP_WITHIN: Duration = Duration::from_secs(60);
 
-/// Time limit for the control plane, or an attach daemon, to answer. One that stands still for a moment says nothing.
+/// Time limit for the control plane, or an attach daemon, to answer. Either may stall for a moment.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// Seconds for a command that must have an answer. The default of 10 is meant for people: on a loaded host an election,
-/// or the last writes of a mount, may take longer.
+/// Timeout in seconds for a command that must get an answer. The default of 10 is meant for people: on a loaded host an
+/// election, or the last writes of a mount, may take longer.
 const COMMAND_SECONDS: &str = "60";
 
 /// A cluster that is running, or was just stopped.
@@ -61,13 +61,14 @@ impl Cluster {
         Self::start_in(None, arguments)
     }
 
-    /// The same with no other cluster running, whose processes would take this one's mounts along.
+    /// The same with no other cluster running, whose processes would inherit this one's mounts.
     #[must_use]
     pub fn start_alone(arguments: &[&str]) -> Self {
         Self::start_zones(ClusterPermit::alone(), None, &[&["--zones", "1"], arguments].concat())
     }
 
-    /// The same for tests that print how long something takes. No other cluster runs at night, when that is read.
+    /// The same for tests that print how long something takes. In nightly runs, whose timings matter, no other cluster
+    /// runs.
     #[must_use]
     pub fn start_measured(arguments: &[&str]) -> Self {
         if is_night() { Self::start_alone(arguments) } else { Self::start(arguments) }
@@ -159,7 +160,7 @@ impl Cluster {
         status["chunks"].as_array().expect("a list of chunks").clone()
     }
 
-    /// What the daemon of a volume that is attached to this host says.
+    /// The status reported by the daemon of a volume that is attached to this host.
     #[must_use]
     pub fn attached(&self, volume: &str) -> Value {
         wait::until(&format!("the daemon of {volume} to answer"), ANSWERS_WITHIN, || {
@@ -217,7 +218,7 @@ impl Cluster {
         (output.status.code().unwrap_or(-1), text(&output.stdout), text(&output.stderr))
     }
 
-    /// The same with as much time as the control plane may need for an answer, be it a refusal.
+    /// The same with enough time for the control plane to answer or refuse.
     #[must_use]
     pub fn answer(&self, arguments: &[&str]) -> (i32, String, String) {
         if arguments.contains(&"--timeout") {
@@ -295,8 +296,8 @@ impl Cluster {
         text.trim().parse().ok().map(Pid::from_raw)
     }
 
-    /// Kills a process (SIGKILL); the supervisor restarts it. Whoever asks for its number next gets that of its
-    /// successor.
+    /// Kills a process (SIGKILL); the supervisor restarts it. The next query for its process id returns that of the new
+    /// process.
     pub fn kill(&self, name: &str) {
         let pid = wait::until(&format!("{name} to run"), READY_WITHIN, || self.pid(name));
         kill(pid, Signal::SIGKILL).ok();
@@ -319,7 +320,7 @@ impl Cluster {
         let text = fs::read_to_string(&path).expect("read a configuration");
         let others = text.lines().filter(|line| line.split(' ').next() != Some(key));
         let changed = format!("{key} = {value}");
-        // At the top, where no table has begun.
+        // At the top, before the first TOML table.
         let lines: Vec<&str> = std::iter::once(changed.as_str()).chain(others).collect();
         fs::write(&path, lines.join("\n")).expect("write a configuration");
     }
@@ -331,7 +332,7 @@ impl Cluster {
         assert!(status.success(), "dev ended with {status}");
     }
 
-    /// Writes out what the test has left in memory, however long that takes: `dev` waits 10 s for it.
+    /// Flushes the test's dirty data, however long that takes: `dev` would wait only 10 s.
     fn write_out(&self) {
         let place = self.mount_point();
         if is_mounted(&place) {

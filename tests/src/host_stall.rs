@@ -1,8 +1,7 @@
-//! Notices when the host stands still: a core that runs nobody, or a disk that takes nothing.
+//! Detects host stalls: a core that runs no thread, or a disk that completes no write.
 //!
-//! For tests of what nothing else may cause, such as another leader of a control plane. One thread on each core only
-//! sleeps and wakes up, which takes a moment however busy the core is. Another one writes the same block again and
-//! again.
+//! For tests of events that nothing else may cause, such as a change of the control plane's leader. One thread per core
+//! only sleeps and wakes up, which is quick however busy the core is. Another thread keeps rewriting one block.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -13,35 +12,34 @@ use std::time::{Duration, Instant};
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
 use nix::unistd::Pid;
 
-/// What should take a moment and takes so long is a standstill: half of the shortest time without heartbeats after
-/// which another member wants to lead.
+/// A quick operation that takes this long is a stall: half of the minimum election timeout.
 const STILL: Duration = Duration::from_millis(300);
 
-/// Interval between looks.
+/// Interval between probes.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Bytes that the disk has to take.
+/// Bytes of each probe write.
 const BLOCK: usize = 4096;
 
-/// How the kernel calls the calling thread.
+/// The id by which the kernel means the calling thread.
 const THIS_THREAD: Pid = Pid::from_raw(0);
 
-/// A time in which the host stood still.
+/// A period in which the host stalled.
 #[derive(Debug, Clone)]
 pub struct HostStall {
-    /// What stood still.
+    /// What stalled.
     pub what: String,
-    /// When it did at the earliest.
+    /// Earliest possible start.
     pub began: Instant,
-    /// How long it did at most.
+    /// Longest possible duration.
     pub took: Duration,
 }
 
-/// Looks at the host until it is dropped.
+/// Monitors the host until dropped.
 #[derive(Debug)]
 pub struct StallMonitor(StallLog);
 
-/// What all threads of a watch share.
+/// State shared by all threads of a watch.
 #[derive(Debug, Clone, Default)]
 struct StallLog {
     is_over: Arc<AtomicBool>,
@@ -73,7 +71,7 @@ impl StallMonitor {
         Self(notes)
     }
 
-    /// A standstill that touches the time between two moments.
+    /// A stall that overlaps the period between two instants.
     #[must_use]
     pub fn between(&self, from: Instant, to: Instant) -> Option<HostStall> {
         let found = self.0.found.lock().unwrap();
@@ -88,7 +86,7 @@ impl Drop for StallMonitor {
 }
 
 impl StallLog {
-    /// Does again and again what should take a moment.
+    /// Keeps repeating an operation that should be quick.
     fn look(&self, what: &str, act: impl Fn()) {
         while !self.is_over.load(Ordering::Relaxed) {
             let began = Instant::now();

@@ -31,13 +31,13 @@ pub mod writer;
 pub use ashlar_chaos::{history, stamp};
 use std::ops::Div;
 
-/// Whether nightly sizes are asked for.
+/// Whether nightly sizes are requested.
 #[must_use]
 pub fn is_night() -> bool {
     std::env::var_os("ASHLAR_NIGHTLY").is_some()
 }
 
-/// The nightly size instead of CI's, if that is asked for: with `ASHLAR_NIGHTLY=4` a quarter of it.
+/// The nightly size instead of CI's, if requested; a quarter of it with `ASHLAR_NIGHTLY=4`.
 #[must_use]
 pub fn sized<T: Ord + Div<Output = T> + From<u8>>(ci: T, nightly: T) -> T {
     match std::env::var("ASHLAR_NIGHTLY") {

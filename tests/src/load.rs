@@ -1,8 +1,8 @@
-//! A client of the library that has many requests in flight, times each of them, and knows what every block that it has
-//! touched must hold.
+//! A library client that keeps many requests in flight, times each of them, and tracks the expected content of every
+//! block that it has touched.
 //!
-//! A block holds its number and a version, so lost, stale and misplaced blocks all show. Requests that overlap must not
-//! be in flight together: which of them counts would not be known.
+//! A block holds its number and a version, so lost, stale and misplaced blocks all show. Overlapping requests must not
+//! be in flight together, because their order would be unknown.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,7 +21,7 @@ pub const BLOCK: u64 = 4096;
 /// Bytes of the largest write, and of a slot in a store.
 pub const MIB: u64 = 1 << 20;
 
-/// A request that takes longer hangs, however busy the host is.
+/// A request that takes longer is considered hung, however busy the host is.
 const HANG: Duration = Duration::from_secs(120);
 /// Reads in flight when content is checked.
 const READS: usize = 8;
@@ -34,7 +34,7 @@ type BlockVersions = [u8; 256];
 pub struct VolumeLoad {
     volume: Volume,
     runtime: Runtime,
-    /// By the number of the MiB.
+    /// Keyed by MiB index.
     expected: Mutex<BTreeMap<u64, BlockVersions>>,
     written: AtomicU64,
 }
@@ -56,7 +56,7 @@ impl VolumeLoad {
         self.written.load(Ordering::Relaxed)
     }
 
-    /// Number of requests that the client has taken and not answered.
+    /// Number of requests that the client has accepted but not completed.
     #[must_use]
     pub fn in_progress(&self) -> u64 {
         self.runtime.block_on(self.volume.status()).requests as u64
@@ -98,7 +98,7 @@ impl VolumeLoad {
         self.expect_zeroes(mibs);
     }
 
-    /// These MiB are discarded, after all writes to them.
+    /// Records that these MiB were discarded after all writes to them.
     pub fn expect_zeroes(&self, mibs: Range<u64>) {
         self.expected.lock().unwrap().range_mut(mibs).for_each(|(_, versions)| versions.fill(0));
     }
@@ -108,7 +108,7 @@ impl VolumeLoad {
         self.assert_content_of(0..u64::MAX);
     }
 
-    /// The same among these MiB.
+    /// The same for only these MiB.
     pub fn assert_content_of(&self, mibs: Range<u64>) {
         let check = async |(mib, versions): (u64, BlockVersions)| {
             let range = mib * MIB..(mib + 1) * MIB;

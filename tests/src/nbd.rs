@@ -75,7 +75,7 @@ impl RetryProxy {
             .spawn()
             .expect("run nbdkit");
         let retrying = Self { process, socket: at.to_owned() };
-        // The file is there a moment before anybody listens.
+        // The file exists a moment before the server listens.
         wait::until("nbdkit to listen", WITHIN, || UnixStream::connect(at).ok());
         retrying
     }

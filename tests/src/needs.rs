@@ -14,7 +14,7 @@ pub enum Need {
     Loop,
     /// A program in the search path.
     Tool(&'static str),
-    /// So many free bytes where temporary folders are.
+    /// This many free bytes in the file system of temporary folders.
     Space(u64),
 }
 

@@ -16,7 +16,7 @@ pub fn until<T>(what: &str, within: Duration, mut look: impl FnMut() -> Option<T
     until_ok(what, within, || look().ok_or("not yet"))
 }
 
-/// The same for a `look` that says what is still wrong; the panic has the last reason.
+/// The same for a `look` that reports what is still wrong; the panic includes the last reason.
 pub fn until_ok<T, E: Display>(
     what: &str,
     within: Duration,

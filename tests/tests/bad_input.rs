@@ -1,4 +1,4 @@
-//! Bad input of every kind gets a typed error or a closed connection; nothing panics, hangs, grows.
+//! Bad input of every kind gets a typed error or a closed connection; nothing panics, hangs or grows.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -14,17 +14,16 @@ use std::time::Duration;
 
 use ashlar_tests::cluster::Cluster;
 
-/// How long a port may take to close a connection that makes no sense, or to answer.
+/// How long a port may take to close a connection that sends garbage, or to answer.
 const CLOSED_WITHIN: Duration = Duration::from_secs(10);
 
-/// How long a zone may take to have all its replicas. A node that stands still for a moment is filled again after a
-/// rest.
+/// How long a zone may take to have all its replicas. A node that stalls briefly is refilled after a delay.
 const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 
-/// How much a process may grow over the whole test. A believed 4 GiB length would be far above.
+/// How much a process may grow over the whole test. Trusting a 4 GiB length would far exceed this.
 const GROWTH_MAX_KIB: u64 = 64 << 10;
 
-/// CRC32C, bit by bit: the header of a frame with an absurd length must be right otherwise.
+/// CRC32C, bit by bit: the header of a frame with an absurd length must otherwise be valid.
 fn crc32c(bytes: &[u8]) -> u32 {
     let mut crc = u32::MAX;
     for byte in bytes {
@@ -36,7 +35,7 @@ fn crc32c(bytes: &[u8]) -> u32 {
     !crc
 }
 
-/// A frame header that is right but for its lengths (layout: `proto/src/frame.rs`).
+/// A frame header that is valid except for its lengths (layout: `proto/src/frame.rs`).
 fn absurd_frame() -> Vec<u8> {
     let mut header = Vec::new();
     header.extend(0x4D4C_4841_u32.to_le_bytes());
@@ -95,7 +94,7 @@ fn commands_that_make_no_sense_get_typed_errors() {
     let mut cluster = Cluster::start(&["--no-mount"]);
     let elsewhere = cluster.folder().join("elsewhere");
     let elsewhere = elsewhere.to_str().unwrap();
-    // Longer than what the trailers of an answer can have.
+    // Longer than the trailers of a reply can hold.
     let long = "x".repeat(6_000);
     let cases: &[(&[&str], i32, &str)] = &[
         (&["volume", "show", "nobody"], 3, "VOLUME_NOT_FOUND"),
@@ -117,7 +116,7 @@ fn commands_that_make_no_sense_get_typed_errors() {
     let create = |size| {
         ["volume", "create", "once", "--size", size, "--client-token", "token-1", "-o", "json"]
     };
-    // The state of the new volume moves on between the calls; which volume it is does not.
+    // The new volume's state changes between the calls, but its identity does not.
     let id_of = |text: String| {
         let volume: serde_json::Value = serde_json::from_str(&text).unwrap();
         volume["id"].as_str().unwrap().to_owned()

@@ -1,5 +1,5 @@
-//! A node is added to a zone under load, by real processes: replicas move to it until all nodes are filled
-//! alike, and nothing that was acknowledged is lost.
+//! A node is added to a zone of real processes under load: replicas move to it until all nodes are equally full, and no
+//! acknowledged write is lost.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 /// Blocks of a chunk of the smallest size that the command line takes, 64 MiB.
 const CHUNK_BLOCKS: u64 = 16 << 10;
-/// Chunks of the volume: 5 GiB, three replicas, of four times 16 GiB a bit less than a quarter.
+/// Chunks of the volume: 5 GiB with three replicas, a little under a quarter of four times 16 GiB.
 const CHUNKS: u64 = 80;
 const WITHIN: Duration = Duration::from_secs(240);
 
@@ -29,7 +29,7 @@ fn levels(nodes: &[Value]) -> Vec<u64> {
     nodes.iter().map(level).collect()
 }
 
-/// The nodes once they are filled alike, or none if a chunk lacked a replica meanwhile.
+/// The nodes once they are equally full, or `None` if a chunk lacked a replica meanwhile.
 fn fill_alike(cluster: &Cluster) -> Option<Vec<Value>> {
     let (mut is_whole, mut is_told) = (true, false);
     let nodes = wait::until("all nodes to be filled alike", WITHIN, || {
@@ -46,15 +46,14 @@ fn fill_alike(cluster: &Cluster) -> Option<Vec<Value>> {
     is_whole.then_some(nodes)
 }
 
-/// Has node 5, which is empty, filled like the others; gives all nodes. Every replica is in sync elsewhere before it
-/// leaves. A node that stands still for a second costs replicas too: a loaded host may do that to one, but not each
-/// time.
+/// Fills the empty node 5 to the level of the others; returns all nodes. Every replica is in sync elsewhere before it
+/// leaves. A node that stalls for a second also loses replicas: a loaded host may cause that once, but not every time.
 fn fill_node_5(cluster: &Cluster) -> Vec<Value> {
     for _ in 0..3 {
         if let Some(nodes) = fill_alike(cluster) {
             return nodes;
         }
-        // Without any replica that is in sync too few might remain.
+        // While replicas are missing, too few in-sync ones might remain.
         cluster.wait_whole(WITHIN);
         cluster.must(&["node", "drain", "node-5", "--wait"]);
         cluster.must(&["node", "drain", "node-5", "--cancel"]);
@@ -69,7 +68,7 @@ fn a_node_that_is_added_under_load_is_filled_until_all_are_filled_alike() {
     }
     let cluster = Cluster::start(&["--no-mount", "--nodes", "5"]);
     cluster.wait_whole(WITHIN);
-    // As if it were not there yet: it holds nothing, of the demo volume either.
+    // As if it had not been added yet: it holds no replica, not even of the demo volume.
     cluster.must(&["node", "drain", "node-5", "--wait"]);
     cluster.must(&["dev", "stop", "node-5"]);
     cluster.must(&["node", "drain", "node-5", "--cancel"]);

@@ -26,7 +26,7 @@ use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Tests share their cores with others, so that requests may wait much longer than users accept.
+/// Tests share their cores with others, so requests may wait much longer than users accept.
 const PATIENT: [&str; 4] = ["--stall-max", "90", "-o", "json"];
 
 /// Runs `ashlar chaos run`; returns its exit code and the report.
@@ -43,14 +43,14 @@ fn failed(report: &Value) -> Vec<&str> {
     checks.filter(|check| check["passed"] == false).map(|c| c["name"].as_str().unwrap()).collect()
 }
 
-/// Writes a scenario of the test's own.
+/// Writes a test-specific scenario.
 fn scenario(cluster: &Cluster, steps: &str) -> String {
     let path = cluster.folder().join("mine.toml");
     fs::write(&path, format!("about = \"mine\"\nstall-max = \"5s\"\n{steps}")).unwrap();
     path.display().to_string()
 }
 
-/// What a run writes: processes that are held, and its state file.
+/// The traces of a run: its held processes and its state file.
 fn traces(cluster: &Cluster) -> Vec<PathBuf> {
     let held = fs::read_dir(cluster.folder().join("hold")).unwrap();
     let state = cluster.folder().join("chaos.jsonl");
@@ -104,13 +104,13 @@ fn a_wrong_block_fails_the_verdict() {
     assert_eq!((code, failed(&report)), (1, vec!["nothing-lost", "linearizable"]), "{report:#}");
     let lost = report["checks"].as_array().unwrap().iter().find(|c| c["name"] == "nothing-lost");
     let found = lost.unwrap()["found"].as_str().unwrap();
-    // One that is overwritten all the time, and the first that is written once.
+    // One block that is constantly overwritten, and the first block that is written only once.
     assert!(found.contains("block 0:") && found.contains("block 24:"), "{found}");
     assert_nothing_is_left(&cluster);
     cluster.stop();
 }
 
-/// Where a node has a block full of this byte in its data file, if it begins a slot there.
+/// The offset in a node's data file of a block full of this byte, if that block starts a slot.
 fn place(data: &File, byte: u8) -> Option<u64> {
     let slots = data.metadata().unwrap().len() >> 20;
     let mut content = [0; BLOCK_SIZE];
@@ -140,7 +140,7 @@ fn a_bit_that_flips_in_one_replica_fails_the_verdict_which_names_it() {
         let path = cluster.folder().join(format!("data/node-{node}/store/data"));
         OpenOptions::new().read(true).write(true).open(path).unwrap()
     };
-    // So much at once leaves the memory of the nodes, unless a store has just begun.
+    // This much data at once is dropped from the nodes' memory, unless a store was just created.
     let content = Bytes::from(vec![0xc5; 64 * BLOCK_SIZE]);
     let (node, data, first) = wait::until("the blocks to be on a disk", WITHIN, || {
         runtime.block_on(volume.write(0, content.clone())).unwrap();
@@ -223,7 +223,7 @@ fn packets_are_late_and_overtake_each_other() {
     cluster.stop();
 }
 
-/// The limits of every node, as the kernel tells them.
+/// The limits of every node, as the kernel reports them.
 fn limits(cluster: &Cluster) -> Vec<String> {
     let of_node = |node: u32| {
         let pid = wait::until("a node to run", WITHIN, || cluster.pid(&format!("node-{node}")));
@@ -249,7 +249,7 @@ fn nodes_get_no_descriptor_and_no_memory_and_then_have_their_own_limits_again() 
     cluster.stop();
 }
 
-/// Starts a run of these steps, and leaves it to itself.
+/// Starts a run of these steps without waiting for it.
 fn begin(cluster: &Cluster, steps: &str) -> Child {
     Command::new(binary::ashlar())
         .args(["chaos", "run", "--file", &scenario(cluster, steps)])
@@ -259,13 +259,13 @@ fn begin(cluster: &Cluster, steps: &str) -> Child {
         .unwrap()
 }
 
-/// Ends a run by a signal.
+/// Ends a run with a signal.
 fn end(mut run: Child, signal: Signal) -> ExitStatus {
     kill(Pid::from_raw(i32::try_from(run.id()).unwrap()), signal).unwrap();
     wait::until("the run to end", WITHIN, || run.try_wait().unwrap())
 }
 
-/// Starts a run that kills a node for long, ends the run by a signal once the node is away.
+/// Starts a run that kills a node for a long time, and ends the run with a signal once the node is down.
 fn interrupt(cluster: &Cluster, signal: Signal) -> ExitStatus {
     let step = "[[step]]\nfault = \"kill\"\nof = \"primary\"\nfor = \"600s\"\n";
     let run = begin(cluster, step);
@@ -292,7 +292,7 @@ fn an_interrupted_run_heals_everything_and_a_killed_one_is_cleaned_up() {
     cluster.stop();
 }
 
-/// What the doctor says of the clocks of members: `ok`, or `warning` if they differ.
+/// The doctor's verdict on the members' clocks: `ok`, or `warning` if they differ.
 fn clocks(cluster: &Cluster) -> Option<String> {
     let (_, report, _) = cluster.ashlar(&["doctor", "-o", "json"]);
     let report: Value = serde_json::from_str(&report).ok()?;
@@ -329,7 +329,7 @@ fn a_drift_and_another_release_last_until_a_killed_run_is_cleaned_up() {
     if !needs::has_all("chaos", &[Need::Tool("faketime")]) {
         return;
     }
-    // A copy of this program stands for the other release: `cargo xtask chaos` builds a real one.
+    // A copy of this program stands in for the other release: `cargo xtask chaos` builds a real one.
     let other = binary::ashlar().to_str().unwrap();
     let mut cluster =
         Cluster::start(&["--clocks", "--other-release", other, "--members", "1", "--no-mount"]);
@@ -356,7 +356,7 @@ fn a_drift_and_another_release_last_until_a_killed_run_is_cleaned_up() {
     cluster.stop();
 }
 
-/// What it takes to hurt the disk of one node.
+/// What is needed to inject faults into one node's disk.
 const DISKS: &[Need] = &[
     Need::Root,
     Need::Loop,
@@ -475,7 +475,7 @@ fn a_disk_that_stands_still_goes_on_when_its_run_is_killed() {
     wait::until("the fault to begin", WITHIN, || {
         fs::read_to_string(&state).ok()?.contains("stall").then_some(())
     });
-    // A program of its own, since a test that waits for the disk could not end.
+    // A separate process, because a test that is blocked on the disk could not exit.
     let write = || {
         let mut writer = Command::new("sh");
         writer.args(["-c", "echo >.written; rm .written"]);
@@ -496,13 +496,13 @@ fn a_disk_that_stands_still_goes_on_when_its_run_is_killed() {
     cluster.stop();
 }
 
-/// A seed of a soak whose first scenario kills a secondary, two seconds after its beginning.
+/// A soak seed whose first scenario kills a secondary after two seconds.
 const SOON: &str = "862";
 
 #[test]
 fn a_soak_can_be_replayed_and_heals_everything_when_it_is_stopped() {
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
-    // The time is over before the first round is. The seed draws one that is short and begins at once.
+    // The time runs out during the first round. The seed draws a short round that starts at once.
     let short = ["chaos", "soak", "--hours", "0.0003", "--seed", SOON];
     let (code, output, error) = cluster.ashlar(&[&short[..], &PATIENT[..]].concat());
     let report: Value = serde_json::from_str(&output).unwrap_or_else(|_| panic!("{code}: {error}"));

@@ -1,4 +1,4 @@
-//! The command line as scripts and terminals meet it: exit codes, formats, pipes, refusals.
+//! The command line as scripts and terminals see it: exit codes, formats, pipes, refusals.
 #![allow(clippy::unwrap_used, reason = "a test ends by a panic")]
 
 use std::fs::File;
@@ -100,14 +100,14 @@ fn nobody_at_the_endpoint_is_unavailable_in_words_and_in_json() {
     assert_eq!((code, &value["exit_code"]), (6, &serde_json::json!(6)));
 }
 
-/// Runs a command whose standard output nobody reads from the start.
+/// Runs a command whose standard output has no reader from the start.
 fn assert_quiet_on_a_closed_pipe(command: &mut Command) {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
     let output = command.stdout(writer).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr);
     assert_eq!(error, "", "{command:?}");
-    // SIGPIPE, as the shell's own tools end; help has succeeded either way.
+    // SIGPIPE, as with standard shell tools; the help has succeeded either way.
     let ended = output.status.success() || output.status.signal() == Some(13);
     assert!(ended, "{command:?}: {}", output.status);
 }
@@ -129,19 +129,19 @@ fn a_closed_pipe_ends_a_command_without_noise() {
 
 #[test]
 fn what_cannot_be_written_and_who_does_not_answer_have_codes_of_their_own() {
-    // Nobody makes folders in /proc, root neither.
+    // Not even root can create folders in /proc.
     let (code, error) = alone(&["man", "/proc/none/man"]);
     assert_eq!(code, 1, "{error}");
     let (code, error) = alone(&["umount", "/no/such/folder"]);
     assert_eq!(code, 3, "{error}");
-    // Connections are taken by the host; nobody ever answers on them.
+    // The kernel accepts the connections, but nothing ever answers on them.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = silent.local_addr().unwrap().to_string();
     let (code, error) = alone(&["volume", "list", "--timeout", "1", "--endpoint", &endpoint]);
     assert_eq!(code, 7, "{error}");
 }
 
-/// The disk with the logs is full: lines are lost, and nothing else.
+/// The log disk is full: log lines are lost, but nothing else is affected.
 #[test]
 fn a_log_that_cannot_be_written_ends_no_process() {
     let folder = tempfile::tempdir().unwrap();
@@ -154,7 +154,7 @@ fn a_log_that_cannot_be_written_ends_no_process() {
         .stderr(File::options().write(true).open("/dev/full").unwrap())
         .spawn()
         .unwrap();
-    // It has logged a lot by the time at which it calls.
+    // It has logged a lot by the time it connects.
     let (called, calls) = std::sync::mpsc::channel();
     std::thread::spawn(move || called.send(listener.accept().is_ok()));
     let has_called = calls.recv_timeout(PATIENCE);
@@ -178,7 +178,7 @@ fn man_pages_are_written_for_every_command() {
     assert!(top.contains("timed out; a change may have happened"), "exit codes are missing: {top}");
 }
 
-/// What bash offers for a line whose last word is being typed.
+/// The completions that bash offers for the last word of a line.
 fn bash_offers(cluster: &Cluster, line: &[&str]) -> Vec<String> {
     let words: Vec<String> = line.iter().map(|word| format!("'{word}'")).collect();
     let script = format!(

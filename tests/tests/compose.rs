@@ -1,7 +1,7 @@
 //! `docker-compose.yml` as the README promises it: a zone in containers, and a client that mounts.
 //!
-//! Runs where a Docker engine and `docker-compose` are, in CI too; elsewhere it says SKIP. Builds
-//! its image from this host (`docker/offline.sh`), so it needs no network.
+//! Runs wherever a Docker engine and `docker-compose` are available, CI included; elsewhere it prints SKIP. Builds its
+//! image from this host (`docker/offline.sh`), so it needs no network.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
 
 use std::cell::Cell;
@@ -17,7 +17,7 @@ use serde_json::Value;
 /// From nothing to a mounted volume; the goal is 60 s on a quiet host.
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
-/// One zone under a name of its own, on networks that nobody else has.
+/// One zone with its own project name and its own networks.
 struct Project {
     name: String,
     /// Its networks are 10.N and the next one.
@@ -54,8 +54,8 @@ impl Project {
         command
             .current_dir(binary::repository())
             .env("COMPOSE_PROJECT_NAME", &self.name)
-            // By default a call to the engine fails after a minute. One that ends or removes containers on a busy disk,
-            // all at once, may take longer.
+            // By default a call to the engine fails after a minute. Stopping or removing all containers at once on a
+            // busy disk may take longer.
             .env("COMPOSE_HTTP_TIMEOUT", "300")
             .env("COMPOSE_PROFILES", "none")
             .env("ASHLAR_IMAGE", format!("{}:test", self.name))
@@ -78,7 +78,7 @@ impl Project {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Nothing is left of it. On a busy host the engine may need more than one call.
+    /// Removes everything of the project. On a busy host the engine may need more than one call.
     fn end(&self) {
         wait::until("all containers, networks and disks to be gone", READY_WITHIN, || {
             let output = self.compose(&["down", "-v", "-t", "20"]);
@@ -109,7 +109,7 @@ impl Project {
     }
 }
 
-/// What it said, without its progress.
+/// Its output, without progress lines.
 fn errors(output: &Output) -> String {
     let said = String::from_utf8_lossy(&output.stderr);
     let is_progress = |line: &&str| line.trim_end().ends_with("...") || line.ends_with("done");
@@ -128,7 +128,7 @@ impl Drop for Project {
     }
 }
 
-/// Its attach daemon dies, and another one goes on with the mount.
+/// Its attach daemon dies, and another one takes over the mount.
 fn outlive_the_daemon(project: &Project) {
     let daemon = || {
         let asked = project.compose(&["exec", "-T", "client", "ashlar", "status", "-o", "json"]);
@@ -144,7 +144,7 @@ fn outlive_the_daemon(project: &Project) {
     assert_eq!(project.in_client("read -r line </mnt/demo/note && echo $line").trim(), "kept");
 }
 
-/// All containers are paused and killed, and at night restarted too, and the volume is there each time.
+/// All containers are paused and killed, and in nightly runs also restarted; the volume survives each time.
 fn outlive_everything(project: &Project) {
     let rounds: [&[&[&str]]; 3] =
         [&[&["pause"], &["unpause"]], &[&["kill"], &["start"]], &[&["restart", "-t", "20"]]];
@@ -162,7 +162,7 @@ fn outlive_everything(project: &Project) {
     wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
 }
 
-/// A client whose nodes are gone gives up its last writes after a minute, and not when Docker kills it after ten.
+/// A client whose nodes are gone abandons its last writes after a minute, before Docker kills it after ten.
 fn end_without_nodes(project: &Project) {
     project.in_client("echo unsynced >/mnt/demo/unsynced");
     project.must(&["kill", "a-node-1", "a-node-2", "a-node-3", "a-node-4"]);
@@ -174,7 +174,7 @@ fn end_without_nodes(project: &Project) {
     assert_eq!(project.in_client("read -r line </mnt/demo/note && echo $line").trim(), "kept");
 }
 
-/// A shell that somebody has left in the mount does not hold up the end of the client, which writes out what is there.
+/// A shell left open in the mount does not delay the client's shutdown, which flushes the pending data.
 fn end_with_a_shell_in_the_mount(project: &Project) {
     let mut shell = project.command("docker-compose");
     let stay = "cd /mnt/demo && echo last >last && echo in && read -r end";
@@ -184,14 +184,14 @@ fn end_with_a_shell_in_the_mount(project: &Project) {
     shell.stdout.as_mut().unwrap().read_exact(&mut said).unwrap();
     let began = Instant::now();
     project.must(&["restart", "-t", "120", "client"]);
-    // A client that is held up is killed when its time is up.
+    // A client that is blocked is killed when its grace period ends.
     assert!(began.elapsed() < Duration::from_secs(110), "{:?}", began.elapsed());
     shell.wait().unwrap();
     wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
     assert_eq!(project.in_client("read -r line </mnt/demo/last && echo $line").trim(), "last");
 }
 
-/// What a user detaches stays detached until the client is started again.
+/// A volume that a user detaches stays detached until the client is started again.
 fn stay_detached(project: &Project) {
     project.in_client("ashlar umount /mnt/demo --timeout 60 && ashlar detach demo");
     wait::until("the client to say so", READY_WITHIN, || {
@@ -204,7 +204,7 @@ fn stay_detached(project: &Project) {
     wait::until("the client to be ready again", READY_WITHIN, || project.is_ready());
 }
 
-/// A volume that should be mounted and cannot be is no reason to write elsewhere.
+/// If a volume cannot be mounted, the client must not write elsewhere instead.
 fn refuse_content_that_nobody_knows(project: &Project) {
     let import = "echo content >/tmp/image && ashlar volume import /tmp/image --name other";
     project.must(&["exec", "-T", "a-member-1", "/bin/sh", "-c", import]);
@@ -219,18 +219,19 @@ fn refuse_content_that_nobody_knows(project: &Project) {
         let restarts = project.command("docker").args(restarts).output().unwrap();
         (String::from_utf8_lossy(&restarts.stdout).trim() != "0").then_some(())
     });
-    // It says so each time: the first may have ended before it had looked.
+    // It reports this at each start: the first one may have ended before it checked.
     wait::until("the client to say why", READY_WITHIN, || {
         project.must(&["logs", "client"]).contains("the volume is not empty").then_some(())
     });
 }
 
-/// `ashlar chaos` on this host kills a node in its container while that loses packets, and the zone passes.
+/// `ashlar chaos` on this host kills a node in its container while the container is losing packets, and the zone
+/// passes.
 fn pass_when_the_primary_is_killed(project: &Project) {
     let folder = tempfile::tempdir().unwrap();
     let (file, kill) = (folder.path().join("kill.toml"), "fault = \"kill\"\nfor = \"3s\"");
     let lose = "fault = \"loss\"\nnetwork = \"primary\"\npercent = 5\nfor = \"2s\"";
-    // Others reach no network namespace.
+    // Only root can enter a network namespace.
     let faults = nix::unistd::geteuid().is_root().then_some(lose).into_iter().chain([kill]);
     let steps = faults.map(|fault| format!("[[step]]\nat = \"2s\"\nof = \"primary\"\n{fault}\n"));
     fs::write(
@@ -245,7 +246,7 @@ fn pass_when_the_primary_is_killed(project: &Project) {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
 }
 
-/// A run that is killed while it stops a node leaves it away, until somebody cleans up.
+/// A run that is killed while it stops a node leaves the node down until a cleanup.
 fn come_back_after_a_killed_run(project: &Project) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("stop.toml");
@@ -285,7 +286,7 @@ fn leftovers(project: &Project) -> Vec<String> {
     listed.chain(files).collect()
 }
 
-/// A client is killed while it writes, comes back with what it had synced, and the zone ends without a trace.
+/// A client is killed while it writes, returns with its synced data, and the zone ends without a trace.
 fn kill_the_client_and_end(project: &Project, before: &[String]) {
     project.must(&["up", "-d", "--no-build"]);
     wait::until("the client to be ready", READY_WITHIN, || project.is_ready());
@@ -305,7 +306,7 @@ fn kill_the_client_and_end(project: &Project, before: &[String]) {
     });
 }
 
-/// A file that `ashlar dev compose` writes is valid too, and complete without an `.env` beside it.
+/// A file that `ashlar dev compose` writes is valid too, and complete without an `.env` next to it.
 fn take_a_file_for_another_size(project: &Project) {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("docker-compose.yml");
@@ -317,7 +318,7 @@ fn take_a_file_for_another_size(project: &Project) {
     let config = config.arg("-f").arg(&file).args(["config", "--services"]).output().unwrap();
     assert!(config.status.success(), "{}", errors(&config));
     let services = String::from_utf8_lossy(&config.stdout).into_owned();
-    // With the client and the image.
+    // The two extra services are the client and the image.
     assert_eq!(services.lines().count(), 2 * 12 + 2, "{services}");
     assert!(services.lines().any(|service| service == "b-node-11"), "{services}");
 }
@@ -333,7 +334,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
         eprintln!("SKIP compose: no docker-compose in the path");
         return;
     }
-    // Containers that start have the mounts of other tests for a moment, which these then cannot end.
+    // A starting container briefly inherits the mounts of other tests, which then cannot unmount them.
     let _alone = ClusterPermit::alone();
     // Another run of the tests would choose the same networks.
     let turn = File::open(std::env::temp_dir()).unwrap();
@@ -344,7 +345,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     let parts = file.matches("\n    pull_policy: never\n").count();
     let builders = file.matches(" image:\n        condition: service_started").count();
     assert!(parts > 0, "{file}");
-    // The service that builds the image asks no registry for it either.
+    // The service that builds the image does not pull it from a registry either.
     assert_eq!(parts, builders + 1, "a part that is started alone has an old image, or none");
     take_a_file_for_another_size(&project);
     if !succeeds("docker", &["info"]) {
@@ -371,7 +372,7 @@ fn a_zone_in_containers_mounts_a_volume_and_finds_it_again() {
     if status.contains("mounted on /mnt/demo") {
         project.in_client("echo kept >/mnt/demo/note");
         end_with_a_shell_in_the_mount(&project);
-        // Nobody has synced the note: the client did so before it ended.
+        // The test never synced the note: the client did before it exited.
         let note = project.in_client("read -r line </mnt/demo/note && echo $line");
         assert_eq!(note.trim(), "kept");
         outlive_the_daemon(&project);

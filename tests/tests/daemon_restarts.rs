@@ -1,5 +1,5 @@
-//! What is mounted outlives its attach daemon: killed under load, told to end, or dead and waited for;
-//! and nothing of it stays when it is to end.
+//! A mount outlives its attach daemon, whether the daemon is killed under load, stopped, or dead and awaited; and
+//! nothing is left behind when the mount is meant to end.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,13 +23,13 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(60);
-/// The bound of an end by force is 10 s; the rest is for a loaded host that starts the command.
+/// A forced detach is bounded by 10 s; the rest allows for starting the command on a loaded host.
 const FORCED_WITHIN: Duration = Duration::from_secs(30);
-/// Blocks that the writer goes round in.
+/// Number of blocks that the writer cycles through.
 const BLOCKS: u64 = 64;
 const KEPT: &[u8] = b"acknowledged by a flush";
 
-/// A zone with one volume, named as its file system.
+/// A zone with one volume, named after its file system.
 struct Scene {
     cluster: Cluster,
     volume: &'static str,
@@ -54,18 +54,18 @@ impl Scene {
         self.cluster.folder().join("attach").join(self.volume)
     }
 
-    /// Process of the daemon that serves now. None also if it stands still for a moment.
+    /// Process id of the current daemon. Also `None` while the daemon stalls.
     fn daemon(&self) -> Option<Pid> {
         let status = ashlar_client::daemon::status(&self.folder()).ok()?;
         Some(Pid::from_raw(i32::try_from(status.pid).unwrap()))
     }
 
-    /// The same for one that is there.
+    /// The same, but waits until the daemon answers.
     fn running_daemon(&self) -> Pid {
         wait::until("the daemon to answer", WITHIN, || self.daemon())
     }
 
-    /// Process of the holder, as the daemon says: one that is just starting does not answer others yet.
+    /// Process id of the holder, as reported by the daemon: a starting holder does not answer others yet.
     fn holder(&self) -> u32 {
         wait::until("a holder", WITHIN, || {
             let status = ashlar_client::daemon::status(&self.folder()).ok()?;
@@ -73,7 +73,7 @@ impl Scene {
         })
     }
 
-    /// Ends the daemon by a signal, waits for the next and for `writer` to get on; gives the pause.
+    /// Ends the daemon with a signal, then waits for the next daemon and for `writer` to progress; returns the pause.
     fn restart(&self, signal: Signal, writer: &Writer) -> Duration {
         let old = self.running_daemon();
         let began = Instant::now();
@@ -84,7 +84,7 @@ impl Scene {
         began.elapsed()
     }
 
-    /// Unmounts, has the file system's own checker look, mounts again.
+    /// Unmounts, runs the file system's checker, and mounts again.
     fn check(&self) {
         let place = self.place.to_str().unwrap();
         self.cluster.must(&["umount", place]);
@@ -98,7 +98,7 @@ impl Scene {
         self.mount(&[]);
     }
 
-    /// Takes everything off and demands that nothing is left.
+    /// Unmounts and detaches everything, and checks that nothing is left.
     fn end(mut self, device: &str) {
         let holder = self.holder();
         self.cluster.must(&["umount", self.place.to_str().unwrap()]);
@@ -109,7 +109,7 @@ impl Scene {
 
     fn judge_gone(&self, holder: u32, device: &str) {
         assert!(!is_mounted(&self.place) && !is_mounted(&self.folder().join("fuse")));
-        // It may still be ending.
+        // It may still be exiting.
         wait::until("the holder to be gone", WITHIN, || {
             let is_silent = matches!(holder::status(&self.folder()), Ok(None));
             (is_silent && fs::read_link(format!("/proc/{holder}/exe")).is_err()).then_some(())
@@ -132,7 +132,7 @@ fn device(mounted: &Value) -> &str {
     mounted["device"].as_str().unwrap()
 }
 
-/// Kills the daemon again and again while files are written and one is overwritten, block by block.
+/// Kills the daemon repeatedly while files are written and one is overwritten, block by block.
 fn outlives_killed_daemons(file_system: &'static str, kills: usize) {
     let scene = Scene::new(file_system);
     let mounted = scene.mount(&["--mkfs", file_system]);
@@ -217,7 +217,7 @@ fn a_volume_that_gets_stuck_in_the_last_writes_keeps_no_daemon() {
     scene.end(device(&mounted));
 }
 
-/// A daemon as a supervisor runs it, which this test is: nobody else starts it again.
+/// A daemon run by a supervisor, here this test: nothing else restarts it.
 struct Supervised(Child);
 
 impl Supervised {
@@ -241,7 +241,7 @@ impl Supervised {
         self.0.wait().unwrap();
     }
 
-    /// For one that was told to end.
+    /// Waits for a daemon that was asked to exit.
     fn end(mut self) {
         let ended = wait::until("the daemon to end", WITHIN, || self.0.try_wait().unwrap());
         assert!(ended.success(), "{ended}");
@@ -273,7 +273,7 @@ fn a_mount_waits_for_a_daemon_that_nobody_starts_until_somebody_does() {
     scene.cluster.must(&["attach", "ext4"]);
     let before = writer.count();
     wait::until("writes to go on", WITHIN, || (writer.count() > before).then_some(()));
-    // This one is started again by itself: the first was the test's to look after.
+    // This daemon is restarted automatically; only the first was supervised by the test.
     scene.restart(Signal::SIGKILL, &writer);
     let seen = writer.finish();
     no_error(&seen);
@@ -281,8 +281,8 @@ fn a_mount_waits_for_a_daemon_that_nobody_starts_until_somebody_does() {
     scene.end(device(&mounted));
 }
 
-/// A writer that ends when it is told that what it writes is lost. Its file is open when this returns:
-/// a path could lead to the folder under the mount later.
+/// A writer that exits when it gets an error for its writes. Its file is open when this returns, because later the path
+/// could resolve to the folder under the mount.
 fn write_on(place: &Path) -> Child {
     Command::new("dd")
         .args(["if=/dev/zero", "bs=64k", "count=7000", "oflag=direct"])
@@ -300,13 +300,13 @@ fn keep(place: &Path) {
     fs::File::open(place).unwrap().sync_all().unwrap();
 }
 
-/// What is mounted of an attachment that is over stays where it is, so that nobody writes to the folder
-/// under it, until it is taken off. The volume itself is as it was.
+/// The mount of an ended attachment stays in place until it is unmounted, so that nothing writes to the folder under
+/// it. The volume itself is unchanged.
 fn judge_over(scene: &Scene, mut writer: Child) {
     let ended = wait::until("the writer to be told", WITHIN, || writer.try_wait().unwrap());
     assert!(!ended.success(), "{ended}");
     assert!(is_mounted(&scene.place));
-    // Programs that still use it keep nobody from taking it off.
+    // Programs that still use the mount do not prevent unmounting it.
     let used = fs::File::open(scene.place.join("kept")).unwrap();
     let place = scene.place.to_str().unwrap();
     assert_ne!(scene.cluster.ashlar(&["umount", place]).0, 0);
@@ -331,7 +331,7 @@ fn a_mount_never_goes_on_with_another_attachment() {
     keep(&scene.place);
     let writer = write_on(&scene.place);
     daemon.kill();
-    // The next daemon knows nothing of the attachment, and takes the volume anew.
+    // The next daemon knows nothing of the attachment, and attaches the volume again.
     fs::remove_file(scene.folder().join("attachment.json")).unwrap();
     let daemon = Supervised::start(&scene, &["--force"]);
     judge_over(&scene, writer);
@@ -348,7 +348,7 @@ fn an_attachment_that_is_over_has_no_further_daemon() {
     scene.mount(&["--mkfs", "ext4"]);
     keep(&scene.place);
     let writer = write_on(&scene.place);
-    // Somebody elsewhere ends the attachment, and then its daemon dies.
+    // Another host ends the attachment, and then its daemon dies.
     let elsewhere = scene.cluster.folder().join("elsewhere");
     scene.cluster.must(&["detach", "ext4", "--force", "--state", elsewhere.to_str().unwrap()]);
     kill(scene.running_daemon(), Signal::SIGKILL).unwrap();
@@ -389,7 +389,7 @@ fn a_folder_whose_daemon_and_holder_were_killed_is_mounted_anew() {
     scene.mount(&["--mkfs", "ext4"]);
     keep(&scene.place);
     let holder = Pid::from_raw(i32::try_from(scene.holder()).unwrap());
-    // At once: each would start the other again.
+    // Both at once, because each would restart the other.
     let both = [holder, scene.running_daemon()];
     both.iter().for_each(|process| kill(*process, Signal::SIGKILL).unwrap());
     for process in both {

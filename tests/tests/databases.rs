@@ -1,5 +1,5 @@
-//! PostgreSQL and SQLite on a mounted volume, while nodes and leaders are killed and the power goes:
-//! every acknowledged commit is there, every index agrees with its table.
+//! PostgreSQL and SQLite on a mounted volume, while nodes and leaders are killed and the power fails: every
+//! acknowledged commit survives, and every index agrees with its table.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -26,8 +26,8 @@ use nix::unistd::Pid;
 const POSTGRES: &str = "/usr/lib/postgresql/15/bin";
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Rows inserted one after the other through a database's own shell; each counts when a query that
-/// comes after its transaction finds it.
+/// Rows inserted one after the other through a database's own shell; a row counts once a query after its transaction
+/// finds it.
 struct Ledger {
     child: Child,
     committed: Arc<AtomicU64>,
@@ -35,7 +35,7 @@ struct Ledger {
 }
 
 impl Ledger {
-    /// Goes on after `last`. `shell` reads statements and prints the number of each new row.
+    /// Continues after `last`. `shell` reads statements and prints the number of each new row.
     fn start(mut shell: Command, last: u64) -> Self {
         let mut child = shell
             .stdin(Stdio::piped())
@@ -56,7 +56,7 @@ impl Ledger {
         self.committed.load(Ordering::Relaxed)
     }
 
-    /// Ends the shell in the middle of whatever it does; gives the last row that was committed.
+    /// Kills the shell at an arbitrary point; returns the last committed row.
     fn end(mut self) -> u64 {
         kill_all(&self.child);
         self.child.wait().unwrap();
@@ -68,14 +68,14 @@ impl Ledger {
 fn insert(mut input: ChildStdin, output: impl BufRead, last: u64, committed: &AtomicU64) {
     let mut lines = output.lines();
     for number in last + 1.. {
-        // Two statements: what one returns may be printed before it is committed.
+        // Two statements: the result of a single one may be printed before its commit.
         let statement = format!(
             "INSERT INTO ledger VALUES ({number});\nSELECT n FROM ledger WHERE n = {number};\n"
         );
         if input.write_all(statement.as_bytes()).and_then(|()| input.flush()).is_err() {
             return;
         }
-        // Anything else but the number: the database is going down.
+        // Any output other than the number means that the database is going down.
         match lines.next() {
             Some(Ok(line)) if line.trim() == number.to_string() => {
                 committed.store(number, Ordering::Relaxed);
@@ -106,15 +106,15 @@ fn kill_while_it_grows(cluster: &Cluster, ledger: &Ledger, rounds: usize) {
     }
 }
 
-/// Processes that a process has started.
+/// The children of a process.
 fn children(pid: Pid) -> Vec<Pid> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"));
     let text = text.unwrap_or_default();
     text.split_whitespace().filter_map(|pid| pid.parse().ok()).map(Pid::from_raw).collect()
 }
 
-/// Kills a process and all that it has started, and they, and waits until they are gone. Each is
-/// stopped first, so that none starts another meanwhile.
+/// Kills a process and all its descendants, and waits until they are gone. Each is stopped first, so that none forks
+/// meanwhile.
 fn kill_all(first: &Child) {
     let first = Pid::from_raw(i32::try_from(first.id()).unwrap());
     let mut all = vec![first];
@@ -135,7 +135,7 @@ fn kill_all(first: &Child) {
 /// A PostgreSQL server on the mounted volume; it refuses to run as root.
 struct Postgres {
     data: PathBuf,
-    /// For its socket: not on the volume.
+    /// Folder for its socket, outside the volume.
     sockets: tempfile::TempDir,
     server: Option<Child>,
 }
@@ -148,9 +148,9 @@ impl Postgres {
         command
     }
 
-    /// A new cluster of databases in a folder of the volume.
+    /// A new database cluster in a folder of the volume.
     fn make(cluster: &Cluster) -> Self {
-        // The folders of a test are root's alone; the server must be able to pass.
+        // Only root can enter a test's folders; the server must be able to traverse them.
         let mut folder = cluster.mount_point();
         while folder != std::env::temp_dir() {
             std::fs::set_permissions(&folder, Permissions::from_mode(0o755)).unwrap();
@@ -192,7 +192,7 @@ impl Postgres {
         });
     }
 
-    /// The end of what the server has said.
+    /// The tail of the server's log.
     fn log(&self) -> String {
         let text = std::fs::read_to_string(self.sockets.path().join("log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
@@ -215,8 +215,8 @@ impl Postgres {
         shell
     }
 
-    /// Its power is cut: every process of it ends at once. Killing the first alone would leave
-    /// those that wait for a lock which another held when it died.
+    /// Simulates a power cut: all its processes die at once. Killing only the first would leave those that wait for a
+    /// lock held by a dead process.
     fn cut(&mut self) {
         let Some(mut server) = self.server.take() else { return };
         kill_all(&server);

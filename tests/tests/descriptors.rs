@@ -1,5 +1,5 @@
-//! Processes that get no further file descriptor (N37): what is open goes on, nobody is replaced, and what
-//! could not be opened can be as soon as there are descriptors again.
+//! Processes that run out of file descriptors (N37): open files and connections keep working, no process is replaced,
+//! and failed opens succeed as soon as descriptors are available again.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,10 +23,10 @@ use serde_json::Value;
 /// Blocks of the volume.
 const BLOCKS: u64 = 16 << 10;
 const WITHIN: Duration = Duration::from_secs(60);
-/// How long a process goes without: longer than every time-out of a node or a member.
+/// How long a process has no free descriptor: longer than every time-out of a node or a member.
 const WITHOUT: Duration = Duration::from_secs(4);
 
-/// A process that gets no further descriptor; as before when dropped.
+/// A process that cannot open more descriptors; its limit is restored on drop.
 struct Starved {
     pid: i64,
 }
@@ -37,7 +37,7 @@ impl Starved {
         let numbers: BTreeSet<u64> = open
             .filter_map(|entry| entry.unwrap().file_name().to_str().unwrap().parse().ok())
             .collect();
-        // New ones are given below the limit only; those above it stay open.
+        // New descriptors are only allocated below the limit; those above it stay open.
         limit(pid, (0..).find(|number| !numbers.contains(number)).unwrap());
         Self { pid }
     }
@@ -49,7 +49,7 @@ impl Drop for Starved {
     }
 }
 
-/// Sets the soft limit alone.
+/// Sets only the soft limit.
 fn limit(pid: i64, count: u64) {
     let (pid, count) = (format!("--pid={pid}"), format!("--nofile={count}:"));
     assert!(Command::new("prlimit").args([pid, count]).status().unwrap().success());
@@ -63,7 +63,7 @@ fn address(status: &Value, list: &str, id: u64, field: &str) -> String {
     found.map(|item| item[field].as_str().unwrap().to_owned()).unwrap_or_default()
 }
 
-/// Connections that it cannot accept: more than it may have free numbers for.
+/// Connections that it cannot accept: more than it can have free descriptor numbers.
 fn crowd(address: &str) -> Vec<TcpStream> {
     let address = address.trim_start_matches("http://");
     (0..64).map(|_| TcpStream::connect(address).unwrap()).collect()
@@ -92,7 +92,7 @@ fn a_zone_whose_processes_get_no_descriptor_goes_on_and_they_recover() {
     let member = address(&status, "members", leader, "address");
     let pid = |name: &str| i64::from(cluster.pid(name).unwrap().as_raw());
 
-    // The leading member, with connections that it cannot accept.
+    // The leader, with connections that it cannot accept.
     let starved = Starved::new(pid(&format!("member-{leader}")));
     let waiting = crowd(&member);
     wait::throughout(WITHOUT, || None);
@@ -100,7 +100,7 @@ fn a_zone_whose_processes_get_no_descriptor_goes_on_and_they_recover() {
     drop((starved, waiting));
     wait::until("the member to answer", WITHIN, || cluster.status());
 
-    // The primary: the streams that it has go on.
+    // The primary: its existing streams keep working.
     let primary = || cluster.chunks("written")[0]["primary"].as_str().unwrap().to_owned();
     let stays = || {
         let first = primary();
@@ -111,10 +111,10 @@ fn a_zone_whose_processes_get_no_descriptor_goes_on_and_they_recover() {
         drop(starved);
         stays
     };
-    // One that stands still for a second is replaced, which a loaded host may do to it, but not each time.
+    // A node that stalls for a second is replaced. A loaded host may cause that once, but not every time.
     assert!((0..3).any(|_| stays()), "a primary that only lacks descriptors was replaced");
 
-    // The daemon: whoever asks it waits in vain, and it hears of the next one.
+    // The daemon: control requests go unanswered, but it accepts the next one once it has descriptors again.
     let starved = Starved::new(daemon);
     let socket = file_of_control_socket(&cluster);
     let waiting: Vec<_> = (0..64).filter_map(|_| UnixStream::connect(&socket).ok()).collect();
@@ -133,7 +133,7 @@ fn a_zone_whose_processes_get_no_descriptor_goes_on_and_they_recover() {
     cluster.stop();
 }
 
-/// What the daemon answers to a question for its state.
+/// The daemon's reply to a status request.
 fn ask(socket: &Path) -> io::Result<String> {
     let mut stream = UnixStream::connect(socket)?;
     stream.set_read_timeout(Some(WITHIN))?;

@@ -14,7 +14,7 @@ use ashlar_tests::{binary, needs, tree, wait};
 /// The goal is 5 s on two idle cores and a release build; tests share cores with the compiler.
 const READY_WITHIN: Duration = Duration::from_secs(if cfg!(debug_assertions) { 60 } else { 5 });
 
-/// Time limit for what a loaded host may delay.
+/// Time limit for steps that a loaded host may delay.
 const WITHIN: Duration = Duration::from_secs(60);
 
 #[test]
@@ -44,7 +44,7 @@ fn the_demo_volume_keeps_a_file_tree_through_a_stop_and_a_start() {
 #[test]
 fn three_zones_start_together_and_one_that_is_off_is_named() {
     let mut cluster = Cluster::start_region(&["--members", "1", "--nodes", "3", "--no-mount"]);
-    // A zone that takes longer than 3 s to answer is missing.
+    // A zone that takes longer than 3 s to answer is reported as missing.
     let status = wait::until("all zones to answer", WITHIN, || {
         cluster.region_status().filter(|status| status["zones"].as_array().unwrap().len() == 3)
     });
@@ -53,7 +53,7 @@ fn three_zones_start_together_and_one_that_is_off_is_named() {
     assert_eq!(names, ["a", "b", "c"]);
     assert!(zones.iter().all(|zone| zone["nodes"].as_array().unwrap().len() == 3), "{status:#}");
 
-    // A volume of zone b, made and shown through whichever member answers.
+    // A volume of zone b, created and shown through whichever member answers.
     cluster.must(&["volume", "create", "second", "--zone", "b", "--size", "64MiB"]);
     let shown = wait::until_ok("all zones to be asked for it", WITHIN, || {
         let (code, shown, error) = cluster.ashlar(&["volume", "show", "second", "-o", "json"]);
@@ -81,11 +81,11 @@ fn three_zones_start_together_and_one_that_is_off_is_named() {
         (code == 0 && list.contains("second") && !list.contains("missing")).then_some(())
     });
 
-    // Another zone may have a volume of the demo's name; the next start attaches the one of before.
+    // Another zone may have a volume with the demo's name; the next start attaches the original one.
     cluster.must(&["volume", "create", "demo", "--zone", "c", "--size", "64MiB"]);
     cluster.stop();
     cluster.start_again();
-    // Its daemon may not answer at each moment.
+    // Its daemon may not always answer.
     wait::until("the demo to be attached", WITHIN, || {
         cluster.must(&["status"]).contains("attached here: demo").then_some(())
     });
@@ -106,7 +106,7 @@ fn a_second_dev_in_the_same_folder_is_refused() {
 #[test]
 fn status_shows_the_zone_in_every_format() {
     let mut cluster = Cluster::start(&["--no-mount"]);
-    // Its nodes and chunks may be well before all members have answered the leader.
+    // Its nodes and chunks may be healthy before all members have answered the leader.
     let table = wait::until_ok("the zone to be ok", WITHIN, || {
         let table = cluster.must(&["status"]);
         if table.contains("zone a: ok") { Ok(table) } else { Err(table) }

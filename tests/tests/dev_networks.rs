@@ -14,7 +14,7 @@ use ashlar_tests::{binary, needs, wait};
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// Namespaces of the cluster by their common beginning; taken away whatever becomes of the test.
+/// The cluster's namespaces, by their common prefix; deleted however the test ends.
 pub(crate) struct Namespaces(String);
 
 impl Namespaces {
@@ -24,7 +24,7 @@ impl Namespaces {
         Self(before.rsplit(' ').next().unwrap().to_owned())
     }
 
-    /// Those of the cluster in a folder; `None` until it has chosen them.
+    /// The namespaces of the cluster in a folder; `None` until it has chosen them.
     fn in_folder(folder: &Path) -> Option<Self> {
         let text = fs::read_to_string(folder.join("cluster.toml")).ok()?;
         let (tag, _) = text.split_once("tag = \"")?.1.split_once('"')?;
@@ -32,7 +32,7 @@ impl Namespaces {
     }
 
     fn left(&self) -> Vec<String> {
-        // There is no such folder before the first.
+        // The folder does not exist until the first namespace is created.
         let entries = fs::read_dir("/run/netns").into_iter().flatten();
         let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         names.filter(|name| name.starts_with(&self.0)).collect()
@@ -72,7 +72,7 @@ fn a_cable_can_be_pulled_and_the_volume_goes_on() {
     let node = cluster.pid("node-1").unwrap().to_string();
     assert_ne!(own(node), own("self".to_owned()), "a node shares this host's network");
     cluster.wait_whole(WITHIN);
-    // The addresses of its processes are not this host's, and that is no fault.
+    // The addresses of its processes do not belong to this host, which is not an error.
     let (_, found, _) = cluster.ashlar(&["doctor"]);
     let addresses = found.lines().find(|line| line.contains("CONFIG_ADDRESSES_HERE"));
     assert!(addresses.is_some_and(|line| line.starts_with("skipped")), "{found}");
@@ -100,7 +100,7 @@ fn a_cable_can_be_pulled_and_the_volume_goes_on() {
     cluster.wait_whole(WITHIN);
     writer::assert_there(&file, &seen);
 
-    // What a killed run leaves is taken away by the next, and by an orderly end.
+    // Leftovers of a killed run are removed by the next run, and by an orderly stop.
     cluster.power_off();
     assert!(!namespaces.left().is_empty());
     cluster.start_again();
@@ -127,7 +127,7 @@ fn a_cluster_that_cannot_start_leaves_no_networks() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    // The configuration is written when the networks are there.
+    // The configuration is written once the networks exist.
     fs::create_dir_all(folder.path().join("config/member-1.toml")).unwrap();
     let output = dev(folder.path()).output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -142,13 +142,13 @@ fn ctrl_c_in_the_terminal_spares_what_removes_the_networks() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    // Stands in for `ip`: notes how far it is from a process group of its own, and fails.
+    // Stands in for `ip`: records its process group id minus its own process id, and fails.
     let (tool, notes) = (folder.path().join("ip"), folder.path().join("ip.notes"));
     let script = "#!/bin/sh\nread -r _ _ _ _ group _ </proc/$$/stat\n\
                   echo $((group - $$)) >>\"$0.notes\"\nexit 1\n";
     fs::write(&tool, script).unwrap();
     fs::set_permissions(&tool, fs::Permissions::from_mode(0o755)).unwrap();
-    // Until they run, they have the script open, and it cannot be run.
+    // Until they exec, forked children hold the script open, so it cannot be executed.
     wait::for_started_programs();
     let tools = format!("{}:{}", folder.path().display(), std::env::var("PATH").unwrap());
     let output = dev(&folder.path().join("cluster")).env("PATH", tools).output().unwrap();
@@ -163,7 +163,7 @@ fn a_cluster_whose_addresses_another_one_uses_is_refused() {
         return;
     }
     let (netns, folder) = (Netns::new(), tempfile::tempdir().unwrap());
-    // What the other cluster has made for commands.
+    // The address that the other cluster has set up for commands.
     drop(netns.run("ip", &["address", "add", "10.90.0.1/16", "dev", "lo"]));
     let cluster = "version = 3\n[networks]\ntag = \"none\"\nrange = 90\n[[zones]]\nname = \"a\"\n\
                    [[zones.members]]\nid = 1\naddress = \"10.90.101.1:7000\"\n\

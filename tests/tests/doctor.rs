@@ -1,4 +1,4 @@
-//! `ashlar doctor` on a zone of real processes: nothing wrong at first, then what was broken by hand.
+//! `ashlar doctor` on a zone of real processes: it finds nothing at first, then the faults that the test injects.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -13,7 +13,7 @@ use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{binary, wait};
 use serde_json::Value;
 
-/// Time limit for a zone to know how it is.
+/// Time limit for a zone to learn its own state.
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// Exit code and report.
@@ -23,7 +23,7 @@ fn doctor(cluster: &Cluster) -> (i32, Value) {
     (code, report)
 }
 
-/// Outcome and words of the check of that name.
+/// Outcome and text of the check of that name.
 fn check<'a>(report: &'a Value, code: &str) -> (&'a str, &'a str) {
     let checks = report["checks"].as_array().unwrap();
     let check = checks.iter().find(|check| check["code"] == code);
@@ -31,8 +31,8 @@ fn check<'a>(report: &'a Value, code: &str) -> (&'a str, &'a str) {
     (check["outcome"].as_str().unwrap(), check["found"].as_str().unwrap())
 }
 
-/// The doctor's report once it has this exit code and these checks have these outcomes: a zone learns of its own state
-/// bit by bit.
+/// The doctor's report once it has this exit code and these checks have these outcomes: a zone learns its own state
+/// gradually.
 fn wait_for(cluster: &Cluster, code: i32, wanted: &[(&str, &str)]) -> Value {
     wait::until_ok("the doctor to see it", WITHIN, || {
         let (found, report) = doctor(cluster);
@@ -49,7 +49,7 @@ fn wait_for(cluster: &Cluster, code: i32, wanted: &[(&str, &str)]) -> Value {
 fn wait_until_well(cluster: &Cluster) -> Value {
     wait::until_ok("the zone to be well", WITHIN, || {
         let (code, report) = doctor(cluster);
-        // What depends on this host alone may be a warning; the zone's own state is not.
+        // Checks that depend only on this host may warn; those of the zone's state must not.
         let is_well = |check: &Value| {
             let late = check["code"] == "ZONE_HEARTBEATS";
             late || check["about"] != "zone a" || check["outcome"] == "ok"
@@ -83,7 +83,7 @@ fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
     assert!(checks.len() >= 50, "{}", checks.len());
     see_the_daemon_from_elsewhere(&cluster);
 
-    // While a node or the leader is silent for a moment, it may be worse than a warning.
+    // While a node or the leader is silent for a moment, the outcome may be worse than a warning.
     let health = wait::until_ok("a healthy zone", WITHIN, || {
         let (code, health, error) = cluster.ashlar(&["health", "-o", "json"]);
         if code == 0 { Ok(health) } else { Err(format!("{health}{error}")) }
@@ -111,14 +111,14 @@ fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
     assert!(table.contains("ATTACHED_DAEMON of volume demo: run `ashlar attach demo`"), "{table}");
     assert!(error.contains("ATTACHED_DAEMON of volume demo"), "{error}");
 
-    // While writes are blocked, until another node takes over, it is worse than a warning.
+    // While writes are blocked, until another node takes over, the outcome is worse than a warning.
     wait::until_ok("a warning for the node that is off", WITHIN, || {
         let (code, words, _) = cluster.ashlar(&["health"]);
         let is_said = words.starts_with("warning\n") && words.contains("ZONE_NODES_UP");
         if code == 0 && is_said { Ok(()) } else { Err(words) }
     });
 
-    // One member of three is no majority.
+    // One member of three is not a majority.
     cluster.must(&["dev", "kill", &format!("member-{leader}")]);
     wait::until_ok("the zone to have no leader", WITHIN, || {
         let (code, _, error) = cluster.ashlar(&["status"]);
@@ -126,7 +126,7 @@ fn what_is_broken_in_a_zone_is_found_with_its_remedy() {
         if is_said { Ok(()) } else { Err(format!("{code}: {error}")) }
     });
 
-    // With no control plane left the host's own checks are still made.
+    // Without a control plane, the host's own checks still run.
     cluster.must(&["dev", "kill", "member-1", "member-2", "member-3"]);
     wait_for(&cluster, 1, &[("REGION_MEMBERS_ANSWER", "failure"), ("CONFIG_FILES", "ok")]);
     cluster.stop();

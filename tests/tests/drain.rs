@@ -1,5 +1,5 @@
-//! A node is drained under load, by real processes: everything moves, the node can be stopped, nothing
-//! that was acknowledged is lost; and what cannot be done is refused by name.
+//! A node in a zone of real processes is drained under load: all replicas move, the node can be stopped, and no
+//! acknowledged write is lost. Impossible drains are refused with a typed reason.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -17,11 +17,11 @@ use serde_json::Value;
 
 /// Blocks of a chunk of the smallest size that the command line takes, 64 MiB.
 const CHUNK_BLOCKS: u64 = 16 << 10;
-/// Chunks of the volume: each node of four holds some as primary, and some as secondary.
+/// Chunks of the volume: each of the four nodes holds some as primary, and some as secondary.
 const CHUNKS: u64 = 8;
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// Nodes that a chunk names, in whatever part.
+/// Nodes that appear in a chunk's configuration, in any role.
 fn holders(chunk: &Value) -> Vec<String> {
     let lists = ["in_sync", "learners", "stale"];
     let named = lists.iter().filter_map(|list| chunk[list].as_array()).flatten();
@@ -41,7 +41,7 @@ fn refused(cluster: &Cluster, node: &str) -> (String, String) {
     (reason, error)
 }
 
-/// Drains a node until it is empty; gives how it is then, or none if a chunk lacked a replica meanwhile.
+/// Drains a node until it is empty; returns its state then, or `None` if a chunk lacked a replica meanwhile.
 fn drain_whole(cluster: &Cluster, node: &str, token: &str) -> Option<Value> {
     drain(cluster, node, &["--client-token", token]);
     let mut is_whole = true;
@@ -54,13 +54,14 @@ fn drain_whole(cluster: &Cluster, node: &str, token: &str) -> Option<Value> {
     is_whole.then_some(drained)
 }
 
-/// Drains the first chunk's primary; gives it, and how it is then. Every replica is in sync elsewhere before it leaves.
-/// A node that stands still for a second costs replicas too: a loaded host may do that to one, but not at each drain.
+/// Drains the first chunk's primary; returns that node and its final state. Every replica is in sync elsewhere before
+/// it leaves. A node that stalls for a second also loses replicas: a loaded host may cause that once, but not in every
+/// drain.
 fn drain_a_primary(cluster: &Cluster) -> (String, Value) {
     for token in ["drain-1", "drain-2", "drain-3"] {
         let node = cluster.chunks("moved")[0]["primary"].as_str().unwrap().to_owned();
         if let Some(drained) = drain_whole(cluster, &node, token) {
-            // The same call again is the same drain; waiting for it returns at once.
+            // Repeating the call is idempotent; waiting for it returns at once.
             drain(cluster, &node, &["--client-token", token]);
             drain(cluster, &node, &["--wait"]);
             return (node, drained);
@@ -83,7 +84,7 @@ fn a_node_is_drained_under_load_stopped_and_put_to_use_again() {
     let writer = Writer::start_apart(&file, CHUNKS, CHUNK_BLOCKS);
     wait::until("the writer to write", WITHIN, || (writer.count() > 200).then_some(()));
 
-    // A replica that is behind for a moment would be one too few without the node.
+    // If a replica lags briefly, too few would remain without the node.
     cluster.wait_whole(WITHIN);
     let planned = drain(&cluster, "node-1", &["--dry-run"]);
     assert!(planned["copies"].as_u64().unwrap() > 0, "{planned:#}");
@@ -100,10 +101,10 @@ fn a_node_is_drained_under_load_stopped_and_put_to_use_again() {
     let written = writer.count() - before;
     assert!(written > 0, "writes went on");
 
-    // The three that are left hold everything: none of them can go.
+    // The remaining three nodes hold everything: none of them can be drained.
     let others = (1..=4).map(|number| format!("node-{number}"));
     for other in others.filter(|other| *other != node) {
-        // While a replica is behind for a moment, that is the reason.
+        // While a replica lags briefly, the refusal gives that as the reason.
         let words = wait::until_ok("a refusal for want of a home", WITHIN, || {
             let (reason, words) = refused(&cluster, &other);
             if reason == "NO_NEW_HOME" { Ok(words) } else { Err(words) }
@@ -112,7 +113,7 @@ fn a_node_is_drained_under_load_stopped_and_put_to_use_again() {
     }
     assert_eq!(refused(&cluster, "node-9").0, "", "named before anybody is asked");
 
-    // It can be stopped, and nobody misses it.
+    // The node can now be stopped without any effect.
     cluster.must(&["dev", "stop", &node]);
     let stopped = writer.count();
     wait::until("writes without it", WITHIN, || (writer.count() > stopped + 200).then_some(()));

@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// What every drill here has.
+/// Settings common to all drills here.
 const LIMITS: [&str; 6] = ["--volumes", "demo", "--minutes", "5", "-o", "json"];
 
-/// A node stands still. Requests wait for the fail-over, which takes about a second.
+/// A node is paused. Requests wait for the fail-over, which takes about a second.
 const STEP: &str = "about = \"mine\"\nstall-max = \"90s\"\n[[step]]\nfault = \"pause\"\n\
                     of = \"primary\"\nfor = \"15s\"\n";
 
-/// What may be struck by that.
+/// The nodes that this may affect.
 const NODES: [&str; 2] = ["--nodes", "node-1,node-2"];
 
 fn drill(cluster: &Cluster, arguments: &[&str]) -> (i32, String, String) {
@@ -31,7 +31,7 @@ fn a_drill_strikes_named_nodes_only_and_heals_at_once_when_it_is_aborted_or_kill
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let (code, _, error) = drill(&cluster, &["kill-all-nodes", "--nodes", "node-1,node-2"]);
     assert!(code == 2 && error.contains("node-3, node-4 may not be struck"), "{code}: {error}");
-    // While a node stands still, none may begin.
+    // No drill may start while a node is paused.
     let preview = wait::until_ok("the preview of a drill", WITHIN, || {
         let dry_run = ["kill-primary", "--nodes", "node-1", "--dry-run"];
         let (code, preview, error) = drill(&cluster, &dry_run);
@@ -42,8 +42,8 @@ fn a_drill_strikes_named_nodes_only_and_heals_at_once_when_it_is_aborted_or_kill
 
     let file = cluster.folder().join("mine.toml");
     fs::write(&file, STEP).unwrap();
-    // The fail-over may take less than the limit. If another process stands still too, another limit may be passed
-    // first, or the healing take longer.
+    // The fail-over may take less than the limit. If another process stalls too, a different limit may be exceeded
+    // first, or healing may take longer.
     wait::until_ok("a drill that is aborted for a stall, and healed at once", WITHIN, || {
         abort(&cluster, file.to_str().unwrap())
     });
@@ -52,7 +52,7 @@ fn a_drill_strikes_named_nodes_only_and_heals_at_once_when_it_is_aborted_or_kill
     cluster.stop();
 }
 
-/// Has a drill with this scenario abort when a request waits for a second.
+/// Runs a drill with this scenario that must abort when a request waits for a second.
 ///
 /// # Errors
 /// Why it did not begin, or what else has ended it.
@@ -76,7 +76,7 @@ fn abort(cluster: &Cluster, file: &str) -> Result<(), String> {
     if is_it && !strikes.is_empty() { Ok(()) } else { Err(format!("{strikes:?}, {abort}")) }
 }
 
-/// Kills a drill with this scenario when its fault has struck.
+/// Kills a drill with this scenario once its fault is injected.
 fn kill_a_drill(cluster: &Cluster, file: &Path) {
     let begin = || {
         cluster.wait_whole(WITHIN);
@@ -87,7 +87,7 @@ fn kill_a_drill(cluster: &Cluster, file: &Path) {
     };
     let (state, mut killed) = (cluster.folder().join("chaos.jsonl"), begin());
     wait::until("a fault to strike", WITHIN, || {
-        // It ends by itself if a node stands still that it may not strike.
+        // The drill aborts by itself if a node that it may not target stalls.
         if killed.try_wait().unwrap().is_some() {
             killed = begin();
         }

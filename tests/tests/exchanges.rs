@@ -1,5 +1,5 @@
-//! A disk of QEMU goes on while the attach daemon of its volume is exchanged again and again: told to end and started
-//! anew, as at an upgrade, or killed.
+//! A QEMU disk keeps working while its volume's attach daemon is replaced repeatedly: either stopped and restarted, as
+//! in an upgrade, or killed.
 #![allow(clippy::unwrap_used, clippy::print_stderr, reason = "a test ends by a panic and speaks")]
 
 use std::fs::OpenOptions;
@@ -21,17 +21,17 @@ use nix::unistd::Pid;
 const VOLUME: &str = "disk";
 /// Longer than QEMU waits for a daemon, so that its error is seen first.
 const WITHIN: Duration = Duration::from_secs(90);
-/// One exchange of so many is by SIGKILL.
+/// One in this many replacements uses SIGKILL.
 const KILLED_EVERY: u32 = 2;
 /// Programs that use the disk at the same time.
 const PROGRAMS: u64 = 4;
-/// Blocks of each program, which it goes round in.
+/// Number of blocks that each program cycles through.
 const BLOCKS: u64 = 16;
 const BLOCK_BYTES: u64 = 64 << 10;
-/// Values of a byte that number the writes. No multiple of `BLOCKS`, so that each write of a block has another one.
+/// Number of byte values that identify writes. Not a multiple of `BLOCKS`, so that successive writes of a block differ.
 const NUMBERS: u64 = 251;
 
-/// The attach daemon as a service manager runs it, which this test is (the unit in `docs/install.md`).
+/// The attach daemon as run by a service manager, here this test (the unit in `docs/install.md`).
 struct Daemon(Child);
 
 impl Daemon {
@@ -47,7 +47,7 @@ impl Daemon {
         Self(child.unwrap())
     }
 
-    /// Ends it by a signal.
+    /// Ends it with a signal.
     fn end(self, signal: Signal) {
         kill(Pid::from_raw(i32::try_from(self.0.id()).unwrap()), signal).unwrap();
         self.wait_ended(signal != Signal::SIGKILL);
@@ -59,8 +59,8 @@ impl Daemon {
     }
 }
 
-/// A process of QEMU that has the volume open as a virtual machine has, with the options that `docs/nbd.md` names. What
-/// programs ask of the disk reaches it at a socket of its own. Ended when dropped.
+/// A QEMU process that opens the volume as a virtual machine would, with the options from `docs/nbd.md`. Programs send
+/// their I/O to its own socket. Ended when dropped.
 struct Qemu(Child);
 
 impl Qemu {
@@ -89,10 +89,10 @@ impl Drop for Qemu {
     }
 }
 
-/// A program that uses its part of the disk all the time.
+/// A program that uses its part of the disk continuously.
 struct Program {
     stop: Arc<AtomicBool>,
-    /// Writes that were answered.
+    /// Completed writes.
     written: Arc<AtomicU64>,
     thread: JoinHandle<Duration>,
 }
@@ -108,7 +108,7 @@ impl Program {
         Self { stop, written, thread }
     }
 
-    /// Waits for a write that began after this call. The one in progress may have its answer already.
+    /// Waits for a write that began after this call. The one in progress may already have completed.
     fn wait_to_go_on(&self) {
         let before = self.written.load(Ordering::Relaxed);
         wait::until("the disk to go on", WITHIN, || {
@@ -117,7 +117,7 @@ impl Program {
         });
     }
 
-    /// Has it look at all that it wrote last; returns how long its longest request took.
+    /// Makes it verify the last write of every block; returns the duration of its longest request.
     fn finish(self) -> Duration {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().unwrap()
@@ -134,7 +134,7 @@ fn write_and_read(
     let mut longest = Duration::ZERO;
     let mut ask = |what: &str, number: u64| {
         let offset = (part * BLOCKS + number % BLOCKS) * BLOCK_BYTES;
-        // Each part begins with another one.
+        // Each part starts with a different value.
         let byte = (part * BLOCKS + number) % NUMBERS;
         let command = format!("{what} -P {byte} {offset} {BLOCK_BYTES}");
         let began = Instant::now();

@@ -1,5 +1,5 @@
-//! NBD clients of real daemons: those that connect again go on when a daemon is killed and started anew, and
-//! one address serves all volumes of a host.
+//! NBD clients of real daemons: clients that reconnect keep working when a daemon is killed and restarted, and one
+//! address serves all volumes of a host.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -33,7 +33,7 @@ fn wait_for(socket: &Path) {
     wait::until("the socket file", WITHIN, || socket.exists().then_some(()));
 }
 
-/// The daemon dies while a client writes, and starts anew on what it kept.
+/// The daemon dies while a client writes, and restarts from its saved state.
 fn survive(cluster: &Cluster, attached: &mut NbdDaemon, client: &mut QemuIo) {
     client.ask("write -P 1 0 64k").unwrap();
     attached.kill();
@@ -56,7 +56,7 @@ fn clients_that_connect_again_outlive_a_killed_daemon() {
     let mut qemu = QemuIo::open(&format!("driver=nbd,{at},reconnect-delay=60"), false);
     survive(&cluster, &mut attached, &mut qemu);
     drop(qemu);
-    // A client that does not connect again, behind one that does.
+    // A client that does not reconnect, behind one that does.
     let nbdkit = RetryProxy::new(&attached, "served", &cluster.folder().join("nbdkit.sock"));
     let at = format!("nbd+unix:///?socket={}", nbdkit.socket.display());
     let mut plain = QemuIo::open(&at, false);
@@ -93,13 +93,13 @@ fn all_volumes_of_a_host_are_served_at_one_address() {
         (QemuIo::open(&at("first"), false), QemuIo::open(&at("second"), false));
     first.ask("write -P 1 0 64k").unwrap();
     second.ask("write -P 2 0 64k").unwrap();
-    // An address that cannot be had is said before anything is attached.
+    // An address that cannot be bound is reported before anything is attached.
     cluster.must(&["volume", "create", "third", "--size", "64MiB"]);
     let (_, _, why) = cluster.ashlar(&["attach", "third", "--nbd-listen", "0.0.0.0:0"]);
     assert!(why.contains("nothing is encrypted"), "{why}");
     let third = cluster.must(&["volume", "show", "third", "-o", "json"]);
     assert_eq!(serde_json::from_str::<Value>(&third).unwrap()["generation"], 0);
-    // It is on no way of theirs.
+    // Established connections do not depend on the process that serves the address.
     drop(served);
     first.ask("read -P 1 0 64k").unwrap();
     second.ask("read -P 2 0 64k").unwrap();
@@ -131,13 +131,13 @@ fn a_volume_that_an_nbd_client_uses_is_neither_mounted_nor_detached() {
         assert!(error.contains("of qemu-io (process "), "{refused:?}: {error}");
     }
     client.ask("write -z 0 64k").unwrap();
-    // One that cannot write is in nobody's way.
+    // A read-only client blocks nothing.
     let mut reader = QemuIo::open(&uri.replace("/v?", "/v/ro?"), true);
     reader.ask("read 0 64k").unwrap();
     drop(client);
-    // It may still be leaving.
+    // It may still be disconnecting.
     cluster.must(&make);
-    // One that connects again, to another daemon for example, finds the volume mounted.
+    // A client that reconnects, to another daemon for example, finds the volume mounted.
     let write = ["-f", "raw", "-c", "write -P 7 0 64k", uri.as_str()];
     let late = Command::new("qemu-io").args(write).output().unwrap();
     assert!(!late.status.success(), "{late:?}");

@@ -14,14 +14,14 @@ use ashlar_tests::cluster::Cluster;
 use ashlar_tests::writer::{self, Writer, WriterStats};
 use ashlar_tests::{needs, sized, tree, wait};
 
-/// Blocks that the writer goes round in.
+/// Number of blocks that the writer cycles through.
 const BLOCKS: u64 = 256;
 
-/// How long a killed node may take to be back with everything whole.
+/// How long a killed node may take to return with all replicas in sync.
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
 
-/// Bound of a pause that fails the test. The goal is a median of 1 s; this leaves room for a
-/// loaded host and still tells a hang from a fail-over.
+/// A longer pause fails the test. The goal is a median of 1 s; this leaves room for a loaded host and still tells a
+/// hang from a fail-over.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 fn median(mut times: Vec<Duration>) -> Duration {
@@ -33,7 +33,7 @@ fn no_error(seen: &WriterStats) {
     assert_eq!(seen.error, None, "the writer saw an error");
 }
 
-/// Writes go on. Each has the whole bound: on a slow disk many of them take longer without any pause.
+/// Writes continue. The bound applies to each write: on a slow disk their sum may exceed it without any pause.
 fn wait_for_writes(writer: &Writer) {
     for _ in 0..20 {
         let before = writer.count();
@@ -41,7 +41,7 @@ fn wait_for_writes(writer: &Writer) {
     }
 }
 
-/// Kills each node in turn, `kills` times in all, while `writer` writes; gives the pause after each.
+/// Kills each node in turn, `kills` times in all, while `writer` writes; returns the pause after each.
 fn kill_nodes(cluster: &Cluster, writer: &Writer, kills: usize) -> Vec<Instant> {
     let mut moments = Vec::new();
     for kill in 0..kills {
@@ -59,7 +59,7 @@ fn kill_nodes(cluster: &Cluster, writer: &Writer, kills: usize) -> Vec<Instant> 
     moments
 }
 
-/// The longest write between each moment and the next.
+/// The longest write between each instant and the next.
 fn pauses(seen: &WriterStats, moments: &[Instant]) -> Vec<Duration> {
     let far = Duration::from_secs(3600);
     moments
@@ -85,7 +85,7 @@ fn run(program: &str, arguments: &[&str]) -> String {
     text
 }
 
-/// Lets the file system's own checker look at the unmounted volume.
+/// Runs the file system's checker on the unmounted volume.
 fn check(cluster: &Cluster, file_system: &str) {
     let file = cluster.fuse_file(file_system);
     let file = file.to_str().unwrap();
@@ -164,14 +164,14 @@ fn writes_go_on_while_the_whole_control_plane_is_away() {
         members.iter().all(|name| cluster.pid(name).is_none()).then_some(())
     });
     let (mut last, mut progress) = (writer.count(), Instant::now());
-    // Longer than every time-out, and than a client goes without asking for its map.
+    // Longer than every time-out, and than the interval at which a client refreshes its map.
     wait::throughout(Duration::from_secs(sized(12, 120)), || {
         if writer.count() > last {
             (last, progress) = (writer.count(), Instant::now());
         }
         (progress.elapsed() > PAUSE_MAX).then(|| "writes stopped".to_owned())
     });
-    // A pause may be that of a slow disk. What ends with the control plane does not come back without it.
+    // A pause may come from a slow disk. I/O that depended on the control plane would not resume without it.
     wait_for_writes(&writer);
     cluster.must(&[&["dev", "start"], &members[..]].concat());
     cluster.wait_whole(WHOLE_WITHIN);

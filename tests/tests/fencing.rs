@@ -1,5 +1,5 @@
-//! A client whose volume was taken writes nothing any more (design.md 4.8): one that is awake, one that
-//! sleeps through it, and one whose primary sleeps through it and through its own replacement.
+//! A client whose volume was taken over can no longer write (design.md 4.8). Three cases: the client is running, it is
+//! paused during the takeover, or its primary is paused during the takeover and its own replacement.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -20,22 +20,22 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
-/// What the first client writes again and again until it gets an error, and the second one after it.
+/// Bytes that the first client writes repeatedly until it gets an error, and that the second then overwrites.
 const BYTES: usize = 1 << 20;
 const WRITES: &str = "while dd if=/dev/zero of=\"$0\" bs=4096 count=256 oflag=direct conv=notrunc; \
                       do echo round; done";
-/// Content of the second client's.
+/// The byte that the second client writes.
 const TAKEN: u8 = 0xb5;
 const WITHIN: Duration = Duration::from_secs(90);
 
 struct Scene {
     cluster: Cluster,
-    /// Writes to the first client's file. A process of its own: one that holds a file of a daemon which
-    /// sleeps cannot start others, as closing the file in them waits for the daemon.
+    /// Writes to the first client's file. A separate process, because one that holds a paused daemon's file cannot
+    /// start others: closing the file in the child waits for the daemon.
     writer: Child,
     /// The first client's daemon, until it is detached.
     daemon: Option<Pid>,
-    /// Where the second one keeps its attachment: as if on another host.
+    /// The second client's state folder, as if it were on another host.
     elsewhere: PathBuf,
 }
 
@@ -75,7 +75,7 @@ impl Scene {
         self.cluster.chunks("taken")[0]["primary"].as_str().unwrap().to_owned()
     }
 
-    /// Another client takes the volume and writes all that the first one writes; gives its file.
+    /// Another client takes over the volume and overwrites the first client's whole range; returns its file.
     fn take(&self) -> PathBuf {
         let state = self.elsewhere.to_str().unwrap();
         let attach = ["attach", "taken", "--force", "--state", state, "-o", "json"];
@@ -87,7 +87,7 @@ impl Scene {
         file
     }
 
-    /// The first client was told, and nothing of the second one's was written over.
+    /// The first client got an error, and none of the second client's data was overwritten.
     fn judge(mut self, file: &Path) {
         wait::until("the first client to be told", WITHIN, || self.writer.try_wait().unwrap());
         self.cluster.wait_whole(WITHIN);
@@ -105,7 +105,7 @@ impl Scene {
 
 impl Drop for Scene {
     fn drop(&mut self) {
-        // After a failure: neither is a child of the cluster's.
+        // Cleanup after a failure: neither process is a child of the cluster.
         self.daemon_gets(Signal::SIGKILL);
         self.writer.kill().ok();
         self.writer.wait().ok();
@@ -136,7 +136,7 @@ fn a_client_whose_primary_sleeps_through_it_and_through_its_own_replacement() {
     scene.cluster.signal(&former, Signal::SIGSTOP);
     wait::until("another primary", WITHIN, || (scene.primary() != former).then_some(()));
     let file = scene.take();
-    // Both wake together: the client's requests lie in the former primary's socket.
+    // Both resume together: the client's requests are queued in the former primary's socket.
     scene.cluster.signal(&former, Signal::SIGCONT);
     scene.daemon_gets(Signal::SIGCONT);
     scene.judge(&file);

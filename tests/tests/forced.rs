@@ -1,5 +1,5 @@
-//! A volume that is stuck, with a writer that waits, comes off its host: in good order it says what
-//! waits, by force it ends in a bounded time, fenced, and leaves nothing behind.
+//! Detaching a stuck volume with a waiting writer. An orderly detach reports what is waiting. A forced one finishes in
+//! bounded time, fences the attachment and leaves nothing behind.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,13 +23,13 @@ use serde_json::Value;
 /// Two of the three nodes: one replica is left, two are needed.
 const STOPPED: [&str; 2] = ["node-2", "node-3"];
 const WITHIN: Duration = Duration::from_secs(90);
-/// The bound of an end by force is 10 s; the rest is for a loaded host that starts the command.
+/// A forced detach is bounded by 10 s; the rest allows for starting the command on a loaded host.
 const FORCED_WITHIN: Duration = Duration::from_secs(30);
-/// The same for a plain end: 10 s of waiting by default.
+/// The same for an orderly detach, which waits 10 s by default.
 const REFUSED_WITHIN: Duration = Duration::from_secs(30);
 const KEPT: &[u8] = b"acknowledged by a flush";
 
-/// An attach daemon, which is no child of the cluster's: one that a failed test leaves is killed.
+/// An attach daemon. It is not a child of the cluster, so it is killed if a failed test leaves it behind.
 struct Daemon(Option<Pid>);
 
 impl Daemon {
@@ -56,7 +56,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A volume with a writer that waits.
+/// A volume with a waiting writer.
 struct Scene {
     cluster: Cluster,
     folder: PathBuf,
@@ -90,7 +90,7 @@ impl Scene {
         Some(scene)
     }
 
-    /// Nothing of it is on this host any more, and its writer was told.
+    /// Nothing of the volume is left on this host, and its writer got an error.
     fn judge_gone(&mut self) {
         let status =
             wait::until("the writer to end", FORCED_WITHIN, || self.writer.try_wait().unwrap());
@@ -108,7 +108,7 @@ impl Scene {
         self.daemon.wait_gone();
     }
 
-    /// With its nodes back, the volume is attached anew with everything that was acknowledged.
+    /// With its nodes back, the volume is attached again with all acknowledged writes.
     fn judge_kept(mut self) {
         STOPPED.iter().for_each(|node| self.cluster.signal(node, Signal::SIGCONT));
         self.cluster.wait_whole(WITHIN);
@@ -123,12 +123,12 @@ impl Scene {
 
 impl Drop for Scene {
     fn drop(&mut self) {
-        // After a failure. It ends when the kernel lets it: nobody waits for that here.
+        // Cleanup after a failure. The process exits when the kernel lets it; do not wait for that.
         self.writer.kill().ok();
     }
 }
 
-/// A writer of more than the volume takes. A process of its own, as it may be beyond all signals.
+/// Writes more than the volume accepts. A separate process, because it may become unkillable.
 fn write_lost(folder: &Path) -> Child {
     Command::new("dd")
         .args(["if=/dev/zero", "bs=1M", "count=8", "conv=fsync"])
@@ -146,7 +146,7 @@ fn wait_stuck(cluster: &Cluster, volume: &str) {
     });
 }
 
-/// A plain end is refused in time, says what waits and what to do, and changes nothing.
+/// An orderly detach is refused in time, reports what is waiting and what to do, and changes nothing.
 fn refused(cluster: &Cluster, arguments: &[&str]) {
     let began = Instant::now();
     let (code, _, said) = cluster.ashlar(arguments);

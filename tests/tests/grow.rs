@@ -1,6 +1,5 @@
-//! A volume grows while a writer writes to it, by real processes: no write waits long, nothing that was
-//! acknowledged is lost, the new range is there without a new attachment, and what cannot be done is
-//! refused by name.
+//! A volume in a zone of real processes grows while it is written: no write waits long, no acknowledged write is lost,
+//! and the new range is usable without a new attachment. Impossible requests are refused with a typed reason.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -27,7 +26,7 @@ use serde_json::Value;
 const CHUNK_BLOCKS: u64 = 16 << 10;
 const MIB: u64 = 1 << 20;
 const WITHIN: Duration = Duration::from_secs(120);
-/// Bound of a write that fails the test: not the goal (100 ms), but a hang.
+/// A longer write fails the test. This detects a hang; the goal is 100 ms.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
 fn grow(cluster: &Cluster, size: &str, more: &[&str]) -> Value {
@@ -47,7 +46,7 @@ fn size(cluster: &Cluster) -> Value {
     serde_json::from_str::<Value>(&shown).unwrap()["size_bytes"].clone()
 }
 
-/// The size that an NBD server tells a new client (fixed newstyle, `NBD_OPT_EXPORT_NAME`).
+/// The size that an NBD server reports to a new client (fixed newstyle, `NBD_OPT_EXPORT_NAME`).
 fn nbd_size(socket: &str) -> u64 {
     let mut stream = UnixStream::connect(socket).unwrap();
     stream.read_exact(&mut [0; 18]).unwrap();
@@ -93,7 +92,7 @@ fn a_volume_grows_under_load_and_its_client_follows() {
     assert_eq!(grown["volume"]["growing_to_bytes"], 0, "{grown:#}");
     wait_for_size(&file, 512 * MIB);
     let followed = began.elapsed();
-    // A new NBD connection is told of the size.
+    // A new NBD connection sees the new size.
     let socket = cluster.attached("grown")["nbd_socket"].as_str().unwrap().to_owned();
     assert_eq!(nbd_size(&socket), 512 * MIB);
     // The new range is written and read without a new attachment.
@@ -117,17 +116,17 @@ fn a_volume_grows_under_load_and_its_client_follows() {
     );
     assert!(longest < PAUSE_MAX, "a write waited for {longest:?}");
 
-    // The same call is the same growth, and the size that it has is none.
+    // Repeating the call is idempotent, and growing to the current size does nothing.
     grow(&cluster, "512MiB", &["--client-token", "grow-it"]);
     assert_eq!(grow(&cluster, "512MiB", &[])["chunks_added"], 0);
     refuse_what_cannot_be(&cluster);
 
-    // A daemon that was killed goes on with its attachment, the size, and what was written.
+    // After a kill, the daemon resumes with the same attachment, size and data.
     let killed = cluster.attached("grown");
     let pid = i32::try_from(killed["pid"].as_i64().unwrap()).unwrap();
     kill(Pid::from_raw(pid), Signal::SIGKILL).unwrap();
     let next = wait::until("the next daemon", WITHIN, || {
-        // Refused where the holder of its file has started the next one already.
+        // Refused if the holder has already started the next daemon.
         drop(cluster.ashlar(&["attach", "grown"]));
         Some(cluster.attached("grown")).filter(|next| next["pid"] != pid)
     });
@@ -164,7 +163,7 @@ fn a_mounted_file_system_grows_with_its_volume() {
     let wanted = had + 128 * MIB;
     cluster.must(&["volume", "grow", "demo", &wanted.to_string(), "--wait"]);
     assert_eq!(block_bytes(&device), wanted, "the next line of a script may be resize2fs");
-    // Where the file system does not reach yet.
+    // A range that the file system does not cover yet.
     let (mut back, content) = (vec![1; 1 << 20], vec![9; 1 << 20]);
     let end = fs::OpenOptions::new().read(true).write(true).open(&device);
     match end.and_then(|end| end.write_all_at(&content, wanted - MIB).map(|()| end)) {

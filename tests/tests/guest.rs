@@ -1,5 +1,5 @@
-//! Tests that most hosts have to skip, in a guest that has what they lack: a kernel that loads modules, and every right
-//! of root. Its processor is emulated, so it starts anywhere, and is some thirty times slower than the host.
+//! Tests that most hosts have to skip, in a guest that has what they lack: a kernel that loads modules, and full root
+//! privileges. Its processor is emulated, so it starts anywhere, and is some thirty times slower than the host.
 //!
 //! Nightly only. The guest's kernel is Debian's, its files are copies of this host's.
 #![allow(
@@ -26,7 +26,7 @@ use packages::Packages;
 
 /// Tests of this program that are run there.
 const TESTS: &[&str] = &["kernel_nbd::", "short_memory::"];
-/// What tests and daemons run, beside what `busybox` has.
+/// What tests and daemons run, in addition to `busybox`.
 const TOOLS: &[&str] = &[
     "blockdev",
     "dd",
@@ -42,7 +42,7 @@ const TOOLS: &[&str] = &[
 ];
 /// In the order in which they can be loaded.
 const MODULES: &[&str] = &["drivers/block/loop", "drivers/block/nbd", "fs/fuse/fuse"];
-/// A hang is told from an emulated processor by far.
+/// Generous enough to distinguish a hang from a slow emulated processor.
 const WITHIN: Duration = Duration::from_secs(3600);
 
 #[test]
@@ -76,7 +76,7 @@ fn write_image(at: &Path, packages: &Packages) {
     for (number, module) in MODULES.iter().enumerate() {
         let name = Path::new(module).file_name().unwrap().to_str().unwrap();
         let found = ["ko", "ko.xz"].map(|end| packages.modules().join(module).with_extension(end));
-        // What is part of the kernel itself is no module.
+        // A driver that is built into the kernel has no module file.
         if let Some(found) = found.iter().find(|path| path.exists()) {
             image.file(&format!("modules/{number}-{name}.ko"), &std::fs::read(found).unwrap());
         }
@@ -102,14 +102,14 @@ fn write_image(at: &Path, packages: &Packages) {
     image.finish();
 }
 
-/// What a program of this host prints.
+/// The output of a program on this host.
 fn said(command: &[&str]) -> String {
     let output = Command::new(command[0]).args(&command[1..]).output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// Every test must have run and passed; the guest's own words are above.
+/// Every test must have run and passed; the guest's own output is printed above.
 fn judge(lines: &[String]) {
     let wrong: Vec<&str> = TESTS
         .iter()
@@ -117,7 +117,7 @@ fn judge(lines: &[String]) {
         .filter(|test| !lines.contains(&format!("verdict: {test} ended with 0")))
         .collect();
     assert!(wrong.is_empty(), "failed in the guest: {}", wrong.join(", "));
-    // Also a name that no test has any more.
+    // This also catches a name that no longer matches any test.
     let idle = lines.iter().find(|line| line.contains("SKIP") || line.contains(" 0 passed"));
     assert_eq!(idle, None, "not tested in the guest");
 }

@@ -24,11 +24,11 @@ use nix::sys::signal::Signal;
 const BLOCK: usize = stamp::BLOCK_BYTES;
 /// Few, so that reads and writes meet; spread over the chunks.
 const BLOCKS: u64 = 24;
-/// Blocks from one to the next: four chunks of 64 MiB hold six each.
+/// Distance between the blocks: four chunks of 64 MiB hold six each.
 const STRIDE: u64 = (4 << 14) / BLOCKS;
 const WORKERS: u64 = 6;
 const WITHIN: Duration = Duration::from_secs(120);
-/// Stops shorter and longer than every time-out: lease 400 ms, silence 1 s, heartbeats 1.5 s.
+/// Pauses shorter and longer than every time-out: lease 400 ms, silence 1 s, heartbeats 1.5 s.
 const STOPS_MILLIS: [u64; 5] = [60, 300, 700, 1_800, 6_000];
 
 #[repr(align(4096))]
@@ -45,7 +45,7 @@ impl Workers {
     fn start(path: &Path, seed: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let count = Arc::new(AtomicU64::new(0));
-        // The last version of each block; whoever holds the lock writes it.
+        // The last version of each block; only the holder of the lock writes it.
         let versions: Arc<Vec<Mutex<u64>>> = Arc::new((0..BLOCKS).map(|_| Mutex::new(0)).collect());
         let threads = (0..WORKERS)
             .map(|worker| {
@@ -88,7 +88,7 @@ fn work(
         let write = rng.chance(1, 2);
         let mut turn = None;
         if write {
-            // Somebody else writes it: take another.
+            // Another worker is writing this block: pick a different one.
             let Ok(locked) = versions[usize::try_from(block).unwrap()].try_lock() else { continue };
             turn = Some(locked);
         }
@@ -111,7 +111,7 @@ fn work(
     events
 }
 
-/// One thing that goes wrong, and heals.
+/// One fault, which is then healed.
 fn hurt(cluster: &Cluster, rng: &mut SeededRng) -> String {
     let node = format!("node-{}", 1 + rng.below(4));
     let leader = cluster.status().and_then(|status| status["leader"].as_u64()).unwrap_or(1);
@@ -123,7 +123,7 @@ fn hurt(cluster: &Cluster, rng: &mut SeededRng) -> String {
     }
     let millis = STOPS_MILLIS[usize::try_from(rng.below(STOPS_MILLIS.len() as u64)).unwrap()];
     cluster.signal(&name, Signal::SIGSTOP);
-    // The time is the fault.
+    // The delay itself is the fault.
     wait::throughout(Duration::from_millis(millis), || None);
     cluster.signal(&name, Signal::SIGCONT);
     format!("{name} stopped for {millis} ms")
@@ -148,7 +148,7 @@ impl Scene {
         Self { seed, cluster, workers, faults: Vec::new() }
     }
 
-    /// One fault, and then so many requests.
+    /// One fault, and then this many requests.
     fn endure(&mut self, requests: u64, fault: impl FnOnce(&Cluster) -> String) {
         let before = self.workers.count();
         self.faults.push(fault(&self.cluster));
@@ -157,7 +157,7 @@ impl Scene {
         });
     }
 
-    /// What was seen has one order, and at its end every block holds its last write.
+    /// The history is linearizable, and at its end every block holds its last write.
     fn judge(self, what: &str) {
         let Self { seed, mut cluster, workers, faults } = self;
         let mut events = workers.finish();
@@ -191,10 +191,10 @@ impl Scene {
     }
 }
 
-/// The judge would have noticed: the same history with one answer turned into one that must not be.
+/// Tests the checker: it must reject the same history with one reply made illegal.
 fn assert_is_noticed(events: &[HistoryEvent], seed: u64) {
     let mut rng = SeededRng::stream(seed, "falsified");
-    // The first from some place on: to ask of each takes a look at all, and there are many.
+    // Take the first match from a random position: testing an event scans all events, and there are many.
     let mut any = |wanted: &dyn Fn(&HistoryEvent) -> bool| {
         let from = usize::try_from(rng.below(events.len() as u64)).unwrap();
         let found = (from..events.len()).chain(0..from).find(|at| wanted(&events[*at]));
@@ -209,11 +209,11 @@ fn assert_is_noticed(events: &[HistoryEvent], seed: u64) {
         let before = |e: &&HistoryEvent| e.block == read.block && e.ended < read.began;
         events.iter().filter(before).map(|e| e.version).max().unwrap_or(0)
     };
-    // A stale read: what was there before the last write that had been acknowledged.
+    // A stale read: it returns the content from before the last acknowledged write.
     let stale = any(&|event| !event.write && settled(event) > 1);
     let found = falsified(stale, settled(&events[stale]) - 1);
     assert!(found.iter().any(|v| v.block == events[stale].block), "a stale read passed");
-    // A lost write: nobody sees it, and the last reads find what was there before.
+    // A lost write: no read sees it, and the last reads return the earlier content.
     let mut last_write: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events.iter().filter(|event| event.write) {
         *last_write.entry(event.block).or_default() += 1;

@@ -1,8 +1,8 @@
-//! Hostile bytes on every socket of a zone: whoever sends them is refused or cut off; no
-//! process is replaced, panics or grows, and a clean client is served as before.
+//! Hostile bytes on every socket of a zone: the sender is refused or disconnected; no process is replaced, panics or
+//! grows, and a clean client is served as before.
 //!
-//! 5,000 cases of some sixty kinds; a million with `ASHLAR_NIGHTLY` set. Case and seed make the same
-//! bytes again; the kinds come in turns, so each is sent as often as any other.
+//! 5,000 cases of some sixty kinds; a million with `ASHLAR_NIGHTLY` set. Case and seed determine the bytes; the kinds
+//! take turns, so all are sent equally often.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -38,19 +38,19 @@ use rng::Rng;
 use serde_json::Value;
 
 const SEED: u64 = 4;
-/// Senders at a time.
+/// Concurrent senders.
 const SENDERS: u64 = 4;
-/// Cases before memory is looked at: buffers and tables have their usual size then.
+/// Warm-up cases before memory is measured: by then buffers and tables have their usual size.
 const WARM_UP: u64 = 2_000;
 /// Parts of a run, after each of which memory is shown.
 const PARTS: u64 = 10;
-/// How soon the bytes of a connection are there: less than the 2 s that a node waits for a hello.
+/// Time limit for sending a connection's bytes: less than the 2 s that a node waits for a hello.
 const SENT_WITHIN: Duration = Duration::from_secs(1);
-/// Longest that an answer or an end may take: a hello may take 2 s, a handshake of NBD 10 s.
+/// Time limit for a reply or a close: a hello may take 2 s, an NBD handshake 10 s.
 const ENDED_WITHIN: Duration = Duration::from_secs(20);
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 
-/// A connection to either sort of door.
+/// A connection to either kind of socket.
 trait Connection: Read + Write {
     fn end(&self) -> io::Result<()>;
 }
@@ -90,12 +90,12 @@ fn connect(door: Door, rng: &mut Rng, world: &World) -> Box<dyn Connection> {
     }
 }
 
-/// Whether an error says that time ran out, and not that the other side has gone.
+/// Whether an error is a timeout rather than a closed connection.
 fn is_late(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
 
-/// Sends one case; gives what is wrong with what came back.
+/// Sends one case; returns what is wrong with the reply.
 fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
     let bytes = (kind.make)(rng, world);
     let mut connection = loop {
@@ -105,7 +105,7 @@ fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
         if written.as_ref().is_err_and(is_late) {
             return Err("the bytes are neither taken nor refused".to_owned());
         }
-        // Otherwise this thread stood still, and the other side may have given up before they came.
+        // Otherwise this thread stalled, and the other side may have given up before the bytes arrived.
         if began.elapsed() < SENT_WITHIN {
             break connection;
         }
@@ -119,7 +119,7 @@ fn send(kind: &Kind, rng: &mut Rng, world: &World) -> Result<(), String> {
     match connection.read_to_end(&mut answer) {
         Ok(_) => (kind.judge)(&answer),
         Err(error) if is_late(&error) => Err(format!("still open, after {} bytes", answer.len())),
-        // Closed with bytes of ours unread: what was answered before may be lost on the way.
+        // Closed with some of our bytes unread, so earlier replies may have been lost.
         Err(_) => Ok(()),
     }
 }
@@ -143,7 +143,7 @@ fn send_all(world: &World, kinds: &[Kind], from: u64, to: u64, sent: &[AtomicU64
     });
 }
 
-/// Attaches a volume by a call, as a client does that never comes.
+/// Attaches a volume through the API, like a client that then never connects.
 fn bait(cluster: &Cluster, member: &str) -> Bait {
     cluster.must(&["volume", "create", "bait", "--size", "64MiB", "--wait", "--timeout", "60"]);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
@@ -180,7 +180,7 @@ fn world(cluster: &Cluster, size_bytes: u64) -> World {
     World { socket: cluster.socket(), size_bytes, zone, nodes: nodes.collect(), members, bait }
 }
 
-/// Every process of the cluster by name, the daemon of the volume among them.
+/// Every process of the cluster by name, including the volume's daemon.
 fn processes(cluster: &Cluster) -> BTreeMap<String, Pid> {
     let entries = fs::read_dir(cluster.folder().join("run")).unwrap();
     let names = entries.filter_map(|entry| {

@@ -22,13 +22,13 @@ use ashlar_tests::{binary, wait};
 
 /// How long a command that asks the zone may fail, because the zone is still forming.
 const FORMED_WITHIN: Duration = Duration::from_secs(120);
-/// What the page has the reader replace by the size of a disk.
+/// The placeholder that the reader replaces with the size of a disk.
 const CAPACITY: &str = "capacity_bytes = 17179869184";
-/// Commands give up after ten seconds, which people wait for; a loaded machine may need more.
+/// Commands time out after ten seconds, which suits people; a loaded machine may need more.
 const PATIENT: &str = "ashlar() { command ashlar --timeout 60 \"$@\"; }";
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// What the page has the reader do.
+/// A step that the page tells the reader to do.
 #[derive(Debug, PartialEq)]
 enum Step {
     File { path: String, text: String },
@@ -68,7 +68,7 @@ fn steps(page: &str) -> Vec<(Step, bool)> {
     steps
 }
 
-/// The file of host 1 as the comments in it say that it is on this host.
+/// The file of host 1, adapted to this host as its comments describe.
 fn adapted(text: &str, host: usize) -> String {
     let adapt = |line: &str| match line {
         line if line.contains("# 2, 3") => line.replacen("= 1", &format!("= {host}"), 1),
@@ -95,7 +95,7 @@ fn the_page_is_read_as_people_read_it() {
 /// A host that ends when it is dropped.
 struct Host {
     number: usize,
-    /// Its first process, as this host numbers it.
+    /// The id of its first process, as seen from this host.
     first: String,
     process: Child,
     /// Working folder of its commands.
@@ -212,7 +212,7 @@ fn three_hosts_are_installed_as_the_page_says() {
             }
             Step::Command(command) if command.starts_with("cargo ") => {}
             Step::Command(command) if command == "ashlar status" => {
-                // The page goes on when everything is up.
+                // The page continues once everything is up.
                 wait::until("three members and three nodes", FORMED_WITHIN, || {
                     let status = hosts[0].run(command).stdout;
                     let status = String::from_utf8(status).unwrap();

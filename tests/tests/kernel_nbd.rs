@@ -1,5 +1,4 @@
-//! The kernel's own NBD client: a file system on `/dev/nbd0`, over several connections, and over daemons that are
-//! killed.
+//! The kernel's own NBD client: a file system on `/dev/nbd0`, over several connections, while daemons are killed.
 //!
 //! It needs the module `nbd`, which few containers may load. `tests/tests/guest.rs` runs this in a guest that
 //! has it.
@@ -20,16 +19,16 @@ const DEVICE: &str = "/dev/nbd0";
 const VOLUME: &str = "disk";
 /// Far above what an emulated processor needs.
 const WITHIN: Duration = Duration::from_secs(300);
-/// Connections of the kernel to one daemon.
+/// Connections from the kernel to one daemon.
 const CONNECTIONS: &str = "4";
-/// Blocks that the writer goes round in.
+/// Number of blocks that the writer cycles through.
 const BLOCKS: u64 = 64;
 const FILES: usize = 200;
 const KILLS: usize = 3;
 
 /// Whether the kernel has a free device of that kind, and this host the tools.
 fn possible() -> bool {
-    // No failure in CI, whose hosts cannot load modules.
+    // Not a failure in CI, whose hosts cannot load modules.
     if !Path::new(DEVICE).exists() || Path::new("/sys/block/nbd0/pid").exists() {
         eprintln!("SKIP the kernel's NBD client: {DEVICE} is not there (modprobe nbd), or in use");
         return false;
@@ -43,7 +42,7 @@ fn tool(program: &str, arguments: &[&str]) {
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");
 }
 
-/// The device, connected to a server, and where its file system is mounted. Given back when dropped.
+/// The device, connected to a server, and where its file system is mounted. Released when dropped.
 struct Disk {
     place: PathBuf,
 }
@@ -63,7 +62,7 @@ impl Disk {
         tool("mount", &[DEVICE, self.place.to_str().unwrap()]);
     }
 
-    /// Unmounts, has the file system's own checker look, and mounts again: what is read then comes from the volume.
+    /// Unmounts, runs the file system's checker, and mounts again, so that later reads come from the volume.
     fn check(&self) {
         tool("umount", &[self.place.to_str().unwrap()]);
         tool("e2fsck", &["-n", "-f", DEVICE]);
@@ -105,7 +104,7 @@ fn the_kernel_keeps_a_file_system_on_a_volume() {
     end(cluster);
 }
 
-/// The kernel's client does not connect again by itself; `nbdkit` does it for it.
+/// The kernel's client does not reconnect by itself; `nbdkit` does it for it.
 #[test]
 fn a_file_system_of_the_kernels_client_outlives_killed_daemons() {
     if !possible() {

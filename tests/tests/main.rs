@@ -1,6 +1,6 @@
-//! Tests of real processes, one program, so that those that wait let others run.
+//! Tests of real processes, in one program so that others can run while one waits.
 //!
-//! One file alone: `cargo test --workspace --test live histories::`.
+//! To run one file: `cargo test --workspace --test live histories::`.
 
 mod bad_input;
 mod balance;

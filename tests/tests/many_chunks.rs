@@ -1,7 +1,7 @@
-//! Zones with very many chunks and volumes, by real processes (docs/performance.md, "Size").
+//! Zones of real processes with very many chunks and volumes (docs/performance.md, "Size").
 //!
-//! Prints times and judges none of them, but for hangs. The zone must be whole in the end, and at night keep its
-//! leader, and no memory for what is gone.
+//! Prints times but fails only on hangs. The zone must be whole in the end. In nightly runs it must also keep its
+//! leader and free the memory of deleted objects.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -27,30 +27,30 @@ use ashlar_types::limit::{CHUNK_BYTES_MIN, CHUNKS_AT_CREATION_MAX, GROWTH_CHUNKS
 use api::{Api, run};
 
 const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
-/// Of a node. Every replica counts at its full size, and takes next to nothing while it is empty.
+/// Capacity of a node. Every replica counts at its full size, but uses almost no space while it is empty.
 const CAPACITY_BYTES: u64 = 64 << 40;
-/// As in an installation. With the 30 s of `dev`, other nodes would make replicas that are about to return.
+/// As in an installation. With the 30 s of `dev`, other nodes would rebuild replicas that are about to return.
 const READOPT_WINDOW_SECONDS: u64 = 600;
 /// As in an installation, too.
 const JOURNAL_BYTES: u64 = 256 << 20;
-/// How long a node is away: longer than every time-out.
+/// How long a node is down: longer than every time-out.
 const AWAY: Duration = Duration::from_secs(6);
-/// How names of volumes begin that are deleted soon.
+/// Name prefix of short-lived volumes.
 const SHORT_LIVED: &str = "short-lived-";
 
-/// Whatever takes longer hangs.
+/// Anything that takes longer is considered hung.
 fn within() -> Duration {
     Duration::from_secs(sized(120, 1_800))
 }
 
-/// A zone of so many nodes, without a volume.
+/// A zone of this many nodes, without a volume.
 fn empty_zone(nodes: usize) -> Cluster {
     let cluster = Cluster::start_measured(&["--no-mount", "--nodes", &nodes.to_string()]);
     cluster.must(&["volume", "delete", "demo", "--force", "--wait"]);
     cluster
 }
 
-/// Empties nodes, so that their next start makes stores with such a journal.
+/// Empties nodes, so that their next start creates stores with this journal size.
 fn set_journal(cluster: &Cluster, nodes: &[&str], bytes: u64) {
     cluster.must(&[&["dev", "stop"], nodes].concat());
     for node in nodes {
@@ -73,7 +73,8 @@ fn large_zone() -> Cluster {
     cluster
 }
 
-/// Creates a volume of so many chunks, and waits until all of them serve. One that cannot have them at once grows.
+/// Creates a volume of this many chunks, and waits until all of them serve. If it cannot start with that many, it is
+/// grown.
 fn create(cluster: &Cluster, volume: &str, chunks: u64) {
     let timeout = within().as_secs().to_string();
     let until_served = ["--wait", "--timeout", &timeout];
@@ -88,7 +89,7 @@ fn create(cluster: &Cluster, volume: &str, chunks: u64) {
     }
 }
 
-/// Creates volumes that nobody uses, so many that each node has so many more replicas.
+/// Creates enough unused volumes to give each node this many more replicas.
 fn create_idle(cluster: &Cluster, name: &str, replicas: u64) {
     for number in 0..NODES.len() {
         // Each chunk of the four volumes is on three of the four nodes.
@@ -105,8 +106,8 @@ fn lacks_anything(status: &v1::GetStatusResponse) -> bool {
         || status.nodes.iter().any(|node| node.state() != v1::NodeState::Up)
 }
 
-/// Kills a node, and starts it when it has been away for so long and is missed. Gives the time from then on until all
-/// chunks are served and have their replicas.
+/// Kills a node, and restarts it once it has been down for this long and the zone has noticed. Returns the time from
+/// then until all chunks are served and have all their replicas.
 fn return_of(cluster: &Cluster, node: &str, away: Duration) -> Duration {
     let members = cluster.members();
     let killed = Instant::now();

@@ -1,5 +1,5 @@
-//! Members of the control plane are replaced while a client writes: first one whose log is damaged,
-//! then the other two that the zone began with. In the end none of them is left.
+//! Members of the control plane are replaced while a client writes: first one whose log is damaged, then the other two
+//! initial members. In the end none of them is left.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -107,7 +107,7 @@ impl Zone {
         self.cluster.must(&[arguments, &["--endpoint", &self.endpoints]].concat())
     }
 
-    /// Takes a member out of the zone. That waits for another one that has not been heard for a moment.
+    /// Removes a member from the zone. The removal waits for any other member that has been briefly silent.
     fn take_out(&self, id: u64) {
         self.must(&["controlplane", "remove", &id.to_string(), "--timeout", "60"]);
     }
@@ -130,7 +130,7 @@ impl Zone {
         self.add();
     }
 
-    /// Adds a member, starts it, and asks it from then on.
+    /// Adds a member, starts it, and calls it from then on.
     fn add(&mut self) {
         self.add_at(&format!("127.77.0.{}", self.added.len() + 1));
     }
@@ -151,8 +151,8 @@ impl Zone {
         });
     }
 
-    /// Waits until the client's daemon keeps that the member is there that was added last. Clients ask every
-    /// ten seconds: who replaces all members faster than that leaves them behind (docs/decisions/0007).
+    /// Waits until the client's daemon has saved the address of the newest member. Clients poll every ten seconds, so
+    /// replacing all members faster than that strands them (docs/decisions/0007).
     fn wait_for_client(&self) {
         let map = self.cluster.folder().join("attach/vital/map.json");
         let address = self.added.last().unwrap().address.as_str();
@@ -172,14 +172,14 @@ impl Zone {
     }
 }
 
-/// An address that nobody else in this run has, with a port below those of outgoing connections.
+/// An address that is unique in this run, with a port below the ephemeral range.
 fn free_address(ip: &str) -> String {
     let first = 10_000 + u16::try_from(std::process::id() % 20_000).unwrap();
     let free = |address: &String| std::net::TcpListener::bind(address).is_ok();
     (first..32_000).map(|port| format!("{ip}:{port}")).find(free).unwrap()
 }
 
-/// Overwrites what a log says early on; later records are whole.
+/// Overwrites an early part of a log; later records stay intact.
 fn damage(folder: &Path) {
     let mut damaged = 0;
     for entry in fs::read_dir(folder).unwrap() {
@@ -191,7 +191,7 @@ fn damage(folder: &Path) {
         let mut bytes = vec![0; usize::try_from(file.metadata().unwrap().len()).unwrap()];
         file.read_exact_at(&mut bytes, 0).unwrap();
         let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { continue };
-        // In the middle of what it holds, a whole page of it.
+        // A whole page, in the middle of its content.
         let at = (last / 2) / 4096 * 4096;
         file.write_all_at(&[0x5a; 4096], at as u64).unwrap();
         file.sync_all().unwrap();
@@ -227,7 +227,7 @@ fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
     wait::until("the writer to write", WITHIN, || (writer.count() > 100).then_some(()));
     let mut zone = Zone { cluster, endpoints, added: Vec::new() };
 
-    // One loses its log: it does not vote, and the zone says what to do.
+    // One member loses its log: it does not vote, and the zone says what to do.
     let lost = first_follower(&zone);
     damage(&zone.cluster.folder().join(format!("data/member-{lost}/log")));
     zone.cluster.kill(&format!("member-{lost}"));
@@ -242,17 +242,17 @@ fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
 
     let mut others = old.iter().map(|(id, _)| *id).filter(|id| *id != lost);
     zone.replace(others.next().unwrap());
-    // The next one is the last of those that the client began with.
+    // The next member is the last one that the client started with.
     zone.wait_for_client();
     zone.replace(others.next().unwrap());
-    // None of those that nodes and clients were configured with is left.
+    // None of the members that nodes and clients were configured with is left.
     zone.endpoints = zone.added.iter().map(|m| m.address.as_str()).collect::<Vec<_>>().join(",");
     let members = wait::until("members", WITHIN, || zone.members());
     assert!(members.iter().all(|member| member["id"].as_u64().unwrap() > 100), "{members:#?}");
     assert_eq!(members.len(), 3);
     zone.wait_for_nodes();
 
-    // A node that starts anew finds them in its folder; the client goes on meanwhile.
+    // A restarted node finds the new members in its folder; the client keeps working meanwhile.
     let before = writer.count();
     zone.cluster.kill("node-1");
     zone.wait_for_nodes();
@@ -260,7 +260,7 @@ fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
         (writer.count() > before + 200).then_some(())
     });
 
-    // An empty folder under a number that has run is refused by name, and an added one restarts.
+    // An empty folder under a previously used number is refused with a typed reason, and an added member restarts.
     let added = zone.added.first_mut().unwrap();
     added.end();
     let (config, log) = (added.config.clone(), added.log.clone());
@@ -284,6 +284,6 @@ fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
     writer::assert_there(&file, &seen);
     let longest = seen.times.iter().map(|(_, took)| *took).max().unwrap_or_default();
     eprintln!("members: {} writes, the longest took {longest:?}", seen.times.len());
-    // Its daemon asks those members that it has heard of since.
+    // Its daemon asks the members that it has learned of since.
     zone.cluster.must(&["detach", "vital"]);
 }

@@ -1,5 +1,5 @@
-//! Volumes that are mounted carelessly: over content, twice, beside others whose daemons die; and whose
-//! processes are all killed, or lose their terminal.
+//! Careless mounts: over content, twice, or next to volumes whose daemons die; and mounts whose processes are all
+//! killed or lose their terminal.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
 
 use std::ffi::OsString;
@@ -21,10 +21,10 @@ use tempfile::TempDir;
 const VOLUMES: [&str; 4] = ["one", "two", "three", "four"];
 const WITHIN: Duration = Duration::from_secs(60);
 const MEMBERS: [&str; 3] = ["member-1", "member-2", "member-3"];
-/// How long nobody can attach a volume: as long as an election on a slow host takes.
+/// How long attaching is impossible: the duration of an election on a slow host.
 const AWAY: Duration = Duration::from_secs(7);
 
-/// Processes of the daemons that serve, in the order of [`VOLUMES`].
+/// Process ids of the serving daemons, in the order of [`VOLUMES`].
 fn daemons(cluster: &Cluster) -> Option<Vec<Pid>> {
     let status = |volume: &&str| {
         ashlar_client::daemon::status(&cluster.folder().join("attach").join(volume)).ok()
@@ -94,8 +94,8 @@ fn volumes_are_mounted_side_by_side_and_one_of_them_read_only() {
     cluster.stop();
 }
 
-/// A zone with one small volume, and the folder to mount it on. No other is beside it: another mount
-/// namespace would take its mounts along.
+/// A zone with one small volume, and the folder to mount it on. No other zone runs meanwhile: another mount namespace
+/// would inherit its mounts.
 fn zone_with(volume: &str) -> (Cluster, PathBuf) {
     let cluster = Cluster::start_alone(&["--no-mount", "--nodes", "3"]);
     cluster.must(&["volume", "create", volume, "--size", "64MiB"]);
@@ -116,14 +116,14 @@ fn only_a_volume_without_any_content_is_formatted() {
     assert!(code == 4 && error.contains("has no file system"), "{code}: {error}");
     assert!(!Path::new(place).exists());
     assert_eq!(cluster.ashlar(&["detach", "v"]).0, 3);
-    // Nor does one whose folder cannot be made.
+    // Nor does one whose folder cannot be created.
     let file = cluster.folder().join("file");
     fs::write(&file, "").unwrap();
     let (code, _, error) = cluster.answer(&["mount", "v", file.join("place").to_str().unwrap()]);
     assert!(code == 1 && error.contains("Not a directory"), "{code}: {error}");
     assert_eq!(cluster.ashlar(&["detach", "v"]).0, 3);
     cluster.must(&["attach", "v"]);
-    // No program knows it, and it is far behind every mark.
+    // Content that no program recognises, far beyond every signature.
     let at = (40 << 20) + 77;
     let open = || fs::File::options().write(true).open(cluster.fuse_file("v")).unwrap();
     let file = open();
@@ -150,9 +150,9 @@ fn only_a_volume_without_any_content_is_formatted() {
     cluster.stop();
 }
 
-/// Begins to format volume `v`, with a program that has written something and waits; gives the command, and
-/// the number of the program's process. It goes on as the real one when the folder that comes with them is
-/// dropped, or after a minute if the test was killed.
+/// Starts formatting volume `v` with a fake `mkfs` that writes something and waits. Returns the command and the fake's
+/// process id. The fake continues as the real program when the returned folder is dropped, or after a minute if the
+/// test was killed.
 fn begin_to_format(cluster: &Cluster, place: &Path) -> (Running, Pid, TempDir) {
     let tools = tempfile::tempdir().unwrap();
     let began = tools.path().join("began");
@@ -164,7 +164,7 @@ fn begin_to_format(cluster: &Cluster, place: &Path) -> (Running, Pid, TempDir) {
     fs::write(tools.path().join("mkfs.ext4"), program).unwrap();
     fs::set_permissions(tools.path().join("mkfs.ext4"), fs::Permissions::from_mode(0o755)).unwrap();
     let path = format!("{}:{}", tools.path().display(), std::env::var("PATH").unwrap());
-    // Whoever runs the tests in the background has them ignore it.
+    // Tests that run in the background ignore SIGINT, so restore its default.
     let mut mount = Command::new("env");
     mount.arg("--default-signal=INT").arg(binary::ashlar());
     mount.args(["mount", "v", place.to_str().unwrap(), "--mkfs", "ext4"]).env("PATH", path);
@@ -181,7 +181,7 @@ fn a_format_that_is_cut_short_is_made_again() {
     }
     let (mut cluster, place) = zone_with("v");
     let place_name = place.to_str().unwrap();
-    // First as Ctrl-C does, then with the program, as a container is killed.
+    // First as Ctrl-C does; then also kill the program, as when a container is killed.
     for is_program_killed in [false, true] {
         let (mut mount, program, waits) = begin_to_format(&cluster, &place);
         killpg(Pid::from_raw(i32::try_from(mount.0.id()).unwrap()), Signal::SIGINT).unwrap();
@@ -206,8 +206,7 @@ fn a_format_that_is_cut_short_is_made_again() {
     cluster.stop();
 }
 
-/// Ends the daemon of an attached volume as a host does that shuts down, and whoever keeps its file; the daemon is the
-/// last to be told.
+/// Stops the daemon and the holder of an attached volume, as a host shutdown does. The daemon is signalled last.
 fn shut_down(cluster: &Cluster, volume: &str) {
     let folder = cluster.folder().join("attach").join(volume);
     let status =
@@ -219,7 +218,7 @@ fn shut_down(cluster: &Cluster, volume: &str) {
         let process = Path::new("/proc").join(format!("{process}/exe"));
         wait::until("the process to end", WITHIN, || (!process.exists()).then_some(()));
     };
-    // A second after its keeper has ended it would start another one: it stands still until it is told.
+    // The daemon would start a new holder a second after the old one exits, so pause it until it is signalled.
     send(status.pid, Signal::SIGSTOP);
     if let Some(keeper) = status.held_by {
         send(keeper.pid, Signal::SIGTERM);
@@ -228,7 +227,7 @@ fn shut_down(cluster: &Cluster, volume: &str) {
     send(status.pid, Signal::SIGTERM);
     send(status.pid, Signal::SIGCONT);
     wait_ended(status.pid);
-    // One that stays would start another daemon.
+    // A surviving holder would start another daemon.
     wait::until("nobody to keep the file", WITHIN, || {
         matches!(ashlar_client::holder::status(&folder), Ok(None)).then_some(())
     });
@@ -266,14 +265,14 @@ fn a_volume_that_was_deleted_and_made_again_is_attached_anew() {
     let (code, _, error) = cluster.answer(&["mount", "v", place_name]);
     assert!(code == 3, "{code}: {error}");
     cluster.must(&["volume", "create", "v", "--size", "64MiB"]);
-    // As if the endpoint were another cluster's: nobody answers where the members of the volume's own are.
+    // As if the endpoint belonged to another cluster: the members of the volume's own cluster do not answer.
     let map = cluster.folder().join("attach/v/map.json");
     let kept = fs::read(&map).unwrap();
     let mut elsewhere: serde_json::Value = serde_json::from_slice(&kept).unwrap();
     assert!(!elsewhere["members"].as_array().unwrap().is_empty());
     elsewhere["members"] = serde_json::json!(["127.0.0.1:1"]);
     fs::write(&map, elsewhere.to_string()).unwrap();
-    // What it says of the volume is no answer, so this attachment goes on, and is not given up either.
+    // That cluster's reply about the volume does not count, so the attachment is resumed, and is not released either.
     cluster.must(&["attach", "v"]);
     let (code, _, error) = cluster.ashlar(&["detach", "v"]);
     assert!(code != 0 && error.contains("not detached"), "{code}: {error}");
@@ -289,7 +288,7 @@ fn a_volume_that_was_deleted_and_made_again_is_attached_anew() {
 fn a_demo_volume_that_was_deleted_is_made_again() {
     let mut cluster = Cluster::start(&["--nodes", "3"]);
     cluster.must(&["volume", "delete", "demo", "--force"]);
-    // Whoever had it mounted has lost it.
+    // The client that had it mounted has lost it.
     cluster.end();
     for _ in 0..2 {
         cluster.start_again();
@@ -299,7 +298,7 @@ fn a_demo_volume_that_was_deleted_is_made_again() {
     }
 }
 
-/// A process that ends with this value.
+/// A process that is ended when this value is dropped.
 struct Running(Child);
 
 impl Drop for Running {
@@ -315,7 +314,7 @@ fn a_mount_waits_for_the_daemon_that_somebody_is_starting() {
         return;
     }
     let (mut cluster, place) = zone_with("v");
-    // It cannot attach the volume before they go on.
+    // The daemon cannot attach the volume until the members resume.
     let members = |signal| MEMBERS.iter().for_each(|member| cluster.signal(member, signal));
     members(Signal::SIGSTOP);
     let mut daemon = Command::new(binary::ashlar());
@@ -369,20 +368,20 @@ fn a_volume_that_another_mount_namespace_has_taken_along_keeps_its_one_device() 
     assert_eq!(fs::read_to_string(seen_by_other.join("here")).unwrap(), "here");
     drop(other);
 
-    // As people do it, who have mounted it by this program: the device goes with its last mount.
+    // As users do after mounting it with this program: the device is freed with its last mount.
     assert!(Command::new("umount").arg(&place).status().unwrap().success());
     cluster.must(&["detach", "v"]);
     cluster.stop();
 }
 
-/// A shell in a mount namespace of its own, to which it has taken all mounts along.
+/// A shell in its own mount namespace, which has inherited all mounts.
 struct Namespace {
     shell: Running,
     says: std::io::BufReader<std::process::ChildStdout>,
 }
 
 impl Namespace {
-    /// Runs `script`, which begins by saying something. `$0` is `file` there.
+    /// Runs `script`, which begins by printing something. `$0` is `file` there.
     fn run(script: &str, file: &Path) -> Self {
         let mut shell = Command::new("unshare");
         shell.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(file);
@@ -399,7 +398,7 @@ impl Namespace {
         line
     }
 
-    /// Has the script read a line, and gives what it says to that.
+    /// Sends the script a line, and returns its reply.
     fn go_on(&mut self) -> String {
         writeln!(self.shell.0.stdin.as_mut().unwrap()).unwrap();
         self.hear()
@@ -449,14 +448,14 @@ fn a_file_that_another_mount_namespace_uses_is_served_until_that_ends() {
     assert!(code == 4 && error.contains("in use"), "{code}: {error}");
     drop(user);
 
-    // Who has the mount and does not use it keeps nobody.
+    // A namespace that has the mount but does not use it blocks nothing.
     let _other = Namespace::run("echo taken; read -r end", &file);
     cluster.must(&["detach", "v"]);
     cluster.stop();
 }
 
-/// The kernel's number of one FUSE connection. It is ended if the test fails: processes that wait for it
-/// would stay for ever.
+/// The kernel's number of one FUSE connection. The connection is aborted if the test fails, or processes that wait for
+/// it would hang forever.
 struct Connection(u64);
 
 impl Drop for Connection {
@@ -485,7 +484,7 @@ fn a_client_whose_processes_are_all_killed_ends_with_its_mount() {
     cluster.must(&["umount", place.to_str().unwrap()]);
     cluster.must(&["detach", "v"]);
     for round in 0..3 {
-        // As in a container: its first process takes all others along, and the mounts end with the last.
+        // As in a container: when its first process exits, all others are killed, and the mounts end with the last.
         let script = "\"$0\" mount v \"$1\" --timeout 60 && echo unsynced >\"$1\"/file && echo up && \
                       read -r end";
         let mut container = Command::new("unshare");
@@ -530,7 +529,7 @@ fn a_closed_terminal_ends_a_cluster_as_ctrl_c_does() {
     let dev = stat(&node.to_string())[1].clone();
     kill(Pid::from_raw(dev.parse().unwrap()), Signal::SIGHUP).unwrap();
     wait::until("dev to end", WITHIN, || (stat(&dev)[0] == "Z").then_some(()));
-    // Judges how it ended.
+    // Checks how it ended.
     cluster.stop();
     cluster.start_again();
     if is_mounted {

@@ -1,4 +1,4 @@
-//! The table of `docs/networks.md` on real processes: all 25 cells at night, two by day.
+//! The table of `docs/networks.md` on real processes: all 25 cells in nightly runs, otherwise two.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -19,22 +19,22 @@ const WITHIN: Duration = Duration::from_secs(120);
 const WATCHED: Duration = Duration::from_secs(6);
 
 const STATES: [&str; 5] = ["up", "slow", "lossy", "one-way", "down"];
-/// Something happens in these. That nothing happens in a cell, only a host shows that stops no process.
+/// Cells in which something happens. Showing that nothing happens needs a host that never stalls a process.
 const BY_DAY: [(&str, &str); 2] = [("one-way", "slow"), ("down", "down")];
 
-/// What has become of the node that was primary.
+/// What happened to the node that was primary.
 #[derive(Debug, PartialEq, Eq)]
 enum Outcome {
     GoesOn,
     Warns,
     HandsOver,
     CutOff,
-    /// None of these, as on the way to one.
+    /// None of these, as during a transition.
     Other(String),
 }
 
 impl Outcome {
-    /// What the manual says of a cell.
+    /// What the manual specifies for a cell.
     fn stated(primary: &str, replication: &str) -> Self {
         let page = include_str!("../../docs/networks.md");
         let row = page.lines().find(|line| line.starts_with(&format!("| **{primary}** |")));
@@ -96,7 +96,7 @@ fn impair(netns: &Netns, node: &str, network: u8, state: &str) {
     }
 }
 
-/// Waits until all is whole, and nothing is said of any node; gives the primary.
+/// Waits until the zone is whole and reports nothing about any node; returns the primary.
 fn calm(cluster: &Cluster) -> String {
     cluster.wait_whole(WITHIN);
     wait::until("the zone to be calm", WITHIN, || {

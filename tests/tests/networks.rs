@@ -1,4 +1,4 @@
-//! Nodes that lose each other, or the control plane, and nothing else.
+//! Nodes that lose their connection to each other, or to the control plane, and nothing else.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -17,8 +17,8 @@ use ashlar_tests::{needs, wait};
 const CHUNK_BLOCKS: u64 = 16 << 10;
 /// Chunks of the volume: enough that every pair of nodes shares some.
 const CHUNKS: u64 = 16;
-/// Bytes that show that a network carries mirrored writes, and not beats alone: the beats of a pair
-/// take less than 5 kB/s.
+/// Bytes that show that a network carries mirrored writes, and not only beats: the beats of a pair take less than 5
+/// kB/s.
 const MIRRORED: u64 = 1 << 20;
 const WITHIN: Duration = Duration::from_secs(120);
 
@@ -43,8 +43,8 @@ fn count_pair(netns: &Netns, a: &str, b: &str) {
     ));
 }
 
-/// Rules that count what nodes send to and get from anybody who is no node, on one network: only what
-/// has content (probes of the control plane connect and leave). Nodes use their own addresses there.
+/// Rules that count the traffic between nodes and non-nodes on one network. Only packets with payload count (the
+/// control plane's probes just connect and close). Nodes use their own addresses there.
 fn of_clients(role: u32, name: &str) -> String {
     let nodes = format!("127.{role}.0.0/16");
     format!(
@@ -75,7 +75,7 @@ fn a_pair_without_its_primary_network_goes_on_over_the_other_one() {
     let (a, b) = some_pair(&cluster);
     count_pair(cluster.netns(), &a, &b);
     let netns = cluster.netns();
-    // Mirrors to a node that stands still for a moment go the other way until it is heard again.
+    // Mirrored writes to a briefly stalled node use the other network until the node is heard from again.
     wait::until("mirrors on the primary network, and only beats on the other one", WITHIN, || {
         let (primary, replication) = (netns.counted("primary"), netns.counted("replication"));
         wait::until("mirrors on the primary network", WITHIN, || {
@@ -91,9 +91,9 @@ fn a_pair_without_its_primary_network_goes_on_over_the_other_one() {
     wait::until("mirrors on the replication network", WITHIN, || {
         (netns.counted("replication") > before + MIRRORED).then_some(())
     });
-    // Nobody stays lost for it, and no client came over.
+    // No replica stays lost because of it, and no client has used the replication network.
     cluster.wait_whole(WITHIN);
-    // Nodes dial from their own address of the network; probes of the control plane come and go.
+    // Nodes connect from their own address on the network; the control plane's probes are short-lived.
     let sockets = netns.run("ss", &["-tnH", "state", "established", "dst", "127.2.0.0/16"]);
     assert!(netns.counted("clients_primary") > MIRRORED, "the rules do not see a client");
     assert_eq!(netns.counted("clients_replication"), 0, "a client's bytes on the wrong network");
@@ -167,10 +167,10 @@ fn first_chunk(cluster: &Cluster) -> (String, Vec<String>) {
     (primary, others)
 }
 
-/// How often a primary may be replaced that its host has stopped for longer than the zone's patience.
+/// How often a primary may be replaced because its host stalled it for longer than the zone's timeout.
 const STOPPED_MAX: usize = 3;
 
-/// Hides the primary from the control plane, and then kills a secondary for good. Gives whether the primary stayed.
+/// Hides the primary from the control plane, and then kills a secondary for good. Returns whether the primary stayed.
 fn stays_while_hidden(cluster: &Cluster, writer: &Writer) -> bool {
     cluster.wait_whole(WITHIN);
     let (primary, secondaries) = first_chunk(cluster);
@@ -180,7 +180,7 @@ fn stays_while_hidden(cluster: &Cluster, writer: &Writer) -> bool {
          ip saddr {hidden} ip daddr 127.3.1.0/24 counter drop; \
          ip saddr 127.3.1.0/24 ip daddr {hidden} counter drop; }}; }}"
     ));
-    // Longer than any patience: of a node that is silent, and of a stream that nothing comes on.
+    // Longer than the timeouts for a silent node and for an idle stream.
     let began = writer.count();
     let cut = Instant::now();
     wait::until("five seconds of writes", WITHIN, || {
@@ -204,8 +204,8 @@ fn stays_while_hidden(cluster: &Cluster, writer: &Writer) -> bool {
     stayed
 }
 
-/// A node that only the control plane does not reach goes on as primary, and what it has to ask goes
-/// through a peer (design.md sections 5 and 6, N18).
+/// A node that only the control plane cannot reach stays primary, and a peer relays its requests (design.md sections 5
+/// and 6, N18).
 #[test]
 fn a_primary_hidden_from_the_control_plane_goes_on_and_loses_a_secondary_through_a_peer() {
     let needs = [needs::NETWORK, &[needs::Need::Fuse]].concat();
@@ -213,7 +213,7 @@ fn a_primary_hidden_from_the_control_plane_goes_on_and_loses_a_secondary_through
         return;
     }
     let mut cluster = Cluster::start_in(Some(Netns::new()), &["--no-mount"]);
-    // One chunk: every write is the hidden primary's.
+    // One chunk: every write goes to the hidden primary.
     cluster.must(&["volume", "create", "paired", "--size", "64MiB", "--chunk-size", "64MiB"]);
     cluster.must(&["attach", "paired"]);
     let file = cluster.fuse_file("paired");
@@ -251,7 +251,7 @@ fn a_network_that_loses_packets_is_named_with_its_node() {
         line.ok_or(table)
     });
     assert!(line.contains("; next: check its cable"), "{line}");
-    // People alone are told: the node keeps what it has.
+    // This only warns operators: the node keeps its replicas and roles.
     cluster.wait_whole(WITHIN);
     cluster.stop();
 }

@@ -1,4 +1,5 @@
-//! Outages of a full zone of real processes, as in April 2011: a small one, and at night those of `ashlar chaos list`.
+//! Outages of a full zone of real processes, as in April 2011: a small one, and in nightly runs those of
+//! `ashlar chaos list`.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -49,11 +50,11 @@ network = "replication"
 for = "4s"
 "#;
 
-/// Checks of what a process that stands still for a moment spoils: beside other tests, one may at any time. They are
-/// judged at night.
+/// Checks that a briefly stalled process can fail, which may happen at any time next to other tests. They count only in
+/// nightly runs.
 const OF_A_CALM_HOST: [&str; 3] = ["isolation", "settled", "copied"];
 
-/// How a call fails that nobody has answered in time.
+/// The error of a call that timed out.
 const UNANSWERED: &str = "no member of the control plane answers";
 
 /// The same at its full size, and other outages: all scenarios that need a region of their own.
@@ -66,7 +67,7 @@ fn at_night() -> Vec<String> {
     outages.map(|scenario| scenario["name"].as_str().unwrap().to_owned()).collect()
 }
 
-/// Runs a scenario where no region runs, so that it gets one of its own.
+/// Runs a scenario where no region runs, so that it starts its own.
 fn run(folder: &Path, scenario: &[&str]) -> Value {
     let output = Command::new(binary::ashlar())
         .args(["chaos", "run", "-o", "json"])
@@ -88,7 +89,7 @@ fn failed(report: &Value) -> Vec<(&str, &str)> {
     failed.map(|check| (text(check, "name"), text(check, "found"))).collect()
 }
 
-/// Calls to the other zone that had no answer for three seconds. Its check names three errors at most.
+/// Calls to the other zone that got no answer for three seconds. Its check names three errors at most.
 fn late_calls(report: &Value) -> usize {
     let late = |(_, found): &(&str, &str)| found.matches(UNANSWERED).count();
     failed(report).iter().filter(|(name, _)| *name == "isolation").map(late).sum()

@@ -1,8 +1,8 @@
 //! How long a 4 KiB writer waits when a process that it depends on dies or falls silent.
 //!
-//! Goals (medians and 99th percentiles over 50 each, a quiet host): a killed primary 1 s and 2 s, a
-//! silent one 2 s, a silent one together with the control plane's leader 4 s at p99, a killed
-//! secondary 1.5 s at p99. The figures are printed; only a hang fails the test.
+//! Goals (medians and 99th percentiles over 50 faults each, on a quiet host): a killed primary 1 s and 2 s, a silent
+//! one 2 s, a silent one together with the control plane's leader 4 s at p99, a killed secondary 1.5 s at p99. The
+//! figures are printed; only a hang fails the test.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -17,14 +17,14 @@ use ashlar_tests::writer::{self, Writer};
 use ashlar_tests::{needs, sized, wait};
 use nix::sys::signal::Signal;
 
-/// Blocks that the writer goes round in.
+/// Number of blocks that the writer cycles through.
 const BLOCKS: u64 = 256;
-/// How long a hurt zone may take to be whole again.
+/// How long a zone may take to be whole again after a fault.
 const WHOLE_WITHIN: Duration = Duration::from_secs(120);
-/// Bound of a pause that fails the test: not the goal, but a hang.
+/// A longer pause fails the test. This detects a hang and is not the goal.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
-/// What happens to the zone.
+/// The fault to inject.
 #[derive(Debug, Clone, Copy)]
 enum Hurt {
     PrimaryKilled,
@@ -43,7 +43,7 @@ fn roles(cluster: &Cluster) -> (String, String) {
     (primary, secondary)
 }
 
-/// Hurts the zone once and heals it; gives the longest write in between.
+/// Injects one fault and heals it; returns the longest write in between.
 fn pause(cluster: &Cluster, hurt: Hurt) -> Duration {
     let file = cluster.fuse_file("paused");
     let (primary, secondary) = roles(cluster);
@@ -61,7 +61,7 @@ fn pause(cluster: &Cluster, hurt: Hurt) -> Duration {
         }
     }
     let hurt_at = writer.count();
-    // More writes than can have been on their way: the zone goes on without what it lost.
+    // More writes than can have been in flight: the zone is working without the lost process.
     wait::until("writes to go on", PAUSE_MAX, || (writer.count() > hurt_at + 50).then_some(()));
     let seen = writer.finish();
     if matches!(hurt, Hurt::PrimarySilent | Hurt::PrimarySilentAndLeaderKilled) {

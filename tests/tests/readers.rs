@@ -1,5 +1,5 @@
-//! Readers beside the client that has a volume attached (docs/decisions/0021): they see what it writes, change
-//! nothing, and go on whoever has the volume.
+//! Readers alongside the client that has a volume attached (docs/decisions/0021): they see its writes, change nothing,
+//! and keep working whichever client has the volume.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -16,7 +16,7 @@ use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(60);
 
-/// A host of its own, as far as attachments go.
+/// Acts as a separate host as far as attachments are concerned.
 struct Host<'a> {
     cluster: &'a Cluster,
     state: String,
@@ -69,12 +69,12 @@ fn readers_see_what_is_written_and_go_on_whoever_has_the_volume() {
         also_reads.ask(&format!("read -P {round} 0 64k")).unwrap();
     }
     assert_eq!(generation(&cluster), attached, "a reader has raised the generation");
-    // One reader less is nothing to the others.
+    // Removing one reader does not affect the others.
     drop(also_reads);
     second.detach();
     writes.ask("write -P 7 0 64k").unwrap();
     reads.ask("read -P 7 0 64k").unwrap();
-    // Another client takes the volume, and gives it back.
+    // Another client takes over the volume, and then detaches it.
     let mut takes = taker.open(&["--force"]);
     takes.ask("write -P 8 0 64k").unwrap();
     reads.ask("read -P 8 0 64k").unwrap();
@@ -85,7 +85,7 @@ fn readers_see_what_is_written_and_go_on_whoever_has_the_volume() {
     reads.ask("read -P 8 0 64k").unwrap();
     cluster.kill("node-1");
     reads.ask("read -P 8 0 64k").unwrap();
-    // No attachment keeps a volume from being deleted any more; who reads it is told.
+    // No attachment prevents the deletion any more; readers get an error.
     cluster.must(&["volume", "delete", "shared"]);
     let told = wait::until("the reader to be told", WITHIN, || reads.ask("read 0 64k").err());
     assert!(told.contains("error"), "{told}");

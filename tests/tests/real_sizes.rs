@@ -1,7 +1,7 @@
-//! How long writes wait at the sizes that people bring: deep queues on slow links, a discard of terabytes, and a second
-//! failure while much is refilled. `space.rs` has full stores.
+//! How long writes wait at realistic sizes: deep queues on slow links, a discard of terabytes, and a second failure
+//! while much is refilled. `space.rs` has full stores.
 //!
-//! Prints rates and times, and judges none of them but for hangs. What is judged is work and content.
+//! Prints rates and times but fails only on hangs. It checks the amount of work and the content.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,7 +23,7 @@ use ashlar_tests::{is_night, sized, wait};
 use nix::fcntl::{FallocateFlags, fallocate};
 use serde_json::Value;
 
-/// Of a busy host.
+/// Time limit for a busy host.
 const WITHIN: Duration = Duration::from_secs(300);
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -36,13 +36,13 @@ fn create(cluster: &Cluster, volume: &str, mibs: u64) {
     cluster.must(&["volume", "create", volume, "--size", &format!("{mibs}MiB"), "--wait"]);
 }
 
-/// Bytes that have passed the shaped link, with the headers of their packets.
+/// Bytes that have passed the shaped link, including packet headers.
 fn sent(netns: &Netns) -> u64 {
     let queues = netns.run("tc", &["-s", "-j", "qdisc", "show", "dev", "lo"]);
     serde_json::from_str::<Value>(&queues).unwrap()[0]["bytes"].as_u64().unwrap()
 }
 
-/// Writes whole MiB at a depth; returns the rate in MiB/s, and the bytes on the link for each one that is needed.
+/// Writes whole MiB at a depth; returns the rate in MiB/s, and the bytes on the link per byte needed.
 fn bulk(cluster: &Cluster, depth: u32) -> (f64, f64) {
     let (depth, seconds) = (depth.to_string(), sized(1, 10).to_string());
     let load = ["bench", "bulk", "--overwrite", "--block", "1MiB", "--access", "sequential"];
@@ -83,7 +83,8 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
         for depth in depths {
             let (speed, wire) = bulk(&cluster, *depth);
             eprintln!("{rate}, depth {depth}: {speed:.1} MiB/s, {wire:.3} times the bytes needed");
-            // By day another test may stop the host for so long that a secondary is removed, and refilled.
+            // Outside nightly runs another test may stall the host for so long that a secondary is removed, and
+            // refilled.
             assert!(wire <= if is_night() { 1.05 } else { 1.25 }, "{wire} times the bytes needed");
         }
     }
@@ -92,9 +93,9 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     }
 }
 
-/// Runs `faults` while blocks are written all over a volume of so many MiB; returns the longest write.
+/// Runs `faults` while blocks are written all over a volume of this many MiB; returns the longest write.
 fn while_writing(load: &VolumeLoad, mibs: u64, depth: usize, faults: impl FnOnce()) -> Duration {
-    /// A prime, so that its multiples come to every block before they come to one again.
+    /// A prime, so that its multiples visit every block before any repeats.
     const STEP: u64 = 1_000_003;
     let is_over = AtomicBool::new(false);
     let blocks = (0..).map(|count| count * STEP % (mibs * MIB / BLOCK));
@@ -111,7 +112,7 @@ fn while_writing(load: &VolumeLoad, mibs: u64, depth: usize, faults: impl FnOnce
     })
 }
 
-/// Ends a writer also if the test fails, which would otherwise wait for it.
+/// Stops a writer even if the test fails, which would otherwise wait for it.
 struct SetWhenDropped<'a>(&'a AtomicBool);
 
 impl Drop for SetWhenDropped<'_> {
@@ -127,7 +128,7 @@ fn wait_missed(cluster: &Cluster) {
     });
 }
 
-/// Kills a node, and starts it once it is missed and was away for so long.
+/// Kills a node, and restarts it once the zone has noticed and it has been down for this long.
 fn take_away(cluster: &Cluster, node: &str, away: Duration) {
     let killed = Instant::now();
     cluster.must(&["dev", "kill", node]);
@@ -150,7 +151,7 @@ fn discard(file: &File, end: u64, piece: u64) -> Duration {
 #[test]
 fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     const SMALL_MIBS: u64 = 64;
-    /// That of 16 TiB at each size: a debug build is slow with a thousand smaller chunks.
+    /// The chunk size of a 16 TiB volume, at every size: a debug build is slow with a thousand smaller chunks.
     const CHUNK: u64 = 16 << 30;
     if !needs::has_all("real_sizes", needs::MOUNT) {
         return;
@@ -180,7 +181,7 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
         let (is_over, mut longest, mut whole) = (AtomicBool::new(false), None, Duration::ZERO);
         let write = while_writing(&small, SMALL_MIBS, 1, || {
             thread::scope(|threads| {
-                // Again and again, so that one is in flight when the node dies.
+                // Repeatedly, so that one is in flight when the node dies.
                 let discards = threads.spawn(|| {
                     let all = || discard(&large, size, piece);
                     let first = all();
@@ -215,7 +216,7 @@ fn a_discard_of_terabytes_outlives_its_primaries_and_leaves_nothing_to_copy() {
     small.assert_content();
 }
 
-/// In April 2011 nodes crashed when they closed many requests for replication at once, which made others close theirs.
+/// In April 2011 nodes crashed when they closed many replication requests at once, which made others close theirs.
 #[test]
 fn f06_f07_no_node_ends_when_ten_thousand_writes_lose_their_secondary_at_once() {
     const MIBS: u64 = 1 << 10;

@@ -1,8 +1,8 @@
-//! What every command prints, in every format, as the files in `tests/recorded/` have it.
+//! What every command prints, in every format, compared with the files in `tests/recorded/`.
 //!
-//! Ids, addresses, folders and numbers that differ from run to run are replaced by fixed words. A read is
-//! repeated until it prints what is recorded: on a loaded machine a node may be silent for a moment.
-//! `ASHLAR_RECORD=1 cargo test -p ashlar-tests --test live recorded::` writes the files anew.
+//! Ids, addresses, folders and numbers that differ from run to run are replaced by fixed words. A read is repeated
+//! until it prints what is recorded: on a loaded machine a node may be silent for a moment.
+//! `ASHLAR_RECORD=1 cargo test -p ashlar-tests --test live recorded::` rewrites the files.
 #![allow(clippy::unwrap_used, reason = "a test ends by a panic")]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use ashlar_tests::{binary, wait};
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
 const FORMATS: [&str; 3] = ["table", "json", "yaml"];
 
-/// Numbers that are the same in every run, by the key that they stand behind.
+/// Numbers that are the same in every run, by the key that precedes them.
 const FIXED_NUMBERS: &[&str] = &[
     "size_bytes",
     "growing_to_bytes",
@@ -29,10 +29,10 @@ const FIXED_NUMBERS: &[&str] = &[
     "exit_code",
 ];
 
-/// Lists that depend on how far a daemon is that has just been started.
+/// Lists that depend on the progress of a newly started daemon.
 const VARYING_LISTS: &[&str] = &["nodes_up", "nodes_down", "stuck_chunks"];
 
-/// Commands whose output is no answer of a zone, and what looks at them instead.
+/// Commands whose output is not a zone's reply, and what tests them instead.
 const ELSEWHERE: &[(&str, &str)] = &[
     ("dev", "tests/tests/dev.rs"),
     ("dev stop", "tests/tests/dev.rs"),
@@ -108,13 +108,13 @@ const COMMANDS: &[&str] = &[
     "controlplane remove 1 --dry-run",
 ];
 
-/// Whether it may be run again and again.
+/// Whether it may be run repeatedly.
 fn reads(command: &str) -> bool {
     let changes = ["create", "grow", "delete", "import", "export", "attach", "detach"];
     command.contains("--dry-run") || !command.split(' ').any(|word| changes.contains(&word))
 }
 
-/// What a command is called: its words up to the first that is none of a command.
+/// A command's name: its words up to the first that is not a subcommand.
 fn name(command: &str, known: &BTreeSet<String>) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let names = (1..=words.len())
@@ -123,7 +123,7 @@ fn name(command: &str, known: &BTreeSet<String>) -> String {
     names.into_iter().find(|name| known.contains(name)).unwrap()
 }
 
-/// Every command that does something, as the reference has them.
+/// Every command that does something, as listed in the reference.
 fn all_commands() -> BTreeSet<String> {
     let text = fs::read_to_string(binary::repository().join("docs/cli.md")).unwrap();
     let heads = text.lines().filter_map(|line| line.strip_prefix("## ashlar "));
@@ -134,7 +134,7 @@ fn all_commands() -> BTreeSet<String> {
     all.iter().filter(|name| !is_group(name)).cloned().collect()
 }
 
-/// A text with what differs from run to run replaced.
+/// A text with its run-dependent parts replaced.
 fn fixed_word(word: &str, keeps_numbers: bool) -> String {
     let mut out = String::new();
     let mut rest = word;
@@ -154,8 +154,8 @@ fn fixed_word(word: &str, keeps_numbers: bool) -> String {
         };
         rest = &rest[taken..];
     }
-    // An address has four numbers and a port; how large a store is says nothing about what is printed.
-    // A slow host has older volumes.
+    // An address has four numbers and a port. A store's size is irrelevant to the output format. On a slow host,
+    // volumes are older.
     let mut out = out.replace("N.N.N.N:N", "ADDRESS").replace("N min", "N s");
     for unit in ["KiB", "MiB", "GiB", "TiB", "B"] {
         out = out.replace(&format!("N.N {unit}"), "SIZE").replace(&format!("N {unit}"), "SIZE");
@@ -163,7 +163,7 @@ fn fixed_word(word: &str, keeps_numbers: bool) -> String {
     out
 }
 
-/// A line with what differs from run to run replaced, and no more room between columns than needed.
+/// A line with its run-dependent parts replaced, and minimal spacing between columns.
 fn fixed_line(line: &str, format: &str, host: &str) -> String {
     let key = line.trim().trim_start_matches("- ").split(':').next().unwrap_or_default();
     let keeps_numbers = format != "table" && FIXED_NUMBERS.contains(&key.trim_matches('"'));
@@ -185,7 +185,7 @@ fn fixed(text: &str, format: &str, dir: &str, cluster: &Cluster) -> String {
         .replace(&cluster.folder().display().to_string(), "CLUSTER")
         .replace(&format!("client_name\": \"{host}\""), "client_name\": \"HOST\"")
         .replace(&format!("client_name: {host}"), "client_name: HOST")
-        // The client has been heard since it attached, or not yet.
+        // The client may or may not have been heard from since it attached.
         .replace("heard_millis_ago\": null", "heard_millis_ago\": 0")
         .replace("heard_millis_ago: null", "heard_millis_ago: 0");
     let mut lines = text.lines().peekable();

@@ -1,5 +1,5 @@
-//! What is sent to a replica that lacks something, and when: counted on the wire, with the headers of packets.
-//! `recovery_speed.rs` has how fast.
+//! What is sent to a replica that lacks data, and when: counted on the wire, including packet headers.
+//! `recovery_speed.rs` measures the speed.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -20,7 +20,7 @@ use ashlar_tests::{is_night, sized, wait};
 use serde_json::Value;
 
 const WITHIN: Duration = Duration::from_secs(240);
-/// What peers send a node in a second without any copy: their beats.
+/// What peers send a node per second when nothing is copied: their beats.
 const BEATS_BYTES: u64 = 20_000;
 
 /// A zone with the volume `kept`, which is attached and has content everywhere.
@@ -50,7 +50,7 @@ fn holders(chunk: &Value) -> Vec<String> {
     nodes
 }
 
-/// Kills a secondary of the first chunk, and waits until all chunks go on without it.
+/// Kills a secondary of the first chunk, and waits until all chunks continue without it.
 fn lose_a_secondary(cluster: &Cluster) -> String {
     cluster.wait_whole(WITHIN);
     let first = cluster.chunks("kept").remove(0);
@@ -95,8 +95,8 @@ fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
     for cut in 1..=cuts {
         let due = mibs * MIB * cut / (2 * cuts);
         wait::until("the copy to go on", WITHIN, || (netns.counted("sent") > due).then_some(()));
-        // In turn its connections break, and it only falls silent. New ones are not refused: that would say that its
-        // process has ended, and such a learner is given up.
+        // Alternately its connections break, or it just falls silent. New connections are not refused: that would
+        // indicate that its process has ended, and such a learner is dropped.
         let to = format!("add rule ip ashlar cut ip daddr {}", addresses(&node));
         if cut % 2 == 0 {
             netns.nft(&format!("{to} tcp flags & syn == 0 reject with tcp reset"));
@@ -119,7 +119,7 @@ fn a_copy_that_is_cut_again_and_again_sends_little_twice() {
 
 #[test]
 fn a_node_that_returns_gets_what_was_written_meanwhile_and_keeps_its_replicas() {
-    /// Blocks between two that are written: none lies beside another.
+    /// Distance between written blocks, so that none are adjacent.
     const STRIDE: u64 = 7;
     const CHUNK_MIBS: u64 = 64;
     let mibs: u64 = sized(CHUNK_MIBS, 8 * CHUNK_MIBS);
@@ -128,7 +128,7 @@ fn a_node_that_returns_gets_what_was_written_meanwhile_and_keeps_its_replicas() 
     cluster.wait_whole(WITHIN);
     let placed = || cluster.chunks("kept").iter().map(holders).collect::<Vec<_>>();
     let before = placed();
-    // Of `ashlar dev` the window is 30 s, which a busy host may need for this.
+    // In `ashlar dev` the window is 30 s, which a busy host may need for this.
     cluster.must(&["remirror", "limit", "--searches", if is_night() { "100" } else { "0" }]);
     let (node, file) = (lose_a_secondary(&cluster), cluster.fuse_file("kept"));
     let blocks = mibs * MIB / BLOCK / STRIDE;

@@ -1,5 +1,5 @@
-//! How fast replicas are filled, on an idle zone and beside clients. Benchmarks of the night: they print ratios, and judge
-//! only content. `recovery.rs` has what is sent.
+//! How fast replicas are filled, in an idle zone and under client load. Nightly benchmarks: they print ratios and check
+//! only content. `recovery.rs` checks what is sent.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -23,7 +23,7 @@ const WITHIN: Duration = Duration::from_secs(300);
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 const ABSENT: &str = "node-3";
 
-/// A zone with the volume `cold`, all of whose content a node lacks that is off.
+/// A zone with the volume `cold`, and a stopped node that lacks all of its content.
 fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Cluster, VolumeLoad)> {
     if !is_night() || !needs::has_all("recovery_speed", &[Need::Space(mibs * MIB * 33 / 10)]) {
         return None;
@@ -39,7 +39,7 @@ fn zone_with_a_gap(mibs: u64, configure: impl Fn(&Cluster, &str)) -> Option<(Clu
     Some((cluster, cold))
 }
 
-/// MiB that replicas have got so far.
+/// MiB that replicas have received so far.
 fn copied(members: &[String]) -> f64 {
     let status = api::run(async { Api::new(members).status().await });
     status.nodes.iter().map(|node| node.copied_bytes).sum::<u64>() as f64 / MIB as f64
@@ -70,7 +70,7 @@ fn an_idle_zone_copies_as_fast_as_its_network_allows() {
     }
 }
 
-/// Bytes in a second that the disk of the cluster makes durable.
+/// Bytes per second that the disk of the cluster makes durable.
 fn disk_rate(cluster: &Cluster, mibs: u64) -> f64 {
     use std::io::Write;
     let mut file = tempfile::tempfile_in(cluster.folder()).unwrap();
@@ -86,7 +86,8 @@ fn middle(mut values: Vec<f64>) -> f64 {
     values[values.len() / 2]
 }
 
-/// Random writes of 4 KiB at depth 32, so many in a second or as many as can be. Gives their rate, and p99 in ms.
+/// Random writes of 4 KiB at depth 32, at this rate per second or as fast as possible. Returns their rate, and p99 in
+/// ms.
 fn fio(socket: &Path, per_second: Option<f64>) -> (f64, f64) {
     let mut fio = Command::new("fio");
     fio.args([

@@ -1,5 +1,5 @@
 //! A zone that a release has stored (`tests/released/`) opens whole with today's binary, has all its volumes with their
-//! content, and keeps new writes over a restart.
+//! content, and keeps new writes across a restart.
 //!
 //! The stored zone and what is expected of it never change: if this test fails, an upgrade would.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
@@ -27,7 +27,8 @@ const NEEDS: &[Need] = &[
 
 const WITHIN: Duration = Duration::from_secs(120);
 
-/// The store of each node. A node that had begun a new one would be filled by the others, and the zone be whole.
+/// The store of each node. A node that had created a new store would be filled by the others, and the zone would still
+/// be whole.
 const STORES: [&str; 4] = [
     "eb6062f1fe0e4fd45002cab60fc20a40",
     "bbb7c0bfa18daa196f5ecb85b5edc9b0",
@@ -46,7 +47,7 @@ const WRITE_OFFSET: usize = 512;
 const WRITE_BYTES: usize = 2 << 20;
 const WRITE_PATTERN: u8 = 0xa5;
 
-/// What `ashlar volume list` says of the stored volumes. It may have more fields.
+/// What `ashlar volume list` reports for the stored volumes. It may have more fields.
 fn stored_volumes() -> [Value; 3] {
     [
         json!({
@@ -126,7 +127,7 @@ fn check_listed(cluster: &Cluster) {
     }
 }
 
-/// Writes the whole content of a volume to a new file; returns what the command says of it.
+/// Writes the whole content of a volume to a new file; returns the command's report.
 fn export(cluster: &Cluster, volume: &str, file: &Path) -> Value {
     let mut command = bounded(cluster, binary::ashlar());
     command.args(["--timeout", "60", "volume", "export", volume]).arg(file);

@@ -1,6 +1,6 @@
-//! A node is off: its chunks are listed with the cause, and until when they were not whole; once it is back,
-//! nothing is listed. If it stays away, other nodes get its replicas, and it is reported how soon places were found.
-//! An operator can limit that.
+//! While a node is off, its chunks are listed with the cause, and with the time until which they were not whole. Once
+//! it is back, nothing is listed. If it stays down, its replicas are rebuilt on other nodes, and the time to place them
+//! is reported. An operator can limit the rebuilding.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
 
 use std::time::{Duration, Instant};
@@ -49,7 +49,7 @@ fn chunks_of_a_node_that_is_off_are_listed_with_the_cause_until_it_is_back() {
     cluster.stop();
 }
 
-/// When the process of each node began, as the control plane knows it.
+/// When each node's process started, as the control plane knows it.
 fn starts(cluster: &Cluster) -> Option<Vec<Value>> {
     let status = cluster.status()?;
     Some(status["nodes"].as_array()?.iter().map(|node| node["start"].clone()).collect())
@@ -65,7 +65,7 @@ fn impatient_zone() -> Cluster {
     for command in ["stop", "start"] {
         cluster.must(&[&["dev", command][..], &nodes].concat());
     }
-    // The zone may not have noticed yet that they end.
+    // The zone may not have noticed yet that they have stopped.
     wait::until("the nodes to have started again", WITHIN, || {
         let are_new = |now: Vec<Value>| now.iter().zip(&before).all(|(now, before)| now != before);
         starts(&cluster).is_some_and(are_new).then_some(())
@@ -75,7 +75,7 @@ fn impatient_zone() -> Cluster {
     cluster
 }
 
-/// Number of replicas in sync of the volume on a node.
+/// Number of the volume's in-sync replicas on a node.
 fn held_by(cluster: &Cluster, node: &str) -> usize {
     let holds = |chunk: &&Value| chunk["in_sync"].as_array().unwrap().iter().any(|one| one == node);
     cluster.chunks("kept").iter().filter(holds).count()
@@ -91,7 +91,7 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
     cluster.must(&["remirror", "limit", "--searches", "0"]);
     assert!(cluster.must(&["status"]).contains("limited by an operator: no node searches"));
     cluster.must(&["dev", "kill", "node-1"]);
-    // Elections and removals go on.
+    // Elections and removals continue.
     wait::until("its chunks to go on without it, and be parked", WITHIN, || {
         let rows = listed(&cluster, &["list"]);
         let is_parked = |row: &Value| row["state"] == "parked";
@@ -102,7 +102,7 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
     let (code, _, said) = cluster.answer(&["node", "reuse", "node-2", "--wait"]);
     assert!(code != 0 && said.contains("node drain node-2"), "a node in use: {said}");
 
-    // The node that lacks most of these chunks gets them, and no other.
+    // The node that lacks most of these chunks gets them, and no other node does.
     let open = (0..others.len()).min_by_key(|at| before[*at]).unwrap();
     let closed: Vec<&str> = others.into_iter().filter(|node| *node != others[open]).collect();
     cluster.must(&["remirror", "limit", "--close", &closed.join(",")]);

@@ -1,5 +1,5 @@
-//! A node is drained, shut down and removed: nothing warns of it any more, what it still has is refused when
-//! it returns, and with an empty disk it is a new node.
+//! A node is drained, shut down and removed: no warning mentions it any more, its old store is refused when it returns,
+//! and with an empty disk it is a new node.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
 
 use std::fs;
@@ -36,11 +36,11 @@ fn a_node_that_was_drained_and_shut_down_is_removed_and_refused_when_it_returns(
     let node = cluster.chunks("kept")[0]["primary"].as_str().unwrap().to_owned();
     let (reason, words) = refused(&cluster, &node);
     assert_eq!(reason, "NODE_HOLDS_COPIES", "{words}");
-    // All that keeps it is said at once, and what helps.
+    // The refusal lists all obstacles at once, with their remedies.
     for part in ["kept", "ashlar node drain", "not declared dead"] {
         assert!(words.contains(part), "{words}");
     }
-    // A replica that is behind for a moment would be one too few without this node.
+    // If a replica lags briefly, too few would remain without this node.
     cluster.wait_whole(WITHIN);
     cluster.must(&["node", "drain", &node, "--wait"]);
     let (reason, words) = refused(&cluster, &node);
@@ -57,7 +57,7 @@ fn a_node_that_was_drained_and_shut_down_is_removed_and_refused_when_it_returns(
         (!health.contains("ZONE_NODES_UP") && !health.contains(&node)).then_some(())
     });
 
-    // It is refused by name, ends, and does not open its store again.
+    // It is refused with a typed reason, exits, and does not open its store again.
     cluster.must(&["dev", "start", &node]);
     let log = cluster.folder().join(format!("log/{node}.log"));
     for words in ["was removed from the zone", "the store in"] {

@@ -1,5 +1,5 @@
-//! The power of a whole zone fails, and two of three members do not come back: an operator has the zone go on
-//! with the third one, while a client still has its volume and its writes wait.
+//! The power of a whole zone fails, and two of three members do not come back: an operator rescues the zone with the
+//! third one, while a client still has its volume and its writes wait.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test ends by a panic")]
 
 use std::fs;
@@ -78,7 +78,8 @@ fn a_zone_goes_on_with_the_only_member_that_came_back() {
     assert_eq!((&done["nodes"], &done["removed"][1]["member"].is_u64()), (&nodes.into(), &true));
 
     let member = Process::start(&folder, "controlplane", &format!("member-{left}"));
-    // It listens first of all. Earlier, the command would take its address and its folder, and it would end.
+    // Listening is its first step. Before that, the command would take its address and folder, and the member would
+    // exit.
     wait::until("the member to run", WITHIN, || TcpStream::connect(endpoint).ok());
     let (code, _, error) = cluster.ashlar(&rescue);
     assert_eq!(code, 1, "{error}");
@@ -88,7 +89,7 @@ fn a_zone_goes_on_with_the_only_member_that_came_back() {
     let before = writer.count();
     wait::until("writes to go on", WITHIN, || (writer.count() > before + 100).then_some(()));
 
-    // The zone decides again: another primary, another volume, another member.
+    // The zone makes decisions again: a new primary, a new volume, a new member.
     let ask = |arguments: &[&str]| cluster.must(&[arguments, &["--endpoint", endpoint]].concat());
     processes.remove(0);
     let before = writer.count();

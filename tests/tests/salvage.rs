@@ -1,6 +1,6 @@
-//! All replicas of a volume that were in sync are lost for ever: an operator has the stale one take
-//! over. What was acknowledged before it left is there, and what is lost is named; who was in sync
-//! comes back with an empty store, or not.
+//! All in-sync replicas of a volume are lost permanently, and an operator salvages the stale one. Writes acknowledged
+//! before it went stale survive, and the loss is reported. The formerly in-sync nodes can return only with an empty
+//! store.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -57,9 +57,9 @@ fn wait_for_state(cluster: &Cluster, node: &str, state: &str) {
     });
 }
 
-/// Kills all holders of the volume's chunk; gives those that were in sync at the end, and the one that
-/// became stale first. Of the two that are killed together, one may be elected before it is found dead
-/// itself: then that one alone was in sync.
+/// Kills all nodes of the volume's chunk; returns those that were in sync at the end, and the one that became stale
+/// first. Of the two that are killed together, one may be elected before it is declared dead; then only that one was in
+/// sync.
 fn lose_all_in_sync(cluster: &Cluster, file: &Path) -> (Vec<String>, String) {
     // A node that was silent for a moment comes back in sync.
     let chunk = &wait::until("three replicas in sync", WITHIN, || {
@@ -70,7 +70,7 @@ fn lose_all_in_sync(cluster: &Cluster, file: &Path) -> (Vec<String>, String) {
     let secondaries = named(chunk, "in_sync").into_iter().filter(|name| *name != primary);
     let [second, stale] = secondaries.collect::<Vec<_>>().try_into().unwrap();
     cluster.must(&["dev", "kill", &stale]);
-    // Written when the third is gone already: this is what will be lost.
+    // Written after the third node is gone: this data will be lost.
     write(file, 1, 0x22);
     wait::until("the killed node's replica to be stale", WITHIN, || {
         (named(&cluster.chunks("vital")[0], "stale") == [stale.clone()]).then_some(())
@@ -81,7 +81,7 @@ fn lose_all_in_sync(cluster: &Cluster, file: &Path) -> (Vec<String>, String) {
     (named(&cluster.chunks("vital")[0], "in_sync"), stale)
 }
 
-/// A refused salvage; gives the stable reason and the words.
+/// A refused salvage; returns the stable reason and the message.
 fn refused(cluster: &Cluster, more: &[&str]) -> (String, String) {
     let arguments = [&["volume", "salvage", "vital", "-o", "json"], more].concat();
     let (code, _, error) = cluster.answer(&arguments);
@@ -111,7 +111,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     cluster.must(&["dev", "start", &stale]);
     wait_for_state(&cluster, &stale, "up");
 
-    // Without a word about who was in sync, and against the evidence, nothing is done.
+    // Without a fencing statement for the in-sync nodes, or with one that the evidence contradicts, nothing is done.
     let (reason, words) = refused(&cluster, &[]);
     assert_eq!(reason, "NODE_NOT_FENCED", "{words}");
     assert!(in_sync.iter().all(|node| words.contains(node)), "{words}");
@@ -119,7 +119,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     assert_eq!(reason, "NODE_LIVES", "{words}");
     let fenced: Vec<&str> = in_sync.iter().flat_map(|node| ["--fenced", node.as_str()]).collect();
     let before = cluster.chunks("vital")[0].clone();
-    // Its peers may not have found the one that is back yet.
+    // Its peers may not have found the returned node yet.
     let plan = wait::until("somebody who can take over", WITHIN, || {
         let plan = salvage(&cluster, &[&fenced[..], &["--dry-run"]].concat());
         (plan["chunks"][0]["step"] == "takes-over").then_some(plan)
@@ -132,14 +132,14 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     let done = salvage(&cluster, &fenced);
     assert_eq!(done["volume"]["attachment"], Value::Null, "{done:#}");
     assert_eq!(done["volume"]["chunks_at_risk"], 1, "{done:#}");
-    // Who had the volume has it no more: it gives up what it has, and attaches anew.
+    // The client has lost the volume: it drops its attachment and attaches again.
     cluster.must(&["detach", "vital"]);
     cluster.must(&["attach", "vital"]);
     let file = cluster.fuse_file("vital");
     assert!(is_all(&read(&file, 0), 0x11), "what was complete before is there");
     let lost = read(&file, 1);
     assert!(is_all(&lost, 0x11), "what was written since is lost, and what was before is there");
-    // Writes go on once another node has been filled from it.
+    // Writes resume once another node has been filled from it.
     write(&file, 1, 0x33);
     eprintln!("salvage: from the command to the first write {:?}", began.elapsed());
     let chunk = cluster.chunks("vital")[0].clone();
@@ -153,7 +153,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     wait::until("the status to say what a fenced node needs", WITHIN, || {
         cluster.ashlar(&["status"]).1.contains("its revoked disks are emptied").then_some(())
     });
-    // One that was fenced runs after all: it is refused by name, ends, and does not start again.
+    // A fenced node runs after all: it is refused with a typed reason, exits, and does not start again.
     cluster.must(&["dev", "start", first]);
     let log = cluster.folder().join(format!("log/{first}.log"));
     for words in ["the control plane refuses this node", "the store in"] {
@@ -163,7 +163,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     }
     cluster.must(&["dev", "kill", first]);
     wait_for_state(&cluster, first, "dead");
-    // With an empty store it is welcome.
+    // With an empty store it is accepted.
     wait::until("it to have ended", WITHIN, || cluster.pid(first).is_none().then_some(()));
     fs::remove_dir_all(cluster.folder().join(format!("data/{first}"))).unwrap();
     cluster.must(&["dev", "start", first]);

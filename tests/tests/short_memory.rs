@@ -14,7 +14,7 @@ use ashlar_tests::{binary, sized, wait};
 
 /// A daemon needs about a quarter of it for itself.
 const MEMORY_BYTES: u64 = 96 << 20;
-/// A hang is told from a slow host by far, and from an emulated one.
+/// Generous enough to distinguish a hang from a slow or emulated host.
 const WITHIN: Duration = Duration::from_secs(900);
 
 fn group() -> Option<MemoryGroup> {
@@ -53,7 +53,7 @@ fn daemon(cluster: &Cluster) -> u32 {
     })
 }
 
-/// Writes several times what the group has through the page cache, as most programs do.
+/// Writes several times the cgroup's memory limit through the page cache, as most programs do.
 fn write_through(group: &MemoryGroup, place: &Path) {
     let began = Instant::now();
     let mib_each = sized(64, 512);
@@ -116,7 +116,7 @@ fn a_daemon_that_is_short_of_memory_itself_does_not_wait_for_its_own_writes() {
         write_through(&group, &cluster.folder().join("place"));
         assert_eq!(daemon(&cluster), before, "the daemon was killed for its memory");
     } else {
-        // Not a failure in CI: containers rarely give the right, whatever else they give.
+        // Not a failure in CI: containers rarely grant this capability, whatever else they grant.
         eprintln!(
             "SKIP a daemon short of memory: CAP_SYS_RESOURCE is missing for the I/O flusher mark"
         );

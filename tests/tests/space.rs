@@ -1,5 +1,5 @@
-//! Full stores: a volume is filled to the last block that its zone has promised, and filled again; on full
-//! file systems everything goes on that needs no room.
+//! Full stores: a volume is filled to the last block that its zone has promised, and filled again; on full file systems
+//! everything that needs no space keeps working.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -19,12 +19,12 @@ use ashlar_tests::needs::{self, Need};
 use ashlar_tests::{is_night, sized, wait};
 use serde_json::Value;
 
-/// Of a busy host; each takes a few seconds at most.
+/// Time limit for a busy host; each step takes a few seconds at most.
 const WITHIN: Duration = Duration::from_secs(60);
 
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
-/// Has a client carry out commands, as many at a time as are begun with `aio_`; all of them must succeed.
+/// Runs commands in a client, concurrently if they start with `aio_`; all of them must succeed.
 fn begin(cluster: &Cluster, commands: impl IntoIterator<Item = String>) -> Child {
     let mut client = Command::new("qemu-io");
     client.args(["-f", "raw"]);
@@ -36,7 +36,7 @@ fn begin(cluster: &Cluster, commands: impl IntoIterator<Item = String>) -> Child
 }
 
 fn finish(mut client: Child) {
-    // What it says is less than a pipe holds.
+    // Its output fits in the pipe's buffer.
     let status = wait::until("a client to be done", WITHIN, || client.try_wait().unwrap());
     let mut said = String::new();
     client.stdout.take().unwrap().read_to_string(&mut said).unwrap();
@@ -60,11 +60,11 @@ fn stores(cluster: &Cluster) -> Option<Vec<(u64, u64)>> {
 enum Fill {
     /// Every block, a MiB at a time.
     Sequential,
-    /// One block in each MiB, which takes as much room.
+    /// One block in each MiB, which takes just as much space.
     Strided,
 }
 
-/// Fills a volume of so many MiB; a node is killed during each third of that. Returns the longest write.
+/// Fills a volume of this many MiB; a node is killed during each third of that. Returns the longest write.
 fn fill(
     cluster: &Cluster,
     nodes: &[&str],
@@ -91,9 +91,9 @@ fn fill(
     times.max().unwrap()
 }
 
-/// Fills stores of so many MiB to their last block, in each way, and trims them in between.
+/// Fills stores of this many MiB to their last block, in each way, and trims them in between.
 fn fill_again_and_again(mibs: u64) {
-    // With its journal, map and spare slots. A host without room for three has a zone of one.
+    // With its journal, map and spare slots. A host without space for three uses a zone of one node.
     let store = (mibs + mibs / 50 + 512) * MIB;
     let nodes = &NODES[..if Need::Space(3 * store).is_met() { 3 } else { 1 }];
     if !needs::has_all("space", &[Need::Space(store)]) {
@@ -119,7 +119,7 @@ fn fill_again_and_again(mibs: u64) {
             (is_full && is_said && status["chunks"]["stuck"] == 0).then_some(())
         });
         load.assert_content();
-        // Nobody writes, and still the room comes back.
+        // The space is reclaimed even without any writes.
         let began = Instant::now();
         load.discard(0..mibs);
         wait::until("the trimmed room to be back", WITHIN, || {
@@ -171,7 +171,7 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
         return;
     }
     let cluster = on_small_disks();
-    // More places than there is room for.
+    // More locations than there is space for.
     const WRITES: u64 = 300;
     let write = |place| format!("aio_write -q -P 5 {place}M 4k");
     let mut writer = begin(&cluster, (0..WRITES).map(write));
@@ -179,7 +179,7 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     assert_eq!(stuck["full"]["writes_wait"], true, "{stuck:#}");
     assert!(writer.try_wait().unwrap().is_none(), "it waits");
     ask(&cluster, "read -P 5 0 4k");
-    // With the flush of a client that ends.
+    // Includes the flush that a client sends when it exits.
     ask(&cluster, "write -P 6 0 4k");
     if Need::Fuse.is_met() {
         let file = fs::File::options().write(true).open(cluster.fuse_file("demo")).unwrap();
@@ -195,7 +195,7 @@ fn on_full_disks_reads_trims_and_writes_over_what_is_there_go_on() {
     ask(&cluster, &format!("read -P 5 {}M 4k", WRITES - 1));
 }
 
-/// A volume of which two chunks are written, on disks that have room for about one more.
+/// A volume of which two chunks are written, on disks that have space for about one more.
 fn nearly_full() -> Option<(Cluster, VolumeLoad)> {
     needs::has_all("space", &[Need::Root, Need::Tool("mount")]).then(|| {
         let cluster = on_small_disks();
@@ -206,8 +206,8 @@ fn nearly_full() -> Option<(Cluster, VolumeLoad)> {
     })
 }
 
-/// Writes these MiB, 256 at a time. They lie in all chunks, so that every primary sends what it may when the disks fill
-/// up, and no chunk is left without writes that wait.
+/// Writes these MiB, 256 at a time. They lie in all chunks, so that every primary is sending at its limit when the
+/// disks fill up, and every chunk has waiting writes.
 fn write_scattered(load: &VolumeLoad, mibs: impl Iterator<Item = u64>) {
     let mut ranges: Vec<_> = mibs.flat_map(|mib| load::whole(mib..mib + 1)).collect();
     ranges.sort_by_key(|range| range.start / MIB % 64);
@@ -223,7 +223,7 @@ fn reads_overwrites_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space()
         wait::until("256 writes to wait", WITHIN, || (load.in_progress() == 256).then_some(()));
         load.assert_content();
         load.write(load::whole(0..32), 4, 2);
-        // In the chunks of the writes that wait, too.
+        // Also in the chunks that have waiting writes.
         let new = load.written_mibs().into_iter().filter(|mib| *mib >= 128);
         load.write(new.flat_map(|mib| load::whole(mib..mib + 1)), 4, 2);
         load.assert_content();
@@ -247,7 +247,7 @@ fn reads_overwrites_and_trims_get_past_256_writes_of_a_mib_that_wait_for_space()
 fn a_trim_of_the_whole_volume_ends_the_writes_that_wait_for_space() {
     let Some((cluster, load)) = nearly_full() else { return };
     thread::scope(|threads| {
-        // More than the disks could take even if they were empty.
+        // More than the disks could hold even if they were empty.
         let writer = threads.spawn(|| write_scattered(&load, 128..384));
         status_once_writes_wait(&cluster);
         wait::until("the client to have all writes", WITHIN, || {

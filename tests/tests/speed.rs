@@ -1,8 +1,8 @@
 //! 4 KiB random writes and reads, by `ashlar bench` and by fio through NBD, with the CPU time of all
 //! processes per operation.
 //!
-//! Prints and judges no time: a loaded host would fail it for nothing. Figures of a debug build mean
-//! nothing either; name a release build by `ASHLAR_BIN`.
+//! Prints times but does not check them, because a loaded host would fail spuriously. Figures from a debug build are
+//! meaningless; select a release build with `ASHLAR_BIN`.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -1,8 +1,8 @@
-//! A primary that stands still for longer than every time-out, is replaced meanwhile, and wakes up (N33):
-//! asked directly, by a client with the map of before, it serves neither a read nor a write.
+//! A primary is paused for longer than every time-out, is replaced meanwhile, and resumes (N33). It must serve neither
+//! reads nor writes to a client that asks it directly with the old map.
 //!
-//! The requests lie in its sockets while it sleeps, so that it gets them before anything tells it that it
-//! was replaced; others come when it is awake.
+//! Some requests are queued in its sockets while it is paused, so it gets them before it learns that it was replaced;
+//! others arrive after it resumes.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -30,17 +30,17 @@ use bytes::{Bytes, BytesMut};
 use nix::sys::signal::Signal;
 
 const WITHIN: Duration = Duration::from_secs(60);
-/// What the sleeper is told to write: nobody may ever read it.
+/// The data sent to the paused primary; no read may ever return it.
 const NEVER: u8 = 0xee;
 
-/// The right to write the volume, and what the zone said when it gave it.
+/// The token to write the volume, and the zone's reply that granted it.
 struct Attachment {
     token: Vec<u8>,
     map: VolumeMap,
     sessions: u64,
 }
 
-/// A connection to a node, as a client's.
+/// A client connection to a node.
 struct Client {
     stream: TcpStream,
     input: BytesMut,
@@ -75,7 +75,7 @@ impl Attachment {
         ChunkConfig::try_from(&self.map.chunks[0]).unwrap()
     }
 
-    /// A new connection; nothing if the node does not admit a client now.
+    /// A new connection; `None` if the node does not admit a client now.
     fn connect(&mut self, node: NodeId) -> Option<Client> {
         let peer = self.map.nodes.iter().find(|peer| peer.node == node.0).unwrap();
         let stream = TcpStream::connect(&peer.primary_address).unwrap();
@@ -107,13 +107,13 @@ impl Client {
         while !queue.is_empty() {
             let mut slices = [IoSlice::new(&[]); 8];
             let used = queue.io_slices(&mut slices);
-            // An error says that the node has closed the connection, and so does the next read.
+            // An error means that the node has closed the connection; the next read shows that too.
             let Ok(count) = self.stream.write_vectored(&slices[..used]) else { return };
             queue.advance(count);
         }
     }
 
-    /// The next frame; nothing if the node has closed the connection.
+    /// The next frame; `None` if the node has closed the connection.
     fn receive(&mut self) -> Option<Frame> {
         let mut bytes = [0; 64 << 10];
         loop {
@@ -150,7 +150,7 @@ impl Client {
         self.send(&Frame::Message(DataMessage::Read { id, stamp, range }));
     }
 
-    /// The next answer to a request; nothing if the connection has ended.
+    /// The next answer to a request; `None` if the connection has ended.
     fn answer(&mut self) -> Option<DataMessage> {
         match self.receive() {
             None => None,
@@ -209,8 +209,8 @@ fn read(attachment: &mut Attachment, config: &mut ChunkConfig) -> u8 {
     })
 }
 
-/// A read and a write are refused, by a type that sends the client elsewhere, or the connection ends.
-/// Gives how many refusals had such a type.
+/// A read and a write are refused, with a type that redirects the client, or the connection ends. Returns how many
+/// refusals had such a type.
 fn must_refuse(client: &mut Client, asked: usize) -> usize {
     let mut refused = 0;
     for _ in 0..asked {
@@ -256,8 +256,8 @@ fn a_stopped_primary_that_wakes_up_replaced_serves_neither_a_read_nor_a_write() 
 
         cluster.signal(&former, Signal::SIGCONT);
         refusals += must_refuse(&mut old, 2);
-        // Once more, by a client that comes when it is awake, with the map of before. On a busy host its connection may
-        // end first.
+        // Once more, from a client with the old map that connects after the node has resumed. On a busy host its
+        // connection may end first.
         wait::until("the woken node to refuse both by type", WITHIN, || {
             let mut late = attachment.connect(sleeper)?;
             late.send_read(&before);

@@ -1,6 +1,6 @@
-//! Every call of every service, as a zone that runs describes them by reflection. An empty request is
-//! answered, or refused with a reason of the registry; a change without token or deadline, or behind its
-//! deadline, is never carried out; a mask that names no field is refused.
+//! Every call of every service, as a running zone describes them by reflection. An empty request is answered, or
+//! refused with a registered reason. A change without token or deadline, or past its deadline, is never carried out. A
+//! mask with an unknown field is refused.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test ends by a panic")]
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
-/// Longest that a call with an empty request may take: it needs nobody else, but a loaded host can stop the member.
+/// Time limit for a call with an empty request: it needs no other process, but a loaded host can stall the member.
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
 /// Messages as they are on the wire.
@@ -105,7 +105,7 @@ async fn described(
     (services, fields)
 }
 
-/// A field with text, or with a message: on the wire they are the same.
+/// A string or message field: on the wire they are the same.
 fn field(number: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
     prost::encoding::encode_varint(u64::from(number) << 3 | 2, &mut bytes);
@@ -123,7 +123,7 @@ struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// What a request brings that has these bytes and this deadline.
+    /// The result of a request with these bytes and this deadline.
     async fn ask(&self, message: Vec<u8>, deadline: Option<Duration>) -> Result<(), Status> {
         let mut client = tonic::client::Grpc::new(self.channel.clone());
         client.ready().await.unwrap();
@@ -150,7 +150,7 @@ impl Call<'_> {
         in_time.unwrap_or_else(|_| panic!("{}: no answer in time", self.path))
     }
 
-    /// The refusal of a request: always typed, always in words.
+    /// The refusal of a request: always typed, always with a message.
     async fn refusal(&self, message: Vec<u8>, deadline: Option<Duration>) -> ApiError {
         let status = self.ask(message, deadline).await.unwrap_err();
         self.typed(&status)
@@ -163,7 +163,7 @@ impl Call<'_> {
         error
     }
 
-    /// Asks as callers do that forget something; gives how many rules applied.
+    /// Sends requests that each omit something; returns how many rules applied.
     async fn break_rules(&self) -> usize {
         let in_time = Some(ANSWER_WITHIN);
         let mut applied = 0;
@@ -180,7 +180,7 @@ impl Call<'_> {
             let token = field(*token, b"surface");
             let without_deadline = self.refusal(token.clone(), None).await;
             assert_eq!(names(without_deadline).as_deref(), Some("grpc-timeout"), "{}", self.path);
-            // Its own side may notice first, which has no reasons.
+            // The client side may notice the timeout first, and gives no typed reason.
             let late = self.ask(token, Some(Duration::ZERO)).await.unwrap_err();
             let is_late = matches!(late.code(), Code::DeadlineExceeded | Code::Cancelled);
             assert!(is_late, "{}: {late:?}", self.path);

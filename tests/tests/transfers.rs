@@ -1,6 +1,5 @@
-//! `ashlar volume export` and `import` on a zone of real processes: the same content back, holes kept,
-//! killed and gone on with, and everything that must not be gone on with; and volumes that are written
-//! meanwhile.
+//! `ashlar volume export` and `import` on a zone of real processes: round trips, preserved holes, resuming after a
+//! kill, transfers that must not be resumed, and volumes that are written meanwhile.
 #![allow(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -26,13 +25,13 @@ use nix::unistd::Pid;
 use serde_json::Value;
 
 const MIB: u64 = 1 << 20;
-/// Content of the transfers that are killed: so many pieces of 4 MiB.
+/// Content of the transfers that are killed: this many pieces of 4 MiB.
 const KILLED_BYTES: u64 = 96 * MIB;
 const PIECES: usize = 24;
-/// How often such a transfer is begun at most.
+/// Maximum number of attempts at such a transfer.
 const BEGUN_MAX: usize = 10;
 
-/// A content that looks random and is the same every time.
+/// Deterministic pseudo-random content.
 fn noise(len: u64, seed: u64) -> Vec<u8> {
     let mut state = seed | 1;
     let words = (0..len / 8).flat_map(|_| {
@@ -62,8 +61,8 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-/// Starts a transfer, and kills it once it has noted so many of its [`PIECES`]. One that has come further before this
-/// thread could look is left to its end, undone, and begun again.
+/// Starts a transfer, and kills it once it has recorded this many of its [`PIECES`]. If it gets further before this
+/// thread can check, it is left to finish, undone, and started again.
 fn kill_midway(
     cluster: &Cluster,
     arguments: &[&str],
@@ -83,7 +82,7 @@ fn kill_midway(
             if let Some(status) = child.try_wait().unwrap() {
                 return Some(Some(status));
             }
-            // It does not go on while its notes are read.
+            // Pause it while its state file is read.
             kill(process, Signal::SIGSTOP).unwrap();
             let noted = fs::read_to_string(notes).unwrap_or_default();
             if (pieces..PIECES).contains(&noted.matches("\"piece\"").count()) {
@@ -234,7 +233,7 @@ fn a_killed_export_goes_on_from_what_is_right_and_not_after_a_stranger() {
         let export = ["volume", "export", "one", text(&file), "--form", form];
         let notes = scene.path(&format!("{name}.ashlar-export"));
         kill_midway(cluster, &export, &notes, 4, || fs::remove_file(&file).unwrap());
-        // The second piece is damaged: all from there on is done again.
+        // The second piece is damaged: everything from there on is transferred again.
         let damaged = File::options().write(true).open(&file).unwrap();
         damaged.write_all_at(b"damaged by hand", 6 * MIB).unwrap();
         let done = json(cluster, &export);
@@ -255,7 +254,7 @@ fn a_killed_export_goes_on_from_what_is_right_and_not_after_a_stranger() {
     cluster.must(&["volume", "export", "two", text(&two)]);
     assert!(fs::read(&two).unwrap() == content, "the content is another one");
 
-    // Somebody else between two runs may have written.
+    // Another client may have written between two runs.
     let file = scene.path("late");
     let export = ["volume", "export", "one", text(&file)];
     let notes = scene.path("late.ashlar-export");
@@ -284,7 +283,7 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     refused(&["volume", "export", "one", text(&there)], 4, "already exists");
     assert_eq!(fs::read(&there).unwrap(), b"not to be lost");
     let new = scene.path("new");
-    // To a host that has no such attachment it is attached elsewhere.
+    // For a host without this attachment, the volume is attached elsewhere.
     let elsewhere = ["volume", "export", "demo", text(&new), "--state", text(scene.folder.path())];
     refused(&elsewhere, 4, "on that host, as the user that attached it: ashlar volume export demo");
     assert!(!new.exists(), "an empty file looks like a backup");
@@ -308,7 +307,7 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     refused(&["volume", "show", "w"], 3, "");
     cluster.must(&[&import[..], &["--raw"]].concat());
 
-    // The way that a refusal names works: the notes of the deleted volume are in nobody's way.
+    // The remedy in the refusal works: the deleted volume's state file does not interfere.
     let packed = scene.path("one.zst");
     cluster.must(&["volume", "export", "one", text(&packed)]);
     let import = ["volume", "import", text(&packed), "--name", "u", "--size"];
@@ -316,7 +315,7 @@ fn what_cannot_be_transferred_is_refused_and_nothing_stays_attached() {
     cluster.must(&["volume", "delete", "u"]);
     cluster.must(&[&import[..], &["16MiB"]].concat());
 
-    // No room for the first piece.
+    // No space for the first piece.
     let (source, full) = (scene.path("noise"), scene.path("full.zst"));
     fs::write(&source, noise(8 * MIB, 6)).unwrap();
     cluster.must(&["volume", "import", text(&source), "--name", "noise"]);
@@ -377,7 +376,7 @@ impl Counting {
         Self { stop, count, thread }
     }
 
-    /// Waits until the writer has gone on; returns how far it is.
+    /// Waits until the writer has made progress; returns its position.
     fn next(&self) -> u64 {
         let before = self.count.load(Ordering::Acquire);
         wait::until("writes to go on", Duration::from_secs(60), || {
@@ -432,7 +431,7 @@ fn a_volume_that_is_written_is_exported_as_it_was_at_one_moment() {
     let mut pipe = pipe.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut exported = vec![0];
     pipe.stdout.as_mut().unwrap().read_exact(&mut exported).unwrap();
-    // It stands still as long as nobody reads more, and writes do not wait for that.
+    // The export stalls while its pipe is not read, but writes do not wait for it.
     writer.next();
     let piped = pipe.wait_with_output().unwrap();
     assert!(piped.status.success(), "{}", String::from_utf8_lossy(&piped.stderr));

@@ -14,13 +14,13 @@ use std::time::{Duration, Instant};
 use ashlar_tests::cluster::Cluster;
 use ashlar_tests::{binary, needs};
 
-/// How long a step may take to come out as the page has it.
+/// How long a step may take to produce the output on the page.
 const SETTLED_WITHIN: Duration = Duration::from_secs(60);
-/// Commands that only read. On a loaded machine a node, or a whole zone, is silent for a moment, and they say so.
+/// Commands that only read. On a loaded machine a node, or a whole zone, is silent for a moment, and they report that.
 const READS: [&str; 3] = ["ashlar health", "ashlar zone list", "ashlar volume status"];
 /// The exit code of a command whose zone did not answer: it may be repeated.
 const UNAVAILABLE: i32 = 6;
-/// Commands give up after ten seconds, which people wait for; a loaded machine may need more.
+/// Commands time out after ten seconds, which suits people; a loaded machine may need more.
 const PATIENT: &str = "ashlar() { command ashlar --timeout 60 \"$@\"; }";
 
 /// A command of the page, and the lines below it.
@@ -91,7 +91,7 @@ fn what_the_page_may_leave_open_is_all_that_may_differ() {
     assert_eq!(steps(page), [step("one", &["says"]), step("two", &[])]);
 }
 
-/// What is wrong with a step, and whether it may come out right if it is made again.
+/// What is wrong with a step, and whether a retry may succeed.
 struct Wrong {
     what: String,
     may_settle: bool,
@@ -139,7 +139,7 @@ fn the_tutorial_is_true_word_by_word() {
     assert!(steps.len() > 20, "the page has {} commands", steps.len());
     let mut cluster = Cluster::start_region(&["--no-mount"]);
     cluster.wait_whole(Duration::from_secs(60));
-    // In the cluster's folder, so that what a failure leaves mounted is taken off with it.
+    // In the cluster's folder, so that mounts left by a failure are removed with the cluster.
     let folder = cluster.folder().join("tutorial");
     fs::create_dir(&folder).unwrap();
     for step in &steps {

@@ -1,4 +1,4 @@
-//! `--watch` as people use it: it goes on after the leader was killed, and ends without a word.
+//! `--watch` as people use it: it continues after the leader is killed, and exits silently.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test ends by a panic")]
 
 use std::io::{BufRead, BufReader, Read};
@@ -12,7 +12,7 @@ use ashlar_tests::{binary, wait};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-/// How long a change may take to be printed on a busy machine, an election among it.
+/// How long a change may take to be printed on a busy machine, including an election.
 const PRINTED_WITHIN: Duration = Duration::from_secs(60);
 
 /// A command that watches, and the lines that it prints.
@@ -23,7 +23,7 @@ struct Watch {
 
 impl Watch {
     fn start(cluster: &Cluster, arguments: &[&str]) -> Self {
-        // A shell that runs the tests in its background has them, and all that they start, ignore Ctrl-C.
+        // A shell that runs the tests in the background makes them and their children ignore Ctrl-C.
         let mut child = Command::new("env")
             .arg("--default-signal=INT")
             .arg(binary::ashlar())
@@ -61,14 +61,14 @@ impl Watch {
         }
     }
 
-    /// How it ended, and what it said about that.
+    /// Its exit status and final message.
     fn ended(mut self) -> (std::process::ExitStatus, String) {
         let status =
             wait::until("the watch to end", PRINTED_WITHIN, || self.child.try_wait().unwrap());
         (status, self.said())
     }
 
-    /// All that it said beside its lines, once it has ended.
+    /// Everything it printed apart from its lines, once it has exited.
     fn said(&mut self) -> String {
         let mut said = String::new();
         self.child.stderr.take().unwrap().read_to_string(&mut said).unwrap();
@@ -83,8 +83,8 @@ impl Drop for Watch {
     }
 }
 
-/// A node dies and comes back, and both are told. A leader that is elected when it is back has never missed it and says
-/// nothing: then the node dies once more.
+/// A node dies and returns, and both events are reported. A leader elected after the return never missed the node and
+/// reports nothing; then the node is killed again.
 fn tell_of_a_node(cluster: &Cluster, events: &mut Watch) {
     let is_told = (0..3).any(|_| {
         cluster.must(&["dev", "kill", "node-3"]);
@@ -123,7 +123,7 @@ fn a_watch_goes_on_after_its_leader_was_killed_and_ends_without_a_word() {
     kill(Pid::from_raw(volumes.child.id().try_into().unwrap()), Signal::SIGINT).unwrap();
     let (status, said) = volumes.ended();
     assert_eq!((status.signal(), said.as_str()), (Some(Signal::SIGINT as i32), ""));
-    // Nobody reads any more: it need not have anything to say to notice.
+    // The reader is gone: the command must notice that even with nothing to print.
     let mut nodes = Command::new(binary::ashlar())
         .args(["node", "list", "--watch"])
         .env("ASHLAR_DEV_DIR", cluster.folder())

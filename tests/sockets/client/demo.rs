@@ -1,4 +1,4 @@
-//! The zone as tests of the client use it: one member, three nodes, and the volume `demo` with chunks of 1 MiB.
+//! The zone for client tests: one member, three nodes, and the volume `demo` with chunks of 1 MiB.
 
 use crate::wait::{awaited, until};
 use crate::zone::Zone;
@@ -10,12 +10,12 @@ use std::time::Duration;
 
 const NODES: u32 = 3;
 
-/// The shortest time limit that a zone gives a volume.
+/// The shortest request timeout that a zone allows for a volume.
 pub(super) const ERROR_AFTER_MIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Demo {
     zone: Zone,
-    /// Where nothing listens.
+    /// An address where nothing listens.
     nobody: String,
 }
 
@@ -38,12 +38,12 @@ impl Demo {
         Self::with_error_after(size_bytes, Duration::ZERO).await
     }
 
-    /// Requests of the volume fail after so long; zero: they wait.
+    /// Timeout of the volume's requests; zero means that they wait.
     pub(super) async fn with_error_after(size_bytes: u64, time: Duration) -> Self {
         Self::create(Zone::prepare("a", 1), size_bytes, time).await
     }
 
-    /// For a test that looks at what comes to the nodes.
+    /// For tests that inspect what the nodes receive.
     pub(super) async fn on_scripted_nodes(size_bytes: u64) -> Self {
         Self::create(Zone::prepare("a", 1).with_scripted_nodes(), size_bytes, Duration::ZERO).await
     }
@@ -65,7 +65,7 @@ impl Demo {
     }
 
     pub(super) fn endpoints(&self) -> Vec<String> {
-        // Every call must find its way to the second one.
+        // The first address is dead, so every call must fall back to the second.
         vec![self.nobody.clone(), self.address(1)]
     }
 
@@ -89,8 +89,8 @@ impl Demo {
         (1..=NODES).for_each(|node| self.start_node(node));
     }
 
-    /// From now on clients have no control plane, while nodes have a scripted one: they alone hear of an election.
-    /// Gives the primary of the first chunk, and the configurations.
+    /// From now on clients have no control plane and nodes have a scripted one, so only nodes learn of an election.
+    /// Returns the first chunk's primary, and the configurations.
     pub(super) async fn hand_nodes_to_a_script(&mut self) -> (u32, Vec<ChunkConfig>) {
         let chunks = self.map().await.chunks;
         let configs: Vec<ChunkConfig> = chunks.iter().map(|c| c.try_into().unwrap()).collect();
@@ -102,7 +102,7 @@ impl Demo {
         (configs[0].primary.node.0, configs)
     }
 
-    /// All chunks do without a node; those that it led get another primary.
+    /// Removes a node from all chunks; the chunks that it led get another primary.
     pub(super) fn elect_away_from(&self, node: u32, configs: Vec<ChunkConfig>) {
         for mut config in configs {
             let Some(at) = config.in_sync.iter().position(|r| r.node.0 == node) else { continue };

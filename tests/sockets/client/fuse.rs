@@ -1,4 +1,4 @@
-//! The FUSE file as programs see it, and a file system over it by a loop device.
+//! The FUSE file as programs see it, and a file system on it through a loop device.
 
 use super::support::{Server, have, noise, run, unmount};
 use crate::apart::in_turn_to_mount;
@@ -76,7 +76,7 @@ fn fio_verifies_the_file_with_direct_io_at_depth_32() {
     unmount(mounted);
 }
 
-/// A device that takes requests and never says what became of them, and where they arrive.
+/// Returns a device that accepts requests but never completes them, and the queue where they arrive.
 fn silent(size_bytes: u64) -> (BlockDevice, mpsc::Receiver<Submission>) {
     let (queue, submissions) = mpsc::channel(8);
     let info = DeviceInfo { name: "demo".to_owned(), id: String::new(), read_only: false };
@@ -111,7 +111,7 @@ fn what_one_server_of_a_file_did_not_answer_the_next_is_asked() {
     let lost = submissions.blocking_recv().unwrap();
     let connection = mounted.connection().unwrap();
     assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
-    // As a volume does that is closed with requests in progress.
+    // Fail them, as a volume does when it is closed with requests in progress.
     let closed = |command: &Command| Completion { tag: command.tag, result: Err(IoError::Closed) };
     lost.sink.complete(&mut lost.commands.iter().map(closed).collect());
     let early = outcome.recv_timeout(Duration::from_millis(50));

@@ -1,4 +1,4 @@
-//! The client: its library and daemon on a zone, and its exports and mounts on a device in memory.
+//! The client: its library and daemon on a zone, and its exports and mounts on an in-memory device.
 
 mod demo;
 mod fuse;

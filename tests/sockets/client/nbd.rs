@@ -1,5 +1,5 @@
-//! The NBD export as real clients see it: nbdinfo, nbdcopy, nbdkit, qemu-img, qemu-io, fio, nbdfuse; many
-//! volumes at one address; and what it does with clients that send garbage.
+//! The NBD export as real clients see it: nbdinfo, nbdcopy, nbdkit, qemu-img, qemu-io, fio, nbdfuse; many volumes at
+//! one address; and how it handles clients that send garbage.
 
 use super::support::{Server, have, noise, output, run, wait_for};
 use crate::apart::in_turn_to_mount;
@@ -220,7 +220,7 @@ fn one_address_serves_many_volumes_by_name_and_id() {
     run(Command::new("qemu-io").args(write).arg(at("one")));
     assert!(!output(Command::new("qemu-io").args(write).arg(at("two"))).status.success());
     run(Command::new("qemu-io").args(["-f", "raw", "-c", "read -P 5 0 1M"]).arg(one.uri()));
-    // Nobody is chosen by silence, and who does not run is named.
+    // There is no default export, and the error names a volume whose daemon is not running.
     assert!(!output(Command::new("nbdinfo").arg(at(""))).status.success());
     two.stop();
     let refused = output(Command::new("qemu-io").args(["-r", "-f", "raw"]).arg(at("two")));
@@ -330,7 +330,7 @@ fn garbage_and_huge_lengths_close_only_their_own_connection() {
         drop(stream.read_to_end(&mut rest));
         assert!(rest.len() < 4096, "only the greeting, perhaps replies");
     }
-    // A whole handshake, then a write of 4 GiB.
+    // A complete handshake, then a write of 4 GiB.
     let mut stream = UnixStream::connect(server.socket()).unwrap();
     let mut start = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x04demo".to_vec();
     start.extend_from_slice(
@@ -376,7 +376,7 @@ fn at_one_address_for_many_volumes_each_has_64_clients() {
     connected(b"else");
 }
 
-/// Chooses the export `demo` by GO, which can be answered with an error.
+/// Selects the export `demo` with GO, which allows an error reply.
 fn assert_told_the_limit(mut client: impl Read + Write) {
     client.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x07\0\0\0\x0a\0\0\0\x04demo\0\0").unwrap();
     let mut head = [0; 18 + 20];

@@ -1,4 +1,4 @@
-//! A device in memory behind the same queue as a volume, and helpers for tests with real tools.
+//! An in-memory device behind the same queue as a volume, and helpers for tests with real tools.
 
 use crate::wait::{PATIENCE, Watchdog, until};
 use ashlar_client::device::{
@@ -17,14 +17,14 @@ use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 
 const BLOCK: u64 = 4096;
-/// Interval of tries to unmount.
+/// Interval between unmount attempts.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// A server in a thread of its own: an in-memory device and what exports it.
+/// A server on its own thread: an in-memory device and its exports.
 pub(crate) struct Server {
     pub(crate) device: BlockDevice,
     pub(crate) dir: tempfile::TempDir,
-    /// Where it listens beside its socket file.
+    /// The address it listens on in addition to its socket file.
     pub(crate) address: SocketAddr,
     stop: CancellationToken,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -179,7 +179,7 @@ impl Memory {
     }
 }
 
-/// Waits for a condition, bounded.
+/// Waits for a condition, with a time limit.
 pub(crate) fn wait_for(what: &str, condition: impl Fn() -> bool) {
     until(what, || condition().then_some(()));
 }
@@ -197,7 +197,7 @@ pub(crate) fn unmount(mut mounted: FuseFile) {
     }
 }
 
-/// Whether the tools and rights are here. If not: SKIP with the reason, or failure in CI.
+/// Whether the tools and privileges are available. If not, prints SKIP with the reason, or fails in CI.
 pub(crate) fn have(needs: &[&str]) -> bool {
     for need in needs {
         let there = match *need {
@@ -220,7 +220,7 @@ fn nix_is_root() -> bool {
     std::fs::metadata("/proc/self").is_ok_and(|m| std::os::unix::fs::MetadataExt::uid(&m) == 0)
 }
 
-/// Runs a tool to its end, which must be good; gives what it printed.
+/// Runs a tool that must succeed; returns its output.
 pub(crate) fn run(command: &mut Command) -> String {
     let output = output(command);
     assert!(
@@ -233,12 +233,12 @@ pub(crate) fn run(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a tool to its end.
+/// Runs a tool to completion.
 pub(crate) fn output(command: &mut Command) -> Output {
     command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"))
 }
 
-/// Bytes that look random, the same for the same seed.
+/// Pseudo-random bytes, determined by the seed.
 pub(crate) fn noise(seed: u64, len: usize) -> Vec<u8> {
     let mut state = seed | 1;
     let mut bytes = Vec::with_capacity(len + 8);

@@ -1,4 +1,4 @@
-//! Members come and go over real gRPC: joining, refusal by name, losses that are told.
+//! Membership changes over real gRPC: joining, typed refusals, and reporting of lost state.
 
 use crate::wait::repeat_while;
 use crate::zone::{Zone, reason};
@@ -23,7 +23,7 @@ fn remove(member: u64) -> v1::RemoveMemberRequest {
     }
 }
 
-/// Adds a member at a new address; gives its configuration.
+/// Adds a member at a new address; returns its configuration.
 async fn added(zone: &mut Zone, through: u64) -> MemberSettings {
     let address = zone.new_address();
     let added = zone.cluster(through).add_member(add(&address)).await.unwrap().into_inner();
@@ -48,7 +48,7 @@ async fn until_it_votes(zone: &Zone, id: u64) {
     .await;
 }
 
-/// Removes a member. On a busy host nobody may lead for longer than a call takes.
+/// Removes a member. On a busy host the zone may be without a leader for longer than a call's deadline.
 async fn removed(
     zone: &Zone,
     through: u64,
@@ -71,7 +71,7 @@ async fn every_member_is_replaced_and_those_that_are_removed_say_so_and_end() {
         let id = config.member;
         zone.run(config);
         until_it_votes(&zone, id).await;
-        // Through any member, also the one that goes, also the leader.
+        // Works through any member, including the departing one and the leader.
         removed(&zone, id, remove(old)).await;
         let ended = zone.ended(old).await;
         let text = ended.unwrap_err().to_string();
@@ -84,7 +84,7 @@ async fn every_member_is_replaced_and_those_that_are_removed_say_so_and_end() {
     .await;
     let status = zone.status().await;
     assert!(status.members.len() == 3 && status.members.iter().all(|m| m.id > 100));
-    // One that comes back is refused by name.
+    // A removed member that returns is refused with a typed reason.
     let again = MemberSettings { bootstrap: false, ..zone.member_settings(1) };
     let old = again.member;
     zone.run(again);
@@ -104,7 +104,7 @@ async fn an_added_member_starts_again_on_its_folder_and_never_without_it() {
     until_it_votes(&zone, id).await;
     zone.stop_member(id).await;
 
-    // Its log alone is gone: it knows that it has run.
+    // Only its log is gone: the member itself knows that it has run before.
     std::fs::remove_dir_all(log_of(&config)).unwrap();
     zone.run(config.clone());
     let text = zone.ended(id).await.unwrap_err().to_string();
@@ -114,14 +114,14 @@ async fn an_added_member_starts_again_on_its_folder_and_never_without_it() {
         shown.is_some_and(|m| m.forgetful.contains("must not vote") && !m.remedy.is_empty())
     })
     .await;
-    // All of its folder is gone: the zone knows.
+    // Its whole folder is gone: the zone knows that it has run before.
     std::fs::remove_dir_all(&config.data_dir).unwrap();
     zone.run(config.clone());
     match zone.ended(id).await {
         Err(ServerError::Refused(error)) => assert_eq!(error.reason, Reason::MemberRanBefore),
         other => panic!("{other:?}"),
     }
-    // Under a number that nobody was given.
+    // A member number that was never assigned.
     let nobody = MemberSettings { member: 9_999, data_dir: zone.folder(9_999), ..config };
     zone.run(nobody);
     match zone.ended(9_999).await {
@@ -142,7 +142,7 @@ async fn removal_at_risk_is_refused_by_name_and_dry_runs_change_nothing() {
         status.members.iter().any(|member| member.id == away && !member.reachable)
     })
     .await;
-    // It might be back in a moment, and a new leader gives it as long again.
+    // The member might return shortly, and a new leader restarts that grace period.
     let call = async || zone.cluster(there).remove_member(remove(there)).await;
     assert_eq!(reason(repeat_while(Reason::NoQuorum, call).await), Reason::QuorumAtRisk);
     let dry = v1::RemoveMemberRequest { dry_run: true, ..remove(away) };
@@ -177,8 +177,7 @@ async fn a_node_is_removed_only_if_every_member_says_that_it_knows_the_call() {
         status.members.iter().any(|member| member.id == away && member.reachable)
     })
     .await;
-    // The second call is a repetition of the first one. A member that stands still for a second does
-    // not answer either.
+    // The second call is a retry of the first. A member that stalls for a second does not answer either.
     for _ in 0..2 {
         let call = async || zone.cluster(there).remove_node(removal.clone()).await;
         let removed = repeat_while(Reason::UnsupportedVersion, call).await.unwrap().into_inner();

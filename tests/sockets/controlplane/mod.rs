@@ -50,7 +50,7 @@ fn named(volume: &str) -> v1::GetVolumeRequest {
 async fn a_volume_lives_from_creation_to_erasure_through_any_member() {
     let mut zone = Zone::start(3, 4).await;
     for member in 1..=3 {
-        // A leader that was just elected places volumes on the nodes that it has heard.
+        // A newly elected leader places volumes only on nodes that it has heard from.
         zone.until_up(4).await;
         let name = format!("v{member}");
         let made = zone.volumes(member).create_volume(create(&name, &name)).await.unwrap();
@@ -107,7 +107,7 @@ async fn a_token_answers_again_and_refuses_another_request() {
     let other = zone.volumes(1).attach_volume(attach("v", "c", false, "t")).await;
     assert_eq!(reason(other), Reason::IdempotentParameterMismatch);
     let one = zone.volumes(1).attach_volume(attach("v", "c", false, "u")).await.unwrap();
-    // The client died before the answer came, and asks again as another process.
+    // The client died before the reply arrived, and retries from a new process.
     let two = zone.volumes(1).attach_volume(attach("v", "c again", true, "u")).await.unwrap();
     let generation = |reply: tonic::Response<v1::AttachVolumeResponse>| {
         reply.into_inner().map.unwrap().generation
@@ -137,7 +137,7 @@ async fn bad_input_gets_a_typed_error_that_names_the_field() {
             "chunk_bytes",
         ),
         (
-            // Nothing else is wrong with it.
+            // Otherwise the request is valid.
             v1::CreateVolumeRequest { chunk_bytes: 32 << 20, ..good.clone() },
             Reason::InvalidParameter,
             "chunk_bytes",
@@ -230,7 +230,7 @@ async fn the_zone_outlives_its_leader_and_a_restart_of_all() {
     let other = (1..=3).find(|id| *id != leader).unwrap();
     zone.volumes(other).create_volume(create("after", "l")).await.unwrap();
     zone.start_member(leader);
-    // Through the member that was away: it forwards, or caught up.
+    // Call through the member that was down: it either forwards the call or has caught up.
     zone.available_through(leader, "after").await;
     for id in 1..=3 {
         zone.stop_member(id).await;
@@ -263,7 +263,7 @@ async fn a_member_that_was_away_for_long_takes_over_a_snapshot() {
         member.reachable && member.matched_index >= status.applied_index
     })
     .await;
-    // And starts again from what it took over.
+    // It also restarts from the state that it received.
     zone.stop_member(away).await;
     zone.start_member(away);
     zone.available_through(away, "v29").await;
@@ -275,7 +275,7 @@ async fn a_node_whose_ports_refuse_loses_its_primaries_within_a_second() {
     is_quick(Duration::from_secs(3), primaries_after_a_death).await;
 }
 
-/// How long a node whose process has ended has primaries, in a zone of its own.
+/// Measures how long a node keeps its primaries after its process has ended, in a separate zone.
 async fn primaries_after_a_death() -> Duration {
     let mut zone = Zone::start(3, 4).await;
     zone.volumes(1).create_volume(create("v", "t")).await.unwrap();
@@ -309,7 +309,7 @@ async fn an_attachment_s_token_is_renewed_for_its_bearer_and_for_nobody_after_it
         ..Default::default()
     };
     let renewed = zone.volumes(2).get_volume_map(renew(&first)).await.unwrap().into_inner().token;
-    // All but the expiry, which is behind everything else that is signed, stays.
+    // Everything is unchanged except the expiry, which is the last signed field.
     let said = first.len() - 64 - 8;
     assert_eq!(renewed[..said], first[..said]);
     let mut forged = first.clone();
@@ -322,8 +322,8 @@ async fn an_attachment_s_token_is_renewed_for_its_bearer_and_for_nobody_after_it
     zone.stop().await;
 }
 
-/// What an attachment that waits until its deadline is told. On a busy host that may come before the answer, or before
-/// the attachment is made: then the same call is made again.
+/// The error that an attach call gets when it waits until its deadline. On a busy host the deadline may pass before the
+/// reply, or before the attachment exists; then the call is retried.
 async fn told_at_the_deadline(zone: &Zone, request: v1::AttachVolumeRequest) -> ApiError {
     awaited("an attachment that waits for nodes", async || {
         let mut request = tonic::Request::new(request.clone());
@@ -347,7 +347,7 @@ async fn an_attachment_that_nobody_adopts_says_on_whom_it_waits() {
     assert_eq!(error.reason, Reason::AdoptionPending);
     assert!(error.metadata["blocked_on"].contains("node-2"), "{error:?}");
     let waits = |volume: v1::Volume| volume.attachment.unwrap().waits;
-    // A leader that has stood still judges nothing for a moment.
+    // After a stall, a leader makes no decisions for a moment.
     let shown = awaited("the volume says so as well", async || {
         let shown = zone.volumes(1).get_volume(named("v")).await.unwrap().into_inner();
         waits(shown.volume.unwrap()).filter(|waits| waits.since_millis >= 1_000)
@@ -378,7 +378,7 @@ async fn an_operators_word_that_the_client_before_is_fenced_ends_the_wait() {
     zone.script().hush(true);
     let told = told_at_the_deadline(&zone, attach("v", "next", true, "b")).await;
     assert_eq!(told.reason, Reason::AdoptionPending);
-    // The same call again, with the word: by nobody it is none.
+    // Repeat the call with the fencing statement, which is invalid without an operator's name.
     let stated = |operator: &str| v1::AttachVolumeRequest {
         old_client_fenced: true,
         operator: operator.into(),
@@ -390,7 +390,7 @@ async fn an_operators_word_that_the_client_before_is_fenced_ends_the_wait() {
     let shown = zone.volumes(2).get_volume(named("v")).await.unwrap().into_inner();
     let attachment = shown.volume.unwrap().attachment.unwrap();
     assert_eq!((attachment.waits, attachment.old_client_fenced_by.as_str()), (None, "ada"));
-    // It was about that attachment: the next one waits again, unless it is said again.
+    // The statement covered only that attachment: the next one waits, unless the statement is repeated.
     let told = told_at_the_deadline(&zone, attach("v", "third", true, "c")).await;
     assert_eq!(told.reason, Reason::AdoptionPending);
     let anew = v1::AttachVolumeRequest {
@@ -429,7 +429,7 @@ async fn nodes_that_introduce_themselves_wrongly_are_told_why() {
         ),
         (taken.clone(), Reason::NodeIdTaken),
     ] {
-        // Another member may begin to lead at any time.
+        // Another member may become leader at any time.
         let told = awaited("a refusal by the leader", async || {
             let leader = zone.status().await.leader;
             let told = zone.refusal_of(leader, registration.clone()).await.reason;
@@ -448,7 +448,7 @@ async fn nodes_that_introduce_themselves_wrongly_are_told_why() {
     .await;
     assert_eq!(redirect.reason, Reason::NotLeader);
     assert_eq!(redirect.metadata["leader_address"], zone.address(leader));
-    // What a node must not say first is refused too.
+    // An invalid first message from a node is refused too.
     assert!(NodeMessage::try_from(&v1::NodeUp { message: None }).is_err());
     zone.stop().await;
 }
@@ -468,7 +468,7 @@ async fn health_reflection_and_unknown_services_answer() {
         .map(|service| format!("ashlar.v1.{service}Service"));
     for service in services.iter().cloned().chain([String::new()]) {
         let asked = HealthCheckRequest { service: service.clone() };
-        // The member may have been elected this moment.
+        // The member may have just been elected.
         let told = HealthClient::new(channel.clone()).watch(asked).await.unwrap();
         let serves = async {
             let mut told = told.into_inner();

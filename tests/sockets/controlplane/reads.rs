@@ -1,4 +1,4 @@
-//! How new answers are, and watches, over real gRPC.
+//! Freshness of replies, and watches, over real gRPC.
 
 use super::{create, delete, named};
 use crate::wait::awaited;
@@ -24,7 +24,7 @@ async fn a_stale_read_needs_no_majority_and_says_how_old_it_may_be() {
     let sure = zone.volumes(2).get_volume(named("v")).await.unwrap().into_inner().revision.unwrap();
     assert!(sure.index >= made.index && made.index > 0, "{made:?} {sure:?}");
     assert_eq!((sure.zone.as_str(), sure.behind_millis), ("a", None));
-    // The majority that has the volume may be the other two.
+    // The majority that has committed the volume may be the other two members.
     awaited("the volume at member 3", async || {
         let old = zone.volumes(3).get_volume(stale("v")).await.ok()?.into_inner();
         old.revision.filter(|revision| revision.index >= made.index)
@@ -37,8 +37,8 @@ async fn a_stale_read_needs_no_majority_and_says_how_old_it_may_be() {
         let mut asked = Request::new(named("v"));
         asked.set_timeout(Duration::from_secs(2));
         let status = zone.volumes(3).get_volume(asked).await.unwrap_err();
-        // It first has to notice that the leader is gone; or its own majority, if it led. An answer
-        // that comes too late names none.
+        // The member first has to notice that the leader is gone, or that it has lost its majority if it was the
+        // leader. A reply that comes too late gives no reason.
         let why = ApiError::from_status(&status)?.reason;
         (!matches!(why, Reason::DeadlineExceeded | Reason::NotLeader)).then_some(why)
     })
@@ -48,7 +48,7 @@ async fn a_stale_read_needs_no_majority_and_says_how_old_it_may_be() {
     let revision = old.revision.unwrap();
     assert_eq!(old.volume.unwrap().name, "v");
     assert!(revision.index >= made.index && revision.behind_millis.is_some(), "{revision:?}");
-    // Only a leader sees how chunks are.
+    // Only a leader knows the state of chunks.
     let list = v1::ListVolumesRequest {
         filter: "chunks=stuck".into(),
         consistency: v1::Consistency::Stale.into(),
@@ -92,7 +92,7 @@ async fn watch(zone: &Zone, member: u64, from: u64) -> Streaming<v1::WatchVolume
     zone.volumes(member).watch_volumes(request).await.unwrap().into_inner()
 }
 
-/// Reads until `wanted` holds; gives the revision that it was told with.
+/// Reads until `wanted` holds; returns the revision of that message.
 async fn until(
     news: &mut Streaming<v1::WatchVolumesResponse>,
     mut wanted: impl FnMut(&v1::WatchVolumesResponse) -> bool,
@@ -151,7 +151,7 @@ async fn a_watch_from_a_forgotten_revision_is_refused_by_name() {
     let mut zone = Zone::start(1, 3).await;
     zone.volumes(1).create_volume(create("v", "t")).await.unwrap();
     zone.available("v").await;
-    // What was deleted before it started it does not remember.
+    // A member does not remember deletions from before its start.
     zone.stop_member(1).await;
     zone.start_member(1);
     zone.status().await;

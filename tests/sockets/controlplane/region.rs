@@ -1,4 +1,4 @@
-//! Several zones, one member each: any of them answers for all, and none needs another one.
+//! Several zones, one member each: any of them answers for all, and none depends on another.
 
 use super::{attach, create, delete, named};
 use crate::wait::{awaited, is_quick, repeat_while};
@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tonic::{Request, Response, Status};
 
-/// An answer that waited for nobody takes less: far below the second that a zone is waited for.
+/// Bound for a reply that waited for no zone: far below the one-second timeout for a zone.
 const AT_ONCE: Duration = Duration::from_millis(700);
 
 fn in_zone(zone: &str, name: &str) -> v1::CreateVolumeRequest {
@@ -23,7 +23,7 @@ fn page(size: u32, token: &str) -> v1::ListVolumesRequest {
     v1::ListVolumesRequest { page_size: size, page_token: token.into(), ..Default::default() }
 }
 
-/// A call with a deadline, as every client of ours sends it.
+/// A call with a deadline, as all our clients send.
 fn within<T>(seconds: u64, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(Duration::from_secs(seconds));
@@ -39,7 +39,7 @@ async fn make(through: &Zone, zone: &str, name: &str) -> String {
     made.into_inner().volume.unwrap().id
 }
 
-/// The answer of a call that needs every zone. One that stands still for a second is left out.
+/// The reply to a call that needs every zone. A zone that stalls for a second is left out.
 async fn of_all<T>(
     call: impl AsyncFn() -> Result<Response<T>, Status>,
 ) -> Result<Response<T>, Status> {
@@ -71,7 +71,7 @@ async fn volumes_of_every_zone_are_reached_through_any_member() {
     b.available("vb").await;
     assert_eq!(b.status().await.volumes.len(), 1, "it is in its zone and in no other");
 
-    // A call that changes something and could be repeated elsewhere names its zone.
+    // A mutating call that could be retried elsewhere specifies its zone.
     let unnamed = a.volumes(1).create_volume(create("v", "t")).await;
     assert_eq!(reason(unnamed), Reason::InvalidParameter);
     assert_eq!(reason(a.volumes(1).create_volume(in_zone("x", "v")).await), Reason::UnknownZone);
@@ -100,7 +100,7 @@ async fn volumes_of_every_zone_are_reached_through_any_member() {
     assert!(here.abs_diff(known.now_unix_millis.into()) < 60_000, "{known:?}");
     assert!(known.zones.iter().all(|zone| zone.reachable), "{known:?}");
 
-    // By name, from a zone that has nothing to do with it.
+    // Look it up by name, from an unrelated zone.
     let map = of_all(async || c.volumes(1).attach_volume(attach("vb", "one", false, "t")).await);
     let map = map.await.unwrap().into_inner().map.unwrap();
     assert_eq!((map.generation, map.members), (1, vec![b.address(1)]));
@@ -114,7 +114,7 @@ async fn volumes_of_every_zone_are_reached_through_any_member() {
     };
     a.volumes(1).detach_volume(detach).await.unwrap();
     let gone = of_all(async || a.volumes(1).delete_volume(delete("vb")).await).await.unwrap();
-    // The name is gone, but the call that took it away keeps its answer.
+    // The name is gone, but a retry of the deletion gets the same reply.
     let again = of_all(async || c.volumes(1).delete_volume(delete("vb")).await).await.unwrap();
     assert_eq!(gone.into_inner().volume_id, again.into_inner().volume_id);
     let gone = of_all(async || c.volumes(1).get_volume(named("vb")).await).await;
@@ -157,12 +157,12 @@ async fn a_zone_that_is_off_is_named_and_the_others_go_on() {
     assert!(error.retry_after.is_some());
     assert!(refused.metadata().contains_key("grpc-retry-pushback-ms"));
 
-    // The name is found, and the answer says whom it could not ask.
+    // The name is found, and the reply lists the zones that could not be asked.
     let found = of_all(async || a.volumes(1).get_volume(named("va")).await).await.unwrap();
     let found = found.into_inner();
     assert_eq!(found.volume.unwrap().id, in_a);
     assert_eq!(found.unreachable_zones[0].zone, "b");
-    // What cannot be undone wants the id while another zone may have the name.
+    // An irreversible call requires the id while another zone may have the same name.
     let refused = a.volumes(1).delete_volume(delete("va")).await;
     assert_eq!(reason(refused), Reason::ZoneUnreachable);
     a.volumes(1).delete_volume(delete(&in_a)).await.unwrap();
@@ -173,7 +173,7 @@ async fn a_zone_that_is_off_is_named_and_the_others_go_on() {
     stop_all(&mut zones).await;
 }
 
-/// A member that accepts and never answers.
+/// A member that accepts connections and never answers.
 async fn hanging() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -195,8 +195,8 @@ async fn a_zone_that_hangs_costs_the_others_nothing() {
     let in_b = format!("vol-b-{:032x}", 7);
     let in_a = make(&zone, "a", "va").await;
 
-    // Many more calls for the zone than may run and wait. Their callers would wait for long; the
-    // gateway does not, so that what it says arrives before their own clocks cut them off.
+    // Many more calls to the zone than may run or queue. The gateway's timeout is shorter than the callers' deadlines,
+    // so its replies arrive before those expire.
     let client = zone.volumes(1);
     let calls: Vec<_> = (0..200)
         .map(|_| {
@@ -207,7 +207,7 @@ async fn a_zone_that_hangs_costs_the_others_nothing() {
     while !calls.iter().any(JoinHandle::is_finished) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // Meanwhile the own zone answers as ever, but for pauses of the host.
+    // Meanwhile the local zone answers as usual, apart from host stalls.
     let mut at_once = 0;
     while !calls.iter().all(JoinHandle::is_finished) {
         let asked = Instant::now();
@@ -223,11 +223,11 @@ async fn a_zone_that_hangs_costs_the_others_nothing() {
         shed += usize::from(error.reason == Reason::ZoneShedding);
         assert!(error.retry_after.is_some(), "{error:?}");
     }
-    // What neither runs nor waits is refused at once; of the 64 that wait, those whose time is up
+    // Calls that can neither run nor queue are refused at once. So are those of the 64 queued calls that time out
     // before the breaker opens.
     assert!((200 - 128..=200 - 64).contains(&shed), "{shed}");
 
-    // The breaker is open: whoever asks now waits for nobody.
+    // The breaker is open: new calls do not wait.
     is_quick(AT_ONCE, async || {
         let asked = Instant::now();
         let refused = zone.volumes(1).get_volume(within(3, named(&in_b))).await.unwrap_err();

@@ -1,4 +1,4 @@
-//! A member whose disk hangs: its thread stands still, and the process around it lives.
+//! A member whose disk hangs: its thread stalls while the rest of the process keeps running.
 
 use crate::wait::{Watchdog, awaited};
 use crate::zone::address::free_address;
@@ -24,7 +24,7 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming};
 
-/// A store whose disk answers no write while it hangs.
+/// A store whose disk completes no write while it hangs.
 #[derive(Debug, Default)]
 struct Hanging {
     store: MemStore,
@@ -86,7 +86,7 @@ fn member(meta: Arc<Hanging>, address: String) -> Member {
     Member::open(options, MemberDisks { log, snapshots, meta }, rng(), rng()).unwrap()
 }
 
-/// Opens the stream of a node, and gives what it says by.
+/// Opens a node's stream, and returns the means to send on it.
 async fn open(
     address: &str,
     node: u32,
@@ -109,7 +109,7 @@ async fn open(
     (sender, client.session(ReceiverStream::new(messages)).await.unwrap().into_inner())
 }
 
-/// A leader that waits for its disk, with the stream of a node.
+/// A leader that is waiting for its disk, with a node's stream.
 struct Stalled {
     address: String,
     meta: Arc<Hanging>,
@@ -131,7 +131,7 @@ impl Stalled {
         let (incoming, shutdown) = (TcpListenerStream::new(listener), CancellationToken::new());
         let server = tokio::spawn(serve(member, ground, incoming, shutdown.clone()));
         let ports = [free_address(), free_address()];
-        // The first ones come before it leads.
+        // The first attempts come before the member is leader.
         let (up, stream) = awaited("a stream that a leader serves", async || {
             let (up, mut stream) = open(&address, 1, &ports).await;
             let told = stream.message().await;
@@ -140,7 +140,7 @@ impl Stalled {
         .await;
         let silent = TcpStream::connect(&address).await.unwrap();
         meta.set(true);
-        // Something to write down.
+        // Give it something to persist.
         let other = open(&address, 2, &[free_address(), free_address()]).await;
         Self {
             address,
@@ -176,7 +176,7 @@ async fn nodes_leave_a_member_that_stands_still() {
     assert!(ended.is_some(), "the node would hear of no other leader");
 }
 
-/// A large state takes seconds to be written. The next leader would take all nodes for dead meanwhile.
+/// Writing a large state takes seconds. Meanwhile the next leader would consider all nodes dead.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_takes_long_to_end_sends_its_nodes_away_and_takes_no_new_ones() {
     let mut member = Stalled::start().await;

@@ -1,5 +1,5 @@
-//! Bits that flip at rest under running nodes: each is found by a read or within a cycle of the scrub,
-//! repaired, and never believed. In the end all replicas are equal, right, and none is suspect.
+//! Bit flips at rest under running nodes: each is detected by a read or within one scrub cycle, repaired, and never
+//! served. In the end all replicas are equal and correct, and none is suspect.
 //!
 //! Sixteen flips; a thousand with `ASHLAR_NIGHTLY` set.
 #![allow(clippy::cast_possible_truncation, reason = "small numbers")]
@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-/// A cycle of a second; a rate at which it takes a small part of that.
+/// A one-second scrub cycle, at a rate that needs only a small part of that second.
 const SCRUB: &str = "scrub_cycle_seconds = 1\nscrub_bytes_per_second = 67108864";
 
 /// Blocks with content: some of each slot, so that there are holes too.
@@ -57,7 +57,7 @@ fn checkpoint(folder: &Path) -> u64 {
     copy(0).max(copy(4096))
 }
 
-/// Two verifications of each of these stores have come and gone since: whatever was there before was seen.
+/// Two verifications of each of these stores have completed since, so any earlier damage was seen.
 fn wait_verified(folders: &[PathBuf]) {
     let last = |folder: &PathBuf| {
         until("a superblock", || Some(checkpoint(folder)).filter(|number| *number > 0))
@@ -68,7 +68,7 @@ fn wait_verified(folders: &[PathBuf]) {
     }
 }
 
-/// Places of the data file that hold blocks, and what is there.
+/// Offsets in the data file that hold blocks, and their content.
 fn live_blocks(folder: &Path) -> Vec<u64> {
     let file = open(folder, "data");
     let blocks = file.metadata().unwrap().len() / BLOCK_SIZE as u64;
@@ -94,7 +94,7 @@ fn serving() -> Zone {
     zone
 }
 
-/// What a stopped node has on its disk.
+/// The content of a stopped node's disk.
 fn read_offline(folder: &Path, node: u32) -> (bool, BTreeMap<u32, u8>) {
     let (tx, events) = channel();
     let owner = Owner { zone: "t".parse().unwrap(), node: NodeId(node) };
@@ -155,7 +155,7 @@ fn every_bit_that_flips_in_one_replica_is_found_and_repaired() {
             data.write_all_at(&[was ^ (1 << rng.below(8))], at).unwrap();
             flipped.entry(at).or_insert(was);
         }
-        // A read in the middle of it never shows a wrong byte.
+        // A concurrent read never returns a wrong byte.
         let block = rng.below(u64::from(BLOCKS)) as u32;
         let expected = if written(block) { mark(block) } else { 0 };
         assert_eq!(client.must_read(1, BlockRange::new(block, 1)), [expected]);

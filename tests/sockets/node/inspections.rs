@@ -1,5 +1,4 @@
-//! What single replicas have, as a client that compares them sees it: a bit that flips in one of them shows there, and
-//! in no other.
+//! Individual replicas as a comparing client sees them: a bit flip in one replica shows up there and in no other.
 
 use crate::wait::until;
 use crate::zone::scripted_client::{Client, filled, zone_signs};
@@ -14,14 +13,14 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt;
 
 const MARK: u8 = 7;
-/// Written at once, so many blocks go to their place in the data file and leave the memory.
+/// This many blocks, written at once, go to their place in the data file and are dropped from memory.
 const BLOCKS: u32 = 64;
 const SLOT_BYTES: u64 = 1 << 20;
 const SESSION: SessionId = SessionId(1);
 
 /// A client that compares replicas.
 fn reader(zone: &Zone, node: u32) -> Client {
-    // Then the node knows the zone's key.
+    // By then the node knows the zone's key.
     drop(zone.client(node));
     let (volume, generation) = (chunk(0).volume, Generation::READER);
     let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
@@ -33,7 +32,7 @@ fn reader(zone: &Zone, node: u32) -> Client {
     client
 }
 
-/// What a node has of a range, once it knows that all of it is committed.
+/// A node's content of a range, once the node knows that all of it is committed.
 fn inspect(client: &mut Client, range: BlockRange) -> Result<BlockData, Refusal> {
     let (generation, session) = (Generation::READER, SESSION);
     let stamp = Stamp { chunk: chunk(0), epoch: Epoch(1), generation, session };
@@ -68,7 +67,7 @@ fn a_bit_that_flips_in_one_replica_shows_there_and_stays() {
     let data = zone.store(2).join("data");
     let data = OpenOptions::new().read(true).write(true).open(data).unwrap();
     let mut writer = zone.client(1);
-    // A store that has just begun may have kept them in its journal.
+    // A newly created store may have kept them in its journal.
     let first = until("the blocks to be at their place", || {
         writer.must_write(1, all.clone());
         place(&data)

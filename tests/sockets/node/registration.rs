@@ -1,4 +1,4 @@
-//! A node and its zone's control plane: it finds the leader, and takes no for an answer.
+//! A node and its zone's control plane: it finds the leader, and obeys a refusal.
 
 use crate::wait::until;
 use crate::zone::address::free_address;
@@ -16,10 +16,10 @@ fn a_node_follows_a_member_that_points_at_the_leader() {
     let leader = ControlPlane::start();
     let follower = ControlPlane::follower_of(&leader);
     let folder = tempfile::tempdir().unwrap();
-    // The leader is not in its list: it can only get there by the pointer.
+    // The leader is not in the node's list: the node can only reach it by a redirect.
     let mut node = Node::start(lone_config(folder.path(), &[follower.address()]));
     until("the first heartbeat", || leader.heartbeat(NodeId(1)));
-    // Nobody can have met a process of it before.
+    // No peer can have seen an earlier process of this node.
     assert!(leader.registration(NodeId(1)).unwrap().start.0 > 1_700_000_000);
     let heartbeat = leader.heartbeat(NodeId(1)).unwrap();
     assert!(heartbeat.stores[0].capacity_bytes >= 255 << 20, "{heartbeat:?}");
@@ -108,7 +108,7 @@ fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_agai
         Err(NodeError::Refused(refusal)) => assert_eq!(refusal.reason, Reason::StoreRevoked),
         other => panic!("{other:?}"),
     }
-    // Before it asks anybody: whoever is alone in sync would serve from its start on.
+    // It must stop before any call: a sole in-sync replica would serve as soon as it starts.
     let asked = next.calls();
     match Node::start(settings.clone()).join() {
         Err(NodeError::Revoked { folder }) => {
@@ -117,7 +117,7 @@ fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_agai
         other => panic!("{other:?}"),
     }
     assert_eq!(next.calls(), asked);
-    // With an empty folder it is another store.
+    // With an empty folder it has a new store.
     std::fs::remove_dir_all(&settings.stores[0]).unwrap();
     let control = ControlPlane::start();
     let settings = lone_config(folder.path(), &[control.address()]);
@@ -148,7 +148,7 @@ fn an_address_in_use_and_a_foreign_store_are_refused_by_name() {
     }
 }
 
-/// A node with a replica that is alone in sync, and a byte in it.
+/// A node with a sole in-sync replica that holds one byte.
 fn alone_in_sync() -> (Zone, ChunkConfig) {
     let zone = Zone::under_script_with(1, "hears_first_seconds = 60");
     let mut config = zone.in_sync(0, 1, &[1]);
@@ -158,8 +158,8 @@ fn alone_in_sync() -> (Zone, ChunkConfig) {
     (zone, config)
 }
 
-/// Starts node 1 again under a control plane that takes its call and does not answer; a client that
-/// has come to it asks for the byte.
+/// Restarts node 1 under a control plane that accepts its call but does not answer; a connected client requests the
+/// byte.
 fn reader_before_the_first_word(zone: &Zone, config: &ChunkConfig) -> Client {
     let asked = zone.control().calls();
     zone.control().be_silent(true);

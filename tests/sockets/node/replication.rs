@@ -1,5 +1,4 @@
-//! Nodes over real sockets: writes reach all of them, a lost one is noticed, I/O needs no control
-//! plane.
+//! Nodes over real sockets: writes reach all of them, a lost node is detected, I/O needs no control plane.
 
 use crate::wait::until;
 use crate::zone::Zone;
@@ -83,9 +82,9 @@ fn nodes_that_start_without_a_control_plane_find_each_other_and_serve() {
     zone.configure(&zone.in_sync(0, 1, &[1, 2, 3]));
     zone.client(1).must_write(1, filled(5, 1, 7));
     zone.control = None;
-    // Serves on without one ...
+    // The nodes keep serving without a control plane ...
     zone.client(1).must_write(1, filled(6, 1, 8));
-    // ... and after all nodes have started again.
+    // ... even after all of them have restarted.
     for node in 1..=3 {
         zone.stop_node(node);
     }
@@ -118,7 +117,7 @@ fn a_node_sends_no_more_than_its_network_is_said_to_carry() {
     zone.configure(&zone.in_sync(0, 1, &[1, 2, 3]));
     let mut client = zone.client(1);
     let began = Instant::now();
-    // 1 MiB for two nodes, over a network that data has less than 1 MB a second of.
+    // 1 MiB for two nodes, over a network that leaves less than 1 MB/s for data.
     let ids: Vec<_> =
         (0..4_u8).map(|at| client.send_write(1, filled(u32::from(at) * 64, 64, at + 1))).collect();
     ids.into_iter().for_each(|id| client.must_finish(id));

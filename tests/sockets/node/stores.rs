@@ -1,4 +1,4 @@
-//! Nodes with several stores, each a disk: what fails with one of them, and what is refused.
+//! Nodes with several stores, one per disk: what fails when one of them does, and what is refused.
 
 use crate::apart::in_turn_to_mount;
 use crate::wait::until;
@@ -12,7 +12,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A file system of its own that can be filled to the brim; taken off at the end.
+/// A separate file system that can be filled completely; unmounted at the end.
 struct Mount(PathBuf);
 
 impl Mount {
@@ -87,7 +87,7 @@ fn a_node_goes_on_without_a_store_that_fails_and_hurts_no_replica_of_the_other()
     client.must_write_to(1, 1, filled(0, 2, 2));
 
     break_journal(&mount, &disks.path().join("2/two/store"));
-    // This write cannot become durable there; it is done once the replica has left.
+    // This write cannot become durable there; it completes once the replica has been removed.
     let waiting = client.write_to(1, 1, filled(4, 1, 3));
     until("the primary to hear that the replica is gone", || {
         zone.control().proposals().into_iter().find(|proposal| {
@@ -110,7 +110,7 @@ fn a_node_goes_on_without_a_store_that_fails_and_hurts_no_replica_of_the_other()
     zone.configure(&second);
     client.must_finish(waiting);
     client.must_write_to(1, 2, filled(5, 1, 4));
-    // The other disk never noticed: every write of chunk 0 is on node 2 as well.
+    // The other disk is unaffected: every write of chunk 0 is on node 2 as well.
     client.must_write_to(0, 1, filled(9, 1, 5));
     let heartbeat = until("a heartbeat of what is left", || {
         let heartbeat = zone.control().heartbeat(NodeId(2))?;
@@ -118,7 +118,7 @@ fn a_node_goes_on_without_a_store_that_fails_and_hurts_no_replica_of_the_other()
     });
     assert_eq!(heartbeat.stores[0].store, ids[0]);
 
-    // With the disk exchanged it comes back with two: the first is what it was, the other is new.
+    // After the disk is replaced, the node returns with two stores: the first is unchanged, the second is new.
     zone.stop_node(2);
     std::fs::remove_dir_all(disks.path().join("2/two/store")).unwrap();
     std::fs::remove_file(mount.filler()).unwrap();
@@ -151,7 +151,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     });
     node.stop().unwrap();
 
-    // Another node's.
+    // Another node's store.
     let mut foreign = config(&[&one, &two]);
     foreign.node = NodeId(9);
     let refused = Node::start(foreign).join();
@@ -161,7 +161,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
         "{refused:?}"
     );
 
-    // A copy of a disk beside it.
+    // A copy of one of the node's other disks.
     let copy = folder.path().join("copy");
     let copied = Command::new("cp").arg("-a").args([&one, &copy]).status().unwrap();
     assert!(copied.success());
@@ -170,7 +170,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     assert_eq!(twins.store, both.stores[0]);
     assert!(twins.one.ends_with("one") && twins.other.ends_with("copy"), "{twins:?}");
 
-    // The disks in another order are the same stores, and all of them start higher than before.
+    // Reordered disks are still the same stores, and all get a higher start number than before.
     let mut node = Node::start(config(&[&two, &one]));
     let turned = until("a later start", || {
         let registration = registered();
@@ -179,7 +179,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     assert_eq!(turned.stores, [both.stores[1], both.stores[0]]);
     node.stop().unwrap();
 
-    // One store alone for a few starts; then both again: no number is used twice.
+    // Start a few times with one store, then with both again: no start number is reused.
     let mut last = turned.start;
     for stores in [vec![&one], vec![&one], vec![&one, &two], vec![&two]] {
         let mut node = Node::start(config(&stores));
@@ -202,7 +202,7 @@ fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     });
     assert_eq!(left.stores, [both.stores[0]]);
     node.stop().unwrap();
-    // With no disk at all there is nothing to start with.
+    // With no disk at all the node cannot start.
     let refused = Node::start(config(&[&two])).join();
     assert!(matches!(refused, Err(NodeError::Store { .. })), "{refused:?}");
 }

@@ -1,4 +1,4 @@
-//! Who comes to a node's ports: what is no visitor is turned away and costs nothing.
+//! Connections to a node's ports: invalid ones are rejected and use no resources.
 
 use crate::apart::in_own_process;
 use crate::wait::until;
@@ -18,13 +18,13 @@ use std::io::Write;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-/// Bytes of this process, nodes included, that are in memory.
+/// Resident memory of this process, nodes included, in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").unwrap();
     text.split(' ').nth(1).unwrap().parse::<usize>().unwrap() * 4096
 }
 
-/// A header whose checksum is right and whose lengths are not.
+/// A header with a correct checksum and wrong lengths.
 fn four_gigabytes() -> Vec<u8> {
     let mut header = vec![0x41, 0x48, 0x4C, 0x4D, 17, 0, 0, 0];
     header.extend_from_slice(&[0xFF; 8]);
@@ -49,9 +49,9 @@ fn garbage_closes_the_connection_and_the_next_client_is_served() {
     for round in 0..50 {
         for address in ports(&zone) {
             for bytes in [&junk[..], &four_gigabytes()[..]] {
-                // At the door, and after a hello.
+                // Both before and after a hello.
                 let mut client = Client::connect(address);
-                // The node may close before it has taken everything.
+                // The node may close before it has read everything.
                 client.stream.write_all(bytes).ok();
                 assert_eq!(client.receive(), None, "round {round}");
                 let mut client = Client::connect(address);
@@ -92,8 +92,7 @@ fn a_hello_is_refused_by_the_name_of_what_is_wrong() {
     foreign.zone = "other".parse().unwrap();
     assert_eq!(refused(primary, foreign), HelloRefusal::Zone);
     assert_eq!(refused(replication, hello(as_client(1))), HelloRefusal::Network);
-    // A peer that says it came over the other network, one with this node's own number, one without a
-    // store, one with more than any node has.
+    // Peers that claim the other network, this node's own number, no store, or more stores than any node has.
     let with_stores = |count: u128| {
         let stores = (1..=count).map(StoreId).collect();
         HelloRole::Node {
@@ -137,7 +136,7 @@ fn a_client_is_admitted_by_the_token_of_its_attachment_alone() {
     let foreign = TokenSigner::from_secret(&[8; 32]).sign(&of(1, u64::MAX));
     assert_eq!(refused(foreign), Some(TokenRefusal::Signature));
     assert_eq!(refused(zone_signs().sign(&of(2, u64::MAX))), Some(TokenRefusal::OtherAttachment));
-    // Admitted once, it may come back when its token is old.
+    // Once admitted, a client may reconnect with an expired token.
     assert_eq!(refused(zone_signs().sign(&of(1, 1))), None);
 }
 
@@ -202,7 +201,7 @@ fn a_number_in_use_twice_ends_the_connection() {
     until("the node to know the chunk", || {
         zone.control().report(config.primary.node, config.chunk)
     });
-    // It waits for a third replica, so it stays without an answer.
+    // The write waits for a third replica, so it stays unanswered.
     let id = client.send_write(1, filled(0, 1, 1));
     let stamp = client.stamp(0, 1);
     client.send(&Frame::Message(DataMessage::Write { id, stamp, data: filled(0, 1, 1) }));
@@ -227,7 +226,7 @@ fn a_client_that_does_not_read_costs_bounded_memory_and_delays_nobody() {
     for number in 0..900_u32 {
         greedy.send_read(1, BlockRange::new(number % 4 * 256, 256));
     }
-    // On a slow disk fewer: a client that takes nothing for 5 s is given up.
+    // Fewer on a slow disk: a client that reads nothing for 5 s is disconnected.
     let began = Instant::now();
     for number in (0..200_u8).take_while(|_| began.elapsed() < Duration::from_secs(1)) {
         client.must_write(1, filled(0, 1, number));
@@ -265,7 +264,7 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
     if !in_own_process() {
         return;
     }
-    // Both ends of each connection are files of this process.
+    // Both ends of each connection are file descriptors of this process.
     let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
     let zone = Zone::under_script(1);

@@ -1,4 +1,4 @@
-//! Addresses for members and nodes of tests.
+//! Addresses for the members and nodes in tests.
 
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU16, Ordering};
 /// Numbers the addresses of one test process.
 static ADDRESSES: AtomicU16 = AtomicU16::new(0);
 
-/// An address that stays free until somebody binds it: one of loopback that no other test of this
-/// process has, and a port below those that the host gives to outgoing connections.
+/// An address that stays free until it is bound: a loopback IP that no other test of this process uses, and a port
+/// below the host's ephemeral range.
 pub(crate) fn free_address() -> String {
     let number = ADDRESSES.fetch_add(1, Ordering::Relaxed);
     let ip = format!("127.88.{}.{}", number / 250, number % 250 + 1);

@@ -1,4 +1,4 @@
-//! The zone's members, and what tests ask them over gRPC.
+//! The zone's members, and the gRPC calls that tests make to them.
 
 use super::Zone;
 use super::address::free_address;
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
-/// Deadline of calls that name none.
+/// Default deadline of calls.
 const CALL_WITHIN: DefaultDeadline = DefaultDeadline(Duration::from_secs(10));
 
 /// The typed reason of a refusal.
@@ -28,7 +28,7 @@ pub(crate) fn reason<T: std::fmt::Debug>(result: Result<Response<T>, Status>) ->
 }
 
 impl Zone {
-    /// Waits until the leader hears so many nodes.
+    /// Waits until the leader hears from this many nodes.
     pub(crate) async fn until_up(&self, nodes: usize) {
         self.until("all nodes are up", |status| {
             let is_up =
@@ -55,7 +55,7 @@ impl Zone {
         self.addresses.insert(id, address.to_owned());
     }
 
-    /// How a member that the zone began with is configured.
+    /// The configuration of one of the zone's initial members.
     pub(crate) fn member_settings(&self, id: u64) -> MemberSettings {
         let first = |id: &u64| *id <= 5;
         MemberSettings {
@@ -86,7 +86,7 @@ impl Zone {
         self.members.insert(id, (stop, task));
     }
 
-    /// How a member ended that nobody told to.
+    /// The result of a member that exits by itself.
     pub(crate) async fn ended(&mut self, id: u64) -> Result<(), ServerError> {
         let (_, task) = self.members.remove(&id).unwrap();
         tokio::time::timeout(PATIENCE, task).await.expect("it ends by itself").unwrap()
@@ -115,7 +115,7 @@ impl Zone {
         ClusterServiceClient::new(CALL_WITHIN.on(self.channel(member)))
     }
 
-    /// The status, from whichever member runs.
+    /// The status, from any running member.
     pub(crate) async fn status(&self) -> v1::GetStatusResponse {
         let asked = async {
             loop {
@@ -174,7 +174,7 @@ impl Zone {
         tokio::time::timeout(PATIENCE, asked).await.expect("available");
     }
 
-    /// How a member refuses a node's stream.
+    /// The error with which a member refuses a node's stream.
     pub(crate) async fn refusal_of(&self, member: u64, registration: v1::Registration) -> ApiError {
         let hello = v1::NodeUp { message: Some(v1::node_up::Message::Registration(registration)) };
         let (sender, messages) = mpsc::channel(1);

@@ -1,6 +1,6 @@
 //! A zone in this process: real members and real nodes on loopback, with their folders.
 //!
-//! A peer is scripted only for tests that must dictate what it says, or see what it hears: the control plane
+//! A peer is scripted only for tests that must control what it sends, or see what it receives: the control plane
 //! (`scripted_control`), nodes (`scripted_node`) or a client (`scripted_client`).
 
 pub(crate) mod address;
@@ -25,7 +25,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// Of each store under real members. Only what is written takes space.
+/// Capacity of each store under real members. Only written data takes space.
 const CAPACITY_BYTES: u64 = 8 << 30;
 
 /// Runs until dropped.
@@ -37,13 +37,13 @@ pub(crate) struct Zone {
     small_chunks: bool,
     addresses: BTreeMap<u64, String>,
     members: BTreeMap<u64, (CancellationToken, JoinHandle<Result<(), ServerError>>)>,
-    /// In place of members.
+    /// Replaces the members.
     pub(crate) control: Option<ControlPlane>,
     settings: BTreeMap<u32, NodeSettings>,
     nodes: Mutex<BTreeMap<u32, Node>>,
-    /// If its nodes are scripted.
+    /// Set if the nodes are scripted.
     script: Option<Arc<Script>>,
-    /// Of the members, so that they go on while the thread of the test blocks.
+    /// The members' runtime, so that they keep running while the test's thread blocks.
     runtime: Option<Runtime>,
     folder: tempfile::TempDir,
     _watchdog: Watchdog,
@@ -55,7 +55,7 @@ impl Zone {
         Self::start_with(members, nodes, MemberTiming::default()).await
     }
 
-    /// The same with other times and sizes.
+    /// The same with other timings and sizes.
     pub(crate) async fn start_with(members: u64, nodes: u32, timing: MemberTiming) -> Self {
         let mut zone = Self::prepare("a", members);
         zone.timing = timing;
@@ -112,7 +112,7 @@ impl Zone {
         self.zones = zones;
     }
 
-    /// Starts members and nodes and waits for them.
+    /// Starts members and nodes and waits until they are up.
     pub(crate) async fn go(&mut self, nodes: u32) {
         let ids: Vec<u64> = self.addresses.keys().copied().collect();
         ids.into_iter().for_each(|id| self.start_member(id));
@@ -127,7 +127,7 @@ impl Zone {
         Self::under_script_with(count, "")
     }
 
-    /// The same with more lines in the nodes' configurations; `{node}` in them is the node's number.
+    /// The same with extra lines in the nodes' configurations; `{node}` in them is the node's number.
     pub(crate) fn under_script_with(count: u32, more: &str) -> Self {
         let mut zone = Self::prepare(nodes::SCRIPTED_ZONE, 0);
         let control = zone.control.insert(ControlPlane::start()).address();

@@ -16,9 +16,9 @@ use tokio::sync::oneshot;
 
 /// Name of a zone under a scripted control plane.
 pub(super) const SCRIPTED_ZONE: &str = "t";
-/// Of each store there.
+/// Capacity of each store in that zone.
 pub(super) const SCRIPTED_CAPACITY_BYTES: u64 = 256 << 20;
-/// Blocks of the chunks there.
+/// Blocks per chunk in that zone.
 pub(crate) const BLOCKS: u32 = 1024;
 
 pub(crate) fn chunk(index: u32) -> ChunkId {
@@ -53,7 +53,7 @@ impl Node {
         self.join()
     }
 
-    /// Waits for a node that ends by itself.
+    /// Waits for a node that exits by itself.
     pub(crate) fn join(&mut self) -> Result<(), NodeError> {
         until("the node to end", || self.thread.as_ref().unwrap().is_finished().then_some(()));
         self.thread.take().unwrap().join().unwrap()
@@ -88,7 +88,7 @@ fn settings(
     text.parse().unwrap()
 }
 
-/// Of a node 1 that has scripted control planes to itself.
+/// Settings of a lone node 1 under scripted control planes.
 pub(crate) fn lone_config(folder: &Path, control: &[String]) -> NodeSettings {
     settings((SCRIPTED_ZONE, 1), folder, control, SCRIPTED_CAPACITY_BYTES, "")
 }
@@ -126,12 +126,12 @@ impl Zone {
         self.nodes.lock().unwrap().insert(node, started);
     }
 
-    /// The node ends: its ports refuse, its stream breaks.
+    /// Stops the node: its ports refuse connections and its stream breaks.
     pub(crate) fn stop_node(&self, node: u32) {
         self.take_node(node).stop().unwrap();
     }
 
-    /// The zone no longer looks after it.
+    /// Hands the node over to the caller; the zone no longer manages it.
     pub(crate) fn take_node(&self, node: u32) -> Node {
         self.nodes.lock().unwrap().remove(&node).unwrap()
     }

@@ -1,4 +1,4 @@
-//! A client of the data path that says what the test wants, one frame at a time.
+//! A data-path client that sends what the test specifies, one frame at a time.
 
 use super::chunk;
 use crate::wait::{PATIENCE, until};

@@ -1,5 +1,5 @@
-//! A control plane that does what the test says: configurations are committed by the test, reports
-//! and heartbeats are kept for it to look at.
+//! A control plane that the test scripts: the test commits configurations, and can inspect the recorded reports and
+//! heartbeats.
 
 use super::address::free_address;
 use crate::wait::{Watchdog, until};
@@ -32,9 +32,9 @@ struct State {
     calls: usize,
     /// Calls wait while it is set.
     silent: tokio::sync::watch::Sender<bool>,
-    /// Of the leadership that it speaks for.
+    /// The leader term that it claims.
     term: u64,
-    /// It follows real members, whose key the nodes keep.
+    /// Set if it succeeds real members, whose key the nodes keep.
     has_no_key: bool,
 }
 
@@ -178,7 +178,7 @@ impl ControlPlane {
         Self { state, address, stop, thread, _watchdog: Watchdog::start() }
     }
 
-    /// One that points at a leader.
+    /// A control plane that redirects to a leader.
     pub(crate) fn follower_of(leader: &Self) -> Self {
         let follower = Self::start();
         let refusal = ApiError::new(Reason::NotLeader, "another member leads")
@@ -193,7 +193,7 @@ impl ControlPlane {
         self.state.lock().unwrap().refuses = Some(refusal);
     }
 
-    /// Takes calls and does not answer them, until it is told otherwise.
+    /// Accepts calls but does not answer them, until this is switched off.
     pub(crate) fn be_silent(&self, silent: bool) {
         self.state.lock().unwrap().silent.send_replace(silent);
     }
@@ -202,12 +202,12 @@ impl ControlPlane {
         format!("http://{}", self.address)
     }
 
-    /// Another leadership speaks from now on, or one of before does again.
+    /// Claims this term from now on, which may be a new or an earlier one.
     pub(crate) fn speak_for(&self, term: u64) {
         self.state.lock().unwrap().term = term;
     }
 
-    /// Hands a configuration to all its nodes, and again to those that come back.
+    /// Sends a configuration to all its nodes, and again to those that reconnect.
     pub(crate) fn commit(&self, config: &ChunkConfig) {
         let mut state = self.state.lock().unwrap();
         state.configs.insert(config.chunk, config.clone());

@@ -1,5 +1,5 @@
-//! Nodes that do what no real one can be made to: they beat but hold back their reports, and they show the test which
-//! sessions and blocks have come to them. They share one content, and check neither tokens nor epochs.
+//! Nodes that do what real ones cannot be made to do: they send heartbeats but withhold their reports, and they show
+//! the test which sessions and blocks they received. They share one content, and check neither tokens nor epochs.
 
 use super::CAPACITY_BYTES;
 use super::members::channel;
@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// What the scripted nodes of a zone share.
+/// State shared by the scripted nodes of a zone.
 #[derive(Default)]
 pub(crate) struct Script {
     hush: AtomicBool,
@@ -30,14 +30,14 @@ pub(crate) struct Script {
 /// What clients have sent.
 #[derive(Default)]
 pub(crate) struct Heard {
-    /// Of chunk and block, the checksum and the bytes.
+    /// Checksum and bytes, by chunk and block.
     pub(crate) blocks: BTreeMap<(u32, u32), (u32, Bytes)>,
     /// Sessions seen, in order.
     pub(crate) sessions: Vec<u64>,
 }
 
 impl Script {
-    /// Nodes go on beating but report nothing, until they are told otherwise.
+    /// Nodes keep sending heartbeats but report nothing, until this is switched off.
     pub(crate) fn hush(&self, hush: bool) {
         self.hush.store(hush, Ordering::SeqCst);
     }
@@ -150,7 +150,7 @@ impl Heard {
     }
 }
 
-/// A node's life: finds the leader, stays with it, finds the next one.
+/// A node's main loop: finds the leader, stays connected to it, then finds the next one.
 async fn live(registration: v1::Registration, members: Vec<String>, hush: &AtomicBool) {
     let mut next = 0;
     let mut members = members;
@@ -167,7 +167,7 @@ async fn live(registration: v1::Registration, members: Vec<String>, hush: &Atomi
     }
 }
 
-/// One stream; gives the leader's address when told.
+/// Runs one stream; returns the leader's address if redirected.
 async fn session(
     registration: &v1::Registration,
     member: &str,
@@ -221,7 +221,7 @@ async fn session(
     }
 }
 
-/// Takes in what the control plane says; true if there is something to report.
+/// Handles a message from the control plane; true if there is something to report.
 fn adopt(
     me: u32,
     down: v1::NodeDown,

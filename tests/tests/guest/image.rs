@@ -15,30 +15,30 @@ const END: &str = "TRAILER!!!";
 /// An archive that is being written.
 pub(crate) struct Image {
     archive: BufWriter<File>,
-    /// Where something is already.
+    /// Paths already in the archive.
     known: BTreeSet<PathBuf>,
-    /// Where libraries are that this host lacks, laid out as in a root folder.
+    /// Location of libraries that this host lacks, laid out like a root folder.
     libraries: PathBuf,
 }
 
 impl Image {
-    /// An empty one in the file `at`.
+    /// Creates an empty archive in the file `at`.
     pub(crate) fn new(at: &Path, libraries: &Path) -> Self {
         let archive = BufWriter::new(File::create(at).unwrap());
         Self { archive, known: BTreeSet::new(), libraries: libraries.to_owned() }
     }
 
-    /// An empty folder, with those above it.
+    /// An empty folder, with its parents.
     pub(crate) fn folder(&mut self, at: &str) {
         self.make_folder(Path::new(at));
     }
 
-    /// A file that may be executed.
+    /// An executable file.
     pub(crate) fn file(&mut self, at: &str, content: &[u8]) {
         self.put(Path::new(at), content);
     }
 
-    /// A program or library of this host, with all libraries that it names.
+    /// A program or library of this host, with all libraries that it links to.
     pub(crate) fn program(&mut self, at: &str, from: &Path) {
         self.put(Path::new(at), &fs::read(from).unwrap());
         let own = ["lib", "usr/lib"].map(|lib| self.libraries.join(lib).join("x86_64-linux-gnu"));
@@ -54,7 +54,7 @@ impl Image {
         }
     }
 
-    /// Writes the end.
+    /// Writes the trailer.
     pub(crate) fn finish(mut self) {
         self.entry(Path::new(END), 0, &[]);
         self.archive.flush().unwrap();
@@ -76,13 +76,13 @@ impl Image {
         }
     }
 
-    /// Header, name and content, each filled up to four bytes.
+    /// Header, name and content, each padded to a multiple of four bytes.
     fn entry(&mut self, name: &Path, mode: u32, content: &[u8]) {
         let name = name.to_str().unwrap();
         let size = u32::try_from(content.len()).unwrap();
         let name_size = u32::try_from(name.len() + 1).unwrap();
         let inode = u32::try_from(self.known.len()).unwrap();
-        // Inode, mode, user, group, links, time, size, device, device that it is, size of the name, checksum.
+        // Inode, mode, user, group, links, time, size, device, represented device, name size, checksum.
         let fields = [inode, mode, 0, 0, 1, 0, size, 0, 0, 0, 0, name_size, 0];
         let fields: String = fields.iter().map(|field| format!("{field:08x}")).collect();
         let header = format!("070701{fields}{name}\0");

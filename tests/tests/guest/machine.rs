@@ -1,4 +1,4 @@
-//! A machine that an emulator makes up, without disk or network: it has a processor, memory, and a serial line.
+//! An emulated machine without disk or network: it has a processor, memory, and a serial line.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// Enough for a zone whose stores are in memory.
 const MEMORY_MIB: &str = "4096";
-/// The kernel ends the machine when it fails, instead of waiting for somebody who reads.
+/// On a panic the kernel ends the machine, instead of waiting at the console.
 const KERNEL_ARGUMENTS: &str = "console=ttyS0 quiet panic=-1 oops=panic";
 
 /// Ends with the test.
@@ -21,10 +21,10 @@ impl Drop for Running {
     }
 }
 
-/// Runs a guest until it switches itself off, and gives what it said.
+/// Runs a guest until it powers off, and returns its output.
 pub(crate) fn run(kernel: &Path, image: &Path, within: Duration) -> Vec<String> {
     let deadline = Instant::now() + within;
-    // A test run that is killed leaves no machine behind; and whoever works on this host goes first.
+    // A killed test run leaves no machine behind, and other work on this host has priority.
     let child = Command::new("setpriv")
         .args(["--pdeathsig", "KILL", "nice", "-n", "10", "qemu-system-x86_64"])
         .args(["-accel", "tcg,thread=multi", "-cpu", "max", "-smp", "2", "-m", MEMORY_MIB])

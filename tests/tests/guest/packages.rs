@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Depends on the package of the newest kernel of its kind, the one for machines without hardware of their own.
+/// Depends on the package of the newest kernel of its kind, the one for virtual machines.
 const KERNEL: &str = "linux-image-cloud-amd64";
 /// `busybox` starts the guest, `nbd-client` speaks to the kernel, through a library that few hosts have.
 const PROGRAMS: &[&str] = &["busybox-static", "nbd-client", "libnl-genl-3-200"];
@@ -14,11 +14,11 @@ const PROGRAMS: &[&str] = &["busybox-static", "nbd-client", "libnl-genl-3-200"];
 pub(crate) struct Packages(PathBuf);
 
 impl Packages {
-    /// Those of an earlier run, or fresh ones; or why there are none.
+    /// The files from an earlier run, or fresh ones; otherwise the reason why there are none.
     pub(crate) fn get() -> Result<Self, String> {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guest");
         if !folder.exists() {
-            // Under its name once it is whole.
+            // Renamed only once it is complete.
             let begun = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
             unpack(begun.path())?;
             fs::rename(begun.keep(), &folder).unwrap();
@@ -26,7 +26,7 @@ impl Packages {
         Ok(Self(folder))
     }
 
-    /// A file of theirs.
+    /// A file from the packages.
     pub(crate) fn file(&self, path: &str) -> PathBuf {
         self.0.join(path)
     }

@@ -1,4 +1,4 @@
-//! A client of NBD that does what is right: the first mebibyte of the volume, written and read.
+//! A well-behaved NBD client that writes and reads the first mebibyte of the volume.
 
 use super::nbd::{go, request};
 use std::io::{Read, Write};
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 const BYTES: usize = 1 << 20;
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Greeting, then the reply with the export, whose size comes behind 20 + 2 bytes.
+/// Greeting, then the reply with the export, whose size comes after 20 + 2 bytes.
 const SIZE_AT: usize = 18 + 20 + 2;
 /// Greeting, two replies with information, the acknowledgement.
 const GREETED_BYTES: usize = 18 + (20 + 12) + (20 + 14) + 20;
 
-/// A connection behind its handshake.
+/// A connection that has completed its handshake.
 pub(crate) struct Client {
     stream: UnixStream,
     pub(crate) size_bytes: u64,

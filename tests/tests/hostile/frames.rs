@@ -1,7 +1,7 @@
-//! Hostile bytes for the two data networks: what is no frame, hellos of strangers, and what strangers
-//! and clients say behind a hello that was right.
+//! Hostile bytes for the two data networks: malformed frames, hellos from unknown peers, and messages from unknown
+//! peers and clients after a valid hello.
 //!
-//! Nobody speaks in the name of a node that exists: the networks between nodes are trusted so far.
+//! No case impersonates an existing node: the networks between nodes are trusted so far.
 
 use super::kinds::{After, Door, Judge, Kind, World};
 use super::rng::Rng;
@@ -49,7 +49,7 @@ fn header(magic: u32, kind: u8, body_len: u32, data_len: u32, body_crc: u32) -> 
     bytes
 }
 
-/// A frame that is right but for what its body says.
+/// A frame that is valid except for its body.
 fn framed(kind: u8, body: &[u8]) -> Vec<u8> {
     let len = u32::try_from(body.len()).unwrap();
     [header(MAGIC, kind, len, 0, crc32c::crc32c(body)).as_slice(), body].concat()
@@ -151,7 +151,7 @@ fn wrong_bodies() -> Vec<Kind> {
     ]
 }
 
-/// A client's hello with the right to use the volume that nobody uses.
+/// A client's hello with a token for the unused volume.
 fn client(rng: &mut Rng, world: &World) -> Hello {
     let role = HelloRole::Client {
         volume: world.bait.volume,
@@ -162,7 +162,7 @@ fn client(rng: &mut Rng, world: &World) -> Hello {
     Hello { version: DATA_PROTOCOL_VERSION, zone: world.zone, role }
 }
 
-/// A node that nobody knows.
+/// An unknown node.
 fn stranger(rng: &mut Rng, world: &World, lane: Lane) -> Hello {
     let role = HelloRole::Node {
         node: NodeId(4_000 + rng.word() / 2),
@@ -311,7 +311,7 @@ fn range(rng: &mut Rng) -> BlockRange {
     BlockRange { first: rng.one(&edges), count: rng.one(&edges) }
 }
 
-/// What a client may ask, of whatever there is not.
+/// Client requests for things that do not exist.
 fn asked(rng: &mut Rng, world: &World) -> DataMessage {
     let (id, chunk) = (RequestId(rng.any()), chunk(rng, world));
     let stamp = Stamp {
@@ -327,7 +327,7 @@ fn asked(rng: &mut Rng, world: &World) -> DataMessage {
     }
 }
 
-/// What a node may say.
+/// Messages that a node may send.
 fn said(rng: &mut Rng, world: &World) -> DataMessage {
     let (chunk, range) = (chunk(rng, world), range(rng));
     let (epoch, start) = (Epoch(rng.any() >> rng.below(64)), StartNumber(rng.any()));
@@ -347,7 +347,7 @@ fn nothing(answer: &[u8]) -> Result<(), String> {
     answer.is_empty().then_some(()).ok_or(format!("{} bytes of an answer", answer.len()))
 }
 
-/// Whole frames, and perhaps the beginning of one more.
+/// Complete frames, and perhaps the beginning of one more.
 fn frames(answer: &[u8]) -> Result<(), String> {
     let mut input = BytesMut::from(answer);
     loop {

@@ -1,4 +1,4 @@
-//! Hostile bytes for the members' port: HTTP/2 that is none, calls that make no sense.
+//! Hostile bytes for the members' port: invalid HTTP/2 and nonsensical calls.
 
 use super::kinds::{After, Door, Kind, World};
 use super::rng::Rng;
@@ -39,7 +39,7 @@ fn opened() -> Vec<u8> {
     [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()
 }
 
-/// A literal field that nobody is to remember.
+/// A literal header field without indexing.
 fn field(name: &str, value: &[u8]) -> Vec<u8> {
     let mut bytes = vec![0, u8::try_from(name.len()).unwrap()];
     bytes.extend(name.as_bytes());
@@ -74,7 +74,7 @@ fn call(stream: u32, path: &str, flag: u8, message: &[u8]) -> Vec<u8> {
     [headers, frame(DATA, END_STREAM, stream, &body)].concat()
 }
 
-/// Fields with numbers that mean something, and contents that do not.
+/// Fields with valid numbers and meaningless contents.
 fn message(rng: &mut Rng) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..rng.below(8) {
@@ -165,7 +165,7 @@ fn calls() -> Vec<Kind> {
     ]
 }
 
-/// Frames of HTTP/2 of sizes that nobody had to agree to, the last perhaps cut short.
+/// HTTP/2 frames of sizes that need no negotiation; the last may be truncated.
 fn http2(answer: &[u8]) -> Result<(), String> {
     let mut rest = answer;
     while let Some((head, behind)) = rest.split_first_chunk::<9>() {

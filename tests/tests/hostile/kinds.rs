@@ -1,4 +1,4 @@
-//! What a kind of hostile bytes is: where it goes, how it ends, and what may come back.
+//! Describes a kind of hostile bytes: its target, how it ends, and which replies are allowed.
 
 use super::frames;
 use super::grpc;
@@ -7,33 +7,33 @@ use super::rng::Rng;
 use ashlar_types::{Generation, VolumeId, ZoneId};
 use std::path::PathBuf;
 
-/// Where bytes go.
+/// The target socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Door {
     /// The NBD socket.
     Nbd,
     /// A node's primary or replication network.
     Data,
-    /// A node's primary network alone: what clients say.
+    /// Only a node's primary network: client messages.
     Primary,
-    /// A node's replication network alone: what nodes say.
+    /// Only a node's replication network: node messages.
     Replication,
     /// A member of the control plane: its calls, the nodes' streams and Raft share the port.
     Member,
 }
 
-/// What the sender does behind its bytes.
+/// What the sender does after sending its bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum After {
     /// Waits: the other side must close by itself.
     Waits,
-    /// Says that no more comes, and reads to the end.
+    /// Shuts down its sending side, and reads to the end.
     EndsAndReads,
-    /// Leaves without reading anything.
+    /// Closes without reading anything.
     Leaves,
 }
 
-/// Judges an answer that was read to its end.
+/// Checks a reply that was read to its end.
 pub(crate) type Judge = fn(&[u8]) -> Result<(), String>;
 
 /// One kind.
@@ -45,7 +45,7 @@ pub(crate) struct Kind {
     pub(crate) judge: Judge,
 }
 
-/// What bytes are made from, and where the doors are.
+/// Inputs for generating bytes, and the target addresses.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) socket: PathBuf,
@@ -53,7 +53,7 @@ pub(crate) struct World {
     pub(crate) zone: ZoneId,
     pub(crate) nodes: Vec<NodePorts>,
     pub(crate) members: Vec<String>,
-    /// A volume that was attached for its token, and that nobody uses.
+    /// An unused volume that was attached only for its token.
     pub(crate) bait: Bait,
 }
 
@@ -64,7 +64,7 @@ pub(crate) struct NodePorts {
     pub(crate) replication: String,
 }
 
-/// A right to use a volume.
+/// A token for a volume.
 #[derive(Debug)]
 pub(crate) struct Bait {
     pub(crate) volume: VolumeId,

@@ -1,4 +1,4 @@
-//! Hostile bytes for the NBD socket, of the handshake and of what comes behind it.
+//! Hostile bytes for the NBD socket, during and after the handshake.
 //!
 //! None of them is a request that changes the volume: what was written before must be there
 //! afterwards.
@@ -48,7 +48,7 @@ fn greeted_with(options: &[u8]) -> Vec<u8> {
     [greeted().as_slice(), options].concat()
 }
 
-/// The whole handshake of a client that takes simple replies.
+/// The whole handshake of a client that uses simple replies.
 pub(crate) fn go() -> Vec<u8> {
     greeted_with(&option(GO, &[0; 6]))
 }
@@ -318,7 +318,7 @@ fn lengths() -> Vec<Kind> {
     ]
 }
 
-/// The server's greeting and, behind it, well-formed replies to options; then what follows `GO`.
+/// The server's greeting followed by well-formed replies to options; then what follows `GO`.
 fn replies(answer: &[u8]) -> Result<(Vec<u32>, &[u8]), String> {
     if answer.get(..8) != Some(b"NBDMAGIC") || answer.len() < GREETING_BYTES {
         return Err("no greeting".to_owned());
@@ -340,7 +340,7 @@ fn replies(answer: &[u8]) -> Result<(Vec<u32>, &[u8]), String> {
 }
 
 fn greeting(answer: &[u8]) -> Result<(), String> {
-    // The handshake of EXPORT_NAME is answered without a head, which no kind here gets as far as.
+    // The reply to EXPORT_NAME has no header, but no kind here gets that far.
     replies(answer).map(drop)
 }
 

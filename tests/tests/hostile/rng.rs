@@ -1,4 +1,4 @@
-//! Chance from a seed: the same case is the same bytes in every run.
+//! Seeded randomness: a case has the same bytes in every run.
 
 /// A stream of numbers (splitmix64).
 #[derive(Debug)]
@@ -33,7 +33,7 @@ impl Rng {
         usize::try_from(self.any() % count as u64).unwrap()
     }
 
-    /// So many bytes.
+    /// This many bytes.
     pub(crate) fn bytes(&mut self, count: usize) -> Vec<u8> {
         (0..count).map(|_| self.byte()).collect()
     }

@@ -1,4 +1,4 @@
-//! What a process holds, and whether it came to hold more.
+//! The resources that a process holds, and whether they have grown.
 
 use ashlar_tests::needs::{self, Need};
 use nix::unistd::Pid;
@@ -6,21 +6,20 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 
-/// How much memory a process may have gained: its allocator keeps what it had to give once. The
-/// warm-up brought every kind to every door many times, so a leak of 2 KiB per case is above it, and in a
-/// nightly run one of 13 bytes.
+/// How much memory a process may have gained, since its allocator keeps its peak allocation. The warm-up sent every
+/// kind to every socket many times, so a leak of 2 KiB per case exceeds this, or 13 bytes per case in a nightly run.
 pub(crate) const GROWTH_MAX_KIB: u64 = 12 << 10;
-/// How many descriptors it may have gained: nodes dial each other again now and then.
+/// How many descriptors it may have gained: nodes reconnect to each other occasionally.
 pub(crate) const DESCRIPTORS_MORE_MAX: usize = 16;
 
-/// What one process holds.
+/// The resources of one process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Held {
     pub(crate) resident_kib: u64,
     pub(crate) descriptors: usize,
 }
 
-/// What a process holds now; none when there is no such process.
+/// The current resources of a process; `None` if there is no such process.
 pub(crate) fn held(pid: Pid) -> Option<Held> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
@@ -28,15 +27,15 @@ pub(crate) fn held(pid: Pid) -> Option<Held> {
     Some(Held { resident_kib, descriptors: fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() })
 }
 
-/// Why a process that held `before` and now holds `now` has grown; none if it has not.
+/// Why a process that held `before` and now holds `now` has grown; `None` if it has not.
 pub(crate) fn growth(before: Held, now: Held) -> Option<String> {
     let memory_grew = now.resident_kib > before.resident_kib + GROWTH_MAX_KIB;
     let descriptors_grew = now.descriptors > before.descriptors + DESCRIPTORS_MORE_MAX;
     (memory_grew || descriptors_grew).then(|| format!("from {before:?} to {now:?}"))
 }
 
-/// What a process holds that has taken this. It is one of its own: other tests of this program take and give back
-/// memory all the time.
+/// The resources of a process that has run `takes`. It is a separate process, because other tests of this program
+/// allocate and free memory all the time.
 fn held_by_one_that(takes: &str) -> Held {
     let mut process = Command::new("bash")
         .args(["-c", &format!("{takes}; echo taken; read -r end")])

@@ -21,23 +21,23 @@ use super::within;
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long one member may take for a call, before the next one is tried.
 const TRY_WITHIN: Duration = Duration::from_secs(60);
-/// Between two questions whether something has come about.
+/// Polling interval.
 const ASK_EVERY: Duration = Duration::from_millis(100);
-/// Calls that create volumes at the same time.
+/// Number of concurrent calls that create volumes.
 const CREATORS: usize = 32;
 
-/// Carries out what a client does.
+/// Runs a client's work.
 pub(crate) fn run<T>(client: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(client)
 }
 
-/// The control plane as a client calls it, who keeps the connection and repeats what could not be done at the moment.
+/// A control-plane client that keeps its connection and retries transient failures.
 #[derive(Clone)]
 pub(crate) struct Api(ControlPlaneClient);
 
 impl Api {
-    /// Must be called by what [`run`] carries out.
+    /// Must be called from within [`run`].
     pub(crate) fn new(members: &[String]) -> Self {
         let member =
             |address: &String| MemberChannel::at(address, &TcpConnector, CONNECT_WITHIN).unwrap();
@@ -67,7 +67,7 @@ impl Api {
         asked.await
     }
 
-    /// Creates a volume with so many chunks.
+    /// Creates a volume with this many chunks.
     pub(super) async fn create(&mut self, volume: &str, chunks: u64) {
         let request = v1::CreateVolumeRequest {
             name: volume.to_owned(),
@@ -106,7 +106,7 @@ impl Api {
         asked.await
     }
 
-    /// Returns when the status shows something. Asks seldom, as the leader has more to do than this.
+    /// Returns once the status meets a condition. Polls rarely, to keep the load on the leader low.
     pub(super) async fn until(
         &mut self,
         what: &str,

@@ -8,10 +8,10 @@ use serde_json::Value;
 use super::api::{Api, run};
 use super::large_zone;
 
-/// What the volumes of a measurement have together, so that caches hold the same share.
+/// Total size of the volumes of one measurement, so that caches always hold the same share.
 const SPAN_KIB: usize = 64_000;
 
-/// Operations in a second, and the CPU time of each in microseconds.
+/// Operations per second, and the CPU time of each in microseconds.
 fn measure(cluster: &Cluster, volumes: usize, depth: usize, reads: u8) -> (f64, f64) {
     let names = (0..volumes).map(|number| format!(" other-{number}")).collect::<String>();
     let (span, seconds) = (sized(400, SPAN_KIB) / volumes / 4 * 4, sized(1, 3));
@@ -34,7 +34,7 @@ fn a_load_goes_through_a_thousand_volumes_at_once() {
         let is_made = |volume: &v1::Volume| volume.state() == v1::VolumeState::Available;
         api.until("all volumes to serve", |status| status.volumes.iter().all(is_made)).await;
     });
-    // Stores take a MiB for each new replica, some time after its first write: not to be measured.
+    // Stores allocate a MiB for each new replica some time after its first write; keep that out of the measurement.
     for _ in 0..sized(0_u8, 2) {
         measure(&cluster, most, 32, 0);
     }

@@ -9,7 +9,7 @@ use ashlar_tests::{is_night, wait};
 
 use super::within;
 
-/// Who led the control plane, by its term, and whether the host stood still when that changed.
+/// Tracks the control plane's leader by its term, and whether the host stalled when it changed.
 pub(super) struct Elections {
     host: StallMonitor,
     seen: Mutex<Seen>,
@@ -18,9 +18,9 @@ pub(super) struct Elections {
 struct Seen {
     /// The last term; 0 before the first one.
     term: u64,
-    /// When it was asked for last.
+    /// When the term was last requested.
     asked: Instant,
-    /// Between which moments other ones began.
+    /// The intervals in which new terms began.
     changes: Vec<(Instant, Instant)>,
 }
 
@@ -41,7 +41,7 @@ impl Elections {
         self.note(asked, status["term"].as_u64().unwrap());
     }
 
-    /// Notes the term in a status that was asked for at this moment.
+    /// Records the term of a status that was requested at this instant.
     pub(super) fn note(&self, asked: Instant, term: u64) {
         let mut seen = self.seen.lock().unwrap();
         if term > seen.term {
@@ -57,8 +57,8 @@ impl Elections {
         }
     }
 
-    /// No member was killed, so none may have lost the lead. Once, the host may have been the cause. By day nothing is
-    /// judged, because other tests run beside this one.
+    /// No member was killed, so the leader must not have changed, except once if the host may have caused it. Only
+    /// nightly runs check this, because otherwise other tests run concurrently.
     pub(super) fn assert_none(&self) {
         let seen = self.seen.lock().unwrap();
         let cause = |(from, to): &(Instant, Instant)| self.host.between(*from, *to);

@@ -1,4 +1,4 @@
-//! What nodes cost that only hold very many chunks, and how soon one that was away is whole again.
+//! The cost of idle nodes with very many chunks, and how soon a node that was down is whole again.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,10 +12,10 @@ use nix::unistd::Pid;
 use super::elections::Elections;
 use super::{AWAY, NODES, create, create_idle, large_zone, return_of, within};
 
-/// Blocks that the writer goes round in.
+/// Number of blocks that the writer cycles through.
 const BLOCKS: u64 = 256;
 
-/// Which part of a core the busiest node takes while nobody wants anything.
+/// The share of a core that the busiest node uses while idle.
 fn idle_load(cluster: &Cluster) -> f64 {
     let used = |pid: Pid| Duration::from(ClockId::pid_cpu_clock_id(pid).unwrap().now().unwrap());
     let all_used = || NODES.map(|node| used(cluster.pid(node).unwrap()));
@@ -26,7 +26,7 @@ fn idle_load(cluster: &Cluster) -> f64 {
     each.max().unwrap().div_duration_f64(took)
 }
 
-/// Median, 99th percentile and longest of writes of 4 KiB, one at a time. At night they last for several checkpoints.
+/// Median, 99th percentile and maximum of 4 KiB writes, one at a time. In nightly runs they span several checkpoints.
 fn write(file: &Path) -> [Duration; 3] {
     let count: u64 = sized(200, 30_000);
     let writer = Writer::start(file, BLOCKS);

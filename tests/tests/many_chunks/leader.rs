@@ -14,13 +14,13 @@ use super::{AWAY, NODES, SHORT_LIVED, create, large_zone, return_of, within};
 
 /// Clients that ask for the status, and as many that create and delete volumes.
 const CLIENTS: usize = 4;
-/// Between two questions of a client, at least and at most.
+/// Minimum and maximum interval between a client's requests.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 const ASK_EVERY_MAX: Duration = Duration::from_secs(2);
-/// Between two volumes of a client: a zone takes 100,000 changing calls a day.
+/// Interval between a client's volumes: a zone accepts 100,000 mutating calls a day.
 const CREATE_EVERY: Duration = Duration::from_millis(500);
 
-/// What clients have waited for.
+/// Latencies seen by clients.
 #[derive(Clone, Copy, Default)]
 struct Waits {
     count: u64,
@@ -28,7 +28,7 @@ struct Waits {
 }
 
 impl Waits {
-    /// Notes an answer to what was asked at this moment; gives how long it took.
+    /// Records the reply to a request sent at this instant; returns its latency.
     fn note(&mut self, asked: Instant) -> Duration {
         let took = asked.elapsed();
         self.count += 1;
@@ -47,7 +47,7 @@ impl Waits {
     }
 }
 
-/// Asks for the status again and again.
+/// Polls the status.
 async fn ask(members: &[String], elections: &Elections, is_over: &AtomicBool) -> Waits {
     let (mut api, mut waits) = (Api::new(members), Waits::default());
     while !is_over.load(Ordering::Relaxed) {
@@ -55,13 +55,13 @@ async fn ask(members: &[String], elections: &Elections, is_over: &AtomicBool) ->
         let status = api.status().await;
         let took = waits.note(asked);
         elections.note(asked, status.term);
-        // The leader has more to do than this.
+        // Keep the load on the leader low.
         sleep((took * 4).clamp(ASK_EVERY, ASK_EVERY_MAX)).await;
     }
     waits
 }
 
-/// Creates volumes, and deletes each before the next one. Gives how long the creations took.
+/// Creates volumes, and deletes each before the next one. Returns how long the creations took.
 async fn create_and_delete(members: &[String], client: usize, is_over: &AtomicBool) -> Waits {
     let (mut api, mut waits) = (Api::new(members), Waits::default());
     while !is_over.load(Ordering::Relaxed) {
@@ -75,7 +75,7 @@ async fn create_and_delete(members: &[String], client: usize, is_over: &AtomicBo
     waits
 }
 
-/// Tells clients to end when it is dropped, also by a test that fails.
+/// Stops the clients when dropped, even if the test fails.
 struct Over(Arc<AtomicBool>);
 
 impl Drop for Over {
@@ -84,8 +84,8 @@ impl Drop for Over {
     }
 }
 
-/// Threads that only take processor time. By day other tests do that; `ASHLAR_BUSY_LOOPS=0` leaves it to other
-/// programs at night too.
+/// Threads that only burn CPU time. Outside nightly runs other tests do that; `ASHLAR_BUSY_LOOPS=0` leaves it to other
+/// programs in nightly runs too.
 fn busy_loops() -> usize {
     let asked = std::env::var("ASHLAR_BUSY_LOOPS").ok().and_then(|text| text.parse().ok());
     asked.unwrap_or(if is_night() { 4 } else { 0 })
@@ -120,13 +120,13 @@ impl Clients {
         Self { over, asking, creating }
     }
 
-    /// Each goes on until it is told to end, unless a call was refused or not answered.
+    /// Each runs until it is stopped, unless a call is refused or not answered.
     fn assert_all_run(&self) {
         let mut all = self.asking.iter().chain(&self.creating);
         assert!(!all.any(JoinHandle::is_finished), "a client was not served");
     }
 
-    /// How long they have waited for the status, and for new volumes.
+    /// Their latencies for the status and for new volumes.
     fn finish(self) -> (Waits, Waits) {
         let Self { over, asking, creating } = self;
         drop(over);
@@ -141,7 +141,7 @@ fn the_leader_stays_while_volumes_and_nodes_come_and_go_beside_very_many_chunks(
     let (chunks, others): (u64, u64) = (sized(100, 17_408), sized(20, 9_990));
     create(&cluster, "grown", chunks);
     let members = cluster.members();
-    // At night nearly as many as a zone may have.
+    // In nightly runs, nearly as many as a zone may have.
     run(async { Api::new(&members).create_many(0..others).await });
     cluster.wait_whole(within());
 
@@ -155,7 +155,7 @@ fn the_leader_stays_while_volumes_and_nodes_come_and_go_beside_very_many_chunks(
         eprintln!("{:5.0?}: {away} was whole after {returned:.1?}", began.elapsed());
         returns.push(returned);
         clients.assert_all_run();
-        // Another turn would take much longer.
+        // Another round would take much longer.
         if began.elapsed() + AWAY >= time {
             break;
         }

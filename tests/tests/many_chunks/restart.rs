@@ -9,26 +9,26 @@ use ashlar_tests::{sized, wait};
 use super::api::{Api, is_whole, run};
 use super::{NODES, create_idle, large_zone, within};
 
-/// What a node logs when the control plane has taken it in, and once it serves all chunks that it leads.
+/// What a node logs when the control plane has registered it, and once it serves all chunks that it leads.
 const REGISTERED: &str = "registered with the control plane";
 const ALL_SERVED: &str = "all chunks that this node leads are served";
 /// In seconds.
 const DAY: f64 = 86_400.0;
 
-/// Seconds since midnight, as logs have them.
+/// Seconds since midnight, as in the logs.
 fn time_of_day() -> f64 {
     let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
     since_1970.as_secs_f64() % DAY
 }
 
-/// The same of a line in a log, which begins like `2026-01-31T23:59:59.123456Z`.
+/// The same for a log line, which begins like `2026-01-31T23:59:59.123456Z`.
 fn time_of(line: &str) -> f64 {
     let parts = line[11..26].split(':').map(|part| part.parse::<f64>().unwrap());
     parts.fold(0.0, |sum, part| sum * 60.0 + part)
 }
 
-/// Has a node end in good order and start again. Gives how long it took to end, and from its start on how long until it
-/// had come how far, as its log says. `None` if it led no chunk: others do once it has stood still for a moment.
+/// Stops a node in an orderly way and restarts it. Returns the time to stop, and the time from its start to each stage
+/// in its log. `None` if it led no chunk, which happens after it has stalled briefly.
 fn restart(
     cluster: &Cluster,
     members: &[String],
@@ -78,7 +78,7 @@ fn restart(
     ])
 }
 
-/// Restarts so many nodes, one after the other.
+/// Restarts this many nodes, one after the other.
 fn print_restarts(cluster: &Cluster, replicas: u64, count: usize) {
     let members = cluster.members();
     let restarts = NODES.iter().filter_map(|node| Some((node, restart(cluster, &members, node)?)));
@@ -100,7 +100,7 @@ fn a_node_that_is_restarted_serves_its_idle_chunks_again() {
     print_restarts(&cluster, replicas, sized(2, NODES.len()));
 }
 
-/// By day the limit is tested where replicas are placed (`controlplane/core/src/tests/limits.rs`).
+/// Outside nightly runs the limit is tested where replicas are placed (`controlplane/core/src/tests/limits.rs`).
 #[test]
 fn nodes_with_all_the_replicas_that_they_may_have_come_back_and_take_no_more() {
     let replicas: u64 = 300_000;

@@ -12,12 +12,12 @@ use super::api::{Api, is_whole, run};
 use super::{CAPACITY_BYTES, NODES, empty_zone, large_zone, return_of, set_journal, within};
 
 const JOURNAL_BYTES_MIN: u64 = 16 << 20;
-/// 20 bytes for each chunk that has come and gone.
+/// 20 bytes for each chunk that was created and deleted.
 const GROWTH_MB_MAX: u64 = 14;
 const VOLUMES_MAX: usize = 10_000;
 const PAGE: u32 = 1_000;
 
-/// The time that so many percent of so many calls took at most.
+/// A latency percentile over this many calls.
 async fn percentile(percent: usize, count: usize, mut call: impl AsyncFnMut(usize)) -> Duration {
     let mut times = Vec::new();
     for number in 0..count {
@@ -29,7 +29,7 @@ async fn percentile(percent: usize, count: usize, mut call: impl AsyncFnMut(usiz
     times[count * percent / 100]
 }
 
-/// Has the zone grow from one number of volumes to another, and prints how long calls take then.
+/// Grows the zone from one number of volumes to another, and prints how long calls take then.
 fn print_calls(cluster: &Cluster, from: usize, to: usize) {
     let members = cluster.members();
     let (created, get, page, status) = run(async {
@@ -64,9 +64,9 @@ fn a_zone_answers_with_as_many_volumes_as_it_may_have() {
     assert!(if volumes < VOLUMES_MAX { code == 0 } else { is_refused }, "{error}");
 }
 
-/// Bytes of the files of all processes, but for their logs.
+/// Bytes of the files of all processes, except their logs.
 fn stored_bytes(folder: &std::path::Path) -> u64 {
-    // Files come and go meanwhile.
+    // Files are created and deleted meanwhile.
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
         Ok(file) if file.is_file() => file.len(),
@@ -115,7 +115,7 @@ fn nodes_with_the_smallest_journal_do_not_age_while_volumes_come_and_go() {
         eprintln!("{volumes:8} {took:6.0?} {files:9} {node:8} {member:10} {restart:8.1?}");
         memory.push([node, member]);
     }
-    // The first ones fill caches. By day there are no others.
+    // The first rounds fill caches. Only nightly runs have more rounds.
     if let [_, _, first, .., last] = memory[..] {
         let is_flat = first.iter().zip(last).all(|(first, last)| last <= first + GROWTH_MB_MAX);
         assert!(is_flat, "MB of a node and a member: {memory:?}");

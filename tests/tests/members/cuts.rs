@@ -1,4 +1,4 @@
-//! Members lose their network at bad moments: while the zone changes its members, and in the middle of a snapshot.
+//! Members lose their network at bad moments: while the zone changes its membership, and in the middle of a snapshot.
 
 use std::net::UdpSocket;
 
@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{WITHIN, Zone, first_follower};
 use crate::dev_networks::Namespaces;
 
-/// A zone whose processes have networks of their own, if the host can give them.
+/// A zone whose processes have networks of their own, if the host supports that.
 fn start() -> Option<(Zone, Namespaces)> {
     if !needs::has_all("members", needs::NETWORK) {
         return None;
@@ -60,7 +60,7 @@ fn a_member_that_missed_a_change_of_members_is_needed_for_the_next_one() {
     zone.add_at(&zone.own_address());
     zone.create("during");
 
-    // Three of four are a majority: the two that are left need the one that has never heard of the fourth.
+    // Three of four are a majority: the two remaining members need the one that has never heard of the fourth.
     let first = (1..=3).filter(|id| *id != behind);
     let lost = first.max_by_key(|id| *id == zone.leader()).unwrap();
     namespaces.link(&name(lost), "primary", "down");
@@ -82,13 +82,13 @@ fn a_member_that_missed_a_change_of_members_is_needed_for_the_next_one() {
     zone.wait_for_nodes();
 }
 
-/// Entries after which members cut their logs here.
+/// Number of entries after which members compact their logs here.
 const COMPACT_AFTER: u64 = 16;
 
-/// What a member logs when it has a snapshot of the leader.
+/// What a member logs when it has installed a snapshot from the leader.
 const INSTALLED: &str = "installed a snapshot";
 
-/// Drops large packets to a member once the first of them have passed: a snapshot begins, and does not end.
+/// Drops large packets to a member once the first of them have passed: a snapshot transfer starts but never finishes.
 const CUT_SNAPSHOT: &str = "table ip test { counter lost { }; chain in { type filter hook input priority 0; \
      meta length > 1000 quota over 16 kbytes counter name lost drop; }; }";
 
@@ -117,10 +117,10 @@ fn a_member_whose_snapshot_is_cut_off_and_loses_its_sender_gets_a_whole_one_and_
     });
     assert_eq!(snapshots(), before, "the snapshot is too small to be cut");
     let sender = name(zone.leader());
-    // Or its kernel would send the rest.
+    // Otherwise its kernel would send the rest.
     namespaces.link(&sender, "primary", "down");
     nft(&["delete table ip test"]);
-    // It is one of two now.
+    // It is now one of two reachable members.
     zone.create("zzz");
     wait::until("a whole snapshot", WITHIN, || (snapshots() > before).then_some(()));
 

@@ -1,4 +1,4 @@
-//! Loop devices that other processes and mount namespaces share, make or reuse.
+//! Loop devices that other processes and mount namespaces share, create or reuse.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn a_device_over_a_file_of_the_same_name_in_a_container_is_left_alone() {
     if !(may_mount() && have(&["losetup"])) {
         return;
     }
-    // The kernel names it by its path in the container, where a volume is mounted; here there is none.
+    // The kernel reports the file's path in the container, where a volume is mounted; here none is mounted.
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join(fuse::FILE_NAME);
     std::fs::File::create(&file).unwrap().set_len(1 << 20).unwrap();
@@ -39,7 +39,7 @@ fn a_volume_that_nobody_serves_for_the_moment_keeps_no_other_from_being_mounted(
     let (stage, mut silent) = (Stage::new(16 << 20), Stage::new(16 << 20));
     let make = Some(FileSystem::Ext4.into());
     mount::mount(&silent.file(), &silent.path("mnt"), make, false).unwrap();
-    // As its holder keeps it while its daemon is away.
+    // Keep the connection open, as the holder does while the daemon is down.
     let served = silent.fuse.take().unwrap();
     let kept = served.connection().unwrap();
     assert!(served.rest(std::time::Duration::from_secs(10)));
@@ -50,7 +50,7 @@ fn a_volume_that_nobody_serves_for_the_moment_keeps_no_other_from_being_mounted(
     mounted.unwrap();
 }
 
-/// Has volumes mounted that nobody serves, until the parent says something.
+/// Keeps unserved volumes mounted until the parent sends a message.
 fn be_silent() {
     let stages: Vec<_> = (0..5).map(|_| Stage::new(16 << 20)).collect();
     for stage in &stages {
@@ -61,12 +61,12 @@ fn be_silent() {
         let served = stage.fuse.take().unwrap();
         let kept = served.connection().unwrap();
         assert!(served.rest(std::time::Duration::from_secs(10)));
-        // What the kernel keeps of the file is out of date, as it is after an hour.
+        // Invalidate the kernel's cache of the file, as happens after an hour.
         nix::unistd::write(&kept.kernel, &ashlar_client_core::fuse_wire::grown()).unwrap();
         (stage, kept)
     };
     let silent: Vec<_> = stages.into_iter().map(rest).collect();
-    // Whatever has become of the parent: volumes that stay silent would keep this process for ever.
+    // Even if the parent has died: unresponsive volumes would block this process forever.
     writeln!(std::io::stdout(), "\nsilent").ok();
     std::io::stdin().read_line(&mut String::new()).ok();
     let go_on = |(mut stage, kept): (Stage, fuse::Connection)| {
@@ -100,7 +100,7 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
         let mounts = mount::mounts_of(&stage.file());
         (began.elapsed(), mounts)
     };
-    // A busy host may hold up one of them, and a silent volume each of them.
+    // A busy host may delay one of them; an unresponsive volume would delay all.
     let looks: Vec<_> = (0..3).map(look).collect();
     let make = Some(FileSystem::Ext4.into());
     let mounted = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
@@ -109,7 +109,7 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
     assert!(other.wait().unwrap().success());
     mounted.unwrap();
     assert!(looks.iter().all(|(_, mounts)| mounts.is_empty()), "{looks:?}");
-    // Whoever asks a daemon for its status waits some seconds in all.
+    // A status request to a daemon waits only a few seconds in total.
     let is_short = |took: std::time::Duration| took < std::time::Duration::from_millis(1_800);
     assert!(looks.iter().any(|(took, _)| is_short(*took)), "{looks:?}");
 }
@@ -153,8 +153,8 @@ fn two_devices_over_a_volume_are_no_choice() {
     mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
 }
 
-/// Unmounts one volume, whose device somebody still looks at, and mounts another when that ends: it gets
-/// the lowest number that is free, which is the former one's.
+/// Unmounts a volume whose device is still open, and mounts another once it is closed. The second gets the lowest free
+/// device number, which is that of the first.
 fn hand_over_a_device(from: &Stage, to: &Stage) {
     let (from_dir, to_dir) = (from.path("mnt"), to.path("mnt"));
     let device = mount::mount(&from.file(), &from_dir, None, false).unwrap().device;

@@ -1,9 +1,9 @@
-//! Volumes with the content of disks that were made elsewhere.
+//! Volumes that hold disk images created elsewhere.
 
 use super::*;
 use std::os::unix::fs::FileExt;
 
-/// Puts a file system with blocks of 1 KiB at this place of the volume.
+/// Writes a file system with 1 KiB blocks at this offset of the volume.
 fn put_file_system(stage: &Stage, at: u64, size_bytes: u64) {
     let image = stage.path("image");
     std::fs::File::create(&image).unwrap().set_len(size_bytes).unwrap();
@@ -46,7 +46,7 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
     }
     let stage = Stage::new(48 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    // Where old partitioning programs put it: not on a border of a volume's blocks.
+    // The offset that old partitioning tools use, which is not aligned to the volume's blocks.
     put_file_system(&stage, 63 * 512, 32 << 20);
     let put_table = |start, sectors| {
         let volume = std::fs::File::options().write(true).open(&file).unwrap();

@@ -48,8 +48,8 @@ fn a_read_only_mount_prepares_no_file_system() {
     assert!(!stage.path("format").exists());
 }
 
-/// Answers as the daemon of an attachment that looks for content, and finds none. Something is written before
-/// it says so. Whoever asks it more than so many `times` has to look for himself.
+/// Mocks an attach daemon that searches for content and finds none, but writes something before it replies. After
+/// `times` requests, the caller has to search by itself.
 fn daemon_that_overlooks(folder: &Path, mut times: usize, write: impl Fn() + Send + 'static) {
     let listener = std::os::unix::net::UnixListener::bind(folder.join("control.sock")).unwrap();
     std::thread::spawn(move || {
@@ -71,8 +71,8 @@ fn daemon_that_overlooks(folder: &Path, mut times: usize, write: impl Fn() + Sen
     });
 }
 
-/// Formats a volume to which somebody writes while it is being searched for content, which is overlooked so many
-/// `times`; gives why that fails. What was written is there afterwards.
+/// Formats a volume that is written to during the search for content, which misses the write `times` times. Returns the
+/// error. The written data must survive.
 fn format_beside_a_writer(at: u64, times: usize) -> MountError {
     make_beside_a_writer(FileSystem::Ext4.into(), at, times)
 }
@@ -117,14 +117,14 @@ fn what_was_written_after_the_search_for_content_is_not_overwritten() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    // Where the group descriptors go.
+    // The location of the group descriptors.
     let failed = format_beside_a_writer(4096, usize::MAX);
     assert!(matches!(failed, MountError::NotEmpty { at: 4096, .. }), "{failed:?}");
-    // Where a new file system has nothing.
+    // A location that a new file system leaves unused.
     let free = 13 << 20;
     let failed = format_beside_a_writer(free, 1);
     assert!(matches!(failed, MountError::NotEmpty { at, .. } if at == free), "{failed:?}");
-    // While it was being copied.
+    // The write happens while the image is being copied.
     let failed = format_beside_a_writer(free, 2);
     assert!(matches!(failed, MountError::NotEmpty { at, .. } if at == free), "{failed:?}");
     let overwrite = mount::Make { file_system: FileSystem::Ext4, overwrite: true };
@@ -140,7 +140,7 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
     let stage = Stage::new(64 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
     let make = || mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
-    // What it has made, and half of that on the volume.
+    // Leave the finished image, with half of it copied to the volume.
     let image = stage.server.dir.path().join("format");
     std::fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(&image));
@@ -171,7 +171,7 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
 
 #[test]
 fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
-    // Which is a limit of its file system, or this one.
+    // The cause is a limit of its file system, or this `ulimit`.
     let few = "ulimit -f 8192; trap '' XFSZ";
     if !(may_mount() && have(&["mkfs.ext4", "unshare"])) || runs_unshared(few) {
         return;

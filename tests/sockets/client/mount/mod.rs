@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Whether the test goes on here: the host has what it takes, and this is the test's own process.
+/// Whether to run the test here: the host meets its requirements, and this is the test's own process.
 fn may_mount() -> bool {
     have(&["root", "/dev/fuse", "/dev/loop-control"]) && in_turn_to_mount()
 }
@@ -79,13 +79,13 @@ fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     assert!(matches!(other, Err(MountError::NotEmpty { .. })));
 
     run(Command::new(check[0]).args(&check[1..]).arg(&file));
-    // It is there: nothing is made.
+    // The file system exists, so it is not formatted again.
     mount::mount(&file, &dir, Some(kind.into()), false).unwrap();
     compare(&dir);
     std::fs::remove_dir_all(dir.join("d1")).unwrap();
     let trimmed = output(Command::new("fstrim").arg("-v").arg(&dir));
     assert!(trimmed.status.success(), "{}", String::from_utf8_lossy(&trimmed.stderr));
-    // A command killed half-way leaves mounts and loop devices; `release` takes all of it away.
+    // A command killed half-way leaves mounts and loop devices; `release` removes all of them.
     mount::release(&file).unwrap();
     assert_eq!(mount::find(&dir), None);
 }
@@ -159,7 +159,7 @@ fn a_mount_whose_file_the_kernel_has_forgotten_can_be_unmounted() {
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
     let mounted = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
-    // As for a file system that has been dead for an hour: the kernel keeps the name no longer.
+    // As with a file system that has been dead for an hour: the kernel no longer caches the name.
     stage.fuse.as_ref().unwrap().connection().map(|kept| forget_name(&kept.kernel)).unwrap();
     let device = mounted.device.file_name().unwrap().to_string_lossy().into_owned();
     let behind = std::fs::read_to_string(format!("/sys/block/{device}/loop/backing_file")).unwrap();
@@ -168,7 +168,7 @@ fn a_mount_whose_file_the_kernel_has_forgotten_can_be_unmounted() {
     mount::unmount(&dir).unwrap();
 }
 
-/// A loop device that somebody else has made over a volume's file, and uses.
+/// A loop device that another program has created over a volume's file and is using.
 fn device_over(file: &Path) -> std::fs::File {
     let options = ["--find", "--show", "--direct-io=on", "--sector-size=4096"];
     let made = output(Command::new("losetup").args(options).arg(file));
@@ -177,7 +177,7 @@ fn device_over(file: &Path) -> std::fs::File {
     std::fs::File::options().read(true).write(true).open(device.trim()).unwrap()
 }
 
-/// Runs a test again in a mount namespace of its own, in which `prepare` was done before; gives false there.
+/// Reruns a test in its own mount namespace, after running `prepare` there. Returns false in that namespace.
 fn runs_unshared(prepare: &str) -> bool {
     const IS_UNSHARED: &str = "ASHLAR_TEST_IS_UNSHARED";
     if std::env::var_os(IS_UNSHARED).is_some() {
@@ -207,7 +207,7 @@ fn a_read_only_mount_says_that_a_journal_waits() {
     assert!(!mounted.skips_journal);
     std::fs::write(dir.join("f"), b"x").unwrap();
     std::fs::File::open(dir.join("f")).unwrap().sync_all().unwrap();
-    // As it is found after a loss of power.
+    // The state after a power failure.
     write_at(&other.file(), &std::fs::read(&file).unwrap(), 0);
     let (file, dir) = (other.file(), other.path("mnt"));
     assert!(mount::mount(&file, &dir, None, true).unwrap().skips_journal);

@@ -1,4 +1,4 @@
-//! Volumes that others write as well, and unmounts that fail.
+//! Volumes with a second writer, and unmounts that fail.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     drop(reader);
 }
 
-/// Answers as the daemon of an attachment that an NBD client writes.
+/// Mocks the attach daemon of a volume that an NBD client is writing.
 fn daemon_with_a_writer(folder: &Path) {
     let beginning = folder.join("control.new");
     let listener = std::os::unix::net::UnixListener::bind(&beginning).unwrap();
@@ -44,7 +44,7 @@ fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
     let ending = std::os::unix::net::UnixListener::bind(stage.path("control.sock")).unwrap();
     let folder = stage.server.dir.path().to_owned();
     let next = std::thread::spawn(move || {
-        // It ends when it is asked, and leaves its socket.
+        // It exits on request and leaves its socket behind.
         drop(ending.accept().unwrap());
         drop(ending);
         daemon_with_a_writer(&folder);
@@ -64,7 +64,7 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
     daemon_with_a_writer(stage.server.dir.path());
     let mount = || mount::mount(&stage.file(), &stage.path("mnt"), None, true);
-    // It would write a journal that waits.
+    // It would replay a pending journal, which writes.
     let used = device_over(&stage.file());
     let refused = mount();
     assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
@@ -72,7 +72,7 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
     mount().unwrap();
 }
 
-/// Has a volume's file refuse writes once this is set.
+/// Makes a volume's file reject writes once this is set.
 fn failing(stage: &mut Stage) -> Arc<AtomicBool> {
     let (queue, mut submissions) = tokio::sync::mpsc::channel::<Submission>(64);
     let fails = Arc::new(AtomicBool::new(false));
@@ -125,7 +125,7 @@ fn a_dead_mount_that_programs_use_is_taken_off_by_force() {
     let make = Some(FileSystem::Ext4.into());
     let device = mount::mount(&stage.file(), &dir, make, false).unwrap().device;
     let used = std::fs::File::create(dir.join("f")).unwrap();
-    // As a daemon leaves it that dies together with its holder.
+    // The state after a daemon and its holder have both died.
     let flags = nix::mount::MntFlags::MNT_FORCE | nix::mount::MntFlags::MNT_DETACH;
     nix::mount::umount2(&stage.path("fuse"), flags).unwrap();
     assert!(mount::unmount(&dir).is_err());
