@@ -104,7 +104,7 @@ impl ZoneApi {
         F: Fn(BoundedChannel) -> R,
         R: Future<Output = Result<Response<T>, Status>>,
     {
-        let may_ask_next = |failed: &FailedTry<'_>| failed.status.is_none_or(may_answer_elsewhere);
+        let may_ask_next = |failed: &FailedTry<'_>| failed.status.is_none_or(is_worth_retrying);
         self.client.call(limits, may_ask_next, call).await
     }
 
@@ -313,7 +313,7 @@ impl ZoneApi {
         });
         match answer.await {
             Ok(_) => Ok(()),
-            Err(CallError::Refused(status)) if has_no_volume(&status) => Ok(()),
+            Err(CallError::Refused(status)) if is_volume_not_found(&status) => Ok(()),
             Err(error) => Err(explain(error)),
         }
     }
@@ -388,13 +388,13 @@ fn note_members(known: &mut BTreeSet<u64>, status: &v1::GetStatusResponse) -> bo
 }
 
 /// Whether the call is worth retrying, later or at another member.
-fn may_answer_elsewhere(status: &Status) -> bool {
+fn is_worth_retrying(status: &Status) -> bool {
     let passing = [Code::Unavailable, Code::Cancelled, Code::Unknown, Code::DeadlineExceeded];
     // A graceful shutdown closes connections with HTTP/2's NO_ERROR, which gRPC reports as an internal error.
     passing.contains(&status.code()) || is_broken(status)
 }
 
-fn has_no_volume(status: &Status) -> bool {
+fn is_volume_not_found(status: &Status) -> bool {
     ApiError::from_status(status).is_some_and(|error| error.reason == Reason::VolumeNotFound)
 }
 
@@ -415,9 +415,9 @@ mod tests {
     #[test]
     fn a_member_that_ends_before_it_answers_is_no_refusal() {
         let mut status = Status::internal("h2 protocol error");
-        assert!(!may_answer_elsewhere(&status), "a member has said so");
+        assert!(!is_worth_retrying(&status), "a member has said so");
         status.set_source(Arc::new(std::io::Error::other("the connection has ended")));
-        assert!(may_answer_elsewhere(&status));
+        assert!(is_worth_retrying(&status));
     }
 
     #[test]

@@ -140,7 +140,7 @@ pub async fn drill(
     let guard = async {
         let look = async || api.look().await;
         let call = async || call_each(&mut others).await;
-        let passed = watch::first_passed(rules, look, call, &mut alarms, stop);
+        let passed = watch::first_exceeded_limit(rules, look, call, &mut alarms, stop);
         let PassedLimit { limit, found } = Box::pin(passed).await;
         let noticed_seconds = began.elapsed().as_secs_f64();
         let abort = Abort { limit, found, noticed_seconds, healed_seconds: None, left: None };

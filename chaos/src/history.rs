@@ -44,10 +44,10 @@ pub fn judge(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
     for event in events {
         by_block.entry(event.block).or_default().push(*event);
     }
-    by_block.into_values().flat_map(|events| judge_block(&events)).collect()
+    by_block.into_values().flat_map(|events| check_block_history(&events)).collect()
 }
 
-fn judge_block(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
+fn check_block_history(events: &[HistoryEvent]) -> Vec<LinearizabilityViolation> {
     // For each moment, the highest version completed by then, and the highest one begun by then.
     let settled = running_maximum(events.iter().map(|event| (event.ended, event.version)));
     let begun = running_maximum(events.iter().filter(|e| e.write).map(|e| (e.began, e.version)));

@@ -369,7 +369,7 @@ fn span_of(strikes: &[Injection], began: Instant) -> (Instant, Instant) {
 }
 
 fn ends_process(fault: FaultVerb) -> bool {
-    fault.keeps_away() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
+    fault.keeps_process_down() || matches!(fault, FaultVerb::NoMemory | FaultVerb::DiskError)
 }
 
 /// The highest latency on volumes where every chunk kept a replica, and on the others.

@@ -47,14 +47,14 @@ fn is_same(one: &FaultStep, other: &FaultStep) -> bool {
             FaultVerb::ClockDrift | FaultVerb::OtherRelease,
         ) => true,
         (one, other) => {
-            (one.keeps_away() && other.keeps_away())
+            (one.keeps_process_down() && other.keeps_process_down())
                 || (one.disk_fault().is_some() && other.disk_fault().is_some())
         }
     };
-    same_fault && have_one_in_common(one.of, other.of)
+    same_fault && targets_overlap(one.of, other.of)
 }
 
-fn have_one_in_common(one: FaultTarget, other: FaultTarget) -> bool {
+fn targets_overlap(one: FaultTarget, other: FaultTarget) -> bool {
     match (one, other) {
         (FaultTarget::Node(one), FaultTarget::Node(other)) => one == other,
         (FaultTarget::Member(one), FaultTarget::Member(other)) => one == other,

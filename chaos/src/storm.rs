@@ -222,7 +222,7 @@ impl FaultSchedule<'_> {
             open.pop_if(is_due)
         {
             sleep_until(until.into()).await;
-            let works = match restarted.filter(|process| self.can_show_its_part(process)) {
+            let works = match restarted.filter(|process| self.is_verifiable(process)) {
                 Some(process) => self.api.await_part(&process.role, ANSWER_WITHIN).await,
                 None => Ok(()),
             };
@@ -241,7 +241,7 @@ impl FaultSchedule<'_> {
     }
 
     /// Whether the process and the control plane are free of other faults, which could hide that the process works.
-    fn can_show_its_part(&self, process: &RegionProcess) -> bool {
+    fn is_verifiable(&self, process: &RegionProcess) -> bool {
         let needed = |one: &&RegionProcess| {
             *one == process || matches!(one.role, ProcessRole::Member { .. })
         };
@@ -268,7 +268,7 @@ impl FaultSchedule<'_> {
             let strike = self.record(injury.to_string(), step, None);
             let in_use = self.load.is_active();
             let faults = self.faults.clone();
-            let outcome = blocking(move || strike_verified(&faults, injury)).await;
+            let outcome = blocking(move || inject_and_verify(&faults, injury)).await;
             let problem = match outcome {
                 Ok(injected) => {
                     let is_of_node = matches!(target.role, ProcessRole::Node(_));
@@ -410,7 +410,7 @@ fn is_meant(target: FaultTarget, role: &ProcessRole, holders: &NodesByRole, lead
 }
 
 /// Injects a fault, and waits until it has taken effect.
-fn strike_verified(faults: &Arc<Faults>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
+fn inject_and_verify(faults: &Arc<Faults>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
     let injected = faults.inject(injury)?;
     injected.verify()?;
     Ok(injected)

@@ -54,9 +54,9 @@ pub(crate) fn judge(
     whole_within: Duration,
 ) -> Vec<CheckResult> {
     let mut checks = vec![
-        faults_struck(&evidence.strikes),
-        nothing_lost(&evidence.events, &evidence.last),
-        one_order(&evidence.events),
+        check_faults_took_effect(&evidence.strikes),
+        check_no_lost_writes(&evidence.events, &evidence.last),
+        check_linearizable(&evidence.events),
         check(
             "requests-succeed",
             "no request fails, and no block holds what was not written".to_owned(),
@@ -129,7 +129,7 @@ fn named(problems: &[String]) -> String {
 }
 
 /// A run whose faults had no effect shows nothing.
-fn faults_struck(strikes: &[Injection]) -> CheckResult {
+fn check_faults_took_effect(strikes: &[Injection]) -> CheckResult {
     let mut problems: Vec<String> = strikes
         .iter()
         .filter_map(|strike| Some(format!("{}: {}", strike.fault, strike.problem.as_ref()?)))
@@ -142,7 +142,10 @@ fn faults_struck(strikes: &[Injection]) -> CheckResult {
 }
 
 /// Every block holds its last acknowledged write at the end, or a later one.
-pub(crate) fn nothing_lost(events: &[HistoryEvent], last: &BTreeMap<u64, u64>) -> CheckResult {
+pub(crate) fn check_no_lost_writes(
+    events: &[HistoryEvent],
+    last: &BTreeMap<u64, u64>,
+) -> CheckResult {
     let mut acknowledged: BTreeMap<u64, u64> = BTreeMap::new();
     for event in events.iter().filter(|event| event.write && !is_in_doubt(event)) {
         let version = acknowledged.entry(event.block).or_default();
@@ -162,7 +165,7 @@ pub(crate) fn nothing_lost(events: &[HistoryEvent], last: &BTreeMap<u64, u64>) -
     check("nothing-lost", promise, &problems, format!("{writes} writes are there"))
 }
 
-fn one_order(events: &[HistoryEvent]) -> CheckResult {
+fn check_linearizable(events: &[HistoryEvent]) -> CheckResult {
     let violations = history::judge(events);
     let describe = |violation: &history::LinearizabilityViolation| {
         let history::LinearizabilityViolation { block, returned, floor, ceiling } = violation;

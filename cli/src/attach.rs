@@ -42,7 +42,7 @@ const FOLDER_VARIABLE: &str = "ASHLAR_ATTACH_DIR";
 const SERVES_WITHIN: Duration = Duration::from_secs(45);
 
 /// Status polling interval during that wait.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// Maximum concurrent status requests. Daemons usually hang together, and each takes seconds to time out.
 const ASKED_MAX: usize = 64;
@@ -217,7 +217,7 @@ pub(crate) fn attach(
     if arguments.foreground {
         process::die_with_parent();
         logging::start("info");
-        return be_daemon(arguments, global);
+        return run_as_daemon(arguments, global);
     }
     process::end_on_broken_pipe();
     let folder = arguments.place.folder(global, &arguments.volume)?;
@@ -230,13 +230,13 @@ pub(crate) fn attach(
         .try_next(format!("ashlar detach {}", arguments.volume)));
     }
     if arguments.dry_run {
-        return output.show(&would_attach(arguments, global)?);
+        return output.show(&dry_run_attach(arguments, global)?);
     }
     output.show(&AttachView(ensure(arguments, global)?))
 }
 
 /// For `--dry-run`: asks the control plane whether the volume could be attached.
-fn would_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAttach, Failure> {
+fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAttach, Failure> {
     let request = v1::AttachVolumeRequest {
         volume: arguments.volume.clone(),
         client_name: client_name(),
@@ -298,7 +298,7 @@ fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
             Err(DaemonError::Ask { cause, .. })
                 if answers_later(cause.kind()) && Instant::now() < until =>
             {
-                thread::sleep(LOOK_EVERY);
+                thread::sleep(CHECK_EVERY);
             }
             Err(_) => return None,
         }
@@ -331,7 +331,7 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
                 .try_next(format!("look at {}", folder.join(LOG).display())));
         }
         holder::hurry(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(CHECK_EVERY);
     }
 }
 
@@ -450,7 +450,7 @@ fn client_name() -> String {
     }
 }
 
-fn be_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
+fn run_as_daemon(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failure> {
     let what = || format!("attach volume {}", arguments.volume);
     let config = config_of(arguments, global)?;
     // If the holder started this daemon, no command is reading its startup output.
@@ -468,7 +468,7 @@ fn serve(config: DaemonConfig, log_from_now: Option<bool>, what: &str) -> Result
         let folder = config.state_dir.clone();
         let keep_log = async {
             match log_from_now {
-                Some(at_once) => log::keep_short(folder, at_once).await,
+                Some(at_once) => log::rotate_periodically(folder, at_once).await,
                 None => std::future::pending().await,
             }
         };
@@ -507,7 +507,7 @@ fn in_background(
     }
     fs::create_dir_all(folder).map_err(failed)?;
     // A failure here should not fail the attach.
-    log::shorten(folder).ok();
+    log::rotate_if_large(folder).ok();
     let log_path = folder.join(LOG);
     let log = OpenOptions::new().create(true).append(true).open(&log_path).map_err(failed)?;
     let said_before = log.metadata().map_or(0, |metadata| metadata.len());
@@ -552,7 +552,7 @@ fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
         if !matches!(child.try_wait(), Ok(None)) {
             return None;
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(CHECK_EVERY);
     }
     None
 }

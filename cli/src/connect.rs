@@ -33,7 +33,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 const ZONE_BACK_WITHIN: Duration = Duration::from_secs(3);
 
 /// Minimum remaining time for another attempt to be useful.
-const WORTH_ASKING: Duration = Duration::from_millis(500);
+const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
 /// Example of the endpoint syntax.
 const EXAMPLE: &str = "addresses with their ports, as in 10.1.0.11:7100,10.1.0.12:7100";
@@ -166,9 +166,10 @@ impl ZoneClient {
         let mut passing = None;
         let may_ask_next = |failed: &FailedTry<'_>| {
             let awaits_zone = within.saturating_sub(failed.left) < zone_back_within;
-            passing = failed.status.filter(|status| may_pass(status, awaits_zone)).cloned();
+            passing =
+                failed.status.filter(|status| is_retryable_error(status, awaits_zone)).cloned();
             passing.is_some()
-                || failed.status.is_none_or(|status| may_answer_elsewhere(status, failed.left))
+                || failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
         };
         let answer =
             ControlPlaneClient::new(members, jitter).call(limits, may_ask_next, call).await;
@@ -236,14 +237,14 @@ fn is_of_a_zone(status: &Status) -> bool {
 const PASSES_WITHIN: Duration = Duration::from_secs(60);
 
 /// Whether the error is transient, so that the call is worth retrying.
-fn may_pass(status: &Status, awaits_zone: bool) -> bool {
+fn is_retryable_error(status: &Status, awaits_zone: bool) -> bool {
     let Some(error) = ApiError::from_status(status) else { return false };
     match error.reason {
         Reason::ZoneUnreachable | Reason::ZoneShedding => awaits_zone,
         // A volume is being created or grown, or a replica is catching up.
         Reason::IncorrectState | Reason::CopiesAtRisk => error.retry_after.is_some(),
         // Waiting helps only if nodes are currently freeing space.
-        Reason::InsufficientVolumeCapacity => error.awaits_room(),
+        Reason::InsufficientVolumeCapacity => error.awaits_reclaim(),
         // A zone that has reached its daily call limit returns a retry delay of hours.
         Reason::Throttled => error.retry_after.is_none_or(|wait| wait <= PASSES_WITHIN),
         _ => false,
@@ -251,7 +252,7 @@ fn may_pass(status: &Status, awaits_zone: bool) -> bool {
 }
 
 /// Whether a retry may succeed, on another member or later on the same one.
-fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
+fn is_worth_retrying(status: &Status, left: Duration) -> bool {
     // Another zone reported the target zone as unreachable; asking a third would not help.
     if is_of_a_zone(status) {
         return false;
@@ -259,7 +260,7 @@ fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
     // A member that exits or is killed drops the connection without responding.
     let gone = status.code() == Code::Unavailable || is_broken(status);
     // The attempt had only part of the total timeout, and the retry is idempotent.
-    gone || (status.code() == Code::DeadlineExceeded && left > WORTH_ASKING)
+    gone || (status.code() == Code::DeadlineExceeded && left > RETRY_TIME_LEFT_MIN)
 }
 
 /// Fetches a zone's status. It lists every volume, so it may exceed gRPC's default message size limit.
@@ -344,7 +345,9 @@ fn explain(failure: Failure, error: &ApiError) -> Failure {
         }
     }
     match error.retry_after {
-        Some(wait) if error.reason != Reason::InsufficientVolumeCapacity || error.awaits_room() => {
+        Some(wait)
+            if error.reason != Reason::InsufficientVolumeCapacity || error.awaits_reclaim() =>
+        {
             failure.try_next(format!("again in {wait:?}"))
         }
         Some(_) => {
@@ -421,7 +424,7 @@ mod tests {
         let full = ApiError::new(Reason::InsufficientVolumeCapacity, "node-1 gives back room")
             .retry_after(Duration::from_secs(1));
         let soon = full.clone().with("giving_back", "node-1").to_status();
-        assert!(may_pass(&soon, false) && !may_pass(&full.to_status(), false));
+        assert!(is_retryable_error(&soon, false) && !is_retryable_error(&full.to_status(), false));
         let said = from_status("create volume x", &soon).to_string();
         assert!(said.ends_with("gives back room\n  try: again in 1s"), "{said}");
     }
@@ -497,8 +500,8 @@ mod tests {
     #[test]
     fn a_zone_that_does_not_answer_is_awaited_for_a_moment() {
         let status = ApiError::new(Reason::ZoneUnreachable, "zone b does not answer").to_status();
-        assert!(may_pass(&status, true) && !may_pass(&status, false));
-        assert!(!may_answer_elsewhere(&status, Duration::from_secs(60)));
+        assert!(is_retryable_error(&status, true) && !is_retryable_error(&status, false));
+        assert!(!is_worth_retrying(&status, Duration::from_secs(60)));
     }
 
     #[test]
@@ -507,7 +510,10 @@ mod tests {
             let error = ApiError::new(Reason::Throttled, "too many calls");
             error.retry_after(Duration::from_secs(seconds)).to_status()
         };
-        assert!(may_pass(&throttled(1), false) && !may_pass(&throttled(3_600), false));
+        assert!(
+            is_retryable_error(&throttled(1), false)
+                && !is_retryable_error(&throttled(3_600), false)
+        );
     }
 
     #[test]

@@ -56,7 +56,8 @@ pub(crate) fn detach(
     };
     if let Some(folder) = daemon::find(&arguments.place.root(global), &arguments.volume) {
         if arguments.dry_run {
-            return would_end(&what, &folder, arguments.force).and_then(|()| output.show(&view));
+            return dry_run_detach(&what, &folder, arguments.force)
+                .and_then(|()| output.show(&view));
         }
         view.ended = end_here(&what, &folder, arguments.force, global)
             .map_err(|failure| advise(failure, &arguments.volume))?;
@@ -95,7 +96,7 @@ fn advise(failure: Failure, volume: &str) -> Failure {
 }
 
 /// For `--dry-run`: whether a detach would be refused now.
-fn would_end(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
+fn dry_run_detach(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
     match daemon::status(folder) {
         Ok(status) if !force && !status.mounts.is_empty() => {
             let places: Vec<_> =

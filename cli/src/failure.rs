@@ -155,12 +155,12 @@ impl Failure {
     }
 
     /// The outermost cause, for callers that handle the failure.
-    pub(crate) fn why_in_one_line(&self) -> String {
+    pub(crate) fn outermost_cause(&self) -> String {
         self.why.first().cloned().unwrap_or_else(|| self.what.clone())
     }
 
     /// The innermost cause, for callers that handle the failure.
-    pub(crate) fn last_why(&self) -> String {
+    pub(crate) fn innermost_cause(&self) -> String {
         self.why.last().cloned().unwrap_or_else(|| self.what.clone())
     }
 
@@ -213,7 +213,7 @@ pub(crate) fn usage(error: &clap::Error) -> ExitCode {
         let words = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
         let format = format_in(&words.collect::<Vec<_>>());
         if format != Format::Table {
-            return misused(error).report(format);
+            return from_usage_error(error).report(format);
         }
     }
     drop(error.print());
@@ -242,7 +242,7 @@ fn format_in(words: &[String]) -> Format {
 }
 
 /// Converts a usage error. Clap formats it as paragraphs: the error, tips and the usage.
-fn misused(error: &clap::Error) -> Failure {
+fn from_usage_error(error: &clap::Error) -> Failure {
     let failure = Failure::new(FailureKind::Usage, "read the command line");
     if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand {
         return failure.because("a command or an argument is missing").try_next("--help");
@@ -302,7 +302,7 @@ mod tests {
         }
         let said = |line: &str| {
             let read = crate::Cli::try_parse_from(line.split(' '));
-            misused(&read.unwrap_err()).to_string()
+            from_usage_error(&read.unwrap_err()).to_string()
         };
         let missing = said("ashlar volume create x");
         assert!(missing.contains("not provided: --size <SIZE>"), "{missing}");

@@ -24,7 +24,7 @@ mod stall;
 use stall::StallTimer;
 
 /// Polling interval for the exit of the unmount process.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Arguments of `ashlar mount`.
 #[derive(Debug, clap::Args)]
@@ -350,7 +350,7 @@ fn unmount_within(
             child.kill().map_err(failed)?;
             return Err(detach::stuck(what, file, global.timeout));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 

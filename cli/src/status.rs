@@ -133,7 +133,7 @@ impl Show for RegionView {
     fn table(&self) -> String {
         let mut parts: Vec<String> =
             self.zones.iter().map(|zone| format!("{}\n", zone.table())).collect();
-        parts.extend(self.attached_here.iter().map(here_sentence));
+        parts.extend(self.attached_here.iter().map(local_attachment_text));
         parts.extend(self.silent_here.iter().map(|silent| {
             let attach::SilentDaemon { name, cause } = silent;
             format!(
@@ -374,7 +374,7 @@ impl StatusView {
 }
 
 /// Describes one attachment of this host.
-fn here_sentence(attached: &DaemonStatus) -> String {
+fn local_attachment_text(attached: &DaemonStatus) -> String {
     let name = if attached.name.is_empty() { &attached.volume } else { &attached.name };
     let mut text =
         format!("attached here: {name}, nbd+unix:///?socket={}", attached.nbd_socket.display());

@@ -15,7 +15,7 @@ pub(crate) struct MissingZone {
 impl MissingZone {
     /// A zone whose call ended in this failure.
     pub(crate) fn new(zone: &str, failure: &Failure) -> Self {
-        Self { zone: zone.to_owned(), cause: failure.why_in_one_line() }
+        Self { zone: zone.to_owned(), cause: failure.outermost_cause() }
     }
 
     /// Describes the missing zone.

@@ -232,7 +232,7 @@ fn create(
     let answer =
         answer.map_err(|failure| advise(failure, request.size_bytes, request.chunk_bytes))?;
     let made = answer.volume.unwrap_or_default();
-    let made = if wait { wait_made(zone, &what, (made, answer.revision))? } else { made };
+    let made = if wait { wait_available(zone, &what, (made, answer.revision))? } else { made };
     if request.dry_run {
         return output.show(&CreatePlanView(VolumeView::from(&made)));
     }
@@ -266,7 +266,7 @@ fn advise(failure: Failure, size_bytes: u64, chunk_bytes: u64) -> Failure {
 }
 
 /// Waits until the volume is available.
-fn wait_made(
+fn wait_available(
     zone: &ZoneClient,
     what: &str,
     made: (v1::Volume, Option<v1::Revision>),

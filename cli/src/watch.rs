@@ -26,7 +26,7 @@ use crate::render::{Format, Renderer, Show, date, document};
 const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 /// Polling interval where no stream is available.
-const ASK_EVERY: Duration = Duration::from_secs(2);
+const POLL_EVERY: Duration = Duration::from_secs(2);
 
 /// Delays between attempts to open a stream.
 const REOPEN: BackoffPolicy =
@@ -176,9 +176,9 @@ pub(crate) fn poll<T: Watched>(
                 (has_begun, is_missing) = (true, false);
                 answers
             }
-            Err(failure) if has_begun && may_pass(&failure) => {
+            Err(failure) if has_begun && is_retryable_error(&failure) => {
                 if !std::mem::replace(&mut is_missing, true) {
-                    failure::warn(&failure.why_in_one_line());
+                    failure::warn(&failure.outermost_cause());
                 }
                 Vec::new()
             }
@@ -190,13 +190,13 @@ pub(crate) fn poll<T: Watched>(
             let all = WatchUpdate { changed, gone: Vec::new(), revision };
             print_lines(&printer.lines(&zone, StreamEvent::News(all))?)?;
         }
-        std::thread::sleep(ASK_EVERY);
+        std::thread::sleep(POLL_EVERY);
     }
     Ok(())
 }
 
 /// Whether the failure is transient.
-fn may_pass(failure: &Failure) -> bool {
+fn is_retryable_error(failure: &Failure) -> bool {
     matches!(
         failure.kind(),
         FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled
@@ -274,7 +274,7 @@ impl<T> Stream<'_, T> {
                 Err(failure) => match failure.kind() {
                     FailureKind::Unavailable | FailureKind::Timeout | FailureKind::Throttled => {
                         if !std::mem::replace(&mut is_missing, true) {
-                            let why = failure.why_in_one_line();
+                            let why = failure.outermost_cause();
                             failure::warn(&format!("zone {} does not answer: {why}", self.zone));
                         }
                     }

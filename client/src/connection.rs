@@ -108,7 +108,7 @@ pub(crate) async fn connect(
     let greeted = async {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        end_when_silent(&stream, SILENT_HOST_MILLIS)?;
+        set_dead_peer_timeout(&stream, SILENT_HOST_MILLIS)?;
         let hello = Frame::Hello(Hello {
             version: identity.version,
             zone: identity.volume.zone,
@@ -181,7 +181,7 @@ async fn read_all(
         let read = || input.read(append, |places| read_ready_into(stream, places));
         tokio::select! {
             biased;
-            read = read_by(stream, read) => {
+            read = read_when_ready(stream, read) => {
                 if let Err(error) = read {
                     return error;
                 }
@@ -208,11 +208,11 @@ pub(crate) async fn read_some(
     if input.capacity() - input.len() < READ_BYTES / 4 {
         input.reserve(READ_BYTES);
     }
-    read_by(stream, || read_ready(stream, input)).await
+    read_when_ready(stream, || read_ready(stream, input)).await
 }
 
 /// Waits until `read` finds something in the socket.
-async fn read_by(
+async fn read_when_ready(
     stream: &TcpStream,
     mut read: impl FnMut() -> io::Result<usize>,
 ) -> Result<(), ConnectError> {
@@ -246,7 +246,7 @@ pub(crate) fn write_some(stream: &TcpStream, queue: &mut FrameQueue) -> io::Resu
 }
 
 /// Makes the kernel drop the connection when the peer acknowledges nothing for this long, even while it is idle.
-pub(crate) fn end_when_silent(stream: &TcpStream, within_millis: i32) -> io::Result<()> {
+pub(crate) fn set_dead_peer_timeout(stream: &TcpStream, within_millis: i32) -> io::Result<()> {
     for (level, name, value) in [
         (libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, within_millis),
         (libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1),

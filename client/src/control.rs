@@ -29,7 +29,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Timeout per member for a call that needs no other node.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// Minimum remaining time for a retry. With less, it would time out and hide the last member's error.
-const WORTH_ASKING: Duration = Duration::from_millis(500);
+const RETRY_TIME_LEFT_MIN: Duration = Duration::from_millis(500);
 
 /// Everything a client needs to find a volume's data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -184,7 +184,7 @@ impl ControlPlane {
         within: Duration,
     ) -> Result<Vec<String>, ControlError> {
         let answer = self
-            .ask(within, one_of_several(within), |channel| {
+            .ask(within, per_member_timeout(within), |channel| {
                 let request =
                     v1::ListMembersRequest { zone: zone.to_string(), ..Default::default() };
                 let mut client = ClusterServiceClient::new(channel);
@@ -249,7 +249,7 @@ impl ControlPlane {
             ..Default::default()
         };
         let answer = self
-            .call(within, one_of_several(within), |mut client| {
+            .call(within, per_member_timeout(within), |mut client| {
                 let request = request.clone();
                 async move { client.attach_volume(request).await }
             })
@@ -284,7 +284,7 @@ impl ControlPlane {
             dry_run: false,
         };
         let answer = self
-            .call(within, one_of_several(within), |mut client| {
+            .call(within, per_member_timeout(within), |mut client| {
                 let request = request.clone();
                 async move { client.detach_volume(request).await }
             })
@@ -346,7 +346,7 @@ impl ControlPlane {
             ..Default::default()
         };
         let answer = self
-            .call(within, one_of_several(within), |mut client| {
+            .call(within, per_member_timeout(within), |mut client| {
                 let request = request.clone();
                 async move { client.get_volume(request).await }
             })
@@ -390,10 +390,10 @@ impl ControlPlane {
         // authoritative.
         let is_strangers = |failed: &FailedTry<'_>| {
             let is_member = known.iter().any(|member| member == failed.address);
-            !known.is_empty() && !is_member && failed.status.is_some_and(has_no_volume)
+            !known.is_empty() && !is_member && failed.status.is_some_and(is_volume_not_found)
         };
         let may_ask_next = |failed: &FailedTry<'_>| {
-            failed.status.is_none_or(|status| may_answer_elsewhere(status, failed.left))
+            failed.status.is_none_or(|status| is_worth_retrying(status, failed.left))
                 || is_strangers(failed)
         };
         match self.client.call(limits, may_ask_next, call).await {
@@ -409,7 +409,7 @@ impl ControlPlane {
 }
 
 /// Timeout per member, given the total timeout: a hung member leaves time for the next.
-fn one_of_several(within: Duration) -> Duration {
+fn per_member_timeout(within: Duration) -> Duration {
     ANSWER_WITHIN.min(within / 2)
 }
 
@@ -418,7 +418,7 @@ fn client(members: Vec<MemberChannel>) -> ControlPlaneClient {
 }
 
 /// Whether a call that failed with this status is worth retrying, on another member or later on the same one.
-fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
+fn is_worth_retrying(status: &Status, left: Duration) -> bool {
     let is_throttled =
         || ApiError::from_status(status).is_some_and(|error| error.reason == Reason::Throttled);
     match status.code() {
@@ -426,13 +426,13 @@ fn may_answer_elsewhere(status: &Status, left: Duration) -> bool {
         _ if is_broken(status) => true,
         Code::Unavailable | Code::Cancelled | Code::Unknown => true,
         // This attempt had only part of the time, and the retry is the same call.
-        Code::DeadlineExceeded => left > WORTH_ASKING,
+        Code::DeadlineExceeded => left > RETRY_TIME_LEFT_MIN,
         Code::ResourceExhausted => is_throttled(),
         _ => false,
     }
 }
 
-fn has_no_volume(status: &Status) -> bool {
+fn is_volume_not_found(status: &Status) -> bool {
     ApiError::from_status(status).is_some_and(|error| error.reason == Reason::VolumeNotFound)
 }
 
@@ -486,19 +486,19 @@ mod tests {
     fn a_member_that_was_too_slow_or_ended_is_followed_by_the_next() {
         let (much, little) = (Duration::from_secs(7), Duration::from_millis(150));
         let late = ApiError::new(Reason::DeadlineExceeded, "not committed in time").to_status();
-        assert!(may_answer_elsewhere(&late, much));
-        assert!(!may_answer_elsewhere(&late, little), "it says what it waited for");
+        assert!(is_worth_retrying(&late, much));
+        assert!(!is_worth_retrying(&late, little), "it says what it waited for");
         let mut status = Status::internal("h2 protocol error");
-        assert!(!may_answer_elsewhere(&status, much), "a member said so");
+        assert!(!is_worth_retrying(&status, much), "a member said so");
         status.set_source(Arc::new(std::io::Error::other("the connection has ended")));
-        assert!(may_answer_elsewhere(&status, much));
+        assert!(is_worth_retrying(&status, much));
     }
 
     #[test]
     fn a_member_that_stands_still_leaves_time_for_the_next() {
         for seconds in [1, 4, 30] {
             let within = Duration::from_secs(seconds);
-            assert!(one_of_several(within) * 2 <= within);
+            assert!(per_member_timeout(within) * 2 <= within);
         }
     }
 

@@ -288,7 +288,7 @@ pub async fn run(
     config.nbd_listen = address.as_ref().and_then(Listener::address);
     let mut control = ControlPlane::new(&config.endpoints)?;
     let (kept, map) = attach::attach(&config, &state, &mut control).await?;
-    state.keep_read_only(config.read_only)?;
+    state.save_read_only(config.read_only)?;
     let attachment =
         Attachment { map: map.clone(), token: kept.token(), first_session: state.next_sessions()? };
     let options = VolumeOptions {
@@ -301,7 +301,7 @@ pub async fn run(
     let volume = Volume::open(control, attachment, &options);
     let known = volume.cached_map();
     let mut daemon = Daemon::export(config, state, volume, map, address)?;
-    let keeping = daemon.keep_map(known);
+    let keeping = daemon.save_map_on_change(known);
     let outcome = daemon.serve(&shutdown, ready).await;
     // That task shares the folder's lock, which must be free when this returns.
     daemon.stop_keeping.cancel();
@@ -393,7 +393,7 @@ impl Daemon {
     }
 
     /// Saves the map whenever it changes.
-    fn keep_map(&self, mut known: watch::Receiver<Arc<CachedMap>>) -> Task<()> {
+    fn save_map_on_change(&self, mut known: watch::Receiver<Arc<CachedMap>>) -> Task<()> {
         let (state, generation) = (self.state.clone(), self.map.generation);
         let stop = self.stop_keeping.clone();
         let keep = async move {
@@ -435,8 +435,8 @@ impl Daemon {
                 biased;
                 () = shutdown.orderly.cancelled() => return self.leave(&shutdown.hurry).await,
                 Ok(()) = self.size.changed() => self.on_grown(),
-                () = Self::no_holder(self.holder.as_ref(), next_holder) => {
-                    self.keep_again().await;
+                () = Self::wait_holder_exit_or_retry(self.holder.as_ref(), next_holder) => {
+                    self.restart_holder().await;
                 }
                 Some(request) = self.asked.recv() => {
                     if self.on_request(request).await.is_break() {
@@ -456,7 +456,7 @@ impl Daemon {
                 let status = self.status().await;
                 request.reply(ControlReply::Status(Box::new(status)));
             }
-            ControlRequest::Content { from } => self.look_for_content(from, request),
+            ControlRequest::Content { from } => self.spawn_content_search(from, request),
             ControlRequest::Stop { detach, force } => {
                 let reply = self.stop(detach, force).await;
                 if self.volume.is_none() {
@@ -473,7 +473,7 @@ impl Daemon {
     /// stuck export would block this task.
     fn on_grown(&mut self) {
         let size_bytes = *self.size.borrow_and_update();
-        if let Err(error) = self.state.keep_size(size_bytes) {
+        if let Err(error) = self.state.save_size(size_bytes) {
             tracing::warn!(%error, "cannot save the volume's new size");
         }
         let file = self.fuse_file();
@@ -500,7 +500,7 @@ impl Daemon {
     }
 
     /// Searches the volume for content on another task, because this one must answer other requests meanwhile.
-    fn look_for_content(&self, from: u64, request: PendingCommand) {
+    fn spawn_content_search(&self, from: u64, request: PendingCommand) {
         let Some(device) = self.volume.as_ref().map(Volume::device) else { return };
         spawn_named("client-content", async move {
             let looked = content::look(&device, from).await;

@@ -1,6 +1,6 @@
 //! Passes file descriptors between processes over a Unix socket.
 
-use ashlar_env::syscall::uninterrupted;
+use ashlar_env::syscall::retry_on_eintr;
 use nix::sys::socket::{ControlMessage, ControlMessageOwned, MsgFlags, recvmsg, sendmsg};
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
@@ -14,7 +14,7 @@ pub(crate) fn send(
     let descriptors = [passed.as_raw_fd()];
     let with = [ControlMessage::ScmRights(&descriptors)];
     let (parts, flags) = ([IoSlice::new(bytes)], MsgFlags::MSG_NOSIGNAL);
-    uninterrupted(|| Ok(sendmsg::<()>(socket.as_raw_fd(), &parts, &with, flags, None)?))
+    retry_on_eintr(|| Ok(sendmsg::<()>(socket.as_raw_fd(), &parts, &with, flags, None)?))
 }
 
 /// Receives bytes, and the descriptor that came with them, if one did. Zero bytes: the other end is
@@ -23,7 +23,7 @@ pub(crate) fn receive(
     socket: BorrowedFd<'_>,
     bytes: &mut [u8],
 ) -> io::Result<(usize, Option<OwnedFd>)> {
-    uninterrupted(|| receive_once(socket, bytes))
+    retry_on_eintr(|| receive_once(socket, bytes))
 }
 
 fn receive_once(socket: BorrowedFd<'_>, bytes: &mut [u8]) -> io::Result<(usize, Option<OwnedFd>)> {

@@ -42,12 +42,12 @@ pub use protocol::HolderStatus;
 /// File name of its socket in the attachment's folder.
 const SOCKET: &str = "holder.sock";
 /// Timeout for a client to send its request, and to read the reply. Shorter than the next client's own timeout.
-const ASK_WITHIN: Duration = Duration::from_secs(4);
+const REQUEST_WITHIN: Duration = Duration::from_secs(4);
 /// The same for the daemon that started this process. A busy host may delay it; if it dies, no other daemon will
 /// connect.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
 /// Interval of checks, while there is no daemon, whether the mount still exists.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Backoff between starts of a daemon that fails. The first start is immediate.
 const AGAIN: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(200), max: Duration::from_secs(5) };
@@ -142,14 +142,14 @@ impl Holder {
     /// Returns when there is no connection left to keep.
     async fn keep(&mut self, listener: &UnixListener) {
         loop {
-            let look = self.start_at.unwrap_or_else(|| Instant::now() + LOOK_EVERY);
+            let look = self.start_at.unwrap_or_else(|| Instant::now() + CHECK_EVERY);
             let is_served = self.daemon.is_some();
             let goes_on = tokio::select! {
                 accepted = listener.accept() => match accepted {
                     Ok((stream, _)) => self.on_caller(HolderClient::new(stream)).await,
                     // Out of file descriptors: connections are closed soon.
                     Err(_) => {
-                        tokio::time::sleep(LOOK_EVERY).await;
+                        tokio::time::sleep(CHECK_EVERY).await;
                         true
                     }
                 },
@@ -174,7 +174,7 @@ impl Holder {
 
     /// Serves a new client; returns whether there is still a connection to keep.
     async fn on_caller(&mut self, mut caller: HolderClient) -> bool {
-        let heard = tokio::time::timeout(ASK_WITHIN, caller.hear()).await;
+        let heard = tokio::time::timeout(REQUEST_WITHIN, caller.hear()).await;
         let Ok(Ok((ask, _))) = heard else { return true };
         let (told, kernel) = match ask {
             HolderRequest::End => {
@@ -198,7 +198,7 @@ impl Holder {
                 None,
             ),
         };
-        let said = tokio::time::timeout(ASK_WITHIN, caller.say(&told, kernel)).await;
+        let said = tokio::time::timeout(REQUEST_WITHIN, caller.say(&told, kernel)).await;
         if let (Ok(Ok(())), HolderReply::Held(held)) = (said, told) {
             tracing::info!("an attach daemon is taking over");
             self.again_before = std::mem::take(&mut self.held.again);

@@ -34,7 +34,7 @@ pub(crate) use image::FILES as FORMAT_FILES;
 pub use namespace::isolate;
 pub(crate) use namespace::{open_outside, outside};
 pub use partition::Partition;
-pub(crate) use unmount::flush_apart;
+pub(crate) use unmount::flush_in_subprocess;
 pub use unmount::{Unmounted, abandon, flush, release, umount, unmount, unmount_by_force};
 pub(crate) use users::name_of_process;
 pub use users::users_of;
@@ -42,7 +42,7 @@ pub use users::users_of;
 /// How long [`mount`] waits for another mount of the same volume.
 const TURN_WITHIN: Duration = Duration::from_secs(60);
 /// Interval between attempts to lock the volume's file.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// A file system that is mounted from a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +139,7 @@ fn mount_part(
     let dir =
         dir.canonicalize().map_err(|cause| MountError::Folder { dir: dir.to_owned(), cause })?;
     // One mount at a time across all namespaces: otherwise two could both find no loop device, and each create one.
-    let turn = take_turn(&file, turn_within)?;
+    let turn = acquire_mount_lock(&file, turn_within)?;
     if let Some((source, _)) = filesystem::mounted_at(&dir) {
         return Err(MountError::Mounted(source, dir));
     }
@@ -226,7 +226,7 @@ fn refused(
 }
 
 /// Waits until no other command mounts the volume. flock(2) has no timeout, so this polls.
-fn take_turn(file: &Path, within: Duration) -> Result<Flock<File>, MountError> {
+fn acquire_mount_lock(file: &Path, within: Duration) -> Result<Flock<File>, MountError> {
     let failed = |cause| MountError::File { path: file.to_owned(), cause };
     let mut turn = File::open(file).map_err(failed)?;
     let began = Instant::now();
@@ -239,7 +239,7 @@ fn take_turn(file: &Path, within: Duration) -> Result<Flock<File>, MountError> {
             Err((turn, Errno::EWOULDBLOCK)) => turn,
             Err((_, errno)) => return Err(failed(errno.into())),
         };
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 
@@ -301,7 +301,9 @@ pub fn grown(file: &Path) -> Vec<(PathBuf, io::Result<()>)> {
     };
     let devices = loopdev::devices_over(file).into_iter();
     let others = devices.filter(|device| loopdev::size_bytes(device) != Some(size_bytes));
-    others.filter_map(|device| changed(device, loopdev::size_bytes, loopdev::take_size)).collect()
+    others
+        .filter_map(|device| changed(device, loopdev::size_bytes, loopdev::refresh_capacity))
+        .collect()
 }
 
 /// Refreshes a device's size. None if it is unchanged.

@@ -21,7 +21,7 @@ use ashlar_proto::reason::Reason;
 use ashlar_types::{ChunkConfig, NodeId, SessionId, Time};
 use point_in_time::CopyInProgress;
 pub(crate) use point_in_time::{CopyError, CopyStarter, MomentReader};
-use poll::{VolumeNews, ask_around};
+use poll::{VolumeNews, poll_control_plane};
 use requests::OpenRequests;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -135,7 +135,8 @@ impl VolumeTask {
         let renew_at = Time::from_nanos(clock.now_nanos()) + RENEW_EVERY;
         let (news, mut news_in) = mpsc::channel(1);
         let attached = (self.identity.volume, self.identity.generation);
-        let _around = ask_around(self.control.clone(), attached, self.size.subscribe(), news);
+        let _around =
+            poll_control_plane(self.control.clone(), attached, self.size.subscribe(), news);
         let mut running = Running {
             task: self,
             clock,
@@ -180,7 +181,7 @@ impl VolumeTask {
                     }
                 }
                 Some(map) = maps_in.recv() => running.on_map(map),
-                Some(news) = news_in.recv() => running.on_news(&news),
+                Some(news) = news_in.recv() => running.on_poll_update(&news),
                 ask = running.task.asks.recv() => {
                     if running.on_ask(ask).is_break() {
                         break;
@@ -217,7 +218,7 @@ impl Running {
     /// Breaks if the task is to end at once.
     fn on_ask(&mut self, ask: Option<TaskRequest>) -> ControlFlow<()> {
         match ask {
-            Some(TaskRequest::Status(answer)) => self.tell_status(answer),
+            Some(TaskRequest::Status(answer)) => self.reply_with_status(answer),
             Some(TaskRequest::Close(answer)) => {
                 self.end_copy(CopyError::Closed);
                 self.closing = Some(answer);
@@ -238,7 +239,7 @@ impl Running {
         ControlFlow::Continue(())
     }
 
-    fn tell_status(&self, answer: oneshot::Sender<VolumeStatus>) {
+    fn reply_with_status(&self, answer: oneshot::Sender<VolumeStatus>) {
         if answer.send(self.task.core.status()).is_err() {
             tracing::debug!("the caller that asked for the status is gone");
         }
@@ -464,7 +465,7 @@ impl Running {
     }
 
     /// The control plane has other members, or the volume has grown.
-    fn on_news(&mut self, news: &VolumeNews) {
+    fn on_poll_update(&mut self, news: &VolumeNews) {
         match news {
             VolumeNews::Members(members) if self.task.control.learn(members) => self.publish(),
             VolumeNews::Members(_) => {}

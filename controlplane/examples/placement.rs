@@ -8,7 +8,7 @@ use ashlar_controlplane_core::command::{ErrorAfter, NodeRecord, ZoneAction, Zone
 use ashlar_controlplane_core::observe::Observations;
 use ashlar_controlplane_core::place::{WantedReplica, ZoneSpace, place_volume};
 use ashlar_controlplane_core::state::ZoneState;
-use ashlar_controlplane_core::verdict::{Verdict, judge_all};
+use ashlar_controlplane_core::verdict::{Verdict, evaluate_nodes};
 use ashlar_types::message::cluster::{Heartbeat, ScrubState, StoreState};
 use ashlar_types::{Geometry, NodeId, StartNumber, StoreId, Time, VolumeId, ZoneId};
 use std::collections::BTreeSet;
@@ -65,7 +65,7 @@ fn measure(nodes: u32, racks: u32) -> anyhow::Result<String> {
     let (mut longest, mut total) = (Duration::ZERO, Duration::ZERO);
     for number in 1..=VOLUMES {
         let geometry = Geometry::new(1_024 * CHUNK_BYTES, CHUNK_BYTES)?;
-        let verdicts = judge_all(now, &state, &seen);
+        let verdicts = evaluate_nodes(now, &state, &seen);
         let begun = Instant::now();
         let placement = place_volume(geometry, 3, ZoneSpace::of(&state, &seen, &verdicts))?;
         let took = begun.elapsed();
@@ -111,7 +111,7 @@ fn death(
     seen: &Observations,
     dead: NodeId,
 ) -> anyhow::Result<(usize, usize, usize, Duration)> {
-    let mut verdicts = judge_all(Time::from_millis(1_000), state, seen);
+    let mut verdicts = evaluate_nodes(Time::from_millis(1_000), state, seen);
     verdicts.insert(dead, Verdict::Dead { cause: "measured".into() });
     let begun = Instant::now();
     let mut space = ZoneSpace::of(state, seen, &verdicts);
@@ -120,7 +120,7 @@ fn death(
         let holders: Vec<NodeId> = config.replicas().map(|replica| replica.node).collect();
         let apart = holders.iter().copied().filter(|node| *node != dead).collect();
         let wanted = WantedReplica { bytes: CHUNK_BYTES, not: holders.clone(), holders, apart };
-        homes.push(space.take_one(&wanted).context("a home")?.node);
+        homes.push(space.claim_any_place(&wanted).context("a home")?.node);
     }
     let took = begun.elapsed() / u32::try_from(homes.len().max(1))?;
     let distinct: BTreeSet<NodeId> = homes.iter().copied().collect();

@@ -7,7 +7,7 @@ use crate::errors::api_error;
 use crate::hop::Hop;
 use crate::machine::MemberHandle;
 use crate::methods::{Reply, Request, send};
-use crate::region::is_silence;
+use crate::region::is_unanswered;
 use crate::server::endpoint;
 use crate::watch::{self, WATCHERS_MAX, WatchMessage, WatchRequest};
 use ashlar_proto::client::is_broken;
@@ -28,7 +28,7 @@ pub const LEADER_POLL: Duration = Duration::from_millis(100);
 /// Maximum calls in flight across all clients; further calls get THROTTLED.
 const CALLS_MAX: usize = 1_024;
 /// Maximum cached connections to members: twice the maximum number of members.
-const WAYS_MAX: usize = 16;
+const CACHED_CHANNELS_MAX: usize = 16;
 
 /// Answers calls for the local zone.
 #[derive(Clone, Debug)]
@@ -77,15 +77,14 @@ impl LocalCalls {
                 Reason::NotLeader if !is_forwarded => {
                     match self.forward(&error, &request, until).await {
                         Some(Ok(reply)) => return Ok(reply),
-                        Some(Err(status)) => {
-                            may_ask_again(&status, &request).map(|()| leaders_word(status, error))
-                        }
+                        Some(Err(status)) => check_safe_to_retry(&status, &request)
+                            .map(|()| prefer_leader_error(status, error)),
                         None => Ok(error.into()),
                     }
                 }
                 Reason::NoQuorum | Reason::InsufficientVolumeCapacity if !is_forwarded => {
                     let status = error.to_status();
-                    may_ask_again(&status, &request).map(|()| status)
+                    check_safe_to_retry(&status, &request).map(|()| status)
                 }
                 _ => Err(error.to_status()),
             };
@@ -120,8 +119,8 @@ impl LocalCalls {
             let left = until.saturating_duration_since(Instant::now());
             if let Some(channel) = way {
                 match timeout(left, watch.clone().open(channel, Hop::Leader)).await {
-                    Ok(Ok(news)) => return Ok(watch::passed_on(news)),
-                    Ok(Err(status)) if !may_answer_elsewhere(&status) => return Err(status),
+                    Ok(Ok(news)) => return Ok(watch::proxy_stream(news)),
+                    Ok(Err(status)) if !is_worth_retrying(&status) => return Err(status),
                     Ok(Err(_)) | Err(_) => {}
                 }
             }
@@ -139,7 +138,7 @@ impl LocalCalls {
             return Some(channel.clone());
         }
         let channel = self.reach.way(&endpoint(address).ok()?);
-        if others.len() >= WAYS_MAX {
+        if others.len() >= CACHED_CHANNELS_MAX {
             others.clear();
         }
         others.insert(address.to_owned(), channel.clone());
@@ -160,7 +159,7 @@ impl LocalCalls {
 }
 
 /// The reason for retrying a forwarded call. The leader's error is more informative than this member's "not leader".
-fn leaders_word(said: Status, not_leader: ApiError) -> Status {
+fn prefer_leader_error(said: Status, not_leader: ApiError) -> Status {
     if ApiError::from_status(&said).is_some() { said } else { not_leader.into() }
 }
 
@@ -168,18 +167,20 @@ fn leaders_word(said: Status, not_leader: ApiError) -> Status {
 fn named(status: Status, request: &Request, had: Duration) -> Status {
     let is_late = matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded);
     match ApiError::from_status(&status) {
-        None if is_silence(&status) && request.client_token().is_some() => {
+        None if is_unanswered(&status) && request.client_token().is_some() => {
             api_error::deadline().into()
         }
         // A short timeout is no evidence about the leader.
-        None if is_late && had < api_error::ELECTION_WAIT => api_error::no_time().into(),
-        None if is_silence(&status) => api_error::silent_leader().into(),
+        None if is_late && had < api_error::ELECTION_WAIT => {
+            api_error::deadline_passed_before_reply().into()
+        }
+        None if is_unanswered(&status) => api_error::silent_leader().into(),
         Some(_) | None => status,
     }
 }
 
 /// Whether a retry, at another member or later at this one, may succeed.
-pub(crate) fn may_answer_elsewhere(status: &Status) -> bool {
+pub(crate) fn is_worth_retrying(status: &Status) -> bool {
     ApiError::from_status(status).is_none_or(|error| error.reason.is_transient())
 }
 
@@ -187,13 +188,13 @@ pub(crate) fn may_answer_elsewhere(status: &Status) -> bool {
 ///
 /// # Errors
 /// The original error, if it is not.
-pub fn may_ask_again(status: &Status, request: &Request) -> Result<(), Status> {
+pub fn check_safe_to_retry(status: &Status, request: &Request) -> Result<(), Status> {
     let typed = ApiError::from_status(status);
     let again = match &typed {
         Some(error) => match error.reason {
             Reason::NotLeader | Reason::ShuttingDown => true,
             Reason::NoQuorum => request.is_repeatable() || !error.metadata.contains_key("outcome"),
-            Reason::InsufficientVolumeCapacity => error.awaits_room(),
+            Reason::InsufficientVolumeCapacity => error.awaits_reclaim(),
             _ => false,
         },
         // The connection broke: whether the leader acted is unknown. gRPC has several codes for that.
@@ -250,7 +251,7 @@ mod tests {
     #[test]
     fn a_call_whose_time_is_up_fails_for_what_the_leader_said() {
         let not_leader = || ApiError::new(Reason::NotLeader, "another member leads");
-        let last = |said: Status| reason(&leaders_word(said, not_leader()));
+        let last = |said: Status| reason(&prefer_leader_error(said, not_leader()));
         assert_eq!(last(api_error::no_quorum().into()), Reason::NoQuorum);
         assert_eq!(last(Status::unavailable("refused")), Reason::NotLeader);
     }
@@ -273,19 +274,19 @@ mod tests {
             })
         };
         let unknown = api_error::no_quorum().with("outcome", "unknown").to_status();
-        assert!(may_ask_again(&unknown, &create("t")).is_ok());
-        assert!(may_ask_again(&unknown, &create("")).is_err());
-        assert!(may_ask_again(&api_error::no_quorum().to_status(), &create("")).is_ok());
-        let full = |error: ApiError| may_ask_again(&error.to_status(), &create(""));
-        assert!(full(api_error::room_returning(&[NodeId(1)])).is_ok());
+        assert!(check_safe_to_retry(&unknown, &create("t")).is_ok());
+        assert!(check_safe_to_retry(&unknown, &create("")).is_err());
+        assert!(check_safe_to_retry(&api_error::no_quorum().to_status(), &create("")).is_ok());
+        let full = |error: ApiError| check_safe_to_retry(&error.to_status(), &create(""));
+        assert!(full(api_error::space_being_reclaimed(&[NodeId(1)])).is_ok());
         assert!(full(ApiError::new(Reason::InsufficientVolumeCapacity, "it is full")).is_err());
         let broken = Status::unavailable("connection reset");
-        assert!(may_ask_again(&broken, &create("t")).is_ok());
-        assert!(may_ask_again(&broken, &create("")).is_err());
+        assert!(check_safe_to_retry(&broken, &create("t")).is_ok());
+        assert!(check_safe_to_retry(&broken, &create("")).is_err());
         let mut killed = Status::unknown("transport error");
-        assert!(may_ask_again(&killed, &create("t")).is_err(), "the leader has said so");
+        assert!(check_safe_to_retry(&killed, &create("t")).is_err(), "the leader has said so");
         killed.set_source(Arc::new(std::io::Error::other("connection reset")));
-        assert!(may_ask_again(&killed, &create("t")).is_ok());
-        assert!(may_ask_again(&killed, &create("")).is_err());
+        assert!(check_safe_to_retry(&killed, &create("t")).is_ok());
+        assert!(check_safe_to_retry(&killed, &create("")).is_err());
     }
 }

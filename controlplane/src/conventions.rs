@@ -5,7 +5,7 @@
 //! merged.
 
 use crate::errors::api_error;
-use crate::methods::{Reply, Request, api_of};
+use crate::methods::{Reply, Request, call_class_of};
 use ashlar_controlplane_core::remote_calls::CallClass;
 use ashlar_proto::deadline::DEADLINE_HEADER;
 use ashlar_proto::mask::{self, Masked};
@@ -20,7 +20,7 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// How long before the caller's deadline the reply is sent: a round trip on a busy host.
 const ANSWER_AHEAD: Duration = Duration::from_millis(150);
 /// A call with less time left is rejected, as no reply would arrive in time.
-const WORTH_BEGINNING: Duration = Duration::from_millis(1);
+const TIME_LEFT_MIN: Duration = Duration::from_millis(1);
 
 /// Admits a call and returns its timeout. That is slightly less than its deadline, so that an error naming what the
 /// call waited for arrives before the caller gives up.
@@ -39,7 +39,7 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
             return Err(api_error::invalid("client_token", problem));
         }
         if given.is_none() {
-            let most = api_of(request).within_max().as_secs();
+            let most = call_class_of(request).timeout_max().as_secs();
             let problem = format!(
                 "a call that changes something needs a deadline: set one in your gRPC client; at most \
                  {most} s of it are used"
@@ -47,8 +47,8 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
             return Err(api_error::invalid(DEADLINE_HEADER, problem));
         }
     }
-    if given.is_some_and(|given| given < WORTH_BEGINNING) {
-        return Err(api_error::too_late());
+    if given.is_some_and(|given| given < TIME_LEFT_MIN) {
+        return Err(api_error::deadline_passed_before_start());
     }
     Ok(within(given, request))
 }
@@ -108,11 +108,11 @@ pub(crate) fn opening(metadata: &MetadataMap) -> Duration {
 }
 
 fn within(given: Option<Duration>, request: &Request) -> Duration {
-    cut(given, api_of(request))
+    cut(given, call_class_of(request))
 }
 
 fn cut(given: Option<Duration>, api: CallClass) -> Duration {
-    let given = given.unwrap_or(DEADLINE_DEFAULT).min(api.within_max());
+    let given = given.unwrap_or(DEADLINE_DEFAULT).min(api.timeout_max());
     given.saturating_sub(ANSWER_AHEAD.min(given / 4))
 }
 

@@ -40,12 +40,12 @@ pub(crate) mod api_error {
     }
 
     /// Nodes that are not eligible now may have free space shortly.
-    pub(crate) fn homes_settling(nodes: &[NodeId]) -> ApiError {
+    pub(crate) fn nodes_not_yet_eligible(nodes: &[NodeId]) -> ApiError {
         settling(nodes, "too few other nodes have free space")
     }
 
     /// Space will be free shortly: these nodes have yet to reclaim that of deleted replicas.
-    pub(crate) fn room_returning(nodes: &[NodeId]) -> ApiError {
+    pub(crate) fn space_being_reclaimed(nodes: &[NodeId]) -> ApiError {
         let nodes = names(nodes);
         let text = format!(
             "space of deleted volumes is being freed by {nodes}, and too little is free until then; try \
@@ -81,14 +81,14 @@ pub(crate) mod api_error {
     }
 
     /// The caller's deadline passed before a reply that changes nothing.
-    pub(crate) fn no_time() -> ApiError {
+    pub(crate) fn deadline_passed_before_reply() -> ApiError {
         let text =
             "the caller's deadline expired before the answer; repeat the call with more time";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
     /// The leader could not confirm its leadership.
-    pub(crate) fn lead_in_doubt() -> ApiError {
+    pub(crate) fn leadership_unconfirmed() -> ApiError {
         let text = "the leader could not confirm in time that it still leads: fewer than half of \
                     the other members answer it; try again, or ask for a stale answer";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
@@ -125,7 +125,7 @@ pub(crate) mod api_error {
     }
 
     /// A watcher resumes from a revision that the zone has not reached.
-    pub(crate) fn not_reached(from: u64) -> ApiError {
+    pub(crate) fn revision_not_reached(from: u64) -> ApiError {
         let text =
             format!("the zone has not reached revision {from} yet; is it from another zone?");
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
@@ -156,7 +156,7 @@ pub(crate) mod api_error {
     }
 
     /// The caller's deadline passed before the call started.
-    pub(crate) fn too_late() -> ApiError {
+    pub(crate) fn deadline_passed_before_start() -> ApiError {
         let text = "the caller's deadline expired before the call started; repeat it with more time (for \
                     a change, with the same client token)";
         ApiError::new(Reason::DeadlineExceeded, text)

@@ -37,7 +37,7 @@ impl Hop {
     }
 
     /// Like `mark`, with a deadline.
-    pub(crate) fn mark_within<T>(self, message: T, left: Duration) -> Request<T> {
+    pub(crate) fn mark_with_timeout<T>(self, message: T, left: Duration) -> Request<T> {
         let mut request = self.mark(message);
         request.set_timeout(left);
         request

@@ -8,7 +8,7 @@
 //! Conversely, a member that finds its store damaged or empty reports that to the zone before it stops, so that
 //! operators see it.
 
-use crate::calls::may_answer_elsewhere;
+use crate::calls::is_worth_retrying;
 use crate::config::CheckedConfig;
 use crate::member::MemberError;
 use crate::server::ServerError;
@@ -93,7 +93,7 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
     let mut last = String::new();
     let may_ask_next = |failed: &FailedTry<'_>| {
         let why = failed.status.map_or_else(|| "no answer in time".to_owned(), root_cause);
-        let may_ask_next = failed.status.is_none_or(may_answer_elsewhere);
+        let may_ask_next = failed.status.is_none_or(is_worth_retrying);
         if may_ask_next && why != last {
             tracing::info!(member = failed.address, %why, "the zone did not answer whether this member may start; asking again");
             last = why;

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Poll interval: two Raft ticks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Polls without Raft being served before keep-alives are sent. Shorter stalls trigger no election.
-const LOOKS_FIRST: u32 = 2;
+const POLLS_BEFORE_KEEP_ALIVE: u32 = 2;
 /// Budget cost of one round of keep-alives. A poll that finds Raft served refunds 1.
 const ROUND_COST: u32 = 10;
 /// Enough for 3 s.
@@ -50,7 +50,8 @@ impl KeepAlives {
         let mut prepared = self.prepared();
         if prepared.looks == 0 {
             prepared.spent = prepared.spent.saturating_sub(1);
-        } else if prepared.looks >= LOOKS_FIRST && prepared.spent + ROUND_COST <= BUDGET {
+        } else if prepared.looks >= POLLS_BEFORE_KEEP_ALIVE && prepared.spent + ROUND_COST <= BUDGET
+        {
             prepared.spent += ROUND_COST;
             prepared.messages.iter().for_each(|(to, message)| send(*to, message.clone()));
         }
@@ -59,7 +60,7 @@ impl KeepAlives {
 
     /// Polls until the sender of `stop` is dropped.
     pub(crate) fn run(&self, stop: &Receiver<()>, send: impl Fn(u64, EncodedMessage)) {
-        while stop.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Timeout) {
+        while stop.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
             self.look(&send);
         }
     }

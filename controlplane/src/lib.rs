@@ -52,11 +52,11 @@ pub use server::{MemberEnvironment, ServerError, run, run_blocking, serve};
 
 /// The gateway's routing logic, without sockets or clock, so that the simulation can drive it too.
 pub mod gateway {
-    pub use crate::calls::{LEADER_POLL, may_ask_again};
+    pub use crate::calls::{LEADER_POLL, check_safe_to_retry};
     pub use tonic::Status;
 
-    pub use crate::methods::api_of;
+    pub use crate::methods::call_class_of;
     pub use crate::region::{
-        CallRoute, FanOut, GatewayStep, RouteError, ZoneCall, is_silence, route,
+        CallRoute, FanOut, GatewayStep, RouteError, ZoneCall, is_unanswered, route,
     };
 }

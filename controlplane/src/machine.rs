@@ -37,16 +37,16 @@ const INPUTS_MAX: usize = 4_096;
 const BATCH_MAX: usize = 512;
 /// Capacity of the queue for node messages. Small, because each message may cover a thousand chunks, and other nodes'
 /// heartbeats queue behind it. When it is full, streams wait in turn.
-const OF_NODES_MAX: usize = 32;
+const NODE_MESSAGES_MAX: usize = 32;
 /// Maximum chunks in node messages per batch: some ten milliseconds of work. So calls are still answered, however much
 /// nodes report.
-const OF_NODES_AT_ONCE: usize = 2_048;
+const NODE_CHUNKS_PER_BATCH: usize = 2_048;
 
 /// Polls without a turn of the member after which it counts as stalled, for example on a hung disk. Raft counts the
 /// same turns, and gives up leadership after that time.
-const STILL_LOOKS: u32 = 10;
+const STALLED_AFTER_POLLS: u32 = 10;
 /// Poll interval of the stall check.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 /// What runs the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -208,8 +208,8 @@ impl MemberHandle {
     pub(crate) async fn stands_still(&self) {
         let (mut last, mut looks) = (self.turns.load(Ordering::Relaxed), 0);
         // A pause of the whole process counts as one poll.
-        while looks <= STILL_LOOKS {
-            tokio::time::sleep(LOOK_EVERY).await;
+        while looks <= STALLED_AFTER_POLLS {
+            tokio::time::sleep(CHECK_EVERY).await;
             let turns = self.turns.load(Ordering::Relaxed);
             looks = if turns == last { looks + 1 } else { 0 };
             last = turns;
@@ -241,7 +241,7 @@ pub(crate) fn start(
     drive: Drive,
 ) -> std::io::Result<(MemberHandle, oneshot::Receiver<Result<(), MemberError>>)> {
     let (to_member, events) = mpsc::channel(INPUTS_MAX);
-    let (from_nodes, of_nodes) = mpsc::channel(OF_NODES_MAX);
+    let (from_nodes, of_nodes) = mpsc::channel(NODE_MESSAGES_MAX);
     let inbox = Inbox { events, of_nodes };
     let (told, leadership) = watch::channel(Leadership::default());
     // Peers may send messages before the member has any output.
@@ -273,7 +273,7 @@ pub(crate) fn start(
     };
     if raft_thread.is_some() {
         // Done before the member replays its log, so that Raft participates meanwhile.
-        machine.find_members(&machine.member.members());
+        machine.update_member_queues(&machine.member.members());
     }
     let life = async move {
         let result = machine.run(inbox).await;
@@ -338,7 +338,7 @@ impl Inbox {
         };
         let is_open = timeout(within, first).await.unwrap_or(true);
         let mut chunks: usize = batch.iter().map(MemberEvent::chunks).sum();
-        while chunks < OF_NODES_AT_ONCE
+        while chunks < NODE_CHUNKS_PER_BATCH
             && let Ok(event) = self.of_nodes.try_recv()
         {
             chunks += event.chunks();
@@ -422,7 +422,7 @@ impl MemberLoop {
     }
 
     /// Opens queues to all present members and closes those to former ones.
-    fn find_members(&self, members: &MemberAddresses) {
+    fn update_member_queues(&self, members: &MemberAddresses) {
         // First, as the tasks that connect need this member's own address.
         self.told_members.send_replace(Arc::new(members.clone()));
         self.peers.follow(self.ways.me, members, |peer, address, messages| {
@@ -459,7 +459,7 @@ impl MemberLoop {
                 // If the queue is full, the probe is due again soon.
                 self.ways.probes.try_send(Probe { node, network, address }).ok();
             }
-            MemberOutput::Members(members) => self.find_members(&members),
+            MemberOutput::Members(members) => self.update_member_queues(&members),
             MemberOutput::Published(published) => {
                 self.published_out.send_replace(published);
             }

@@ -390,7 +390,7 @@ impl Member {
             MemberInput::Raft { peer, .. } if self.state.is_removed(peer) => {
                 tracing::debug!(peer, "ignored a Raft message from a removed member");
             }
-            MemberInput::PeerAt { peer, address } => self.on_peer_at(peer, address),
+            MemberInput::PeerAt { peer, address } => self.on_peer_address(peer, address),
             MemberInput::ToldRemoved => self.removed = true,
             MemberInput::Raft { peer, bytes } => {
                 if let Err(error) = self.raft.step(now.time, peer, bytes) {
@@ -406,9 +406,11 @@ impl Member {
                 self.on_node_opened(now, session, registration, out);
             }
             MemberInput::NodeSaid { session, message } => {
-                self.on_node_said(now, session, message, out);
+                self.on_node_message(now, session, message, out);
             }
-            MemberInput::NodeRoom { session, messages } => self.on_node_room(session, messages),
+            MemberInput::NodeRoom { session, messages } => {
+                self.on_node_queue_capacity(session, messages)
+            }
             MemberInput::NodeClosed { session } => self.on_node_closed(now, session),
             MemberInput::Probed { node, network, result } => {
                 if let Some(lead) = &mut self.lead {
@@ -431,7 +433,7 @@ impl Member {
             lead.plan_due = true;
         }
         for _ in 0..ROUNDS_MAX {
-            self.ask_who_leads();
+            self.begin_leadership_check();
             let raft = self.raft.settle()?;
             (self.role, self.log) = (raft.role, raft.log);
             self.known.told = raft.told;
@@ -442,18 +444,18 @@ impl Member {
                 self.install(index, &data)?;
             }
             self.apply_all(now, raft.committed, out)?;
-            self.follow_role(now, out);
-            let answered = self.answer_sure(now, raft.confirmed, out);
+            self.track_raft_role(now, out);
+            let answered = self.answer_confirmed_calls(now, raft.confirmed, out);
             if !self.plan_and_propose(now, out) && !answered {
                 break;
             }
         }
-        self.note_whole();
+        self.note_caught_up();
         self.expire(now, out);
-        self.expire_unsure(now, out);
+        self.expire_unconfirmed_calls(now, out);
         self.finish_attachments(now, out);
         self.flush_sessions(now, out);
-        self.tell_members(out);
+        self.announce_member_addresses(out);
         self.publish_state(now, out);
         self.check_removed()?;
         self.compact_if_due()
@@ -547,7 +549,7 @@ impl Member {
     }
 
     /// Tracks Raft when this member gains or loses leadership.
-    fn follow_role(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
+    fn track_raft_role(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let RaftRole { leader, term, leads } = self.role;
         if let Some(lead) = self.lead.take_if(|lead| !leads || lead.term != term) {
             self.step_down(lead, out);
@@ -647,7 +649,7 @@ impl Member {
     }
 
     /// Changes the headroom percentage. For tests and the simulator, which fill a zone first.
-    pub const fn keep_headroom(&mut self, percent: u8) {
+    pub const fn configure_headroom(&mut self, percent: u8) {
         self.options.headroom_percent = percent;
     }
 

@@ -111,7 +111,7 @@ impl Request {
 
 /// The bulkhead of a call.
 #[must_use]
-pub fn api_of(request: &Request) -> CallClass {
+pub fn call_class_of(request: &Request) -> CallClass {
     request.properties().bulkhead
 }
 
@@ -224,7 +224,7 @@ macro_rules! calls {
                 $($(Request::$call(message) => {
                     let mut client =
                         $client::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-                    let reply = client.$method(hop.mark_within(message, left)).await?;
+                    let reply = client.$method(hop.mark_with_timeout(message, left)).await?;
                     Ok(Reply::$call(reply.into_inner()))
                 })*)*
             }

@@ -128,6 +128,6 @@ mod tests {
     #[test]
     fn a_node_that_takes_long_to_register_is_not_refused_for_good() {
         let refusal = ApiError::from_status(&silent()).unwrap();
-        assert!(!refusal.reason.refuses_node_for_good(), "{refusal:?}");
+        assert!(!refusal.reason.is_permanent_node_refusal(), "{refusal:?}");
     }
 }

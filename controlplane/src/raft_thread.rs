@@ -79,7 +79,7 @@ impl RaftThread {
     ) -> std::io::Result<(Self, SyncSender<RaftInput>)> {
         let (inputs, inbox) = sync_channel(INPUTS_MAX);
         let send = move |to, message| queues.send(to, message);
-        raft.serve_apart(send.clone());
+        raft.serve_on_other_thread(send.clone());
         let (shared, keep_alives) = (raft.clone(), raft.keep_alives());
         let (runs, stop) = sync_channel(0);
         spawn_thread("zone-keep-alive", move || keep_alives.run(&stop, send))?;

@@ -45,7 +45,7 @@ mod remote_zone;
 mod route;
 
 pub use fan_out::{FanOut, GatewayStep, ZoneCall};
-pub use remote_zone::is_silence;
+pub use remote_zone::is_unanswered;
 pub use route::{CallRoute, RouteError, route};
 
 /// Serves clients, whichever zone their calls are for.
@@ -115,7 +115,7 @@ impl Gateway {
             wrong.to_error(self.zone, &known).to_status()
         })? {
             CallRoute::Here => self.own.answer(request, until, hop == Some(Hop::Leader)).await,
-            CallRoute::Zone(zone) => self.ask_zone(zone, request, until).await,
+            CallRoute::Zone(zone) => self.call_zone(zone, request, until).await,
             CallRoute::Named(name) => {
                 self.go(FanOut::by_name(name, request, self.all()), until).await
             }
@@ -151,9 +151,9 @@ impl Gateway {
         loop {
             let parts = match step {
                 GatewayStep::Done(answered) => return answered,
-                GatewayStep::Each(requests) => self.ask_zones(requests, until).await,
+                GatewayStep::Each(requests) => self.call_zones(requests, until).await,
                 GatewayStep::One(zone, request) => {
-                    vec![(zone, self.ask_zone(zone, request, until).await)]
+                    vec![(zone, self.call_zone(zone, request, until).await)]
                 }
             };
             step = asking.heard(parts);
@@ -196,7 +196,7 @@ impl Gateway {
     }
 
     /// Calls one zone, which may be this one.
-    async fn ask_zone(
+    async fn call_zone(
         &self,
         zone: ZoneId,
         request: Request,
@@ -210,7 +210,7 @@ impl Gateway {
 
     /// Calls several zones at once, each with a request of its own, and waits a bounded time for
     /// each.
-    async fn ask_zones(&self, requests: Vec<(ZoneId, Request)>, until: Instant) -> Vec<ZoneCall> {
+    async fn call_zones(&self, requests: Vec<(ZoneId, Request)>, until: Instant) -> Vec<ZoneCall> {
         let now = Instant::now();
         let left = until.saturating_duration_since(now);
         let until = now + EACH_ZONE_WITHIN.min(left.mul_f32(0.75));
@@ -219,7 +219,7 @@ impl Gateway {
             if zone == self.zone && !self.has_leader() && !request.may_be_stale() {
                 return (zone, Err(api_error::no_quorum().into()));
             }
-            (zone, self.ask_zone(zone, request, until).await)
+            (zone, self.call_zone(zone, request, until).await)
         }))
         .await
     }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
 /// How long its address may accept connections after it was killed.
 const ENDS_WITHIN: Duration = Duration::from_secs(2);
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 
 /// Makes a member its zone's only one. With `dry_run`, nothing changes.
 ///
@@ -56,7 +56,7 @@ async fn answering(members: &BTreeMap<u64, String>) -> Option<(u64, String)> {
             if Instant::now() >= deadline {
                 return Some((*member, address.clone()));
             }
-            sleep(ASK_EVERY).await;
+            sleep(POLL_EVERY).await;
         }
     }
     None

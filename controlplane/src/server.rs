@@ -345,8 +345,8 @@ where
     Ok(async move {
         // Set before serving: by default, the health service reports the whole member as serving, and knows no
         // services.
-        begin_health(&reporter, &mut leadership).await;
-        drop(spawn_named("health", keep_health(reporter, leadership, stop.clone())));
+        init_health(&reporter, &mut leadership).await;
+        drop(spawn_named("health", update_health_loop(reporter, leadership, stop.clone())));
         let incoming = accept_until(stop.clone(), incoming);
         server.serve_with_incoming_shutdown(routes, incoming, stop.cancelled_owned()).await
     })
@@ -381,14 +381,17 @@ const NEED_NO_LEADER: [&str; 2] =
     [region_service_server::SERVICE_NAME, raft_service_server::SERVICE_NAME];
 
 /// Sets the initial health status of each service.
-async fn begin_health(reporter: &HealthReporter, leadership: &mut watch::Receiver<Leadership>) {
+async fn init_health(reporter: &HealthReporter, leadership: &mut watch::Receiver<Leadership>) {
     for service in NEED_NO_LEADER {
         reporter.set_service_status(service, ServingStatus::Serving).await;
     }
-    tell_leadership(reporter, leadership).await;
+    set_health_from_leadership(reporter, leadership).await;
 }
 
-async fn tell_leadership(reporter: &HealthReporter, leadership: &mut watch::Receiver<Leadership>) {
+async fn set_health_from_leadership(
+    reporter: &HealthReporter,
+    leadership: &mut watch::Receiver<Leadership>,
+) {
     let known = leadership.borrow_and_update().leader.is_some();
     let status = if known { ServingStatus::Serving } else { ServingStatus::NotServing };
     for service in NEED_A_LEADER {
@@ -397,7 +400,7 @@ async fn tell_leadership(reporter: &HealthReporter, leadership: &mut watch::Rece
 }
 
 /// Updates the health status on each leadership change and at shutdown.
-async fn keep_health(
+async fn update_health_loop(
     reporter: HealthReporter,
     mut leadership: watch::Receiver<Leadership>,
     stop: CancellationToken,
@@ -408,7 +411,7 @@ async fn keep_health(
                 if changed.is_err() {
                     return;
                 }
-                tell_leadership(&reporter, &mut leadership).await;
+                set_health_from_leadership(&reporter, &mut leadership).await;
             }
             () = stop.cancelled() => {
                 for service in NEED_A_LEADER.into_iter().chain(NEED_NO_LEADER) {
@@ -433,7 +436,7 @@ mod tests {
         const NOT_SERVING: i32 = 2;
         let (reporter, _) = health_reporter();
         let (_member, mut leadership) = watch::channel(Leadership::default());
-        begin_health(&reporter, &mut leadership).await;
+        init_health(&reporter, &mut leadership).await;
         let health = HealthService::from_health_reporter(reporter);
         let wanted = NEED_A_LEADER.map(|service| (service, NOT_SERVING)).into_iter();
         for (service, status) in wanted.chain(NEED_NO_LEADER.map(|service| (service, SERVING))) {

@@ -239,7 +239,7 @@ impl WatchRequest for v1::WatchEventsRequest {
 }
 
 /// Proxies another member's stream. If that member is gone, the watcher gets a typed error.
-pub(crate) fn passed_on<T: Send + 'static>(news: Streaming<T>) -> WatchMessage<T> {
+pub(crate) fn proxy_stream<T: Send + 'static>(news: Streaming<T>) -> WatchMessage<T> {
     Box::pin(news.map(|message| {
         message.map_err(|status| match ApiError::from_status(&status) {
             Some(_) => status,
@@ -341,7 +341,7 @@ async fn follow<W: WatchRequest>(
             told =
                 Some(WatchPosition { published: published.number, revision: published.revision });
         } else if told.is_none() && began.elapsed() >= CAUGHT_UP_WITHIN {
-            return Err(WatchEnd::Told(api_error::not_reached(from)));
+            return Err(WatchEnd::Told(api_error::revision_not_reached(from)));
         }
         tokio::select! {
             changed = published_zones.changed() => if changed.is_err() {

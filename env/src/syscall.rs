@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind};
 ///
 /// # Errors
 /// Any other error of the call.
-pub fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+pub fn retry_on_eintr<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match call() {
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
@@ -27,7 +27,7 @@ mod tests {
         let after_signals = |last: Result<u32, i32>| {
             let mut left = vec![last, Err(libc::EINTR), Err(libc::EINTR)];
             let outcome =
-                uninterrupted(|| left.pop().unwrap().map_err(io::Error::from_raw_os_error));
+                retry_on_eintr(|| left.pop().unwrap().map_err(io::Error::from_raw_os_error));
             (outcome.map_err(|error| error.raw_os_error()), left.len())
         };
         assert_eq!(after_signals(Ok(7)), (Ok(7), 0));

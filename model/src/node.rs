@@ -212,7 +212,7 @@ impl NodeStep<'_> {
         if config.primary == self.me && config.in_sync.contains(self.me) {
             let same = self.node.primary().is_some_and(|p| p.term.elected == config.elected);
             if same {
-                self.with_primary(|primary, step| primary.reconfigured(step));
+                self.with_primary(|primary, step| primary.on_reconfigured(step));
             } else {
                 self.begin_term();
             }

@@ -123,7 +123,7 @@ impl Primary {
     }
 
     /// Handles a new configuration in which this node is still the primary.
-    pub(crate) fn reconfigured(&mut self, step: &mut NodeStep<'_>) {
+    pub(crate) fn on_reconfigured(&mut self, step: &mut NodeStep<'_>) {
         let config = step.node.now.config;
         let required = Self::required(step);
         for node in 0..NODES {
@@ -135,7 +135,7 @@ impl Primary {
                 self.histories[node] = None;
             }
         }
-        self.ask_confirmation(step);
+        self.request_confirmation(step);
         match self.phase {
             Phase::Collecting | Phase::Fetching => self.begin_collecting(step),
             Phase::Overwriting { .. } | Phase::Serving => {
@@ -444,11 +444,11 @@ impl Primary {
             round,
             confirmed: Set::default(),
         });
-        self.ask_confirmation(step);
+        self.request_confirmation(step);
     }
 
     /// Without leases, asks the other replicas whether this node is still the primary.
-    fn ask_confirmation(&mut self, step: &mut NodeStep<'_>) {
+    fn request_confirmation(&mut self, step: &mut NodeStep<'_>) {
         let (epoch, term) = (step.node.now.config.epoch, self.term);
         let Some(read) = self.read.as_mut().filter(|_| !step.scene.has_leases()) else { return };
         read.confirmed = Set::default();

@@ -191,7 +191,7 @@ impl Beats {
         let (mut inputs, turn) = (Vec::new(), self.turn);
         self.turn = (turn + 1) % PAD_EVERY;
         self.table.pad(|node, _| node.0 % PAD_EVERY == turn, &mut inputs);
-        self.inputs.extend(inputs.into_iter().filter_map(input_of));
+        self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
         self.inputs.push(BeatInput::Tick);
     }
 
@@ -209,7 +209,7 @@ impl Beats {
             ToBeats::Peers(peers) => {
                 let mut inputs = Vec::new();
                 self.table.update_peers(&peers, &mut inputs);
-                self.inputs.extend(inputs.into_iter().filter_map(input_of));
+                self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
             }
         }
     }
@@ -221,7 +221,7 @@ impl Beats {
         if let Some(&NodeInput::LinkUp { node, network, .. }) = inputs.last() {
             self.table.pad(|other, over| (other, over) == (node, network), &mut inputs);
         }
-        self.inputs.extend(inputs.into_iter().filter_map(input_of));
+        self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
     }
 
     /// Takes over a connection from the listener, which has already read its hello.
@@ -265,20 +265,20 @@ impl Beats {
                         self.table.send(Endpoint::Peer(node, network), &message, &mut inputs);
                     }
                     BeatEffect::Tell(news) => {
-                        let loss = loss_of(&news);
+                        let loss = drop_policy_of(&news);
                         self.tells.send(news, loss);
                     }
                 }
             }
             self.table.flush(&mut inputs);
-            self.inputs.extend(inputs.into_iter().filter_map(input_of));
+            self.inputs.extend(inputs.into_iter().filter_map(to_beat_input));
         }
     }
 }
 
 /// An answer lists all exceptions, and each heartbeat or measurement supersedes the last, so these may be dropped. The
 /// confirmation that an exception is in force is sent only once.
-const fn loss_of(news: &BeatNews) -> DropPolicy {
+const fn drop_policy_of(news: &BeatNews) -> DropPolicy {
     match news {
         BeatNews::Heard { .. } | BeatNews::Answered { .. } | BeatNews::Measured { .. } => {
             DropPolicy::Allowed
@@ -289,7 +289,7 @@ const fn loss_of(news: &BeatNews) -> DropPolicy {
 
 /// Converts an input of the data core to one of the heartbeat core; `None` if it is irrelevant
 /// there.
-fn input_of(input: NodeInput) -> Option<BeatInput> {
+fn to_beat_input(input: NodeInput) -> Option<BeatInput> {
     match input {
         NodeInput::Frame { from: Endpoint::Peer(node, network), message } => {
             Some(BeatInput::Frame(node, network, message))

@@ -51,9 +51,9 @@ const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
 /// One week: how long damage to unread blocks may go undetected, on a disk of up to 10 TB.
 const SCRUB_CYCLE_SECONDS_DEFAULT: u64 = 7 * 24 * 3_600;
 /// Opening the stream takes about 20 ms. Without a control plane, startup is delayed by this long.
-const HEARS_FIRST_SECONDS_DEFAULT: u64 = 1;
+const STARTUP_WAIT_SECONDS_DEFAULT: u64 = 1;
 /// With a longer wait, a zone without a control plane would appear to be down entirely.
-const HEARS_FIRST_SECONDS_MAX: u64 = 60;
+const STARTUP_WAIT_SECONDS_MAX: u64 = 60;
 
 /// A checked configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -190,7 +190,7 @@ const fn default_scrub_cycle_seconds() -> u64 {
 }
 
 const fn default_hears_first_seconds() -> u64 {
-    HEARS_FIRST_SECONDS_DEFAULT
+    STARTUP_WAIT_SECONDS_DEFAULT
 }
 
 fn wrong(field: &'static str, problem: impl ToString, remedy: &'static str) -> NodeConfigError {
@@ -253,8 +253,8 @@ impl FromStr for NodeSettings {
             ));
         }
         check_sizes(&raw)?;
-        network_capacity("primary_bytes_per_second", raw.primary_bytes_per_second)?;
-        network_capacity("replication_bytes_per_second", raw.replication_bytes_per_second)?;
+        check_network_capacity("primary_bytes_per_second", raw.primary_bytes_per_second)?;
+        check_network_capacity("replication_bytes_per_second", raw.replication_bytes_per_second)?;
         let io_engine = raw
             .io_engine
             .to_ascii_lowercase()
@@ -342,7 +342,7 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
             "use 1 or more; scrub_bytes_per_second = 0 turns the scrub off",
         ));
     }
-    if raw.hears_first_seconds > HEARS_FIRST_SECONDS_MAX {
+    if raw.hears_first_seconds > STARTUP_WAIT_SECONDS_MAX {
         return Err(wrong(
             "hears_first_seconds",
             format!("{} is too long: clients have to wait that long", raw.hears_first_seconds),
@@ -355,7 +355,10 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
     Ok(())
 }
 
-fn network_capacity(field: &'static str, bytes_per_second: u64) -> Result<(), NodeConfigError> {
+fn check_network_capacity(
+    field: &'static str,
+    bytes_per_second: u64,
+) -> Result<(), NodeConfigError> {
     if bytes_per_second == 0 || bytes_per_second >= NETWORK_BYTES_PER_SECOND_MIN {
         return Ok(());
     }

@@ -52,11 +52,11 @@ const PING_EVERY: Duration = Duration::from_secs(1);
 const PING_WITHIN: Duration = Duration::from_secs(2);
 /// Most messages queued in the stream. Kept small: the next heartbeat queues behind them, and each may hold a thousand
 /// reports. Further messages are coalesced (`task/to_control.rs`).
-pub(crate) const UP_MAX: usize = 2;
+pub(crate) const STREAM_QUEUE_MAX: usize = 2;
 /// A stream that lasted this long resets the backoff.
-const GOOD_STREAM: Duration = Duration::from_secs(1);
+const STREAM_STABLE_AFTER: Duration = Duration::from_secs(1);
 /// Leader redirects followed without backoff. Limited, because members may redirect to each other during an election.
-const POINTERS_MAX: u32 = 3;
+const REDIRECTS_MAX: u32 = 3;
 /// Retry interval of a serving node whose registration was rejected permanently.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
@@ -139,9 +139,9 @@ impl StreamEnd {
     }
 
     /// The error, if it is permanent and a retry will not help.
-    fn for_good(&self) -> Option<&ApiError> {
+    fn permanent_error(&self) -> Option<&ApiError> {
         match self {
-            Self::Refused(refusal) => refusal.reason.refuses_node_for_good().then_some(refusal),
+            Self::Refused(refusal) => refusal.reason.is_permanent_node_refusal().then_some(refusal),
             Self::Status(_)
             | Self::Connect(_)
             | Self::Late
@@ -178,14 +178,14 @@ pub async fn keep(mut control: Control) -> ApiError {
         if control.events.send(ControlEvent::Closed).await.is_err() {
             return std::future::pending().await;
         }
-        if let Some(refusal) = end.for_good() {
+        if let Some(refusal) = end.permanent_error() {
             log_line!(LogLine::Refused, %member, error = %refusal);
             if refusal.reason == Reason::StoreRevoked {
                 control.startup_gate.shut();
                 control.mark_revoked(refusal).await;
                 return refusal.clone();
             }
-            if is_of_a_copy(refusal) || !control.serves {
+            if is_clone_refusal(refusal) || !control.serves {
                 return refusal.clone();
             }
             tokio::time::sleep(REFUSED_PAUSE).await;
@@ -204,11 +204,11 @@ pub async fn keep(mut control: Control) -> ApiError {
             tracing::info!(%member, reason = %text, "no stream to the control plane");
             last_error = text;
         }
-        if began.elapsed() >= GOOD_STREAM {
+        if began.elapsed() >= STREAM_STABLE_AFTER {
             backoff.reset();
             pointers = 0;
         }
-        pointed = end.leader().filter(|leader| *leader != member && pointers < POINTERS_MAX);
+        pointed = end.leader().filter(|leader| *leader != member && pointers < REDIRECTS_MAX);
         if pointed.is_some() {
             pointers += 1;
             continue;
@@ -220,7 +220,7 @@ pub async fn keep(mut control: Control) -> ApiError {
 }
 
 /// Only the rejection of a clone includes the address of the running original.
-pub(crate) fn is_of_a_copy(refusal: &ApiError) -> bool {
+pub(crate) fn is_clone_refusal(refusal: &ApiError) -> bool {
     refusal.reason == Reason::NodeIdTaken && refusal.metadata.contains_key("address")
 }
 
@@ -284,13 +284,13 @@ impl Control {
         let end = self.listen(member, &mut up, &mut down, last_error).await;
         if up.is_none() {
             // The core forwards relayed messages until it learns that the stream is open.
-            self.forget_told();
+            self.discard_relayed();
         }
         end
     }
 
     /// Discards relayed messages, which are older than those on the stream.
-    fn forget_told(&mut self) {
+    fn discard_relayed(&mut self) {
         while self.told.try_recv().is_ok() {}
     }
 
@@ -329,7 +329,7 @@ impl Control {
                     return StreamEnd::Stopping;
                 }
                 self.serves = true;
-                self.forget_told();
+                self.discard_relayed();
                 self.startup_gate.open();
                 self.admission.note_stream(true);
                 last_error.clear();
@@ -349,7 +349,7 @@ impl Control {
         let mut client = NodeServiceClient::new(self.channel(member).await?)
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        let (up, messages) = mpsc::channel(UP_MAX);
+        let (up, messages) = mpsc::channel(STREAM_QUEUE_MAX);
         self.registration.stores.clone_from(&self.stores.borrow_and_update());
         if up.try_send(v1::NodeUp::from(&self.registration)).is_err() {
             return Err(StreamEnd::Stopping);
@@ -389,15 +389,15 @@ impl Control {
 
     async fn keep(&mut self, message: &ControlDown) {
         match message {
-            ControlDown::Peers(peers) => self.keep_peers(peers).await,
+            ControlDown::Peers(peers) => self.save_peers(peers).await,
             ControlDown::ZoneKey(key) => self.admission.learn(key).await,
-            ControlDown::Members(members) => self.keep_members(members).await,
+            ControlDown::Members(members) => self.save_members(members).await,
             _for_the_machine => {}
         }
     }
 
     /// Saves the member list, so that the node can start after all configured members were replaced.
-    async fn keep_members(&mut self, members: &[String]) {
+    async fn save_members(&mut self, members: &[String]) {
         if self.members == members || members.is_empty() {
             return;
         }
@@ -411,7 +411,7 @@ impl Control {
     }
 
     /// Saves the peer list, so that the node can start without a control plane.
-    async fn keep_peers(&mut self, peers: &[PeerAddress]) {
+    async fn save_peers(&mut self, peers: &[PeerAddress]) {
         if self.known == peers {
             return;
         }

@@ -25,13 +25,13 @@ impl HugePages {
     /// `unserved`: chunks that the node is primary of and does not serve yet.
     pub(crate) fn on_tick(&mut self, now: Time, unserved: usize) {
         if self.0.take_if(|until| unserved == 0 || now >= *until).is_some() {
-            stop_asking();
+            use_host_huge_page_policy();
         }
     }
 }
 
 /// Without the variable, leave huge pages to the host's policy.
-fn stop_asking() {
+fn use_host_huge_page_policy() {
     let (variable, value) = ENVIRONMENT;
     if std::env::var(variable).is_ok_and(|set| set.contains(value))
         && let Err(error) = nix::sys::prctl::set_thp_disable(true)

@@ -95,7 +95,7 @@ impl NodeError {
     /// Whether the node is a clone of a running node, which each restart would disrupt.
     #[must_use]
     pub fn is_copy(&self) -> bool {
-        matches!(self, Self::Refused(refusal) if control::is_of_a_copy(refusal))
+        matches!(self, Self::Refused(refusal) if control::is_clone_refusal(refusal))
     }
 }
 
@@ -344,8 +344,8 @@ impl Storage for Store {
         Self::append(self, records)
     }
 
-    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
-        Self::append_kept(self, records)
+    fn append_using_reserve(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
+        Self::append_using_reserve(self, records)
     }
 
     fn writes_at_once(&self) -> bool {
@@ -364,8 +364,8 @@ impl Storage for Store {
         Self::give_back(self);
     }
 
-    fn keep_for_writes(&mut self, slots: usize) {
-        Self::keep_for_writes(self, slots);
+    fn reserve_for_writes(&mut self, slots: usize) {
+        Self::reserve_for_writes(self, slots);
     }
 
     fn check_files(&mut self) {

@@ -7,7 +7,7 @@
 //! they need. They therefore wait only until all primaries have learned that the store is full and stop assigning
 //! positions to writes that need new space. Then they may use the store's reserve. If that is not enough (see
 //! `docs/limits.md`), records that are not behind content of their own chunk move ahead
-//! (`StoreBacklog::let_others_pass`).
+//! (`StoreBacklog::prioritize_contentless_records`).
 
 use crate::log_line::log_line;
 use crate::store::{NoSpace, NumberedRecord, ReadDone, ReadRequest, StoreUsage};
@@ -23,11 +23,11 @@ const SLOT_BYTES: u64 = 1 << 20;
 /// Ticks of 50 ms after which waiting records get the reserve of a full store. Primaries learn that
 /// it is full by a beat that is sent at once, or by the next one; after a second of waiting the replica would
 /// count as slow.
-const PATIENCE_TICKS: u32 = 6;
+const USE_RESERVE_AFTER_TICKS: u32 = 6;
 
 /// Interval, in ticks, at which space freed by erasures and trims is reclaimed if that has not
 /// happened already.
-const GIVE_BACK_TICKS: u32 = 10;
+const RECLAIM_INTERVAL_TICKS: u32 = 10;
 
 /// See the module.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl StoreBacklog {
     ///
     /// Per-chunk order is preserved, which is all that recovery relies on. The numbers do not move with the records,
     /// because a store accepts them only in order; see [`Self::durable`].
-    fn let_others_pass(&mut self) -> bool {
+    fn prioritize_contentless_records(&mut self) -> bool {
         let mut blocked = BTreeSet::new();
         let passes = |(_, record): &NumberedRecord| {
             if record.content().is_some_and(|data| data.data_blocks() > 0) {
@@ -103,7 +103,7 @@ impl StoreBacklog {
 
     /// Drops the queued content of a replica that the next record erases, so that it needs no space. The replica is in
     /// no configuration any more, so nothing relies on its acknowledgements.
-    fn forget_content(&mut self, chunk: ChunkId) {
+    fn drop_queued_content(&mut self, chunk: ChunkId) {
         for (_, record) in self.records.iter_mut().filter(|(_, record)| record.chunk() == chunk) {
             if let Record::Write { data, .. } | Record::Fill { data, .. } = record {
                 *data = BlockData::holes(data.range);
@@ -143,7 +143,7 @@ impl<S: Storage> StoreQueue<S> {
         self.full.chunks.extend(self.records.iter().map(|(_, record)| record.chunk()));
         for (seq, record) in self.records.drain(..) {
             if let Record::Erase { chunk } = &record {
-                self.full.forget_content(*chunk);
+                self.full.drop_queued_content(*chunk);
             }
             self.full.records.push_back((seq, record));
         }
@@ -161,7 +161,7 @@ impl<S: Storage> StoreQueue<S> {
     /// Handles a tick: retries blocked records, and reclaims freed space.
     pub(crate) fn on_tick(&mut self, inputs: &mut Vec<NodeInput>) {
         self.ticks = self.ticks.wrapping_add(1);
-        if self.ticks.is_multiple_of(GIVE_BACK_TICKS) {
+        if self.ticks.is_multiple_of(RECLAIM_INTERVAL_TICKS) {
             self.store.give_back();
             self.store.check_files();
         }
@@ -177,9 +177,9 @@ impl<S: Storage> StoreQueue<S> {
         let (mut one, mut has_taken) = (Vec::with_capacity(1), false);
         while let Some(record) = self.full.records.pop_front() {
             one.push(record);
-            let is_overdue = self.full.ticks >= PATIENCE_TICKS;
+            let is_overdue = self.full.ticks >= USE_RESERVE_AFTER_TICKS;
             let taken = if is_overdue {
-                self.store.append_kept(&mut one)
+                self.store.append_using_reserve(&mut one)
             } else {
                 self.store.append(&mut one)
             };
@@ -187,7 +187,8 @@ impl<S: Storage> StoreQueue<S> {
                 self.full.records.extend(one.drain(..));
                 self.full.records.rotate_right(1);
                 self.note_full(full, inputs);
-                if full != NoSpace::Soon && is_overdue && self.full.let_others_pass() {
+                if full != NoSpace::Soon && is_overdue && self.full.prioritize_contentless_records()
+                {
                     continue;
                 }
                 if has_taken {

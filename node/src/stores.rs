@@ -68,7 +68,7 @@ fn open_each(
     let mut all: Vec<(usize, OpenedStore)> = Vec::new();
     let mut failed = None;
     for (number, folder) in config.stores.iter().enumerate() {
-        let opened = if revoked::is_marked(folder) {
+        let opened = if revoked::is_marked_revoked(folder) {
             Err(NodeError::Revoked { folder: shown(folder) })
         } else {
             open(config, folder, (number, store_events), floor)
@@ -87,7 +87,7 @@ fn open_each(
             }
             Err(error) => error,
         };
-        if !is_left_out(&error) || config.stores.len() == 1 {
+        if !is_store_skipped(&error) || config.stores.len() == 1 {
             return Err(error);
         }
         tracing::error!(
@@ -103,7 +103,7 @@ fn open_each(
 }
 
 /// Whether the node starts without this store: its disk failed, or it was revoked.
-fn is_left_out(error: &NodeError) -> bool {
+fn is_store_skipped(error: &NodeError) -> bool {
     if let NodeError::Revoked { .. } = error {
         return true;
     }

@@ -57,7 +57,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     fn append(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
     /// Like `append`, but may use the reserve. For records that no new writes follow.
-    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
+    fn append_using_reserve(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace>;
 
     /// Whether appending also writes the records, because the store is in memory.
     fn writes_at_once(&self) -> bool {
@@ -75,7 +75,7 @@ pub(crate) trait Storage: Send + fmt::Debug {
     fn give_back(&mut self);
 
     /// Reserves this many slots for writes that already have a position when the file system fills up.
-    fn keep_for_writes(&mut self, _slots: usize) {}
+    fn reserve_for_writes(&mut self, _slots: usize) {}
 
     /// Makes the store fail if its files were deleted.
     fn check_files(&mut self) {}
@@ -267,7 +267,7 @@ impl<S: Storage + 'static> NodeLoop<S> {
             self.huge_pages.on_tick(now, unserved);
             let slots_to_keep = self.core.slots_to_keep();
             for queue in &mut self.stores {
-                queue.store.keep_for_writes(slots_to_keep);
+                queue.store.reserve_for_writes(slots_to_keep);
                 queue.report_space(&mut self.inputs);
                 queue.verify_after_scrub(&self.core);
             }

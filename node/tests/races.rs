@@ -346,7 +346,7 @@ fn main() {
             try_orders("reads_and_checkpoints", 150, move || reads_and_checkpoints(&disk));
         }),
         ("reads_and_checkpoints_in_memory", |disk| {
-            disk.say_never_waits();
+            disk.report_never_waits();
             let name = "reads_and_checkpoints_in_memory";
             try_orders(name, 150, move || reads_and_checkpoints(&disk));
         }),
@@ -363,7 +363,7 @@ fn main() {
             try_orders(name, 80, move || a_failed_sync_ends_all_threads(&disk, "journal"));
         }),
         ("a_failed_sync_in_memory_ends_all_threads", |disk| {
-            disk.say_never_waits();
+            disk.report_never_waits();
             let name = "a_failed_sync_in_memory_ends_all_threads";
             try_orders(name, 80, move || a_failed_sync_ends_all_threads(&disk, "journal"));
         }),

@@ -20,7 +20,7 @@ fn of_group(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
     if is_x86_feature_detected!("sse4.2") {
         #[allow(unsafe_code, reason = "not every processor has the instruction")]
         // SAFETY: this CPU supports the instruction.
-        return unsafe { side_by_side(group) };
+        return unsafe { crc_interleaved(group) };
     }
     let mut blocks = group.chunks(BLOCK_SIZE);
     [(); LANES].map(|()| crc32c::crc32c(blocks.next().unwrap_or_default()))
@@ -29,7 +29,7 @@ fn of_group(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "sse4.2")]
 #[allow(clippy::cast_possible_truncation, reason = "the instruction clears the upper half")]
-fn side_by_side(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
+fn crc_interleaved(group: &[u8; LANES * BLOCK_SIZE]) -> [u32; LANES] {
     let [a, b, c, d] = group.as_chunks::<BLOCK_SIZE>().0 else { unreachable!("four blocks") };
     let [a, b, c, d] = [a, b, c, d].map(|block| block.as_chunks::<8>().0);
     let add =

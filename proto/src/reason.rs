@@ -173,7 +173,7 @@ impl Reason {
 
     /// Whether a node whose registration is refused for this reason must stop trying.
     #[must_use]
-    pub const fn refuses_node_for_good(self) -> bool {
+    pub const fn is_permanent_node_refusal(self) -> bool {
         matches!(
             self,
             Self::InvalidRegistration
@@ -268,7 +268,7 @@ impl ApiError {
 
     /// Whether the only shortage is space not yet reclaimed from deleted replicas, so that a retry will soon succeed.
     #[must_use]
-    pub fn awaits_room(&self) -> bool {
+    pub fn awaits_reclaim(&self) -> bool {
         self.reason == Reason::InsufficientVolumeCapacity
             && self.metadata.contains_key("giving_back")
     }

@@ -172,8 +172,8 @@ impl SimControl {
     }
 
     /// Enables headroom: from now on, new volumes leave space for rebuilding lost replicas.
-    pub(crate) fn keep_headroom(&mut self) {
-        self.members.values_mut().for_each(SimMember::keep_headroom);
+    pub(crate) fn configure_headroom(&mut self) {
+        self.members.values_mut().for_each(SimMember::configure_headroom);
     }
 
     /// Prepares for thousands of volumes. Must be called before members start.
@@ -406,7 +406,7 @@ impl World {
             if let Some(session) = self.control.sessions.get_mut(&session) {
                 session.spoken = true;
             }
-            self.tell_space(known.node);
+            self.report_store_space(known.node);
             self.input(known.node, node::NodeInput::ControlUp);
         }
         self.control.note_told(known.node, &order.message);
@@ -544,7 +544,7 @@ impl World {
             }
             MemberOutput::CloseNode { session, error } => {
                 let known = self.control.sessions.get(&session).copied();
-                if let Some(known) = known.filter(|_| error.reason.refuses_node_for_good()) {
+                if let Some(known) = known.filter(|_| error.reason.is_permanent_node_refusal()) {
                     self.node_logs(known.node, node::LogLine::Refused, &error.to_string());
                 }
                 if let Some(known) = known.filter(|_| error.reason == Reason::StoreRevoked) {
@@ -596,7 +596,7 @@ impl World {
 
     fn probe(&mut self, member: u64, node: NodeId, network: Network) -> ProbeResult {
         let (from, to) = (SimHost::Member(member), SimHost::Node(node));
-        let turned_away = self.net.turns_away(self.now, to);
+        let turned_away = self.net.refuses_connections(self.now, to);
         let dark = self.net.is_dark(self.now, SimWire { from, to, network }) && !turned_away;
         // Without a descriptor for a socket the probe gets no answer.
         let dark = dark || self.is_off(node) || self.lacks_descriptor(from);

@@ -228,7 +228,7 @@ impl World {
     pub(crate) fn strike(&mut self, fault: SimFault) {
         match fault {
             SimFault::Draw => self.draw_fault(),
-            SimFault::Drawn { kind } => self.strike_drawn(kind),
+            SimFault::Drawn { kind } => self.inject_random_fault(kind),
             SimFault::FailSync { node, away } => self.fail_sync(node, away),
             SimFault::Crash { node, away } => self.end_for(node, ProcessExit::Killed, away),
             SimFault::Stop { node, away } => self.end_for(node, ProcessExit::Stopped, away),
@@ -264,11 +264,11 @@ impl World {
             SimFault::Strand => self.strand(),
             SimFault::Salvage => self.begin_salvage(),
             SimFault::Limit(limit) => self.begin_limit(limit),
-            SimFault::LookAtStatus => self.look_at_status(),
+            SimFault::LookAtStatus => self.poll_status(),
             SimFault::Drain { node, cancel } => self.begin_drain(node, cancel),
             SimFault::RemoveNode { node } => self.begin_removal(node),
             SimFault::Grow { chunks } => self.begin_growth(chunks),
-            SimFault::ShortLived { chunks, length } => self.begin_passing(chunks, length),
+            SimFault::ShortLived { chunks, length } => self.begin_churn_volume(chunks, length),
             SimFault::NameAgain { client } => self.begin_renewal(client),
             of_a_disk @ (SimFault::RotEverywhere
             | SimFault::SpoilWrite { .. }
@@ -279,20 +279,20 @@ impl World {
             | SimFault::SpaceAgain { .. }
             | SimFault::Rot { .. }
             | SimFault::StallDisk { .. }
-            | SimFault::FailReads { .. }) => self.strike_disk(of_a_disk),
+            | SimFault::FailReads { .. }) => self.inject_disk_fault(of_a_disk),
             of_the_net @ (SimFault::Clog { .. }
             | SimFault::Slow { .. }
             | SimFault::Impair { .. }
             | SimFault::Lose { .. }) => {
-                self.strike_net(of_the_net);
+                self.inject_network_fault(of_the_net);
             }
             of_a_member @ (SimFault::CrashMember { .. }
             | SimFault::ReplaceMember { .. }
             | SimFault::LoseOtherMembers { .. }
             | SimFault::RotLog { .. }
             | SimFault::TearLog { .. }
-            | SimFault::FillLog { .. }) => self.strike_member(of_a_member),
-            of_a_machine => self.strike_machine(of_a_machine),
+            | SimFault::FillLog { .. }) => self.inject_member_fault(of_a_member),
+            of_a_machine => self.inject_machine_fault(of_a_machine),
         }
     }
 
@@ -329,7 +329,7 @@ impl World {
         self.schedule_in(away, SimEvent::Start { node });
     }
 
-    fn strike_member(&mut self, fault: SimFault) {
+    fn inject_member_fault(&mut self, fault: SimFault) {
         match fault {
             SimFault::CrashMember { member, away } => {
                 self.crash_member(member);
@@ -359,13 +359,13 @@ impl World {
         }
     }
 
-    fn strike_net(&mut self, fault: SimFault) {
+    fn inject_network_fault(&mut self, fault: SimFault) {
         match fault {
             SimFault::Clog { wires, length, breaks } => {
                 let until = self.now + length;
                 for wire in &wires {
                     self.net.clog(*wire, until, breaks);
-                    self.control_misses(wire.from);
+                    self.schedule_ping_timeouts(wire.from);
                 }
             }
             SimFault::Slow { host, factor, length } => {
@@ -408,7 +408,7 @@ impl World {
         self.strike(SimFault::Cut { wires, length });
     }
 
-    fn strike_machine(&mut self, fault: SimFault) {
+    fn inject_machine_fault(&mut self, fault: SimFault) {
         match fault {
             SimFault::Join { node } => self.join(node),
             SimFault::JumpClock { member, seconds, length } => {
@@ -426,9 +426,9 @@ impl World {
                 self.with_node(node, |node, now, _| node.stall(now + length));
                 self.schedule_in(length, SimEvent::Fault(SimFault::CoreGoesOn { node }));
             }
-            SimFault::CoreGoesOn { node } => self.core_goes_on(node),
-            SimFault::NoDescriptors { host, length } => self.no_descriptors(host, length),
-            SimFault::Descriptors { host } => self.descriptors_again(host),
+            SimFault::CoreGoesOn { node } => self.resume_core(node),
+            SimFault::NoDescriptors { host, length } => self.exhaust_descriptors(host, length),
+            SimFault::Descriptors { host } => self.restore_descriptors(host),
             SimFault::PutDisk { from, into, length } => self.put_disk(from, into, length),
             SimFault::TakeDiskOut { node } => self.take_disk_out(node),
             SimFault::LoseRecords { node, away } => {
@@ -446,7 +446,7 @@ impl World {
         }
     }
 
-    fn strike_disk(&mut self, fault: SimFault) {
+    fn inject_disk_fault(&mut self, fault: SimFault) {
         let until = |length| self.now + length;
         let first = self.first_chunk();
         match fault {
@@ -460,7 +460,7 @@ impl World {
             }
             SimFault::ShowOld { node, length } => {
                 let until = until(length);
-                self.with_store(node, |store, _| store.show_old(until));
+                self.with_store(node, |store, _| store.serve_stale_reads(until));
             }
             SimFault::FillDisk { node, length } => {
                 let until = until(length);
@@ -468,12 +468,12 @@ impl World {
             }
             SimFault::ShortOfSpace { node, length } => {
                 self.short_of_space.insert(node);
-                self.tell_space(node);
+                self.report_store_space(node);
                 self.schedule_in(length, SimEvent::Fault(SimFault::SpaceAgain { node }));
             }
             SimFault::SpaceAgain { node } => {
                 self.short_of_space.remove(&node);
-                self.tell_space(node);
+                self.report_store_space(node);
             }
             SimFault::SpoilWrite { node, how } => {
                 self.with_store(node, |store, _| store.disk.spoil_next_write(how));
@@ -503,7 +503,7 @@ impl World {
     pub(crate) fn fill_all(&mut self, length: Duration) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in all {
-            self.strike_disk(SimFault::ShortOfSpace { node, length });
+            self.inject_disk_fault(SimFault::ShortOfSpace { node, length });
         }
     }
 
@@ -549,7 +549,7 @@ impl World {
         let Some(store) = failed else { return false };
         self.tally.note("stores failed under a process");
         self.input(node, NodeInput::StoreFailed { store });
-        self.introduce_again(node);
+        self.register_again(node);
         self.schedule_in(away, SimEvent::Fault(SimFault::Crash { node, away: Duration::ZERO }));
         true
     }

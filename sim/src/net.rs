@@ -168,7 +168,7 @@ pub(crate) struct SimNet {
 }
 
 /// Transmission time for `bytes`.
-fn time_for(bytes: usize, per_second: u64) -> Duration {
+fn transfer_time(bytes: usize, per_second: u64) -> Duration {
     Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / per_second)
 }
 
@@ -312,7 +312,7 @@ impl SimNet {
     }
 
     /// Human-readable list of the current network faults.
-    pub(crate) fn troubles(&self, now: Time) -> [(&'static str, String); 3] {
+    pub(crate) fn describe_network_faults(&self, now: Time) -> [(&'static str, String); 3] {
         let list = |of: &mut dyn Iterator<Item = String>| of.collect::<Vec<_>>().join(", ");
         let cuts: BTreeSet<&SimWire> = self.cuts.keys().collect();
         let cuts = list(&mut cuts.into_iter().map(ToString::to_string));
@@ -334,7 +334,7 @@ impl SimNet {
     }
 
     /// Whether a host refuses connections at once.
-    pub(crate) fn turns_away(&self, now: Time, host: SimHost) -> bool {
+    pub(crate) fn refuses_connections(&self, now: Time, host: SimHost) -> bool {
         self.turning_away.get(&host).is_some_and(|until| *until > now)
     }
 
@@ -357,7 +357,7 @@ impl SimNet {
             Network::Primary => self.conditions.bytes_per_second,
             Network::Replication => self.conditions.replication_bytes_per_second,
         };
-        *queue = (*queue).max(now) + time_for(bytes, rate);
+        *queue = (*queue).max(now) + transfer_time(bytes, rate);
         let sent = *queue;
         let Some(narrow) =
             self.impairments.get(&wire).and_then(|impairment| impairment.bytes_per_second)
@@ -365,7 +365,7 @@ impl SimNet {
             return sent;
         };
         let queue = self.queued_on.entry(wire).or_default();
-        *queue = (*queue).max(sent) + time_for(bytes, narrow);
+        *queue = (*queue).max(sent) + transfer_time(bytes, narrow);
         *queue
     }
 

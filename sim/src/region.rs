@@ -163,13 +163,13 @@ impl SimRegion {
         }
         region.run_until(begun + options.storm);
         for zone in &mut region.zones {
-            zone.world.quiet_down();
-            zone.caller.calm_down();
+            zone.world.end_all_faults();
+            zone.caller.restore_normal_call_rate();
         }
         let healed = begun + options.storm;
         region.run_until(region.asks_until + LAST_CALLS);
         region.check_calls(healed);
-        region.look_back();
+        region.results_of_healthy_zones();
         // The zones are cut off from each other: each recovers by itself.
         if let Some(zone) = region.zones.get_mut(STRUCK) {
             zone.world.tally.add(&region.tally);
@@ -191,7 +191,7 @@ impl SimRegion {
             if let Some(told) = told {
                 world.journal.tell(prefixed(name, Rc::clone(told)));
                 if changes {
-                    world.journal.tell_changes();
+                    world.journal.enable_change_log();
                 }
             }
             let asks_abroad = index != STRUCK || options.zone_with_faults_asks();
@@ -316,7 +316,7 @@ impl SimRegion {
                 self.arrives(to, member, ask, until, asker);
             }
             RegionEvent::Forwarded { local, leader } => self.forwarded(local, leader),
-            RegionEvent::Again { local } => self.ask_member(local),
+            RegionEvent::Again { local } => self.call_member(local),
             RegionEvent::LocalEnds { local } => self.local_ends(local),
             RegionEvent::Heard { asker, answer } => self.heard(&asker, answer),
             RegionEvent::WaitEnds { part } => self.wait_ends(part),
@@ -345,7 +345,7 @@ impl SimRegion {
     }
 
     /// The results of the zones without faults, to compare them.
-    fn look_back(&mut self) {
+    fn results_of_healthy_zones(&mut self) {
         for (index, zone) in self.zones.iter_mut().enumerate().filter(|(at, _)| *at != STRUCK) {
             let took = zone.world.clients.first_mut().map(|first| first.client.take_times());
             self.seen.note_zone(index, zone.id, &mut zone.world, took.unwrap_or_default());

@@ -3,7 +3,7 @@
 use crate::april::April;
 use crate::checker::Violation;
 use crate::checker::ceilings::Ceilings;
-use crate::checker::watch::LOOK_EVERY;
+use crate::checker::watch::CHECK_EVERY;
 use crate::control::SimControl;
 use crate::control::lines::Lines;
 use crate::faults::SimFault;
@@ -379,7 +379,7 @@ fn run_told(options: SimOptions, sink: Option<TraceSink>, changes: bool) -> SimO
     lines.catch(|| {
         let mut world = build(&options, "a".parse().unwrap_or_default(), lines.clone());
         if changes {
-            world.journal.tell_changes();
+            world.journal.enable_change_log();
         }
         run_world(world, options, sink)
     })
@@ -400,7 +400,7 @@ fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> 
             world.check_script(scenario);
         }
     } else if world.checker.violations.is_empty() {
-        world.quiet_down();
+        world.end_all_faults();
         world.end_healed(&options);
     }
     for violation in &world.checker.violations {
@@ -573,17 +573,17 @@ impl World {
     }
 
     /// Ends all faults. Everything that is down comes back.
-    pub(crate) fn quiet_down(&mut self) {
+    pub(crate) fn end_all_faults(&mut self) {
         self.drop_faults();
         self.cut_off_until = Time::ZERO;
         self.wake_all();
-        self.all_cores_go_on();
-        self.all_descriptors_again();
+        self.resume_all_cores();
+        self.restore_all_descriptors();
         self.take_all_disks_out();
         self.net.heal();
         self.former.rest();
         self.give_up_drains();
-        self.give_up_passing();
+        self.abandon_churn_volumes();
         self.begin_limit(LimitRequest::None);
         if let Some(script) = &mut self.script {
             script.end();
@@ -596,7 +596,7 @@ impl World {
             self.control.set_wall_clock(member, 0);
         }
         for node in core::mem::take(&mut self.short_of_space) {
-            self.tell_space(node);
+            self.report_store_space(node);
         }
         // A node without one of its stores is restarted with it, as an operator would do.
         let failed = |node: &SimNode| node.stores.iter().any(|store| store.failed);
@@ -624,10 +624,10 @@ impl World {
     }
 
     /// Runs until this time, until a rule is broken, or until a condition holds, which is checked every
-    /// [`LOOK_EVERY`] events.
+    /// [`CHECK_EVERY`] events.
     pub(crate) fn run_until(&mut self, until: Time, holds: impl Fn(&Self) -> bool) {
         while !holds(self) {
-            for _ in 0..LOOK_EVERY {
+            for _ in 0..CHECK_EVERY {
                 if !self.checker.violations.is_empty() || !self.step(until) {
                     return;
                 }

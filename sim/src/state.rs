@@ -107,7 +107,7 @@ impl World {
             ];
             state.note(host.to_string(), facts);
         }
-        state.note("networks".into(), self.net.troubles(self.now));
+        state.note("networks".into(), self.net.describe_network_faults(self.now));
         state
     }
 

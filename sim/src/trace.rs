@@ -39,12 +39,12 @@ impl Trace {
     }
 
     /// Logs what each event changes, too.
-    pub(crate) fn tell_changes(&mut self) {
+    pub(crate) fn enable_change_log(&mut self) {
         self.before = Some(StateDump::default());
     }
 
     /// Whether [`Self::changes`] is wanted.
-    pub(crate) const fn tells_changes(&self) -> bool {
+    pub(crate) const fn logs_changes(&self) -> bool {
         self.before.is_some()
     }
 

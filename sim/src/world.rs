@@ -230,7 +230,7 @@ impl World {
         self.carry_out(event);
         self.watch();
         self.play();
-        if self.journal.tells_changes() {
+        if self.journal.logs_changes() {
             let state = self.state();
             self.journal.changes(at, state);
         }
@@ -294,15 +294,17 @@ impl World {
             SimEvent::Work { client, process } => self.work(client, process),
             SimEvent::Observe => self.observe(),
             SimEvent::Observed { node, life, message } => self.observed(node, life, message),
-            SimEvent::ObserverTold { message } => self.observer_told(&message),
+            SimEvent::ObserverTold { message } => self.check_observer_reply(&message),
             SimEvent::FormerWrites => self.former_writes(),
-            SimEvent::FormerHeard { node, life, message } => self.former_heard(node, life, message),
+            SimEvent::FormerHeard { node, life, message } => {
+                self.on_former_client_write(node, life, message)
+            }
             SimEvent::AttachAgain => self.attach_again(),
-            SimEvent::SalvageAgain => self.salvage_again(),
-            SimEvent::DrainAgain { node } => self.drain_again(node),
-            SimEvent::LimitAgain => self.limit_again(),
+            SimEvent::SalvageAgain => self.retry_salvage(),
+            SimEvent::DrainAgain { node } => self.retry_drain(node),
+            SimEvent::LimitAgain => self.retry_limit(),
             SimEvent::GrowAgain => self.grow_again(),
-            SimEvent::PassingAgain { name } => self.passing_again(name),
+            SimEvent::PassingAgain { name } => self.retry_churn_call(name),
             SimEvent::RenewAgain => self.renew_again(),
             SimEvent::GivenUp { wire, connection } => self.given_up(wire, connection),
             SimEvent::Control(event) => self.control_event(event),
@@ -461,7 +463,7 @@ impl World {
                         SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey };
                     self.schedule(at, read);
                 }
-                node::NodeEffect::Control(message) => self.control_send_up(id, message),
+                node::NodeEffect::Control(message) => self.send_to_control_plane(id, message),
                 node::NodeEffect::Told(message) => self.control.note_told(id, &message),
                 // Tokens are checked by the shells.
                 node::NodeEffect::VolumeLeft(_) => {}

@@ -16,7 +16,7 @@ use nix::sys::signal::{SigHandler, Signal, kill, signal};
 use nix::unistd::Pid;
 
 /// Polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// Time limit for a program to exit after a signal. `ashlar dev` needs a few seconds to stop its processes.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
@@ -81,7 +81,7 @@ pub(crate) fn wait<T>(
             return Ok(found);
         }
         ensure!(Instant::now() < until, "{what} takes longer than {} s", within.as_secs());
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 
@@ -174,7 +174,7 @@ impl Drop for ChildProcess {
         }
         let until = Instant::now() + ENDS_WITHIN;
         while matches!(self.child.try_wait(), Ok(None)) && Instant::now() < until {
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(CHECK_EVERY);
         }
         // Both calls are no-ops if the program has exited.
         self.child.kill().ok();

@@ -206,9 +206,9 @@ impl Backend for ComposeBackend {
             Fault::Cut { network, .. }
             | Fault::Loss { network, .. }
             | Fault::Rate { network, .. }
-            | Fault::Delay { network, .. } => self.hurt_port(injury, network),
+            | Fault::Delay { network, .. } => self.begin_port_fault(injury, network),
             Fault::Limit { resource, .. } => limits::tighten(self.pid(&injury.process)?, resource),
-            Fault::Disk(fault) => self.hurt_disk(&injury.process, fault),
+            Fault::Disk(fault) => self.begin_disk_fault(&injury.process, fault),
             Fault::Clock(jump) => self.clock(&injury.process)?.set(jump),
             Fault::Drift(_) | Fault::OtherRelease => {
                 self.start(injury)?.begin()?;
@@ -233,7 +233,7 @@ impl Backend for ComposeBackend {
             Fault::Limit { resource, .. } => {
                 limits::is_short_of(|| self.find_pid(&injury.process), resource)
             }
-            Fault::Disk(fault) => self.is_disk_hurt(&injury.process, fault),
+            Fault::Disk(fault) => self.has_disk_fault(&injury.process, fault),
             Fault::Clock(jump) => clock::has_jumped(self.pid(&injury.process)?, jump),
             Fault::Drift(_) | Fault::OtherRelease => {
                 let start = self.start(injury)?;

@@ -183,7 +183,7 @@ impl HeldPackets {
     fn answer_until(mut self, is_over: &AtomicBool) -> io::Result<()> {
         while !is_over.load(Ordering::Relaxed) {
             let now = Instant::now();
-            self.let_pass(|due| due <= now)?;
+            self.release_packets(|due| due <= now)?;
             if let Some(id) = self.queue.next()? {
                 self.judge(id, now)?;
                 continue;
@@ -192,9 +192,9 @@ impl HeldPackets {
             let next = self.waiting.front().map_or(LOOK_INTERVAL, left);
             self.queue.wait(next.min(LOOK_INTERVAL));
         }
-        self.let_pass(|_| true)?;
+        self.release_packets(|_| true)?;
         while let Some(id) = self.queue.next()? {
-            self.queue.let_pass(id)?;
+            self.queue.release_packets(id)?;
         }
         Ok(())
     }
@@ -206,7 +206,7 @@ impl HeldPackets {
             self.waiting.push_back((due, id));
             return Ok(());
         }
-        self.queue.let_pass(id)?;
+        self.queue.release_packets(id)?;
         if !self.waiting.is_empty() {
             self.has_struck.store(true, Ordering::Relaxed);
         }
@@ -214,12 +214,12 @@ impl HeldPackets {
     }
 
     /// Lets the packets pass that are due.
-    fn let_pass(&mut self, is_due: impl Fn(Instant) -> bool) -> io::Result<()> {
+    fn release_packets(&mut self, is_due: impl Fn(Instant) -> bool) -> io::Result<()> {
         while let Some((due, id)) = self.waiting.front().copied()
             && is_due(due)
         {
             self.waiting.pop_front();
-            self.queue.let_pass(id)?;
+            self.queue.release_packets(id)?;
             if self.delay.percent >= 100 {
                 self.has_struck.store(true, Ordering::Relaxed);
             }

@@ -110,7 +110,7 @@ impl FaultyDisk {
         self.unmount()?;
         self.switch_on()?;
         self.take_own_store_back()?;
-        self.give_room()
+        self.free_filler_space()
     }
 
     /// Unmounts the file system, if it is mounted. Files that programs have open there fail from then on.

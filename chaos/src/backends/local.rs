@@ -95,7 +95,7 @@ impl Backend for LocalBackend {
                 process.port(network)?.inject(injury.fault, &self.delays)
             }
             Fault::Disk(fault) => self.disks.begin(process.disk()?, fault, || {
-                if fault.keeps_away() {
+                if fault.keeps_process_down() {
                     process.end(Signal::SIGKILL)
                 } else {
                     process.signal(Signal::SIGKILL)
@@ -121,7 +121,9 @@ impl Backend for LocalBackend {
             | Fault::Delay { network, .. } => {
                 process.port(network)?.has_struck(injury.fault, &self.delays)
             }
-            Fault::Disk(fault) if fault.keeps_away() && process.state().is_some() => Ok(false),
+            Fault::Disk(fault) if fault.keeps_process_down() && process.state().is_some() => {
+                Ok(false)
+            }
             Fault::Disk(fault) => self.disks.has_struck(process.disk()?, fault),
             Fault::Limit { resource, .. } => {
                 limits::is_short_of(|| Ok(process.pid().ok()), resource)
@@ -149,7 +151,7 @@ impl Backend for LocalBackend {
             | Fault::Delay { network, .. } => {
                 process.port(network)?.heal(injury.fault, &self.delays)
             }
-            Fault::Disk(fault) if fault.keeps_away() => {
+            Fault::Disk(fault) if fault.keeps_process_down() => {
                 if process.is_supervised() {
                     self.disks.end(process.disk()?, fault, || ())?;
                 }
@@ -231,7 +233,7 @@ impl ProcessFiles {
     /// Ends the process. The hold file comes first, or the supervisor might start it again in
     /// between.
     fn end(&self, signal: Signal) -> anyhow::Result<()> {
-        self.keep_away()?;
+        self.create_hold_file()?;
         self.signal(signal)
     }
 
@@ -244,7 +246,7 @@ impl ProcessFiles {
 
     /// Creates the hold file atomically with its content: if this run were killed before writing that, the file would
     /// never be deleted.
-    fn keep_away(&self) -> anyhow::Result<()> {
+    fn create_hold_file(&self) -> anyhow::Result<()> {
         let what = || format!("write {}", self.hold.display());
         // Not in the hold folder, where any file holds a process.
         let draft = self.pid.with_extension("hold");
@@ -377,8 +379,8 @@ mod tests {
             }
         });
         for _ in 0..1_000 {
-            process.keep_away().unwrap();
-            assert!(process.keep_away().is_err(), "it is held");
+            process.create_hold_file().unwrap();
+            assert!(process.create_hold_file().is_err(), "it is held");
             process.release().unwrap();
         }
         folder.close().unwrap();

@@ -50,8 +50,8 @@ impl Port {
             Fault::Cut { .. } if self.cable.own.is_gone() => Ok(()),
             Fault::Cut { way: Direction::Both, .. } => self.link(&["set", "up"]).map(drop),
             Fault::Cut { way, .. } => self.cable.own.delete_table("inet", &self.table(way)),
-            Fault::Loss { way, .. } => self.cable.lose_nothing(way),
-            Fault::Rate { way, .. } => self.cable.speed_up(way),
+            Fault::Loss { way, .. } => self.cable.remove_packet_loss(way),
+            Fault::Rate { way, .. } => self.cable.remove_rate_limit(way),
             Fault::Delay { .. } => delays.end(&self.arrivals()),
             other => bail!("{other:?} is no fault of a network"),
         }

@@ -88,7 +88,7 @@ impl VethPair {
     }
 
     /// Ends the loss.
-    pub(super) fn lose_nothing(&self, way: Direction) -> anyhow::Result<()> {
+    pub(super) fn remove_packet_loss(&self, way: Direction) -> anyhow::Result<()> {
         self.arrivals(way).into_iter().try_for_each(|end| end.delete_table("netdev", &self.table()))
     }
 
@@ -103,8 +103,8 @@ impl VethPair {
     }
 
     /// Removes the rate limit.
-    pub(super) fn speed_up(&self, way: Direction) -> anyhow::Result<()> {
-        self.departures(way).into_iter().try_for_each(Interface::speed_up)
+    pub(super) fn remove_rate_limit(&self, way: Direction) -> anyhow::Result<()> {
+        self.departures(way).into_iter().try_for_each(Interface::remove_rate_limit)
     }
 }
 
@@ -165,7 +165,7 @@ impl Interface {
         Ok(number_after(&self.queue("show", &[])?, "overlimits ") > 0)
     }
 
-    fn speed_up(&self) -> anyhow::Result<()> {
+    fn remove_rate_limit(&self) -> anyhow::Result<()> {
         // List the qdiscs of all interfaces, since this one may be gone.
         let queues = || namespace::run(&self.namespace, &["tc", "qdisc", "show"], "");
         if self.is_gone() || !queues()?.contains(&format!("tbf {HANDLE} dev {} root", self.name)) {
@@ -225,7 +225,7 @@ mod tests {
     fn a_cable_that_is_gone_needs_no_healing() {
         let end = || Interface { namespace: "no-such-namespace".to_owned(), name: String::new() };
         let cable = VethPair { own: end(), far: end(), name: String::new() };
-        cable.lose_nothing(Direction::Both).unwrap();
-        cable.speed_up(Direction::Both).unwrap();
+        cable.remove_packet_loss(Direction::Both).unwrap();
+        cable.remove_rate_limit(Direction::Both).unwrap();
     }
 }

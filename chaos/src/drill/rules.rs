@@ -84,11 +84,11 @@ pub(crate) struct Rules {
 impl Rules {
     /// The first limit that this zone state exceeds.
     pub(crate) fn judge(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
-        let stuck = || status.stuck.iter().find_map(|stuck| self.judge_stuck(stuck, status));
-        self.judge_nodes(status).or_else(stuck).or_else(|| self.judge_apart(status))
+        let stuck = || status.stuck.iter().find_map(|stuck| self.check_stuck_limit(stuck, status));
+        self.check_node_limit(status).or_else(stuck).or_else(|| self.judge_apart(status))
     }
 
-    fn judge_nodes(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
+    fn check_node_limit(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
         // A node that is merely silent may just not have reached a new leader yet.
         let is_dead = |node: &&v1::Node| node.state() == v1::NodeState::Dead;
         let mut others = status.nodes.iter().filter(|node| !self.nodes.contains(&node.id));
@@ -117,7 +117,7 @@ impl Rules {
         }
     }
 
-    fn judge_stuck(
+    fn check_stuck_limit(
         &self,
         stuck: &v1::StuckChunk,
         status: &v1::GetStatusResponse,

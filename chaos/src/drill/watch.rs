@@ -74,7 +74,7 @@ pub(crate) async fn heal(faults: &Arc<Faults>, began: Instant, abort: &mut Abort
 
 /// Waits for the first exceeded limit. `look` polls the zone's status, `call_others` calls the other zones, and other
 /// detectors send to `alarms`.
-pub(crate) async fn first_passed(
+pub(crate) async fn first_exceeded_limit(
     rules: &Rules,
     look: impl AsyncFnMut() -> anyhow::Result<v1::GetStatusResponse>,
     call_others: impl AsyncFnMut() -> anyhow::Result<()>,
@@ -156,7 +156,7 @@ mod tests {
         let (began, (_alarm, mut alarms)) = (Instant::now(), mpsc::channel(1));
         let look = async || says(began.elapsed());
         let call_others = async || others(began.elapsed());
-        let passed = first_passed(&rules(), look, call_others, &mut alarms, stop).await;
+        let passed = first_exceeded_limit(&rules(), look, call_others, &mut alarms, stop).await;
         assert!(!fake.is_whole(), "healed too early");
         let PassedLimit { limit, found } = passed;
         let noticed_seconds = began.elapsed().as_secs_f64();

@@ -97,7 +97,7 @@ pub enum DiskFault {
 
 impl DiskFault {
     /// Whether its process is killed, and stays away until the fault ends.
-    pub(crate) const fn keeps_away(self) -> bool {
+    pub(crate) const fn keeps_process_down(self) -> bool {
         matches!(self, Self::PowerCut | Self::Replaced)
     }
 }
@@ -199,7 +199,7 @@ impl ProcessFault {
             // Nothing can be written or deleted on a stalled disk.
             | (Fault::Disk(_), Fault::Disk(_)) => true,
             (Fault::Kill | Fault::Stop, Fault::Disk(fault))
-            | (Fault::Disk(fault), Fault::Kill | Fault::Stop) => fault.keeps_away(),
+            | (Fault::Disk(fault), Fault::Kill | Fault::Stop) => fault.keeps_process_down(),
             (Fault::Cut { network, way, .. }, Fault::Cut { network: other, way: back, .. }) => {
                 network == other && way == back
             }

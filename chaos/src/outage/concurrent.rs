@@ -12,7 +12,7 @@ where
     F: Future<Output = anyhow::Result<R>>,
 {
     let left = RefCell::new(all);
-    let worker = || Box::pin(work_off(&left, &work));
+    let worker = || Box::pin(process_queue(&left, &work));
     let (a, b, c, d, e, f, g, h) = tokio::try_join!(
         worker(),
         worker(),
@@ -27,7 +27,10 @@ where
 }
 
 /// Takes one after another, until none is left.
-async fn work_off<T, R, F>(left: &RefCell<Vec<T>>, work: &impl Fn(T) -> F) -> anyhow::Result<Vec<R>>
+async fn process_queue<T, R, F>(
+    left: &RefCell<Vec<T>>,
+    work: &impl Fn(T) -> F,
+) -> anyhow::Result<Vec<R>>
 where
     F: Future<Output = anyhow::Result<R>>,
 {

@@ -27,7 +27,7 @@ use crate::api::ZoneApi;
 use crate::backends::RunningRegion;
 use crate::record::is_in_doubt;
 use crate::run::END_WITHIN;
-use crate::verdict::nothing_lost;
+use crate::verdict::check_no_lost_writes;
 
 /// Pause between two calls to the control plane, and between two measurements of the host.
 const PACE: Duration = Duration::from_millis(100);
@@ -80,7 +80,7 @@ impl Neighbour {
         self.load.stop(END_WITHIN).await;
         let LoadOutcome { events, errors: failed, last } = self.load.finish().await;
         errors.extend(failed);
-        let kept = nothing_lost(&events, &last);
+        let kept = check_no_lost_writes(&events, &last);
         if !kept.passed {
             errors.push(kept.found);
         }

@@ -125,9 +125,9 @@ impl FaultVerb {
     }
 
     /// Whether the process is ended, and stays away until the fault ends.
-    pub(crate) fn keeps_away(self) -> bool {
+    pub(crate) fn keeps_process_down(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Restart)
-            || self.disk_fault().is_some_and(DiskFault::keeps_away)
+            || self.disk_fault().is_some_and(DiskFault::keeps_process_down)
     }
 
     /// Whether the process is restarted, and must work with the fault.

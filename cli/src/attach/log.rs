@@ -16,17 +16,17 @@ const FORMER: &str = "daemon.log.1";
 /// Size above which the log is rotated.
 const BYTES_MAX: u64 = 8 << 20;
 /// Interval between size checks. Logging is rate-limited.
-const LOOK_EVERY: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_secs(60);
 
 /// Rotates the log periodically while the daemon runs. `at_once` runs the first check immediately; otherwise it is
 /// deferred, because the command that started the daemon may still be reading the log.
-pub(super) async fn keep_short(folder: PathBuf, at_once: bool) -> Infallible {
-    let mut wait = if at_once { Duration::ZERO } else { LOOK_EVERY };
+pub(super) async fn rotate_periodically(folder: PathBuf, at_once: bool) -> Infallible {
+    let mut wait = if at_once { Duration::ZERO } else { CHECK_EVERY };
     loop {
         tokio::time::sleep(wait).await;
-        wait = LOOK_EVERY;
+        wait = CHECK_EVERY;
         let folder = folder.clone();
-        let shortened = tokio::task::spawn_blocking(move || shorten(&folder)).await;
+        let shortened = tokio::task::spawn_blocking(move || rotate_if_large(&folder)).await;
         if let Ok(Err(error)) = shortened {
             tracing::warn!(%error, "cannot rotate the log");
         }
@@ -37,7 +37,7 @@ pub(super) async fn keep_short(folder: PathBuf, at_once: bool) -> Infallible {
 ///
 /// # Errors
 /// Any I/O error, such as a full disk. The log is then unchanged.
-pub(super) fn shorten(folder: &Path) -> io::Result<()> {
+pub(super) fn rotate_if_large(folder: &Path) -> io::Result<()> {
     let (log, former) = (folder.join(LOG), folder.join(FORMER));
     match fs::metadata(&log) {
         Ok(metadata) if metadata.len() > BYTES_MAX => {}
@@ -61,16 +61,16 @@ mod tests {
     #[test]
     fn a_log_that_is_too_long_is_shortened_while_processes_write_to_it() {
         let folder = tempfile::tempdir().unwrap();
-        shorten(folder.path()).unwrap();
+        rotate_if_large(folder.path()).unwrap();
         let path = folder.path().join(LOG);
         let mut log = OpenOptions::new().create(true).append(true).open(&path).unwrap();
         log.write_all(b"first\n").unwrap();
-        shorten(folder.path()).unwrap();
+        rotate_if_large(folder.path()).unwrap();
         assert!(!folder.path().join(FORMER).exists());
         for round in 1..=3_u8 {
             log.set_len(BYTES_MAX).unwrap();
             log.write_all(&[round]).unwrap();
-            shorten(folder.path()).unwrap();
+            rotate_if_large(folder.path()).unwrap();
             log.write_all(b"next\n").unwrap();
             assert_eq!(fs::read(&path).unwrap(), b"next\n");
             let former = fs::read(folder.path().join(FORMER)).unwrap();

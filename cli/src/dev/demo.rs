@@ -154,7 +154,7 @@ pub(crate) async fn show(
         Ok(()) => {}
         // The volume is in use without a file system.
         Err(failure) if failure.kind() == FailureKind::Conflict => {
-            let why = failure.why_in_one_line();
+            let why = failure.outermost_cause();
             return Ok(format!("volume {VOLUME} is attached, but not mounted: {why}\n  {socket}"));
         }
         Err(failure) => return Err(failure),

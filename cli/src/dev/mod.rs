@@ -218,7 +218,7 @@ async fn serve(
     }
     say(&format!("everything is up after {:.1} s", began.elapsed().as_secs_f64()));
     let program = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
-    say(&what_to_try(&program, layout.root()));
+    say(&suggested_commands(&program, layout.root()));
     supervised(supervisor, &mut stop, false, std::future::pending::<()>()).await?;
     say("stopping");
     demo::unmount(layout, cluster).await
@@ -368,7 +368,7 @@ pub(crate) fn processes(folder: &Path) -> Vec<u32> {
 
 /// Suggested commands that work from any folder: `program` may not be in `PATH`, and commands look for the cluster in
 /// their working folder.
-fn what_to_try(program: &Path, cluster: &Path) -> String {
+fn suggested_commands(program: &Path, cluster: &Path) -> String {
     let mut text = "what to try, in another terminal:".to_owned();
     if program.components().count() > 1
         && let Ok(program) = std::path::absolute(program)
@@ -424,11 +424,12 @@ mod tests {
 
     #[test]
     fn what_is_printed_works_in_another_terminal() {
-        let installed = what_to_try(Path::new("ashlar"), Path::new("/tmp/x"));
+        let installed = suggested_commands(Path::new("ashlar"), Path::new("/tmp/x"));
         let begin =
             "what to try, in another terminal:\n  export ASHLAR_DEV_DIR=/tmp/x\n  ashlar status ";
         assert!(installed.starts_with(begin), "{installed}");
-        let built = what_to_try(Path::new("/src/target/ashlar"), Path::new("/tmp/it's here"));
+        let built =
+            suggested_commands(Path::new("/src/target/ashlar"), Path::new("/tmp/it's here"));
         assert!(built.contains("\n  export PATH=/src/target:$PATH\n"), "{built}");
         assert!(built.contains(r"ASHLAR_DEV_DIR='/tmp/it'\''s here'"), "{built}");
     }

@@ -14,7 +14,7 @@ use crate::{GlobalArgs, attach, stuck};
 /// Response timeout for a daemon that is starting or restarting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
 /// Polling interval during that wait.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Folder of the memory controller of cgroup v1.
 const MEMORY_GROUPS: &str = "/sys/fs/cgroup/memory";
 /// A cgroup v1 without a limit reports one above this size.
@@ -61,7 +61,7 @@ fn status_of(folder: &Path) -> Result<DaemonStatus, DaemonError> {
         match daemon::status(folder) {
             Err(_) if Instant::now() < until && attach::is_starting(folder) => {
                 // Poll: there is no notification when the restarted daemon is ready.
-                thread::sleep(ASK_EVERY);
+                thread::sleep(POLL_EVERY);
             }
             answer => return answer,
         }

@@ -79,7 +79,7 @@ pub(super) fn checks(configs: &Configs) -> Vec<DoctorCheck> {
             DoctorCheck::failure,
         ),
         file_systems(&stores),
-        disks_apart(&stores),
+        check_separate_disks(&stores),
         room(&stores),
         free(&stores),
         synced(&stores, sync_time),
@@ -128,7 +128,7 @@ fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
 }
 
 /// Each store should have its own disk: two on one disk fail together, but count as two.
-fn disks_apart(stores: &[CheckedStore<'_>]) -> DoctorCheck {
+fn check_separate_disks(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let mut shared: BTreeMap<(&str, u64), usize> = BTreeMap::new();
     for store in stores {
         *shared.entry((store.node, store.place.device)).or_default() += 1;
@@ -267,10 +267,13 @@ mod tests {
         let one = store("n", 60, place(1, ext4, 100, 50));
         let same = store("n", 60, place(1, ext4, 100, 50));
         let other = store("n", 60, place(2, ext4, 100, 4));
-        assert_eq!(disks_apart(&[one, other]).outcome(), Fine);
+        assert_eq!(check_separate_disks(&[one, other]).outcome(), Fine);
         let one = store("n", 60, place(1, ext4, 100, 50));
         let both = [one, same];
-        assert_eq!((disks_apart(&both).outcome(), room(&both).outcome()), (Warning, Warning));
+        assert_eq!(
+            (check_separate_disks(&both).outcome(), room(&both).outcome()),
+            (Warning, Warning)
+        );
         assert_eq!(free(&both).outcome(), Fine);
         let full = [store("n", 60, place(2, ext4, 100, 4))];
         assert_eq!((room(&full).outcome(), free(&full).outcome()), (Fine, Failure));

@@ -218,7 +218,7 @@ pub(crate) fn run(
             checks.push(DoctorCheck::skipped(
                 "REGION_ANSWERS",
                 "region",
-                failure.why_in_one_line(),
+                failure.outermost_cause(),
             ));
         }
     }

@@ -87,17 +87,17 @@ fn why_unanswered(
     let answering = members.values().flatten().filter(|report| report.answer.zone == zone).count();
     if answering == 0 || !matches!(failure.kind(), FailureKind::Timeout | FailureKind::Unavailable)
     {
-        return failure.why_in_one_line();
+        return failure.outermost_cause();
     }
     format!("no leader answers, although {}", counted(answering, "member does", "members do"))
 }
 
 async fn ask_members(addresses: Vec<String>) -> BTreeMap<String, Result<MemberReport, String>> {
-    let answers = join_all(addresses.iter().map(|address| ask_member(address))).await;
+    let answers = join_all(addresses.iter().map(|address| call_member(address))).await;
     addresses.clone().into_iter().zip(answers).collect()
 }
 
-async fn ask_member(address: &str) -> Result<MemberReport, String> {
+async fn call_member(address: &str) -> Result<MemberReport, String> {
     let alone = ZoneClient::of(vec![address.to_owned()]);
     let began = Instant::now();
     let before = unix_millis();
@@ -106,7 +106,7 @@ async fn ask_member(address: &str) -> Result<MemberReport, String> {
             RegionServiceClient::new(channel).list_zones(v1::ListZonesRequest {}).await
         })
         .await
-        .map_err(|failure| failure.last_why())?;
+        .map_err(|failure| failure.innermost_cause())?;
     let took = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
     let here = before.saturating_add(took / 2);
     let ahead = i128::from(answer.now_unix_millis) - i128::from(here);

@@ -93,17 +93,17 @@ impl CheckedZone {
                 _ => DoctorCheck::ok("ZONE_ANSWERS", &self.about, found),
             },
             self.quorum(status),
-            self.members_well(status),
-            self.members_level(status),
+            self.check_members_healthy(status),
+            self.check_members_caught_up(status),
             self.nodes_up(status),
-            self.nodes_here(status, configs),
+            self.check_local_nodes(status, configs),
             self.heartbeats(status),
             self.spare_node(status),
             self.stores(status, configs),
             self.room(status),
             self.headroom(status),
             self.networks(status),
-            self.networks_well(status),
+            self.check_networks_healthy(status),
             self.degraded(status),
             self.stuck(status, now),
             self.interruption(status),
@@ -154,7 +154,7 @@ impl CheckedZone {
         DoctorCheck::ok(code, &self.about, found)
     }
 
-    fn members_well(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
+    fn check_members_healthy(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let code = "ZONE_MEMBERS";
         let mut faults = Vec::new();
         let mut remedies = Vec::new();
@@ -170,7 +170,7 @@ impl CheckedZone {
         self.judge(code, &faults, "all members are healthy", &remedies.join("; "))
     }
 
-    fn members_level(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
+    fn check_members_caught_up(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let newest = status.members.iter().map(|member| member.matched_index).max().unwrap_or(0);
         let behind = |member: &v1::Member| newest.saturating_sub(member.matched_index);
         let faults: Vec<String> = status
@@ -184,7 +184,7 @@ impl CheckedZone {
     }
 
     fn nodes_up(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
-        let away = AwayNode::in_short(&AwayNode::all(&status.nodes));
+        let away = AwayNode::collapse_similar(&AwayNode::all(&status.nodes));
         let found: Vec<String> = away.iter().map(|one| one.found.clone()).collect();
         let next: BTreeSet<&str> = away.iter().map(|one| one.next.as_str()).collect();
         let next: Vec<&str> = next.into_iter().collect();
@@ -199,7 +199,7 @@ impl CheckedZone {
 
     /// Whether the nodes configured on this host are the ones registered under their numbers. A node with copied
     /// folders is rejected and exits; this check explains why on its host.
-    fn nodes_here(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
+    fn check_local_nodes(&self, status: &v1::GetStatusResponse, configs: &Configs) -> DoctorCheck {
         let mut elsewhere = Vec::new();
         for NamedConfig { name, config } in &configs.nodes {
             let runs = |node: &&v1::Node| {
@@ -338,7 +338,7 @@ impl CheckedZone {
         self.judge("ZONE_NETWORKS_DIFFER", &same, "all nodes use two networks", remedy)
     }
 
-    fn networks_well(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
+    fn check_networks_healthy(&self, status: &v1::GetStatusResponse) -> DoctorCheck {
         let poor = PoorNetworkView::all(status);
         let next: BTreeSet<&str> = poor.iter().map(PoorNetworkView::next_action).collect();
         let next: Vec<&str> = next.into_iter().collect();

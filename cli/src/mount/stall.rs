@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use ashlar_client::daemon::DaemonStatus;
 
 /// Polling interval for the attach daemon's status.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const POLL_EVERY: Duration = Duration::from_millis(250);
 
 /// Time without progress.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ impl StallTimer {
         now: Instant,
         ask: impl FnOnce() -> Option<DaemonStatus>,
     ) -> Duration {
-        if now.duration_since(self.asked) >= ASK_EVERY {
+        if now.duration_since(self.asked) >= POLL_EVERY {
             self.asked = now;
             if let Some(DaemonStatus { oldest_request, .. }) = ask() {
                 if self.oldest.is_some() && self.oldest != oldest_request {

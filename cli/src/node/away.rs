@@ -47,7 +47,7 @@ impl AwayNode {
         if is_well || is_retired(node) {
             return None;
         }
-        let anew = replicas_anew(node.heartbeat_millis_ago, window);
+        let anew = rebuild_time_text(node.heartbeat_millis_ago, window);
         let (state, next) = match node.state() {
             v1::NodeState::Up => (
                 "up, but cut off",
@@ -73,7 +73,7 @@ impl AwayNode {
     }
 
     /// Collapses each large group of similar nodes into one entry.
-    pub(crate) fn in_short(all: &[Self]) -> Vec<Self> {
+    pub(crate) fn collapse_similar(all: &[Self]) -> Vec<Self> {
         let mut short = Vec::new();
         for away in all {
             let alike: Vec<&Self> = all.iter().filter(|other| other.kind == away.kind).collect();
@@ -98,7 +98,7 @@ impl AwayNode {
     /// One sentence per group of nodes with the same next step.
     pub(crate) fn sentences(all: &[Self]) -> Vec<String> {
         let mut alike: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        let all = Self::in_short(all);
+        let all = Self::collapse_similar(all);
         for away in &all {
             alike.entry(&away.next).or_default().push(&away.found);
         }
@@ -115,7 +115,7 @@ const WINDOW_OVER: &str = "start it; meanwhile its replicas are rebuilt on other
     (`ashlar remirror list`)";
 
 /// When a dead node's replicas will be rebuilt on other nodes. A large interruption can delay that.
-fn replicas_anew(silent_millis: u64, window: Option<u64>) -> String {
+fn rebuild_time_text(silent_millis: u64, window: Option<u64>) -> String {
     match window {
         None => UNKNOWN_WINDOW.to_owned(),
         // No heartbeat since this member became leader.

@@ -21,7 +21,7 @@ use crate::{GlobalArgs, attach, completion};
 /// Timeout for the local device to pick up the new size. Its daemon polls the size every 5 s.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
 /// Polling interval during that wait.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Options of `ashlar volume grow`.
 #[derive(Debug, clap::Args)]
@@ -87,7 +87,7 @@ pub(super) fn run(
     })?;
     let volume = answer.volume.unwrap_or_default();
     let volume = if wait { wait_grown(zone, &what, (volume, answer.revision))? } else { volume };
-    let has_followed = wait && wait_here(&what, &volume, global)?;
+    let has_followed = wait && wait_local_resize(&what, &volume, global)?;
     output.show(&GrowView {
         volume: VolumeView::from(&volume),
         has_followed,
@@ -121,15 +121,19 @@ fn wait_grown(
 
 /// Waits until the local device also has the new size, because a script may run `resize2fs` next. Returns false if the
 /// volume is not served on this host.
-fn wait_here(what: &str, volume: &v1::Volume, global: &GlobalArgs) -> Result<bool, Failure> {
+fn wait_local_resize(
+    what: &str,
+    volume: &v1::Volume,
+    global: &GlobalArgs,
+) -> Result<bool, Failure> {
     let size_bytes = volume.geometry.unwrap_or_default().size_bytes;
     let kept = attach::kept(global).into_iter().find(|(_, id, _)| *id == volume.id);
     let Some((folder, _, _)) = kept else { return Ok(false) };
-    wait_followed(what, &folder, size_bytes)
+    wait_attachment_resize(what, &folder, size_bytes)
 }
 
-/// Like `wait_here`, for the attachment in `folder`.
-fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Failure> {
+/// Like `wait_local_resize`, for the attachment in `folder`.
+fn wait_attachment_resize(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Failure> {
     let until = Instant::now() + FOLLOWS_WITHIN;
     loop {
         match daemon::status(folder) {
@@ -150,7 +154,7 @@ fn wait_followed(what: &str, folder: &Path, size_bytes: u64) -> Result<bool, Fai
                 .because("the volume has grown, but its device on this host has not yet")
                 .try_next("ashlar doctor, and grow the file system later"));
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 
@@ -225,8 +229,8 @@ mod tests {
             let status = DaemonStatus { size_bytes: 7, ..Default::default() };
             writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
         });
-        assert!(wait_followed("grow", folder.path(), 7).unwrap());
+        assert!(wait_attachment_resize("grow", folder.path(), 7).unwrap());
         drop(lock);
-        assert!(!wait_followed("grow", folder.path(), 7).unwrap(), "there is no daemon");
+        assert!(!wait_attachment_resize("grow", folder.path(), 7).unwrap(), "there is no daemon");
     }
 }

@@ -169,7 +169,7 @@ impl VolumeCore {
             PartState::Ordered => {
                 assert!(part.is_write(), "a read waits for a write");
                 assert!(
-                    !self.is_turn(slot, part),
+                    !self.is_active_in_order(slot, part),
                     "a write is held back although nothing is in its way"
                 );
             }
@@ -185,11 +185,14 @@ impl VolumeCore {
             PartState::Unrouted | PartState::Ready { .. } | PartState::Waiting { .. } => {}
         }
         if part.is_write() && part.state != PartState::Ordered {
-            assert!(self.is_turn(slot, part), "a write is sent before an earlier overlapping one");
+            assert!(
+                self.is_active_in_order(slot, part),
+                "a write is sent before an earlier overlapping one"
+            );
         }
     }
 
-    fn is_turn(&self, slot: u16, part: &RequestPart) -> bool {
+    fn is_active_in_order(&self, slot: u16, part: &RequestPart) -> bool {
         let chunk = self.chunks.get(part.chunk.0 as usize);
         chunk.is_some_and(|chunk| chunk.order.is_active(slot, part.range))
     }

@@ -45,7 +45,7 @@ impl HeldWrites {
     }
 
     /// Adds the remainder of a new zeroing.
-    pub(crate) fn add_rest(&mut self, number: u64, rest: Range<u64>) {
+    pub(crate) fn add_remainder(&mut self, number: u64, rest: Range<u64>) {
         if !rest.is_empty() {
             self.rests.insert(number, vec![rest]);
         }
@@ -95,7 +95,8 @@ impl HeldWrites {
             return false;
         }
         let mut ahead = self.waiting.iter().take_while(|other| other.number < number);
-        let waits = self.meets_rest(number, &bytes) || ahead.any(|other| other.meets(&bytes));
+        let waits =
+            self.overlaps_remainder(number, &bytes) || ahead.any(|other| other.meets(&bytes));
         if waits {
             let at = self.waiting.partition_point(|other| other.number <= number);
             self.waiting.insert(at, HeldPart { number, slot, bytes });
@@ -125,7 +126,7 @@ impl HeldWrites {
             {
                 self.judged += 1;
             }
-            let waits = self.meets_rest(waiting.number, &waiting.bytes)
+            let waits = self.overlaps_remainder(waiting.number, &waiting.bytes)
                 || ahead.iter().any(|other| other.meets(&waiting.bytes));
             if waits {
                 ahead.push(waiting);
@@ -142,7 +143,7 @@ impl HeldWrites {
     }
 
     /// Whether these bytes overlap the remainder of a zeroing submitted before this request.
-    fn meets_rest(&self, number: u64, bytes: &Range<u64>) -> bool {
+    fn overlaps_remainder(&self, number: u64, bytes: &Range<u64>) -> bool {
         self.rests.range(..number).any(|(_, rest)| first_overlap(rest, bytes).is_some())
     }
 
@@ -164,7 +165,7 @@ impl HeldWrites {
         for (at, waiting) in self.waiting.iter().enumerate() {
             let mut ahead = self.waiting.iter().take(at);
             assert!(
-                self.meets_rest(waiting.number, &waiting.bytes)
+                self.overlaps_remainder(waiting.number, &waiting.bytes)
                     || ahead.any(|other| other.meets(&waiting.bytes)),
                 "write {} is held back for nothing",
                 waiting.slot
@@ -199,7 +200,7 @@ mod tests {
     #[test]
     fn a_zeroing_turns_first_to_what_others_wait_for() {
         let mut held = HeldWrites::default();
-        held.add_rest(3, 100..1_000);
+        held.add_remainder(3, 100..1_000);
         assert!(!held.enter(2, 1, 500..600), "submitted before it");
         assert!(!held.enter(4, 2, 0..100), "where it has been");
         assert!(held.enter(5, 3, 500..600));
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn a_write_waits_behind_an_earlier_one_that_waits() {
         let mut held = HeldWrites::default();
-        held.add_rest(1, 0..10);
+        held.add_remainder(1, 0..10);
         assert!(held.enter(2, 1, 5..20));
         assert!(held.enter(4, 2, 15..30));
         assert!(!held.enter(5, 3, 30..40));
@@ -232,7 +233,7 @@ mod tests {
     #[test]
     fn of_thousands_that_wait_only_those_in_the_way_of_a_step_are_looked_at() {
         let mut held = HeldWrites::default();
-        held.add_rest(1, 0..4_096);
+        held.add_remainder(1, 0..4_096);
         for slot in 0..4_096 {
             assert!(held.enter(2, slot, slot.into()..u64::from(slot) + 1));
         }
@@ -247,8 +248,8 @@ mod tests {
     #[test]
     fn nobody_waits_for_a_zeroing_that_has_ended() {
         let mut held = HeldWrites::default();
-        held.add_rest(1, 0..10);
-        held.add_rest(2, 5..20);
+        held.add_remainder(1, 0..10);
+        held.add_remainder(2, 5..20);
         assert!(held.enter(3, 1, 0..20));
         assert!(held.end(1) && !held.end(1));
         assert!(released(&mut held).is_empty());

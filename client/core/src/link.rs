@@ -69,7 +69,7 @@ impl NodeLink {
             if large.is_some_and(|bytes| self.window.has_room(bytes)) {
                 return self.large.pop_front().map(|(slot, _)| slot);
             }
-            if small.is_some_and(|bytes| self.window.lets_small_go(bytes, large.is_some())) {
+            if small.is_some_and(|bytes| self.window.admits_small_write(bytes, large.is_some())) {
                 return self.small.pop_front().map(|(slot, _)| slot);
             }
             let bytes = front(&mut self.ready, parts)?;
@@ -77,7 +77,7 @@ impl NodeLink {
             let (kept, may_go) = if bytes > SMALL_BYTES_MAX {
                 (&mut self.large, self.window.has_room(bytes))
             } else {
-                (&mut self.small, self.window.lets_small_go(bytes, large.is_some()))
+                (&mut self.small, self.window.admits_small_write(bytes, large.is_some()))
             };
             if bytes == 0 || (may_go && kept.is_empty()) {
                 return Some(entry.0);
@@ -87,7 +87,7 @@ impl NodeLink {
     }
 
     /// Removes stale queue entries.
-    pub(crate) fn forget_moved(&mut self, parts: &Slab<RequestPart>) {
+    pub(crate) fn drop_stale_entries(&mut self, parts: &Slab<RequestPart>) {
         for queue in [&mut self.ready, &mut self.large, &mut self.small] {
             queue.retain(|entry| queued(parts, *entry).is_some());
         }

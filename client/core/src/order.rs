@@ -32,7 +32,7 @@ impl WriteOrder {
         if self.broken {
             return true;
         }
-        if self.meets_active(range) || self.waiting.iter().any(|(_, w)| w.overlaps(range)) {
+        if self.overlaps_active(range) || self.waiting.iter().any(|(_, w)| w.overlaps(range)) {
             self.waiting.push((slot, range));
             return false;
         }
@@ -56,7 +56,7 @@ impl WriteOrder {
         waiting.retain(|&(slot, w)| {
             // A write that does not overlap `range` is still blocked by another write.
             let free = w.overlaps(range)
-                && !self.meets_active(w)
+                && !self.overlaps_active(w)
                 && !ahead.iter().any(|other| other.overlaps(w));
             if free {
                 self.active.insert(w.first, (w.end(), slot));
@@ -69,7 +69,7 @@ impl WriteOrder {
         self.waiting = waiting;
     }
 
-    fn meets_active(&self, range: BlockRange) -> bool {
+    fn overlaps_active(&self, range: BlockRange) -> bool {
         // Active ranges are disjoint: the last one that starts before our end reaches furthest.
         self.active.range(..range.end()).next_back().is_some_and(|(_, (end, _))| *end > range.first)
     }
@@ -97,7 +97,7 @@ impl WriteOrder {
         }
         for (at, (slot, range)) in self.waiting.iter().enumerate() {
             let ahead = self.waiting.iter().take(at).any(|(_, other)| other.overlaps(*range));
-            assert!(ahead || self.meets_active(*range), "write {slot} waits for nothing");
+            assert!(ahead || self.overlaps_active(*range), "write {slot} waits for nothing");
         }
     }
 }

@@ -116,14 +116,15 @@ impl PointInTimeCopy {
         (self.writes, self.due) = (0, None);
         for mut held in core::mem::take(&mut self.held) {
             let range = held.request.range();
-            let is_met = range.is_none_or(|range| opened.iter().any(|other| meet(range, *other)));
+            let is_met =
+                range.is_none_or(|range| opened.iter().any(|other| ranges_overlap(range, *other)));
             // `self.held` contains the earlier requests that still wait.
             if is_met && !self.judge(&held.request) {
-                opened.extend(range.filter(|range| !lies_in(*range, copied)));
+                opened.extend(range.filter(|range| !is_range_within(*range, copied)));
                 released.push_back((held.op, held.request));
                 continue;
             }
-            if range.is_some_and(|range| meet(range, copied)) {
+            if range.is_some_and(|range| ranges_overlap(range, copied)) {
                 held.since = now;
             }
             self.hold(held);
@@ -196,16 +197,16 @@ impl PointInTimeCopy {
 }
 
 fn overlap(one: &Io, other: &Io) -> bool {
-    one.range().zip(other.range()).is_some_and(|(one, other)| meet(one, other))
+    one.range().zip(other.range()).is_some_and(|(one, other)| ranges_overlap(one, other))
 }
 
 /// Whether two (offset, length) ranges overlap.
-fn meet((a, a_len): (u64, u64), (b, b_len): (u64, u64)) -> bool {
+fn ranges_overlap((a, a_len): (u64, u64), (b, b_len): (u64, u64)) -> bool {
     a < b.saturating_add(b_len) && b < a.saturating_add(a_len)
 }
 
 /// Whether the first range lies within the second one.
-fn lies_in((a, a_len): (u64, u64), (b, b_len): (u64, u64)) -> bool {
+fn is_range_within((a, a_len): (u64, u64), (b, b_len): (u64, u64)) -> bool {
     b <= a && a.saturating_add(a_len) <= b.saturating_add(b_len)
 }
 

@@ -87,7 +87,7 @@ impl VolumeCore {
     }
 
     /// Queues an in-flight write that was rejected for lack of space.
-    pub(crate) fn keep_refused(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
+    pub(crate) fn queue_refused_write(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         let RequestPart { op, chunk, state: PartState::InFlight { node, .. }, .. } =
             *self.parts.get(slot)
         else {

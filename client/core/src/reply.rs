@@ -103,7 +103,7 @@ impl VolumeCore {
             }
         }
         for slot in lost {
-            self.send_again(now, slot, out);
+            self.resend_part(now, slot, out);
         }
         for chunk in chunks {
             self.lookup(now, chunk, true, out);
@@ -214,7 +214,7 @@ impl VolumeCore {
             }
             (OpKind::Write, PartReply::Content(data)) => {
                 self.merge(slot, &data);
-                return self.send_again(now, slot, out);
+                return self.resend_part(now, slot, out);
             }
             (OpKind::Survey { runs, .. }, PartReply::Runs(range, written)) => {
                 let from_start = |run: BlockRange| {
@@ -278,7 +278,7 @@ impl VolumeCore {
             }
             Refusal::NotReady(NotReady::QueueFull) if part.content_bytes() > 0 => {
                 self.chunk_mut(index).lookup = None;
-                self.keep_refused(now, slot, out);
+                self.queue_refused_write(now, slot, out);
             }
             Refusal::NotReady(
                 NotReady::OpeningTerm | NotReady::QueueFull | NotReady::Uncommitted,
@@ -319,7 +319,7 @@ impl VolumeCore {
             return; // Adopting has sent it to the new primary, or ended it.
         }
         if self.epoch_of(index) > Some(sent_under) {
-            self.send_again(now, slot, out);
+            self.resend_part(now, slot, out);
         } else {
             self.wait(now, slot, out);
             self.lookup(now, index, true, out);

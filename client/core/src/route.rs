@@ -23,22 +23,22 @@ use core::time::Duration;
 const PARTS_PER_CONNECTION_MAX: usize = REQUESTS_PER_CONNECTION_MAX - 64;
 const _: () = assert!(WRITES_MAX < PARTS_PER_CONNECTION_MAX);
 /// Slot number in the request id of a configuration query; never used for a part.
-const QUESTION_SLOT: u64 = u16::MAX as u64;
+const CONFIG_QUERY_SLOT: u64 = u16::MAX as u64;
 /// Backoff between queries for a chunk whose primary is unreachable: short, because queries are cheap and an election
 /// takes about a second.
-const ASK_LOST: BackoffPolicy =
+const UNREACHABLE_QUERY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_millis(250) };
 /// Backoff between queries for a chunk whose primary is connected but silent: longer, because the delay may be
 /// legitimate.
-const ASK_SILENT: BackoffPolicy =
+const SILENT_QUERY_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(500), max: Duration::from_secs(4) };
 /// A silent primary is replaced within a few seconds. During this time, queries are frequent enough that the client
 /// never waits for the next one.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 /// Maximum interval between queries during [`ELECTION_MAX`].
-const ASK_IN_ELECTION_MAX: Duration = Duration::from_millis(200);
+const ELECTION_QUERY_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Backoff between map requests to the control plane.
-const ASK_MAP: BackoffPolicy =
+const MAP_REQUEST_BACKOFF: BackoffPolicy =
     BackoffPolicy { first: Duration::from_millis(100), max: Duration::from_secs(2) };
 
 /// The client's state for one chunk.
@@ -71,7 +71,7 @@ pub(crate) struct MapRefresh {
 
 impl Default for MapRefresh {
     fn default() -> Self {
-        let backoff = Backoff::new(ASK_MAP);
+        let backoff = Backoff::new(MAP_REQUEST_BACKOFF);
         Self { wanted: false, pending: false, not_before: Time::ZERO, backoff }
     }
 }
@@ -102,12 +102,12 @@ impl VolumeCore {
         }
     }
 
-    pub(crate) fn want_map(&mut self, now: Time, out: &mut ClientOutbox) {
+    pub(crate) fn request_map(&mut self, now: Time, out: &mut ClientOutbox) {
         self.map.wanted = true;
-        self.ask_map_if_due(now, out);
+        self.request_map_if_due(now, out);
     }
 
-    pub(crate) fn ask_map_if_due(&mut self, now: Time, out: &mut ClientOutbox) {
+    pub(crate) fn request_map_if_due(&mut self, now: Time, out: &mut ClientOutbox) {
         let map = &mut self.map;
         if map.wanted && !map.pending && map.not_before <= now && self.fenced.is_none() {
             map.wanted = false;
@@ -179,16 +179,16 @@ impl VolumeCore {
             }
         }
         for slot in moving {
-            self.send_again(now, slot, out);
+            self.resend_part(now, slot, out);
         }
         // Otherwise stale entries would pile up in the queue of a dead node.
         for node in self.nodes.values_mut() {
-            node.forget_moved(&self.parts);
+            node.drop_stale_entries(&self.parts);
         }
     }
 
     /// Resends a part to the primary, whatever its state. If its request has already timed out, ends the part instead.
-    pub(crate) fn send_again(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
+    pub(crate) fn resend_part(&mut self, now: Time, slot: u16, out: &mut ClientOutbox) {
         self.take_back(slot);
         if self.is_reported(self.parts.get(slot).op) {
             self.end_part(now, slot, out);
@@ -246,7 +246,7 @@ impl VolumeCore {
         let Some(node) = self.nodes.get_mut(&id) else { unreachable!("{id} was never dialled") };
         let volume = self.settings.volume;
         while let Some(index) = node.questions.pop_first() {
-            let question = RequestId((self.request_next << 16) | QUESTION_SLOT);
+            let question = RequestId((self.request_next << 16) | CONFIG_QUERY_SLOT);
             self.request_next += 1;
             let chunk = ChunkId { volume, index };
             let message = DataMessage::FindConfig { id: question, chunk };
@@ -314,7 +314,8 @@ impl VolumeCore {
             Some(lookup) => lookup.since,
             None => now,
         };
-        let backoff = Backoff::new(if lost { ASK_LOST } else { ASK_SILENT });
+        let backoff =
+            Backoff::new(if lost { UNREACHABLE_QUERY_BACKOFF } else { SILENT_QUERY_BACKOFF });
         chunk.lookup = Some(PrimaryLookup { since, next: now, lost, backoff });
         self.doubtful.insert(index);
         self.ask(now, index, out);
@@ -327,7 +328,7 @@ impl VolumeCore {
         if let Some(lookup) = &mut chunk.lookup {
             let wait = lookup.backoff.next_wait(rng);
             let early = now.since(lookup.since) < ELECTION_MAX;
-            lookup.next = now + if early { wait.min(ASK_IN_ELECTION_MAX) } else { wait };
+            lookup.next = now + if early { wait.min(ELECTION_QUERY_INTERVAL_MAX) } else { wait };
         }
         let holders: Vec<NodeId> = chunk
             .config
@@ -338,6 +339,6 @@ impl VolumeCore {
             self.nodes.entry(holder).or_insert_with(NodeLink::new).questions.insert(index);
             self.send_or_dial(now, holder, out);
         }
-        self.want_map(now, out);
+        self.request_map(now, out);
     }
 }

@@ -90,7 +90,7 @@ impl VolumeCore {
                 }
                 let before = self.ops.insert(id, op);
                 assert!(before.is_none(), "a request is submitted under a name that is in use");
-                self.held.add_rest(number, rest);
+                self.held.add_remainder(number, rest);
                 self.begin_parts(now, id, parts, out);
             }
             Err(error) => out.push(ClientEffect::Complete { op: id, result: Err(error) }),
@@ -339,7 +339,9 @@ fn positions(
 ) -> Result<Vec<PartPosition>, OpError> {
     let mut positions = Vec::new();
     for part in geometry.split(first, count).map_err(OpError::Range)? {
-        for range in cut_like_zeroings(part.range).flat_map(|range| range.pieces(blocks_max)) {
+        for range in
+            split_at_zeroing_boundaries(part.range).flat_map(|range| range.pieces(blocks_max))
+        {
             if positions.len() >= PARTS_PER_REQUEST_MAX {
                 return Err(OpError::TooLarge);
             }
@@ -352,7 +354,7 @@ fn positions(
 
 /// Splits a chunk range at the same boundaries as zeroings, so that a trim of a whole write covers each write part with
 /// a single trim part (`refused.rs`).
-fn cut_like_zeroings(range: BlockRange) -> impl Iterator<Item = BlockRange> {
+fn split_at_zeroing_boundaries(range: BlockRange) -> impl Iterator<Item = BlockRange> {
     let step = u32::try_from(ZERO_PART_BYTES / BLOCK).unwrap_or(u32::MAX);
     let steps = range.first / step..range.end().div_ceil(step);
     steps.filter_map(move |nth| BlockRange::new(nth * step, step).intersection(range))

@@ -23,9 +23,12 @@ const SILENCE_RESET: Duration = Duration::from_secs(15);
 /// After a request has been unanswered for this long, its connection is reset even if other messages arrive.
 const REQUEST_LOST: Duration = Duration::from_secs(30);
 /// How often requests in flight are checked for timeouts and silence.
-const LOOK: Duration = Duration::from_millis(100);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-const _: () = assert!(TICK.as_nanos() <= LOOK.as_nanos() && LOOK.as_nanos() < SILENCE.as_nanos());
+const _: () = assert!(
+    TICK.as_nanos() <= TIMEOUT_CHECK_INTERVAL.as_nanos()
+        && TIMEOUT_CHECK_INTERVAL.as_nanos() < SILENCE.as_nanos()
+);
 
 impl VolumeCore {
     pub(crate) fn on_tick(&mut self, now: Time, out: &mut ClientOutbox) {
@@ -33,13 +36,13 @@ impl VolumeCore {
             return;
         }
         self.retry_waiting(now, out);
-        if now.since(self.looked) >= LOOK {
+        if now.since(self.looked) >= TIMEOUT_CHECK_INTERVAL {
             self.looked = now;
             self.time_out(now, out);
-            self.look_for_silence(now, out);
+            self.check_silent_nodes(now, out);
         }
         self.ask_again(now, out);
-        self.ask_map_if_due(now, out);
+        self.request_map_if_due(now, out);
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
             self.retry_refused(now, node);
@@ -55,7 +58,7 @@ impl VolumeCore {
             .map(|(slot, _)| slot)
             .collect();
         for slot in due {
-            self.send_again(now, slot, out);
+            self.resend_part(now, slot, out);
         }
     }
 
@@ -68,11 +71,11 @@ impl VolumeCore {
             .map(|(id, _)| *id)
             .collect();
         for id in late {
-            self.report_early(now, id, OpError::TimedOut, out);
+            self.fail_early(now, id, OpError::TimedOut, out);
         }
     }
 
-    fn look_for_silence(&mut self, now: Time, out: &mut ClientOutbox) {
+    fn check_silent_nodes(&mut self, now: Time, out: &mut ClientOutbox) {
         let mut silent: BTreeSet<ChunkIndex> = BTreeSet::new();
         let mut reset: BTreeMap<NodeId, SessionId> = BTreeMap::new();
         let mut unreachable: BTreeSet<ChunkIndex> = BTreeSet::new();

@@ -382,7 +382,7 @@ impl VolumeCore {
     }
 
     /// Fails a request now. Its parts in flight hold back overlapping writes until the node has answered.
-    pub(crate) fn report_early(
+    pub(crate) fn fail_early(
         &mut self,
         now: Time,
         id: OpId,

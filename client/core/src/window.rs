@@ -13,11 +13,12 @@ const BYTES_MAX: usize = 28 << 20;
 /// Maximum size of a small write.
 pub(crate) const SMALL_BYTES_MAX: usize = 32 << 10;
 /// Small writes may overtake until this many bytes of them are in flight, so that large writes do not starve.
-const PASSING_BYTES_MAX: usize = 2 << 20;
+const OVERTAKING_BYTES_MAX: usize = 2 << 20;
 
 // The largest read and the headers of all requests must still fit.
-const _: () = assert!(BYTES_MAX + PASSING_BYTES_MAX + 2 * IO_BYTES_MAX <= BYTES_PER_CONNECTION_MAX);
-const _: () = assert!(PASSING_BYTES_MAX + IO_BYTES_MAX <= BYTES_MAX);
+const _: () =
+    assert!(BYTES_MAX + OVERTAKING_BYTES_MAX + 2 * IO_BYTES_MAX <= BYTES_PER_CONNECTION_MAX);
+const _: () = assert!(OVERTAKING_BYTES_MAX + IO_BYTES_MAX <= BYTES_MAX);
 
 /// The writes in flight on one connection. Parts without a payload are passed as 0 bytes, and do not count.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -38,8 +39,8 @@ impl WriteWindow {
     }
 
     /// Whether a small write may be sent. Only a few may overtake a waiting large one.
-    pub(crate) const fn lets_small_go(&self, bytes: usize, large_waits: bool) -> bool {
-        let passes = self.writes < WRITES_MAX && self.small_bytes + bytes <= PASSING_BYTES_MAX;
+    pub(crate) const fn admits_small_write(&self, bytes: usize, large_waits: bool) -> bool {
+        let passes = self.writes < WRITES_MAX && self.small_bytes + bytes <= OVERTAKING_BYTES_MAX;
         passes || (!large_waits && self.has_room(bytes))
     }
 

@@ -35,7 +35,7 @@ pub(super) async fn attach(
             Ok(Attached { map, token }) if map.generation == cached.generation => {
                 attached.renew(token);
                 // The volume may have grown while no daemon ran.
-                state.keep_size(map.geometry.size_bytes())?;
+                state.save_size(map.geometry.size_bytes())?;
                 return Ok((attached, map));
             }
             // A later attachment or a detach has ended ours: attach again.

@@ -31,17 +31,17 @@ pub fn is_locked(state_dir: &Path) -> bool {
 /// # Errors
 /// There is none, or it does not answer.
 pub fn status(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
-    ask_for_status(state_dir, 0, STATUS_WITHIN)
+    request_status(state_dir, 0, STATUS_WITHIN)
 }
 
 /// The same, after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
 /// the command cannot continue without the answer.
 pub(crate) fn status_when_unused(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
     let unused_within = end::CLIENTS_LEAVE_WITHIN.as_millis();
-    ask_for_status(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
+    request_status(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
 }
 
-fn ask_for_status(
+fn request_status(
     state_dir: &Path,
     unused_within_millis: u64,
     within: Duration,
@@ -74,10 +74,10 @@ fn stop_within(state_dir: &Path, detach: bool, ends_within: Duration) -> Result<
     let until = Instant::now() + ends_within;
     loop {
         let question = ControlRequest::Stop { detach, force: false };
-        match ask_to_stop(state_dir, question, ANSWER_WITHIN) {
+        match request_stop(state_dir, question, ANSWER_WITHIN) {
             // It exits when its last writes are done or stuck.
             Err(DaemonError::Refused(reason)) if reason == IS_ENDING && Instant::now() < until => {
-                std::thread::sleep(end::LOOK_EVERY);
+                std::thread::sleep(end::CHECK_EVERY);
             }
             outcome => return outcome.map(drop),
         }
@@ -93,10 +93,10 @@ pub fn stop_by_force(state_dir: &Path) -> Result<Ended, DaemonError> {
     control_socket::runs(&state_dir.join(CONTROL_SOCKET), RUNS_WITHIN)?;
     // The daemon may first have to finish an ordinary stop.
     let within = FORCED_WITHIN * 2;
-    ask_to_stop(state_dir, ControlRequest::Stop { detach: true, force: true }, within)
+    request_stop(state_dir, ControlRequest::Stop { detach: true, force: true }, within)
 }
 
-fn ask_to_stop(
+fn request_stop(
     state_dir: &Path,
     question: ControlRequest,
     within: Duration,

@@ -30,7 +30,7 @@ const NO_FILES_PAUSE: Duration = Duration::from_millis(100);
 /// makes it long.
 const ANSWER_OUT_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for a client's request.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
+const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reply of a daemon that is ending.
 pub(crate) const IS_ENDING: &str = "the daemon is ending";
@@ -159,7 +159,7 @@ async fn answer_one(
         }
         Err(io::Error::from(io::ErrorKind::InvalidData))
     };
-    let whole = tokio::time::timeout(ASK_WITHIN, read).await.unwrap_or(Ok(()));
+    let whole = tokio::time::timeout(REQUEST_WITHIN, read).await.unwrap_or(Ok(()));
     if whole.is_ok() && copy::is_wanted(&line) {
         return copy::serve(stream, moments).await;
     }

@@ -29,11 +29,11 @@ use tokio::sync::watch;
 /// Maximum number of regions read concurrently.
 const COPIES_MAX: usize = 16;
 /// The same limit for regions that no write waits for.
-const IN_TURN_MAX: usize = 8;
+const BACKGROUND_REGIONS_MAX: usize = 8;
 /// Limit of buffered data that the command has not received, while writes wait for more regions.
 const WANTED_BYTES_MAX: u64 = 64 << 20;
 /// The same limit while no write waits.
-const IN_TURN_BYTES_MAX: u64 = 16 << 20;
+const BACKGROUND_BYTES_MAX: u64 = 16 << 20;
 /// Longest line: a region has at most 256 runs.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
@@ -187,7 +187,7 @@ impl CopySender {
             });
         }
         let is_granted = self.next < self.regions && self.next * REGION_BYTES < granted;
-        let has_room = under_way < IN_TURN_MAX && bytes < IN_TURN_BYTES_MAX;
+        let has_room = under_way < BACKGROUND_REGIONS_MAX && bytes < BACKGROUND_BYTES_MAX;
         (is_granted && has_room).then(|| {
             self.next += 1;
             self.next - 1
@@ -321,7 +321,7 @@ impl VolumeCopy {
         let mut content = Content::default();
         for (len, has_data) in head.runs {
             let mut data = vec![0; if has_data { len as usize } else { 0 }];
-            self.stream.read_exact(&mut data).map_err(name_end)?;
+            self.stream.read_exact(&mut data).map_err(daemon_exited_error)?;
             content.pieces.push(Piece { len, data: has_data.then(|| data.into()) });
         }
         Ok(Some(CopiedRegion { offset: head.at, content }))
@@ -329,16 +329,19 @@ impl VolumeCopy {
 
     fn read_line(&mut self) -> io::Result<CopyLine> {
         let mut line = Vec::new();
-        (&mut self.stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(name_end)?;
+        (&mut self.stream)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .map_err(daemon_exited_error)?;
         if !line.ends_with(b"\n") && (line.len() as u64) < LINE_BYTES_MAX {
-            return Err(name_end(io::ErrorKind::UnexpectedEof.into()));
+            return Err(daemon_exited_error(io::ErrorKind::UnexpectedEof.into()));
         }
         Ok(serde_json::from_slice(&line)?)
     }
 }
 
 /// Reports that the daemon has exited, at whatever point in its reply that happened.
-fn name_end(error: io::Error) -> io::Error {
+fn daemon_exited_error(error: io::Error) -> io::Error {
     if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
         return error;
     }
@@ -372,7 +375,7 @@ mod tests {
     #[test]
     fn a_slow_command_stops_what_comes_in_turn_before_what_writes_wait_for() {
         let mut sending = CopySender { regions: 100, ..CopySender::default() };
-        sending.out_bytes = IN_TURN_BYTES_MAX;
+        sending.out_bytes = BACKGROUND_BYTES_MAX;
         assert_eq!(sending.next_region(0, &[], u64::MAX), None);
         assert_eq!(sending.next_region(0, &[9], u64::MAX), Some(9));
         sending.out_bytes = WANTED_BYTES_MAX;

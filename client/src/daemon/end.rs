@@ -11,7 +11,7 @@
 //! an abandoned request, and must not apply it once another client has the volume.
 
 use super::control_socket::{ControlReply, ControlRequest, IS_ENDING, PendingCommand};
-use super::file_use::{unmount, what_uses};
+use super::file_use::{busy_reason, unmount};
 use super::state::{StateDir, StateError};
 use super::{ANSWER_WITHIN, CLOSE_WITHIN, CONTROL_SOCKET, Daemon, DaemonError, DaemonStatus};
 use crate::control::{ControlError, ControlPlane};
@@ -39,9 +39,9 @@ pub const FORCED_WITHIN: Duration = Duration::from_secs(10);
 /// How long an orderly stop waits without progress: a fail-over takes a second or two.
 const FLUSH_WITHIN: Duration = Duration::from_secs(5);
 /// Limit on its total wait, for a volume that is slow but makes progress.
-const CARRIED_OUT_WITHIN: Duration = Duration::from_secs(15);
+const QUIESCE_WITHIN: Duration = Duration::from_secs(15);
 /// Interval between checks of a folder's lock or of a socket.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(20);
+pub(super) const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// How long a disconnect of NBD clients may take. It is noticed at once, or after some seconds on a busy host.
 pub(super) const CLIENTS_LEAVE_WITHIN: Duration = Duration::from_secs(3);
 /// How long file systems may flush before a forced stop, so that nothing is lost if the volume works.
@@ -60,7 +60,7 @@ const _: () = assert!(
 // A command that timed out too early would consider the daemon dead. After the drain, both the volume and the control
 // plane may need their full timeouts.
 const _: () =
-    assert!(CARRIED_OUT_WITHIN.as_secs() + 2 * CLOSE_WITHIN.as_secs() < ANSWER_WITHIN.as_secs());
+    assert!(QUIESCE_WITHIN.as_secs() + 2 * CLOSE_WITHIN.as_secs() < ANSWER_WITHIN.as_secs());
 
 /// The pending requests that prevent an orderly stop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -120,7 +120,7 @@ pub struct Ended {
 pub fn kill_silent(state_dir: &Path) -> io::Result<()> {
     let until = Instant::now() + GONE_WITHIN;
     while let Ok(stream) = UnixStream::connect(state_dir.join(CONTROL_SOCKET)) {
-        let listens = one_process(getsockopt(&stream, PeerCredentials)?.pid())?;
+        let listens = checked_peer_pid(getsockopt(&stream, PeerCredentials)?.pid())?;
         match kill(listens, Signal::SIGKILL) {
             Ok(()) | Err(Errno::ESRCH) => {}
             Err(error) => return Err(error.into()),
@@ -128,14 +128,14 @@ pub fn kill_silent(state_dir: &Path) -> io::Result<()> {
         if Instant::now() >= until {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
     Ok(())
 }
 
 /// The process at the other end of a socket. The kernel gives 0 for a process in a PID namespace that is not
 /// visible here, and kill(2) with a number below 1 would signal process groups, starting with the caller's.
-fn one_process(number: i32) -> io::Result<Pid> {
+fn checked_peer_pid(number: i32) -> io::Result<Pid> {
     if number > 0 {
         return Ok(Pid::from_raw(number));
     }
@@ -151,7 +151,7 @@ pub(super) async fn take_over(state_dir: &Path) -> Result<StateDir, StateError> 
     loop {
         match StateDir::open(state_dir) {
             Err(StateError::Locked(_)) if Instant::now() < until => {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(CHECK_EVERY).await;
             }
             opened => return opened,
         }
@@ -167,7 +167,7 @@ pub(super) fn waiting_millis(status: &VolumeStatus) -> u64 {
 
 /// Returns once every earlier write is durable and the primary of every chunk with requests is known. This includes
 /// allocated zeroes, which a flush does not wait for.
-async fn carried_out(volume: &Volume) {
+async fn quiesce(volume: &Volume) {
     // A fenced or closed volume has no writes to wait for.
     if let Err(error) = volume.flush().await {
         tracing::info!(%error, "the last flush of the volume failed");
@@ -197,7 +197,7 @@ async fn stands_still(mut progress: watch::Receiver<Progress>, within: Duration)
 }
 
 /// Runs `work`, unless the volume makes no progress for [`FLUSH_WITHIN`], or it takes longer than
-/// [`CARRIED_OUT_WITHIN`].
+/// [`QUIESCE_WITHIN`].
 async fn unless_stuck<T>(
     progress: watch::Receiver<Progress>,
     work: impl Future<Output = T>,
@@ -206,7 +206,7 @@ async fn unless_stuck<T>(
         biased;
         done = work => Some(done),
         () = stands_still(progress, FLUSH_WITHIN) => None,
-        () = tokio::time::sleep(CARRIED_OUT_WITHIN) => None,
+        () = tokio::time::sleep(QUIESCE_WITHIN) => None,
     }
 }
 
@@ -215,7 +215,7 @@ impl Daemon {
     pub(super) async fn stop(&mut self, detach: bool, force: bool) -> ControlReply {
         if force {
             self.end_copy().await;
-            return self.end_by_force().await;
+            return self.force_stop().await;
         }
         // Draining a slow volume takes time, during which status requests or a forced stop may arrive.
         let mut requests = std::mem::replace(&mut self.asked, mpsc::channel(1).1);
@@ -226,7 +226,7 @@ impl Daemon {
             Ok(Some(refusal)) => return refusal,
             Err(forced) => {
                 self.end_copy().await;
-                let reply = self.end_by_force().await;
+                let reply = self.force_stop().await;
                 forced.reply_last(reply.clone()).await;
                 return reply;
             }
@@ -250,7 +250,7 @@ impl Daemon {
         if in_use.is_none() {
             self.end_copy().await;
         }
-        match self.wait_carried_out().await {
+        match self.quiesce_unless_stuck().await {
             Ok(()) => in_use.map(ControlReply::Failed),
             Err(waits) => Some(ControlReply::Stuck(waits)),
         }
@@ -260,7 +260,7 @@ impl Daemon {
     async fn in_use(&self, detach: bool) -> Option<String> {
         if self.fuse.is_some()
             && let Some(file) = self.fuse_file()
-            && let Some(reason) = what_uses(file).await
+            && let Some(reason) = busy_reason(file).await
         {
             return Some(reason);
         }
@@ -290,10 +290,10 @@ impl Daemon {
         }
     }
 
-    /// [`carried_out`], as long as the volume makes progress.
-    async fn wait_carried_out(&self) -> Result<(), Waits> {
+    /// [`quiesce`], as long as the volume makes progress.
+    async fn quiesce_unless_stuck(&self) -> Result<(), Waits> {
         let Some(volume) = &self.volume else { return Ok(()) };
-        match unless_stuck(volume.progress(), carried_out(volume)).await {
+        match unless_stuck(volume.progress(), quiesce(volume)).await {
             Some(()) => Ok(()),
             None => Err(Waits::of(&self.status().await)),
         }
@@ -316,9 +316,9 @@ impl Daemon {
         };
         let mut requests = std::mem::replace(&mut self.asked, mpsc::channel(1).1);
         // When the host shuts down, the holder ends too, and the mount with it.
-        let written = self.write_out_last(given_up);
+        let written = self.sync_mounts_unless_stuck(given_up);
         if let Err(forced) = self.unless_forced(&mut requests, written).await {
-            return self.end_as_forced(forced).await;
+            return self.handle_forced_stop(forced).await;
         }
         if self.config.holder.is_none() {
             return Err(DaemonError::Refused(in_use));
@@ -326,22 +326,22 @@ impl Daemon {
         if let Some(file) = self.fuse.take() {
             let rested = file.rest_until(stands_still(progress.clone(), FLUSH_WITHIN));
             match self.unless_forced(&mut requests, rested).await {
-                Ok(is_all_answered) => self.leave_to_next(is_all_answered),
-                Err(forced) => return self.end_as_forced(forced).await,
+                Ok(is_all_answered) => self.hand_over_to_next_daemon(is_all_answered),
+                Err(forced) => return self.handle_forced_stop(forced).await,
             }
         }
         self.close(false).await.map_err(DaemonError::Refused)
     }
 
     /// Syncs mounted file systems, unless the volume is stuck: these writes would hang too.
-    async fn write_out_last<F: Future<Output = ()>>(&self, given_up: impl Fn() -> F) {
+    async fn sync_mounts_unless_stuck<F: Future<Output = ()>>(&self, given_up: impl Fn() -> F) {
         let Some(volume) = &self.volume else { return };
         let is_served = tokio::select! {
-            () = carried_out(volume) => true,
+            () = quiesce(volume) => true,
             () = given_up() => false,
         };
         if is_served {
-            self.write_out_mounts(given_up()).await;
+            self.sync_mounts(given_up()).await;
         }
     }
 
@@ -370,8 +370,8 @@ impl Daemon {
         }
     }
 
-    async fn end_as_forced(&mut self, request: PendingCommand) -> Result<(), DaemonError> {
-        let reply = self.end_by_force().await;
+    async fn handle_forced_stop(&mut self, request: PendingCommand) -> Result<(), DaemonError> {
+        let reply = self.force_stop().await;
         request.reply_last(reply).await;
         Ok(())
     }
@@ -431,10 +431,10 @@ impl Daemon {
     }
 
     /// Syncs mounted file systems until `given_up` returns.
-    async fn write_out_mounts(&self, given_up: impl Future<Output = ()>) {
+    async fn sync_mounts(&self, given_up: impl Future<Output = ()>) {
         let Some(file) = self.fuse_file() else { return };
         let (say, done) = oneshot::channel();
-        let flush = move || drop(say.send(outside(move || mount::flush_apart(&file))));
+        let flush = move || drop(say.send(outside(move || mount::flush_in_subprocess(&file))));
         // On a detached thread: this process must be able to exit if the volume gets stuck.
         if let Err(error) = spawn_thread("client-flush", flush) {
             tracing::warn!(%error, "mounted file systems are not synced");
@@ -448,8 +448,8 @@ impl Daemon {
         }
     }
 
-    async fn end_by_force(&mut self) -> ControlReply {
-        self.write_out_mounts(tokio::time::sleep(LAST_WRITES_WITHIN)).await;
+    async fn force_stop(&mut self) -> ControlReply {
+        self.sync_mounts(tokio::time::sleep(LAST_WRITES_WITHIN)).await;
         let file = self.fuse_file();
         let Some(volume) = self.volume.take() else {
             return ControlReply::Failed(IS_ENDING.to_owned());
@@ -507,9 +507,9 @@ mod tests {
 
     #[test]
     fn a_process_that_is_not_seen_is_no_group_of_processes() {
-        assert_eq!(one_process(7).unwrap(), Pid::from_raw(7));
+        assert_eq!(checked_peer_pid(7).unwrap(), Pid::from_raw(7));
         for number in [0, -1, -7] {
-            assert!(one_process(number).unwrap_err().to_string().contains("PID namespace"));
+            assert!(checked_peer_pid(number).unwrap_err().to_string().contains("PID namespace"));
         }
     }
 

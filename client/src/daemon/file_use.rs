@@ -10,10 +10,10 @@ use tokio::sync::oneshot;
 
 /// How long udev or `ashlar status` may keep a loop device open after its unmount, or a container that is starting on a
 /// busy host may keep its mount.
-const LOOKED_AT_WITHIN: Duration = Duration::from_secs(3);
+const TRANSIENT_USE_WITHIN: Duration = Duration::from_secs(3);
 /// Interval between checks whether the file is in use.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Timeout of [`what_uses`]. While the volume is stuck, calls on its file may hang.
+const CHECK_EVERY: Duration = Duration::from_millis(20);
+/// Timeout of [`busy_reason`]. While the volume is stuck, calls on its file may hang.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(5);
 
 /// What keeps a file in use.
@@ -56,18 +56,18 @@ impl FileUse {
 
 /// Polls until the file is unused. Fails with the reason if the use is not transient.
 fn until_unused(mut look: impl FnMut() -> Option<FileUse>) -> Result<(), String> {
-    let until = Instant::now() + LOOKED_AT_WITHIN;
+    let until = Instant::now() + TRANSIENT_USE_WITHIN;
     while let Some(found) = look() {
         if !found.is_brief || Instant::now() >= until {
             return Err(found.reason);
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
     Ok(())
 }
 
 /// Why [`unmount`] would fail now; none if unknown.
-pub(super) async fn what_uses(file: PathBuf) -> Option<String> {
+pub(super) async fn busy_reason(file: PathBuf) -> Option<String> {
     let (say, said) = oneshot::channel();
     let look = move || {
         let used = || FileUse::by_mounts(&file).or_else(|| FileUse::by_open_files(&file));

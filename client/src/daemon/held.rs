@@ -120,7 +120,10 @@ impl Daemon {
     }
 
     /// Returns when the holder has exited or, if there is none, when the next one is due.
-    pub(super) async fn no_holder(link: Option<&HolderConnection>, next: Option<Instant>) {
+    pub(super) async fn wait_holder_exit_or_retry(
+        link: Option<&HolderConnection>,
+        next: Option<Instant>,
+    ) {
         match (link, next) {
             (Some(link), _) => link.over().await,
             (None, Some(due)) => tokio::time::sleep_until(due).await,
@@ -130,10 +133,10 @@ impl Daemon {
 
     /// Starts another holder, shortly after the last one exited or failed to start. A service manager signals all
     /// processes of a service at once, so this process gets its own signal during that delay.
-    pub(super) async fn keep_again(&mut self) {
+    pub(super) async fn restart_holder(&mut self) {
         self.holder_due = Instant::now() + HOLDER_AGAIN;
         if let Some(ended) = self.holder.take() {
-            ended.bury();
+            ended.clean_up_exited();
             tracing::warn!("the holder of the volume's file has ended; starting another one soon");
             return;
         }
@@ -156,7 +159,7 @@ impl Daemon {
     }
 
     /// Leaves the file to the next daemon; tells the holder if all of its requests were answered.
-    pub(super) fn leave_to_next(&self, is_all_answered: bool) {
+    pub(super) fn hand_over_to_next_daemon(&self, is_all_answered: bool) {
         let Some(link) = &self.holder else {
             tracing::warn!(
                 "the volume's file is in use, and its holder has ended: programs that use it get errors"

@@ -215,7 +215,7 @@ impl StateDir {
     }
 
     /// Saves the size of a volume that has grown, for a start without a control plane.
-    pub(super) fn keep_size(&self, size_bytes: u64) -> Result<(), StateError> {
+    pub(super) fn save_size(&self, size_bytes: u64) -> Result<(), StateError> {
         let Some(mut kept) = self.load()? else { return Ok(()) };
         match &mut kept.attached {
             Some(attached) if attached.size_bytes != size_bytes => {
@@ -227,7 +227,7 @@ impl StateDir {
     }
 
     /// Saves whether this run is read-only; `ashlar nbd` reports that to its clients.
-    pub(super) fn keep_read_only(&self, read_only: bool) -> Result<(), StateError> {
+    pub(super) fn save_read_only(&self, read_only: bool) -> Result<(), StateError> {
         match self.load()? {
             Some(kept) if kept.read_only != read_only => {
                 self.save(&SavedAttach { read_only, ..kept })
@@ -486,13 +486,13 @@ mod tests {
     fn a_volume_that_has_grown_is_resumed_with_its_size() {
         let dir = tempfile::tempdir().unwrap();
         let state = StateDir::open(dir.path()).unwrap();
-        state.keep_size(7).unwrap();
+        state.save_size(7).unwrap();
         assert_eq!(state.load().unwrap(), None, "nothing is attached");
         let mut kept = SavedAttach::new("demo", false);
         kept.attached = Some(KeptAttachment::new(&map(4), b"first"));
         state.save(&kept).unwrap();
         let grown = 2 * map(4).geometry.size_bytes();
-        state.keep_size(grown).unwrap();
+        state.save_size(grown).unwrap();
         let mut attached = state.load().unwrap().unwrap().attached.unwrap();
         assert_eq!(state.load_map(&mut attached).unwrap().geometry.size_bytes(), grown);
     }

@@ -21,7 +21,7 @@ pub(crate) use kernel::{
 use crate::device::BlockDevice;
 use crate::mount::{open_outside, outside};
 use ashlar_client_core::fuse_wire::{self, FileFacts, NegotiatedFeatures};
-use ashlar_env::syscall::uninterrupted;
+use ashlar_env::syscall::retry_on_eintr;
 use ashlar_env::task::spawn_thread;
 use kernel::Kernel;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -235,7 +235,7 @@ impl FuseFile {
         let is_all_answered = self.open.wait_answered(within);
         // From now on requests would fail only because the volume is closing. Leave them unanswered, so that the next
         // server gets them.
-        self.open.fall_silent();
+        self.open.stop_replying();
         self.is_left = true;
         is_all_answered
     }
@@ -268,7 +268,7 @@ impl FuseFile {
     fn is_over_within(&self, within: Duration) -> bool {
         let within = PollTimeout::try_from(within).unwrap_or(PollTimeout::MAX);
         let mut one = [PollFd::new(self.thread.as_fd(), PollFlags::POLLIN)];
-        uninterrupted(|| Ok(poll(&mut one, within)?)).is_ok_and(|ready| ready > 0)
+        retry_on_eintr(|| Ok(poll(&mut one, within)?)).is_ok_and(|ready| ready > 0)
     }
 }
 
@@ -277,7 +277,7 @@ struct Silencer(Arc<FuseSession>);
 
 impl Drop for Silencer {
     fn drop(&mut self) {
-        self.0.fall_silent();
+        self.0.stop_replying();
     }
 }
 

@@ -82,7 +82,7 @@ pub async fn serve_on(
             let handshake = Handshake::new(exports_of(&device, &clients).await, &mut out);
             let input = BytesMut::with_capacity(READ_BYTES);
             let begun = (handshake.refusing(refusal), input, out);
-            one_client(device, client, begun, &clients, stop).await
+            serve_nbd_client(device, client, begun, &clients, stop).await
         }
     };
     accept_all(&listener, &stop, each).await;
@@ -105,7 +105,7 @@ pub async fn serve_given(
             let (client, greeted, input) = handover::take(front).await?;
             let handshake = Handshake::resume(exports_of(&device, &clients).await, greeted);
             let begun = (handshake.refusing(refusal), input, BytesMut::new());
-            one_client(device, client, begun, &clients, stop).await
+            serve_nbd_client(device, client, begun, &clients, stop).await
         }
     };
     accept_all(&listener, &stop, each).await;
@@ -113,7 +113,7 @@ pub async fn serve_given(
 }
 
 /// Serves one client, from the present state of its handshake until it disconnects.
-async fn one_client(
+async fn serve_nbd_client(
     device: BlockDevice,
     client: Socket,
     begun: (Handshake, BytesMut, BytesMut),

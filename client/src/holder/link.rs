@@ -76,7 +76,7 @@ impl HolderConnection {
     }
 
     /// Cleans up after a holder that has exited by itself.
-    pub(crate) fn bury(self) {
+    pub(crate) fn clean_up_exited(self) {
         self.child.into_iter().for_each(remove);
     }
 
@@ -85,7 +85,7 @@ impl HolderConnection {
         state_dir: &Path,
         again: Vec<String>,
     ) -> io::Result<Option<(Self, HeldConnection, OwnedFd)>> {
-        match ask_holder(state_dir, &HolderRequest::Take { again })? {
+        match request_from_holder(state_dir, &HolderRequest::Take { again })? {
             None => Ok(None),
             Some((stream, HolderReply::Held(held), Some(connection))) => {
                 Ok(Some((Self { stream, child: None, pid: held.holder }, held, connection)))
@@ -140,7 +140,7 @@ impl HolderConnection {
 /// # Errors
 /// The holder does not answer.
 pub fn status(state_dir: &Path) -> io::Result<Option<HolderStatus>> {
-    match ask_holder(state_dir, &HolderRequest::Status)? {
+    match request_from_holder(state_dir, &HolderRequest::Status)? {
         None => Ok(None),
         Some((_, HolderReply::Status(status), _)) => Ok(Some(status)),
         Some((_, other, _)) => Err(unexpected(&other)),
@@ -152,7 +152,7 @@ pub fn status(state_dir: &Path) -> io::Result<Option<HolderStatus>> {
 /// # Errors
 /// The holder does not answer.
 pub fn hurry(state_dir: &Path) -> io::Result<()> {
-    ask_holder(state_dir, &HolderRequest::Hurry).map(drop)
+    request_from_holder(state_dir, &HolderRequest::Hurry).map(drop)
 }
 
 /// Ends a folder's holder, if there is one: the FUSE connection closes, and no daemon is started again.
@@ -161,7 +161,7 @@ pub fn hurry(state_dir: &Path) -> io::Result<()> {
 /// The holder does not end.
 pub fn let_go(state_dir: &Path) -> io::Result<()> {
     // Its exit is the reply.
-    ask_holder(state_dir, &HolderRequest::End)?
+    request_from_holder(state_dir, &HolderRequest::End)?
         .map_or(Ok(()), |(_, other, _)| Err(unexpected(&other)))
 }
 
@@ -214,7 +214,7 @@ fn unexpected(told: &HolderReply) -> io::Error {
 }
 
 /// Sends a request to a folder's holder; none if there is no holder, or if it is ending.
-fn ask_holder(
+fn request_from_holder(
     state_dir: &Path,
     what: &HolderRequest,
 ) -> io::Result<Option<(UnixStream, HolderReply, Option<OwnedFd>)>> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// before it answers.
 const NEXT_WITHIN: Duration = Duration::from_secs(30);
 /// Interval between attempts to reach it.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Checks that no NBD client has the volume of this file open for writing; waits a moment for those that are
 /// leaving.
@@ -45,7 +45,7 @@ pub(super) fn ask<T>(question: impl Fn() -> Result<T, DaemonError>) -> Result<T,
         if !has_ended || Instant::now() >= until {
             return answer;
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::MountError;
 use super::loopdev::HeldLoopDevice;
-use ashlar_env::syscall::uninterrupted;
+use ashlar_env::syscall::retry_on_eintr;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags};
@@ -157,7 +157,7 @@ pub(super) fn wipe(device: &Path) -> io::Result<()> {
     let bytes = super::loopdev::size_bytes(device).ok_or(io::ErrorKind::NotFound)?;
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
-    uninterrupted(|| Ok(fallocate(&opened, flags, 0, bytes)?))
+    retry_on_eintr(|| Ok(fallocate(&opened, flags, 0, bytes)?))
 }
 
 /// Finds a program in PATH, or in /usr/sbin, /sbin and /usr/bin, which the PATH of some users lacks.
@@ -226,7 +226,7 @@ pub(super) fn sync(dir: &Path) -> io::Result<()> {
 
 /// syncfs(2) in a separate process. While a volume is stuck, a process in this call cannot be killed; the caller, which
 /// only waits for that process, can be.
-pub(super) fn sync_apart(dir: &Path) -> io::Result<()> {
+pub(super) fn syncfs_in_subprocess(dir: &Path) -> io::Result<()> {
     // A "not found" error must refer to the folder, not to the program.
     let program = find_program("sync").map_err(|_| io::Error::other("cannot find `sync`"))?;
     let mut command = Command::new(program);

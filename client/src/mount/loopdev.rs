@@ -16,7 +16,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-pub(super) use over::{devices_over, hold_over, is_on_file_system_of};
+pub(super) use over::{devices_over, is_on_file_system_of, open_loop_devices};
 
 /// Allocates loop devices.
 const CONTROL: &str = "/dev/loop-control";
@@ -38,7 +38,7 @@ const TRIM_BYTES_MAX: u64 = 64 << 20;
 /// How long udev or blkid may keep a device open after its unmount.
 const DETACH_WITHIN: Duration = Duration::from_secs(5);
 /// Interval between checks whether a device is free.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// Attempts to allocate a device, because another process may take the free one first.
 const TRIES_MAX: u32 = 16;
 
@@ -114,7 +114,7 @@ pub(super) fn attach(
     part: LoopRange,
     read_only: bool,
 ) -> Result<HeldLoopDevice, MountError> {
-    if let Some(held) = over::the_one(file, turn)? {
+    if let Some(held) = over::open_sole_loop_device(file, turn)? {
         held.share(part, read_only)?;
         return Ok(held);
     }
@@ -141,7 +141,7 @@ pub(super) fn attach(
         let opened = opened.map_err(|error| no_device(&device, &error))?;
         match configure(&opened, &backing, file, part, read_only) {
             Ok(()) if direct_io(&device) => {
-                shorten_trims(&device);
+                limit_trim_size(&device);
                 return Ok(HeldLoopDevice { device, opened });
             }
             Ok(()) => return Err(MountError::NoDirectIo(device)),
@@ -212,7 +212,7 @@ fn status(device: &File) -> io::Result<LoopInfo> {
 }
 
 /// Sets autoclear: the kernel frees the device when its last user closes it.
-fn free_when_closed(device: &File, info: LoopInfo) -> io::Result<()> {
+fn set_autoclear(device: &File, info: LoopInfo) -> io::Result<()> {
     let info = LoopInfo { flags: info.flags | LO_FLAGS_AUTOCLEAR, ..info };
     #[allow(unsafe_code, reason = "loop devices are managed by ioctl")]
     // SAFETY: the request reads one `struct loop_info64`, which lives until the call returns.
@@ -227,7 +227,7 @@ fn attribute(device: &Path, name: &str) -> Option<String> {
 
 /// Makes the kernel split trims at [`TRIM_BYTES_MAX`]. Without that, as in a container that may not write `/sys`,
 /// everything works, but a long trim can abort an export.
-fn shorten_trims(device: &Path) {
+fn limit_trim_size(device: &Path) {
     let Some(name) = device.file_name() else { return };
     let limit = Path::new("/sys/block").join(name).join("queue/discard_max_bytes");
     if let Err(error) = std::fs::write(limit, TRIM_BYTES_MAX.to_string()) {
@@ -266,7 +266,7 @@ fn sector_bytes(device: &Path) -> Option<u32> {
 }
 
 /// Sets the size of a loop device to that of its backing file (`losetup --set-capacity`).
-pub(super) fn take_size(device: &Path) -> io::Result<()> {
+pub(super) fn refresh_capacity(device: &Path) -> io::Result<()> {
     let opened = OpenOptions::new().read(true).open(device)?;
     ioctl(&opened, LOOP_SET_CAPACITY, 0).map(|_| ())
 }
@@ -326,7 +326,7 @@ impl HeldLoopDevice {
         }
         if info.flags & LO_FLAGS_AUTOCLEAR == 0 {
             let failed = |cause| MountError::Detach { device: self.device.clone(), cause };
-            free_when_closed(&self.opened, info).map_err(failed)?;
+            set_autoclear(&self.opened, info).map_err(failed)?;
         }
         Ok(())
     }
@@ -407,6 +407,6 @@ pub(super) fn wait_free(mut left: Vec<ReleasedLoopDevice>, within: Duration) -> 
         if left.is_empty() || Instant::now() >= until {
             return left.into_iter().map(|given| given.device).collect();
         }
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }

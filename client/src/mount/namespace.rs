@@ -37,7 +37,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// wait for this process.
 const UNMOUNTED_WITHIN: Duration = Duration::from_secs(1);
 /// File systems of the kernel, which write to no disk.
-const OF_THE_KERNEL: [&str; 3] = ["/proc", "/sys", "/dev"];
+const KERNEL_FILE_SYSTEMS: [&str; 3] = ["/proc", "/sys", "/dev"];
 
 /// Files for host name resolution. In a container the first two are mount points.
 const TO_FIND_HOSTS: [&str; 4] =
@@ -170,7 +170,7 @@ fn unmount_others(needed: &[PathBuf]) {
     let table = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
     for dir in table.lines().rev().filter_map(MountEntry::parse).map(|mount| mount.dir) {
         let is_needed = needed.iter().any(|path| path.starts_with(&dir))
-            || OF_THE_KERNEL.iter().any(|of_kernel| dir.starts_with(of_kernel));
+            || KERNEL_FILE_SYSTEMS.iter().any(|of_kernel| dir.starts_with(of_kernel));
         if !is_needed && let Err(error) = umount2(&dir, MntFlags::MNT_DETACH) {
             tracing::debug!(dir = %dir.display(), %error, "cannot unmount it in the daemon's namespace");
         }

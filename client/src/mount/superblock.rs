@@ -19,7 +19,7 @@ pub(super) enum DeviceContent {
 }
 
 /// Bytes that are read: the superblock of btrfs is the farthest.
-const LOOK_BYTES: usize = 68 << 10;
+const PROBE_BYTES: usize = 68 << 10;
 
 /// Largest sectors of a loop device: those of a volume's blocks.
 const SECTOR_BYTES_MAX: u32 = 4096;
@@ -64,7 +64,7 @@ pub(super) fn number_at<const LEN: usize>(bytes: &[u8], at: usize) -> Option<[u8
 
 fn read(path: &Path, offset: u64) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
-    let mut start = vec![0; LOOK_BYTES];
+    let mut start = vec![0; PROBE_BYTES];
     let mut filled = 0;
     while let Some(rest) = start.get_mut(filled..).filter(|rest| !rest.is_empty()) {
         match file.read_at(rest, offset.saturating_add(filled as u64))? {
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_sectors_of_a_device_are_no_larger_than_its_file_system_can_have() {
-        let mut start = vec![0; LOOK_BYTES];
+        let mut start = vec![0; PROBE_BYTES];
         assert_eq!(sector_bytes_of(&start), 4096);
         start[1080..1082].copy_from_slice(b"\x53\xef");
         for (power, bytes) in [(0, 1024), (1, 2048), (2, 4096), (6, 4096), (31, 4096), (99, 4096)] {
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn marks_of_what_must_not_be_overwritten_are_seen() {
-        let mut start = vec![0; LOOK_BYTES];
+        let mut start = vec![0; PROBE_BYTES];
         assert_eq!(recognise(&start), DeviceContent::Nothing);
         assert_eq!(recognise(&[]), DeviceContent::Nothing);
         start[65_600..65_608].copy_from_slice(b"_BHRfS_M");
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn the_boot_sector_of_a_fat_is_no_partition_table() {
         for (at, mark) in [(54, b"FAT12   "), (54, b"FAT16   "), (82, b"FAT32   ")] {
-            let mut start = vec![0; LOOK_BYTES];
+            let mut start = vec![0; PROBE_BYTES];
             start[510..512].copy_from_slice(b"\x55\xaa");
             start[at..at + 8].copy_from_slice(mark);
             assert_eq!(recognise(&start), DeviceContent::Other { what: "FAT", at: at as u64 });

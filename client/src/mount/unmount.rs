@@ -107,8 +107,8 @@ pub fn flush(file: &Path) -> Result<(), MountError> {
 }
 
 /// [`flush`] for a process that must be able to end even if the volume is stuck.
-pub(crate) fn flush_apart(file: &Path) -> Result<(), MountError> {
-    flush_by(file, filesystem::sync_apart)
+pub(crate) fn flush_in_subprocess(file: &Path) -> Result<(), MountError> {
+    flush_by(file, filesystem::syncfs_in_subprocess)
 }
 
 /// Whether a path to a mount no longer exists.
@@ -146,7 +146,7 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
 pub fn abandon(file: &Path) -> Vec<PathBuf> {
     let warn = |error: &MountError| tracing::warn!(%error, "cannot free a loop device");
     // Before the file is unmounted: the kernel has another path for it then.
-    let held = loopdev::hold_over(file, FREE_WITHIN).into_iter();
+    let held = loopdev::open_loop_devices(file, FREE_WITHIN).into_iter();
     let devices: Vec<_> = held.filter_map(|held| held.inspect_err(warn).ok()).collect();
     let mounts = filesystem::mounted_from(&devices);
     // The FUSE mount first: that aborts its connection, so that the other unmounts cannot hang.
@@ -166,7 +166,7 @@ pub fn abandon(file: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// Something is in use.
 pub fn release(file: &Path) -> Result<(), MountError> {
-    let devices = loopdev::hold_over(file, OPEN_WITHIN);
+    let devices = loopdev::open_loop_devices(file, OPEN_WITHIN);
     let devices = devices.into_iter().collect::<Result<Vec<_>, _>>()?;
     for dir in filesystem::mounted_from(&devices) {
         filesystem::unmount(&dir)?;

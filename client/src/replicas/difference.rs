@@ -76,7 +76,7 @@ pub(super) fn compare(
         }
         let flaw = Flaw::DiffersFrom(first);
         for ((block, here), (_, there)) in data.iter().zip(expected.iter()) {
-            if !read_alike(here.as_ref(), there.as_ref()) {
+            if !blocks_equal(here.as_ref(), there.as_ref()) {
                 let range = BlockRange::new(block, 1);
                 note(found, Difference { chunk, range, node, flaw });
             }
@@ -99,7 +99,7 @@ fn note(found: &mut Vec<Difference>, new: Difference) {
 }
 
 /// Whether two blocks have the same bytes; a hole reads as zeros.
-fn read_alike(one: Option<&(u32, Bytes)>, other: Option<&(u32, Bytes)>) -> bool {
+fn blocks_equal(one: Option<&(u32, Bytes)>, other: Option<&(u32, Bytes)>) -> bool {
     match (one, other) {
         (Some((_, one)), Some((_, other))) => one == other,
         (Some((_, bytes)), None) | (None, Some((_, bytes))) => bytes.iter().all(|byte| *byte == 0),

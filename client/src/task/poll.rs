@@ -24,7 +24,7 @@ pub(super) enum VolumeNews {
 }
 
 /// Polls until the volume is closed.
-pub(super) fn ask_around(
+pub(super) fn poll_control_plane(
     mut control: ControlPlane,
     (volume, generation): (VolumeId, Generation),
     size: watch::Receiver<u64>,

@@ -272,7 +272,7 @@ impl ZoneState {
             | ZoneAction::RemoveNode { token, .. }
             | ZoneAction::LimitRemirrors { token, .. }
             | ZoneAction::GrowVolume { token, .. } => {
-                self.act_once(token.as_ref(), action, changed)
+                self.apply_idempotent(token.as_ref(), action, changed)
             }
             ZoneAction::FinishGrowth { grown } => {
                 grown.iter().for_each(|(id, size)| self.finish_growth(*id, *size, changed));
@@ -288,7 +288,7 @@ impl ZoneState {
                 Ok(CommandResult::Done {})
             }
             ZoneAction::Settle { chunks, found } => {
-                self.take_over_found(found, changed);
+                self.adopt_found_configs(found, changed);
                 self.settle(chunks, changed);
                 Ok(CommandResult::Done {})
             }
@@ -308,11 +308,11 @@ impl ZoneState {
                 Ok(CommandResult::Done {})
             }
             ZoneAction::GiveUpStores { stores } => {
-                self.give_up_stores(stores, changed);
+                self.abandon_stores(stores, changed);
                 Ok(CommandResult::Done {})
             }
             ZoneAction::StateFenced { volume, generation, by } => {
-                self.state_fenced(*volume, *generation, by, changed)
+                self.declare_fenced(*volume, *generation, by, changed)
             }
             ZoneAction::AddMember { .. }
             | ZoneAction::RemoveMember { .. }
@@ -322,7 +322,7 @@ impl ZoneState {
     }
 
     /// Executes a client call, unless its token shows that it was already executed.
-    fn act_once(
+    fn apply_idempotent(
         &mut self,
         token: Option<&TokenUse>,
         action: &ZoneAction,
@@ -554,7 +554,7 @@ impl ZoneState {
         if self.error_after.remove(&id).is_some() {
             changed.insert(Key::ErrorAfter(id));
         }
-        self.forget_statement(id, changed);
+        self.clear_fence_declaration(id, changed);
         self.forget_salvages(id, changed);
         changed.insert(Key::Volume(id));
         Ok(CommandResult::Deleted { volume: id })
@@ -624,7 +624,7 @@ impl ZoneState {
 
     /// An operator states that only the present attachment writes: its call need not wait for nodes
     /// that could still serve an earlier client (design.md 4.8).
-    fn state_fenced(
+    fn declare_fenced(
         &mut self,
         id: VolumeId,
         generation: Generation,
@@ -645,7 +645,7 @@ impl ZoneState {
         Ok(answer)
     }
 
-    fn forget_statement(&mut self, id: VolumeId, changed: &mut BTreeSet<Key>) {
+    fn clear_fence_declaration(&mut self, id: VolumeId, changed: &mut BTreeSet<Key>) {
         if self.fenced.remove(&id).is_some() {
             changed.insert(Key::Fenced(id));
         }

@@ -44,11 +44,11 @@ pub const BALANCE_MOVES_MAX: usize = 8;
 /// Interval between scans for replicas to move.
 pub const BALANCE_EVERY: Duration = Duration::from_millis(250);
 /// The interval after a scan that found no move although the nodes are unbalanced.
-pub const BALANCE_REST: Duration = Duration::from_secs(5);
+pub const BALANCE_BACKOFF: Duration = Duration::from_secs(5);
 /// Chunks examined per node and scan. After a fruitless scan, the next one continues after them.
-const CHUNKS_PER_LOOK: usize = 64;
+const CHUNKS_PER_SCAN: usize = 64;
 /// Placements tried per scan: an unbounded scan would delay everything that waits for the leader.
-const TRIES_PER_LOOK: usize = 2_000;
+const TRIES_PER_SCAN: usize = 2_000;
 /// Cap on the reported number of remaining moves.
 const DUE_MAX: u32 = 10_000;
 
@@ -103,7 +103,7 @@ impl FillLevels {
     #[must_use]
     pub fn expected(&self, state: &ZoneState) -> Self {
         let mut after = self.clone();
-        for config in state.configs_in_motion() {
+        for config in state.configs_with_surplus() {
             if let Some(node) = leaver(config, None, state, self) {
                 after.take_away(node, state.bytes_of(config.chunk));
             }
@@ -111,7 +111,7 @@ impl FillLevels {
         // Whole chunks only: the others keep their stale replicas until they are whole.
         let at_rest = state.at_rest_with_stale().iter().filter_map(|chunk| state.config(*chunk));
         let is_filled = |config: &&ChunkConfig| config.is_whole() && !config.learners.is_empty();
-        for config in at_rest.chain(state.configs_in_motion().filter(is_filled)) {
+        for config in at_rest.chain(state.configs_with_surplus().filter(is_filled)) {
             for (replica, _) in config.stale.iter().filter(|(r, _)| !state.is_store_gone(*r)) {
                 after.take_away(replica.node, state.bytes_of(config.chunk));
             }
@@ -204,9 +204,9 @@ fn partners(now: Time, state: &ZoneState, seen: &Observations, verdicts: &Verdic
 }
 
 /// Whether there is nothing more urgent to do than to balance.
-fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
+fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
     search.is_full()
-        && state.configs_short().next().is_none()
+        && state.degraded_configs().next().is_none()
         && state.draining().all(|record| state.replicas_on(record.node) == 0)
         // Pending placements are in no configuration yet, so they would be counted on one side only.
         && seen.placing().next().is_none()
@@ -214,7 +214,7 @@ fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool
 
 /// Number of chunks that have, or will have, one surplus replica.
 fn under_way(state: &ZoneState) -> usize {
-    state.configs_in_motion().count()
+    state.configs_with_surplus().count()
 }
 
 /// One search for moves.
@@ -253,7 +253,10 @@ impl ProposalJudge<'_> {
         plan: &mut LeaderPlan,
     ) {
         let (state, seen) = (self.state, self.seen);
-        if plan.moves > 0 || !seen.may_balance(self.now) || !is_calm(state, seen, self.search) {
+        if plan.moves > 0
+            || !seen.may_balance(self.now)
+            || !has_no_urgent_work(state, seen, self.search)
+        {
             return;
         }
         let mut nodes = partners(self.now, state, seen, self.verdicts);
@@ -274,7 +277,7 @@ impl ProposalJudge<'_> {
             }
         }
         let fruitless = is_unequal && allowed > 0 && plan.moves == 0 && !look.waits;
-        plan.balance = Some(if fruitless { BALANCE_REST } else { BALANCE_EVERY });
+        plan.balance = Some(if fruitless { BALANCE_BACKOFF } else { BALANCE_EVERY });
     }
 
     fn look(
@@ -287,26 +290,26 @@ impl ProposalJudge<'_> {
         let state = self.state;
         for from in look.nodes.clone() {
             let held = state.replicas_on(from);
-            let skip = self.seen.balance_turn().wrapping_mul(CHUNKS_PER_LOOK) % held.max(1);
+            let skip = self.seen.balance_turn().wrapping_mul(CHUNKS_PER_SCAN) % held.max(1);
             let all = || state.chunks_of_node(from);
-            let turned = all().skip(skip).chain(all().take(skip)).take(CHUNKS_PER_LOOK);
+            let turned = all().skip(skip).chain(all().take(skip)).take(CHUNKS_PER_SCAN);
             for config in turned.filter_map(|chunk| state.config(chunk)) {
                 if plan.moves >= allowed
                     || plan.changes.len() >= CHANGES_PER_COMMAND_MAX
-                    || look.tries >= TRIES_PER_LOOK
+                    || look.tries >= TRIES_PER_SCAN
                     || look.expected.spread(&look.nodes) <= SPREAD_MAX
                 {
                     return;
                 }
-                if self.may_leave(config, look, plan) {
-                    self.find_better(config, from, look, busy, plan);
+                if self.is_movable(config, look, plan) {
+                    self.try_balance_move(config, from, look, busy, plan);
                 }
             }
         }
     }
 
     /// Whether a chunk is whole, at rest, and only on participating nodes.
-    fn may_leave(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
+    fn is_movable(&self, config: &ChunkConfig, look: &BalanceRound, plan: &LeaderPlan) -> bool {
         let takes_part = |node| look.nodes.contains(&node);
         config.in_sync.len() == usize::from(config.copies_wanted)
             && config.learners.is_empty()
@@ -316,7 +319,7 @@ impl ProposalJudge<'_> {
     }
 
     /// Starts moving a replica of a chunk to a node that improves the balance.
-    fn find_better(
+    fn try_balance_move(
         &mut self,
         config: &ChunkConfig,
         from: NodeId,
@@ -332,12 +335,14 @@ impl ProposalJudge<'_> {
             if wanted.not.contains(&to) {
                 continue;
             }
-            let Some(leaves) = self.who_leaves(config, to, look, wanted.bytes) else { continue };
+            let Some(leaves) = self.pick_replica_to_replace(config, to, look, wanted.bytes) else {
+                continue;
+            };
             if !has_time(primary) || !has_time(to) {
                 look.waits = true;
                 return;
             }
-            let Some(place) = self.space().take_there(to, &wanted) else { continue };
+            let Some(place) = self.space().claim_on_node(to, &wanted) else { continue };
             *busy.entry(primary).or_default() += 1;
             *busy.entry(to).or_default() += 1;
             plan.moves += 1;
@@ -351,7 +356,7 @@ impl ProposalJudge<'_> {
 
     /// The replica that would leave a chunk in exchange for a new one on `to`, if that improves the balance. Rack
     /// diversity is preserved: if `to` shares a rack, `to` itself would be picked ([`leaver`]).
-    fn who_leaves(
+    fn pick_replica_to_replace(
         &self,
         config: &ChunkConfig,
         to: NodeId,
@@ -388,7 +393,7 @@ pub fn shares(
 ) -> BTreeMap<NodeId, NodeBalance> {
     let promised = FillLevels::of(state, seen);
     let mut shares: BTreeMap<NodeId, NodeBalance> = BTreeMap::new();
-    for config in state.configs_in_motion() {
+    for config in state.configs_with_surplus() {
         let Some(leaves) = leaver(config, None, state, &promised) else { continue };
         if state.is_draining(leaves) {
             continue;

@@ -128,32 +128,32 @@ pub fn next<'a>(
     next.chunk.config.epoch = old.epoch.next();
     match &change.kind {
         ChangeKind::RemoveSecondary { proposer, replica, evidence } => {
-            by_primary(old, *proposer)?;
-            may_be_said(*evidence, is_gone(*replica))?;
+            check_proposer_is_primary(old, *proposer)?;
+            check_evidence(*evidence, is_gone(*replica))?;
             remove_secondary(&mut next.chunk.config, *replica, *evidence, old.epoch)?;
         }
         ChangeKind::Elect { primary, evidence } => {
-            may_be_said(*evidence, is_gone(old.primary))?;
+            check_evidence(*evidence, is_gone(old.primary))?;
             is_there(*primary, &is_gone)?;
             elect(&mut next.chunk.config, *primary, *evidence, old.epoch)?;
         }
         ChangeKind::ReadoptStale { proposer, replica } => {
-            by_primary(old, *proposer)?;
+            check_proposer_is_primary(old, *proposer)?;
             next.forgotten = readopt(&mut next.chunk, *replica)?;
         }
         ChangeKind::AddLearner { proposer, node: id } => {
-            by_primary(old, *proposer)?;
+            check_proposer_is_primary(old, *proposer)?;
             let store = node(*id).ok_or(ChangeRefusal::UnknownNode)?.first_store();
             let incarnation = Incarnation(old.epoch.next().0);
             add_learner(&mut next.chunk.config, ReplicaId { node: *id, store, incarnation })?;
         }
         ChangeKind::AddLearnerOn { proposer, place } => {
-            by_primary(old, *proposer)?;
+            check_proposer_is_primary(old, *proposer)?;
             add_learner_on(&mut next.chunk.config, *place, node(place.node))?;
         }
         ChangeKind::AddLearnerInstead { proposer, place, away } => {
-            by_primary(old, *proposer)?;
-            give_up_away(&mut next.chunk.config, *away, *place, is_gone(*away))?;
+            check_proposer_is_primary(old, *proposer)?;
+            drop_absent_replica(&mut next.chunk.config, *away, *place, is_gone(*away))?;
             add_learner_on(&mut next.chunk.config, *place, node(place.node))?;
             next.forgotten = Some(*away);
         }
@@ -168,11 +168,11 @@ pub fn next<'a>(
             release(&mut next.chunk.config, *replica, old.epoch, &is_gone)?;
         }
         ChangeKind::RemoveLearner { proposer, replica } => {
-            by_primary(old, *proposer)?;
+            check_proposer_is_primary(old, *proposer)?;
             next.forgotten = remove_learner(&mut next.chunk, *replica)?;
         }
         ChangeKind::PromoteLearner { proposer, replica, durable } => {
-            by_primary(old, *proposer)?;
+            check_proposer_is_primary(old, *proposer)?;
             // An elected primary opens a new term and fills learners in it: older fills lack what
             // was written in that term.
             if durable.term.elected != old.elected {
@@ -187,7 +187,7 @@ pub fn next<'a>(
         }
     }
     next.chunk.config.check()?;
-    assert_follows(old, &next.chunk.config);
+    assert_valid_transition(old, &next.chunk.config);
     Ok(next)
 }
 
@@ -201,13 +201,13 @@ pub fn with_generation(chunk: &Chunk, generation: Generation) -> Chunk {
     let mut next = chunk.clone();
     next.config.generation = generation;
     next.config.epoch = chunk.config.epoch.next();
-    assert_follows(&chunk.config, &next.config);
+    assert_valid_transition(&chunk.config, &next.config);
     next
 }
 
 /// Invariants between a configuration and the next one. They guard acknowledged data, so they are
 /// checked in release builds too.
-fn assert_follows(old: &ChunkConfig, new: &ChunkConfig) {
+fn assert_valid_transition(old: &ChunkConfig, new: &ChunkConfig) {
     assert_eq!(new.chunk, old.chunk, "a change moved to another chunk");
     assert_eq!(new.epoch, old.epoch.next(), "{}: epochs follow each other", old.chunk);
     assert!(new.generation >= old.generation, "{}: generation goes back", old.chunk);
@@ -236,12 +236,15 @@ fn assert_follows(old: &ChunkConfig, new: &ChunkConfig) {
     );
 }
 
-fn by_primary(config: &ChunkConfig, proposer: ReplicaId) -> Result<(), ChangeRefusal> {
+fn check_proposer_is_primary(
+    config: &ChunkConfig,
+    proposer: ReplicaId,
+) -> Result<(), ChangeRefusal> {
     if config.primary == proposer { Ok(()) } else { Err(ChangeRefusal::NotPrimary) }
 }
 
 /// Whether a store is away is in the committed state, so no evidence is needed.
-const fn may_be_said(evidence: RemovalEvidence, is_away: bool) -> Result<(), ChangeRefusal> {
+const fn check_evidence(evidence: RemovalEvidence, is_away: bool) -> Result<(), ChangeRefusal> {
     match evidence {
         RemovalEvidence::StoreAway {} if !is_away => Err(ChangeRefusal::StoreThere),
         RemovalEvidence::StoreAway {}
@@ -265,7 +268,7 @@ fn is_whole(config: &ChunkConfig, is_gone: &impl Fn(ReplicaId) -> bool) -> bool 
 
 /// Moves a replica from the in-sync set to the stale set. One whose store is absent keeps its data: if all others are
 /// lost, it may be the best one left (decisions/0004).
-fn leave_in_sync(
+fn move_to_stale(
     config: &mut ChunkConfig,
     replica: ReplicaId,
     evidence: RemovalEvidence,
@@ -298,7 +301,7 @@ fn remove_secondary(
     if !config.is_in_sync(replica) {
         return Err(ChangeRefusal::NotInSync);
     }
-    leave_in_sync(config, replica, evidence, epoch)
+    move_to_stale(config, replica, evidence, epoch)
 }
 
 fn elect(
@@ -314,12 +317,12 @@ fn elect(
         return Err(ChangeRefusal::NotInSync);
     }
     match evidence {
-        RemovalEvidence::Agreed { by } => by_primary(config, by)?,
+        RemovalEvidence::Agreed { by } => check_proposer_is_primary(config, by)?,
         RemovalEvidence::Unreachable {}
         | RemovalEvidence::NodeDead {}
         | RemovalEvidence::ReportedGone {}
         | RemovalEvidence::StoreAway {} => {
-            leave_in_sync(config, config.primary, evidence, epoch)?;
+            move_to_stale(config, config.primary, evidence, epoch)?;
         }
     }
     config.primary = primary;
@@ -359,7 +362,7 @@ fn add_learner_on(
 }
 
 /// Drops a stale replica whose store is absent, to make way for a new one on the same node.
-fn give_up_away(
+fn drop_absent_replica(
     config: &mut ChunkConfig,
     away: ReplicaId,
     place: StoreLocation,
@@ -411,7 +414,7 @@ fn remove_learner(
     chunk: &mut Chunk,
     replica: ReplicaId,
 ) -> Result<Option<ReplicaId>, ChangeRefusal> {
-    leave_learners(&mut chunk.config.learners, replica)?;
+    remove_from_learners(&mut chunk.config.learners, replica)?;
     match chunk.readopting.iter().position(|(r, _)| *r == replica) {
         Some(at) => {
             let (_, info) = chunk.readopting.remove(at);
@@ -423,7 +426,7 @@ fn remove_learner(
 }
 
 fn promote(chunk: &mut Chunk, replica: ReplicaId) -> Result<(), ChangeRefusal> {
-    leave_learners(&mut chunk.config.learners, replica)?;
+    remove_from_learners(&mut chunk.config.learners, replica)?;
     chunk.readopting.retain(|(r, _)| *r != replica);
     chunk.config.in_sync.push(replica);
     Ok(())
@@ -444,7 +447,10 @@ fn retire(
     Ok(())
 }
 
-fn leave_learners(learners: &mut Vec<ReplicaId>, replica: ReplicaId) -> Result<(), ChangeRefusal> {
+fn remove_from_learners(
+    learners: &mut Vec<ReplicaId>,
+    replica: ReplicaId,
+) -> Result<(), ChangeRefusal> {
     let at = learners.iter().position(|r| *r == replica).ok_or(ChangeRefusal::NotLearner)?;
     learners.remove(at);
     Ok(())

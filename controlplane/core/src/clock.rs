@@ -20,12 +20,12 @@ use core::time::Duration;
 /// back by less. Tokens live longer by up to this much.
 const AHEAD_MAX_MILLIS: u64 = 60 * 60 * 1_000;
 /// Minimum lifetime of tokens under one leader, whatever its wall clock shows.
-const KNOWN_FOR: Duration = Duration::from_secs(60 * 60);
-const KNOWN_FOR_MILLIS: u64 = KNOWN_FOR.as_secs() * 1_000;
+const TOKEN_RETENTION_MIN: Duration = Duration::from_secs(60 * 60);
+const TOKEN_RETENTION_MIN_MILLIS: u64 = TOKEN_RETENTION_MIN.as_secs() * 1_000;
 /// Largest jump of the wall clock, beyond the elapsed time this leader has measured, that is trusted immediately.
-const UNSEEN_MAX_MILLIS: u64 = TOKEN_LIFE_MILLIS - KNOWN_FOR_MILLIS;
+const UNSEEN_MAX_MILLIS: u64 = TOKEN_LIFE_MILLIS - TOKEN_RETENTION_MIN_MILLIS;
 /// A larger jump is trusted once it has persisted this long: a wrong clock is corrected sooner.
-const BELIEVED_AFTER: Duration = Duration::from_secs(5 * 60);
+const JUMP_TRUSTED_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// The time that a leader's commands carry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,12 +69,13 @@ impl CommandClock {
             self.doubted = None;
             return wall_millis;
         }
-        let (mut next, mut upto) = self.doubted.unwrap_or((now + BELIEVED_AFTER, zone_millis));
+        let (mut next, mut upto) = self.doubted.unwrap_or((now + JUMP_TRUSTED_AFTER, zone_millis));
         if now >= next {
-            let is_new = |called: u64| called.saturating_add(KNOWN_FOR_MILLIS) > zone_millis;
+            let is_new =
+                |called: u64| called.saturating_add(TOKEN_RETENTION_MIN_MILLIS) > zone_millis;
             let has_calls = state.last_call_millis().is_some_and(is_new);
             upto = if has_calls { zone_millis.saturating_add(UNSEEN_MAX_MILLIS) } else { u64::MAX };
-            next = now + KNOWN_FOR;
+            next = now + TOKEN_RETENTION_MIN;
         }
         if wall_millis <= upto {
             (self.began, self.doubted) = (Some((now, wall_millis)), None);

@@ -32,13 +32,13 @@ pub const COMMAND_VERSION: u16 = LIMIT_VERSION;
 /// What [`ZoneAction::LimitRemirrors`] has.
 pub const LIMIT_VERSION: u16 = 14;
 /// What [`ZoneAction::GiveUpStores`] has.
-pub const GIVING_UP_VERSION: u16 = 13;
+pub const ABANDON_STORES_VERSION: u16 = 13;
 /// What [`ZoneAction::RemoveNode`] has.
 const REMOVAL_VERSION: u16 = 12;
 /// What [`ZoneAction::Settle`] has.
 const SETTLING_VERSION: u16 = 11;
 /// The version of all other commands, so that members of the previous release can read them.
-const USUAL_VERSION: u16 = 10;
+const BASELINE_VERSION: u16 = 10;
 
 /// Most chunk changes, or erased replicas, in one command: some 60 bytes each keep it far below the longest entry of
 /// the log.
@@ -620,10 +620,10 @@ impl ZoneCommand {
     pub fn encode(&self) -> Vec<u8> {
         let version = match self.action {
             ZoneAction::LimitRemirrors { .. } => LIMIT_VERSION,
-            ZoneAction::GiveUpStores { .. } => GIVING_UP_VERSION,
+            ZoneAction::GiveUpStores { .. } => ABANDON_STORES_VERSION,
             ZoneAction::RemoveNode { .. } => REMOVAL_VERSION,
             ZoneAction::Settle { .. } => SETTLING_VERSION,
-            _ => USUAL_VERSION,
+            _ => BASELINE_VERSION,
         };
         let mut out = Vec::new();
         version.put(&mut out);

@@ -92,7 +92,7 @@ pub fn health(
         return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     if in_sync < usize::from(config.copies_min) {
-        return ChunkHealth::Stuck(too_few(config, verdicts));
+        return ChunkHealth::Stuck(too_few_in_sync_reason(config, verdicts));
     }
     if seen.says_unfit(config.chunk, primary, config.epoch) {
         return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
@@ -141,7 +141,7 @@ fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> St
 }
 
 /// Fewer in sync than writes need.
-fn too_few(config: &ChunkConfig, verdicts: &Verdicts) -> StuckReason {
+fn too_few_in_sync_reason(config: &ChunkConfig, verdicts: &Verdicts) -> StuckReason {
     let cause = format!("{} in sync, {} needed to write", config.in_sync.len(), config.copies_min);
     let stale = config.stale.iter().map(|(replica, _)| replica.node);
     let begun: Vec<NodeId> =
@@ -221,7 +221,7 @@ pub fn volume_counts(
     seen: &Observations,
     verdicts: &Verdicts,
 ) -> HealthCounts {
-    let stuck = stuck_within(chunks_of(volume), state, seen, verdicts);
+    let stuck = stuck_chunks_in(chunks_of(volume), state, seen, verdicts);
     volume_counts_by(volume, state, &stuck)
 }
 
@@ -247,12 +247,12 @@ pub fn stuck_chunks(
     seen: &Observations,
     verdicts: &Verdicts,
 ) -> BTreeSet<ChunkId> {
-    stuck_within(.., state, seen, verdicts)
+    stuck_chunks_in(.., state, seen, verdicts)
 }
 
 /// The given chunks that [`health`] finds stuck. Most causes apply to all chunks in which a store has a given role, so
 /// few chunks are examined individually. This runs every second, and for each status request.
-fn stuck_within(
+fn stuck_chunks_in(
     range: impl RangeBounds<ChunkId> + Clone,
     state: &ZoneState,
     seen: &Observations,

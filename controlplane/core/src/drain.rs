@@ -11,7 +11,7 @@ use crate::apply::{CommandRefusal, CommandResult};
 use crate::moves;
 use crate::observe::Observations;
 use crate::place::{RejectedNode, WantedReplica, ZoneSpace};
-use crate::stages::{MoveStage, cause, no_source, stage};
+use crate::stages::{MoveStage, cause, copy_blocked_reason, stage};
 use crate::state::{Key, ZoneState};
 use crate::verdict::Verdicts;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -158,8 +158,8 @@ pub fn check(
         });
     }
     let (expected, needed) = needs(node, state);
-    if !has_plenty(node, needed, state, &space) {
-        find_homes(node, state, space)?;
+    if !has_ample_space(node, needed, state, &space) {
+        check_replicas_placeable(node, state, space)?;
     }
     Ok(expected)
 }
@@ -181,8 +181,8 @@ fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
     let others = state.draining().map(|record| record.node).filter(|other| *other != node);
     let mut needed = bytes + others.map(|other| state.promised_on(other)).sum::<u64>();
     // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
-    for config in state.configs_uneven() {
-        let (homes, bytes) = (homes_needed(config, node, state), state.bytes_of(config.chunk));
+    for config in state.configs_with_wrong_count() {
+        let (homes, bytes) = (placements_needed(config, node, state), state.bytes_of(config.chunk));
         needed += bytes * homes as u64;
         if homes == 0 && config.replicas().any(|replica| replica.node == node) {
             expected.copies = expected.copies.saturating_sub(1);
@@ -193,28 +193,28 @@ fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
 }
 
 /// Whether there is so much free space that replicas need not be placed one by one.
-fn has_plenty(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
+fn has_ample_space(node: NodeId, needed: u64, state: &ZoneState, space: &ZoneSpace<'_>) -> bool {
     let largest = state.volumes().map(|volume| volume.geometry.chunk_bytes()).max();
     let copies = state.volumes().map(|volume| usize::from(volume.copies_wanted)).max();
     let others = copies.unwrap_or(0).saturating_sub(1);
-    space.has_plenty(needed, largest.unwrap_or(0), others, node)
+    space.has_ample_space(needed, largest.unwrap_or(0), others, node)
 }
 
 /// Finds a place for each replica that needs one. Takes a second for a quarter of a million replicas.
-pub(crate) fn find_homes(
+pub(crate) fn check_replicas_placeable(
     node: NodeId,
     state: &ZoneState,
     mut space: ZoneSpace<'_>,
 ) -> Result<(), DrainRefusal> {
     let leave = state.draining().map(|record| record.node).chain([node]);
     let mut chunks: BTreeSet<ChunkId> = leave.flat_map(|node| state.chunks_of_node(node)).collect();
-    chunks.extend(state.configs_uneven().map(|config| config.chunk));
+    chunks.extend(state.configs_with_wrong_count().map(|config| config.chunk));
     for config in chunks.into_iter().filter_map(|chunk| state.config(chunk)) {
         let (chunk, bytes) = (config.chunk, state.bytes_of(config.chunk));
         let not = moves::holders(config, state).into_iter().chain([node]).collect();
         let mut wanted = WantedReplica { bytes, not, ..WantedReplica::default() };
-        for _ in 0..homes_needed(config, node, state) {
-            let Some(place) = space.take_one(&wanted) else {
+        for _ in 0..placements_needed(config, node, state) {
+            let Some(place) = space.claim_any_place(&wanted) else {
                 let candidates = space.rejected(bytes, &wanted.not);
                 return Err(DrainRefusal::NoHome { node, chunk, bytes, candidates });
             };
@@ -227,7 +227,7 @@ pub(crate) fn find_homes(
 /// How many new places a chunk needs to do without a node and without the nodes that are drained
 /// already: the wanted replicas less those on other nodes, in whatever state (one that is away may
 /// come back).
-fn homes_needed(config: &ChunkConfig, node: NodeId, state: &ZoneState) -> usize {
+fn placements_needed(config: &ChunkConfig, node: NodeId, state: &ZoneState) -> usize {
     let stays = config.replicas().filter(|r| r.node != node && !state.is_draining(r.node)).count();
     usize::from(config.copies_wanted).saturating_sub(stays)
 }
@@ -251,7 +251,7 @@ pub fn progress(
     // Replicas that move in their turn if there is room for them.
     let mut due = 0;
     for (primary, copies) in state.stages_on(node) {
-        let can_copy = no_source(primary, verdicts).is_none();
+        let can_copy = copy_blocked_reason(primary, verdicts).is_none();
         progress.moving += copies.moving;
         progress.blocked += copies.blocked + if can_copy { 0 } else { copies.due };
         due += if can_copy { copies.due } else { 0 };
@@ -259,7 +259,7 @@ pub fn progress(
     let is_here = |config: &&ChunkConfig| config.replicas().any(|replica| replica.node == node);
     let first = state.configs_of_node(node).take(LOOKS_MAX);
     let looked_at: BTreeMap<ChunkId, &ChunkConfig> = first
-        .chain(state.configs_short().take(LOOKS_MAX).filter(is_here))
+        .chain(state.degraded_configs().take(LOOKS_MAX).filter(is_here))
         .map(|config| (config.chunk, config))
         .collect();
     let space = ZoneSpace::of(state, seen, verdicts);

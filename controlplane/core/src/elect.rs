@@ -13,7 +13,7 @@ use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, RemovalEvidence};
 use crate::index::{chunks_of, in_turn};
 use crate::observe::{
-    Observations, QUIET_ELECTIONS_AT_ONCE, SILENT_DOUBT_MILLIS, SILENT_VOTE_MILLIS, is_down,
+    IDLE_ELECTIONS_BURST, Observations, SILENT_TIEBREAK_MILLIS, SILENT_VOTE_MILLIS, is_down,
 };
 use crate::state::{VolumeRecord, ZoneState};
 use crate::verdict::{self, Verdict, Verdicts};
@@ -29,9 +29,9 @@ use core::time::Duration;
 /// heartbeat.
 pub const AGREE_WITHIN: Duration = Duration::from_millis(300);
 /// Most chunks of volumes in use that one plan examines for a faulty primary: as many elections as fit in one command.
-const USED_AT_ONCE: usize = CHANGES_PER_COMMAND_MAX;
+const ACTIVE_CHUNKS_PER_PLAN: usize = CHANGES_PER_COMMAND_MAX;
 /// The same for idle chunks: the burst size of their elections.
-const QUIET_AT_ONCE: usize = QUIET_ELECTIONS_AT_ONCE as usize;
+const IDLE_CHUNKS_PER_PLAN: usize = IDLE_ELECTIONS_BURST as usize;
 /// How long to wait for a node in a crash loop.
 const RESTARTS_AWAITED: Duration = Duration::from_secs(60);
 
@@ -71,7 +71,7 @@ pub fn elections(
     due.sort_by_cached_key(|(config, _)| urgency(config, state, seen, verdicts));
     let mut load: BTreeMap<NodeId, u32> =
         verdicts.keys().map(|node| (*node, state.primaries_on(*node))).collect();
-    let quiet_left = seen.quiet_elections_left(now);
+    let quiet_left = seen.idle_elections_left(now);
     let mut elections = Elections { looks, ..Elections::default() };
     for (config, step) in due {
         let (chunk, epoch) = (config.chunk, config.epoch);
@@ -93,7 +93,7 @@ pub fn elections(
                 let kind = ChangeKind::Elect { primary, evidence };
                 elections.changes.push(ChunkChange { chunk, epoch, kind });
             }
-            ElectionStep::Ask if is_ask_due(now, chunk, epoch, seen) => {
+            ElectionStep::Ask if is_handover_request_due(now, chunk, epoch, seen) => {
                 elections.asks.push((config.primary.node, chunk, epoch));
             }
             ElectionStep::Ask => {}
@@ -103,7 +103,7 @@ pub fn elections(
 }
 
 /// The request is repeated, as it may have been lost.
-fn is_ask_due(now: Time, chunk: ChunkId, epoch: Epoch, seen: &Observations) -> bool {
+fn is_handover_request_due(now: Time, chunk: ChunkId, epoch: Epoch, seen: &Observations) -> bool {
     seen.asked(chunk, epoch).is_none_or(|(_, last)| now.since(last) >= AGREE_WITHIN)
 }
 
@@ -175,7 +175,7 @@ impl<'a> Primaries<'a> {
 
     /// Whether a volume is, or may be, in use.
     pub(crate) fn is_used(&self, volume: VolumeId) -> bool {
-        is_attached(volume, self.state) || self.seen.is_asked_for(self.now, volume)
+        is_attached(volume, self.state) || self.seen.was_looked_up_recently(self.now, volume)
     }
 
     /// Chunks whose primary may have to be replaced: those with a faulty primary, and those with a surplus replica. A
@@ -190,15 +190,18 @@ impl<'a> Primaries<'a> {
             let part = if is_used { &mut used } else { &mut quiet };
             part.extend_from_slice(of_volume);
         }
-        if seen.quiet_elections_left(self.now) == 0 {
+        if seen.idle_elections_left(self.now) == 0 {
             quiet.clear();
         }
         // If not all fit into this plan, chunks that are already degraded do not wait for their turn.
-        let short_max =
-            if awaited.is_some() || quiet.len() > QUIET_AT_ONCE { QUIET_AT_ONCE } else { 0 };
+        let short_max = if awaited.is_some() || quiet.len() > IDLE_CHUNKS_PER_PLAN {
+            IDLE_CHUNKS_PER_PLAN
+        } else {
+            0
+        };
         let short = in_turn(state.short().iter(), seen.turn(), short_max);
-        let used = in_turn(used.iter(), seen.turn(), USED_AT_ONCE);
-        let quiet = in_turn(quiet.iter(), seen.turn(), QUIET_AT_ONCE);
+        let used = in_turn(used.iter(), seen.turn(), ACTIVE_CHUNKS_PER_PLAN);
+        let quiet = in_turn(quiet.iter(), seen.turn(), IDLE_CHUNKS_PER_PLAN);
         let due = used.chain(short).chain(quiet).filter_map(|chunk| state.config(chunk));
         due.chain(state.configs_with_spare()).map(|config| (config.chunk, config)).collect()
     }
@@ -210,8 +213,9 @@ impl<'a> Primaries<'a> {
             // A primary without a verdict is not replaced.
             Some(Verdict::Relayed { .. } | Verdict::Unknown { .. }) | None => true,
         };
-        let alone =
-            || self.seen.node(node).is_some_and(|view| view.hears_nobody(SILENT_DOUBT_MILLIS));
+        let alone = || {
+            self.seen.node(node).is_some_and(|view| view.reaches_no_peer(SILENT_TIEBREAK_MILLIS))
+        };
         seems_well && !alone()
     }
 
@@ -227,7 +231,7 @@ impl<'a> Primaries<'a> {
         if unsteady.is_some_and(|since| self.now.since(since) >= RESTARTS_AWAITED) {
             return None;
         }
-        let is_many = self.state.primaries_on(node) > QUIET_ELECTIONS_AT_ONCE;
+        let is_many = self.state.primaries_on(node) > IDLE_ELECTIONS_BURST;
         (is_many && self.now.since(changed) < RESTART_AWAITED).then_some(node)
     }
 
@@ -297,7 +301,7 @@ impl<'a> Primaries<'a> {
         if !useless {
             return None;
         }
-        if seen.has_agreed(config) {
+        if seen.has_agreed_to_follow(config) {
             return Some(ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary }));
         }
         // The primary is alive. Without its agreement it leaves the in-sync set, which must keep the replicas that
@@ -329,7 +333,7 @@ impl<'a> Primaries<'a> {
         if !due {
             return None;
         }
-        let agreed = self.seen.has_agreed(config);
+        let agreed = self.seen.has_agreed_to_follow(config);
         Some(if agreed {
             ElectionStep::Elect(RemovalEvidence::Agreed { by: config.primary })
         } else {
@@ -344,7 +348,7 @@ impl<'a> Primaries<'a> {
 fn is_alone(now: Time, config: &ChunkConfig, seen: &Observations) -> bool {
     let primary = config.primary.node;
     if !seen.may_judge(now)
-        || !seen.node(primary).is_some_and(|view| view.hears_nobody(SILENT_DOUBT_MILLIS))
+        || !seen.node(primary).is_some_and(|view| view.reaches_no_peer(SILENT_TIEBREAK_MILLIS))
     {
         return false;
     }

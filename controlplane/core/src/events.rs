@@ -105,15 +105,15 @@ impl EventDetector {
             events.push(ZoneEvent::of_zone(EventKind::Leader, text));
         }
         if look.seen.may_judge(look.now) {
-            self.look_at_interruption(look, &mut events);
-            self.look_at_nodes(look, &mut events);
-            self.look_at_writes(look, &mut events);
-            self.look_at_replicas(look, &mut events);
+            self.detect_interruption_events(look, &mut events);
+            self.detect_node_events(look, &mut events);
+            self.detect_write_events(look, &mut events);
+            self.detect_replica_events(look, &mut events);
         }
         events
     }
 
-    fn look_at_interruption(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+    fn detect_interruption_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         let before = core::mem::replace(&mut self.is_interrupted, look.is_interrupted);
         if before == look.is_interrupted {
             return;
@@ -128,7 +128,7 @@ impl EventDetector {
         events.push(ZoneEvent::of_zone(kind, text.into()));
     }
 
-    fn look_at_nodes(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+    fn detect_node_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         self.nodes.retain(|node, _| look.state.node(*node).is_some());
         for (node, verdict) in look.verdicts {
             let (kind, text) = match verdict {
@@ -153,7 +153,7 @@ impl EventDetector {
         }
     }
 
-    fn look_at_writes(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+    fn detect_write_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         // One chunk of each volume.
         let mut waiting: BTreeMap<VolumeId, (Time, ChunkId)> = BTreeMap::new();
         let mut last = None;
@@ -179,7 +179,7 @@ impl EventDetector {
         self.waiting = waiting.into_iter().map(|(volume, (since, _))| (volume, since)).collect();
     }
 
-    fn look_at_replicas(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
+    fn detect_replica_events(&mut self, look: LeaderView<'_>, events: &mut Vec<ZoneEvent>) {
         let is_missing = !look.state.short().is_empty();
         match self.missing_since {
             None if is_missing => {

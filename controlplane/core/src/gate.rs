@@ -18,7 +18,7 @@ use ashlar_types::message::cluster::SearchBudget;
 use core::time::Duration;
 
 /// How often free space is checked while replicas are missing.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Duration of each step of the ramp-up.
 const STEP: Duration = Duration::from_secs(2);
 
@@ -47,7 +47,7 @@ impl SearchGate {
         state: &ZoneState,
         space: impl FnOnce() -> ZoneSpace<'a>,
     ) {
-        if now.since(self.looked) < LOOK_EVERY {
+        if now.since(self.looked) < CHECK_EVERY {
             return;
         }
         self.looked = now;

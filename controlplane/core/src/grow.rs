@@ -106,7 +106,10 @@ impl ZoneState {
     }
 
     /// Configurations of the chunks visible to clients, in order.
-    pub fn told_configs(&self, volume: &VolumeRecord) -> impl Iterator<Item = &ChunkConfig> {
+    pub fn client_visible_configs(
+        &self,
+        volume: &VolumeRecord,
+    ) -> impl Iterator<Item = &ChunkConfig> {
         let count = volume.geometry.chunk_count();
         self.volume_configs(volume.id).take_while(move |config| config.chunk.index.0 < count)
     }

@@ -106,7 +106,7 @@ impl Indexes {
     }
 
     /// The sets of chunks by condition, each with whether this chunk belongs in it.
-    fn by_condition(&mut self, config: &ChunkConfig) -> [(&mut BTreeSet<ChunkId>, bool); 7] {
+    fn condition_sets(&mut self, config: &ChunkConfig) -> [(&mut BTreeSet<ChunkId>, bool); 7] {
         let wanted = usize::from(config.copies_wanted);
         let stale = !config.stale.is_empty();
         let filled = !config.learners.is_empty();
@@ -125,7 +125,7 @@ impl Indexes {
 
     fn add(&mut self, config: &ChunkConfig, bytes: u64) {
         let id = config.chunk;
-        for (set, belongs) in self.by_condition(config) {
+        for (set, belongs) in self.condition_sets(config) {
             if belongs {
                 set.insert(id);
             }
@@ -135,7 +135,7 @@ impl Indexes {
             held.part(config, replica).insert(id);
             held.bytes += bytes;
         }
-        for node in taking_part(config) {
+        for node in fill_participants(config) {
             *self.filling.entry(node).or_default() += 1;
         }
         self.shared.add(config);
@@ -144,7 +144,7 @@ impl Indexes {
 
     fn remove(&mut self, config: &ChunkConfig, bytes: u64) {
         let id = config.chunk;
-        for (set, belongs) in self.by_condition(config) {
+        for (set, belongs) in self.condition_sets(config) {
             if belongs {
                 set.remove(&id);
             }
@@ -159,12 +159,12 @@ impl Indexes {
                 }
             }
         }
-        self.count_no_more(config);
+        self.remove_from_counters(config);
     }
 
     /// Removes a chunk from the counters.
-    fn count_no_more(&mut self, config: &ChunkConfig) {
-        for node in taking_part(config) {
+    fn remove_from_counters(&mut self, config: &ChunkConfig) {
+        for node in fill_participants(config) {
             if let Some(fills) = self.filling.get_mut(&node) {
                 *fills = fills.saturating_sub(1);
                 if *fills == 0 {
@@ -187,7 +187,7 @@ fn has_same_replicas(one: &ChunkConfig, other: &ChunkConfig) -> bool {
 }
 
 /// Nodes involved in a chunk's fills, including the primary as the source.
-fn taking_part(config: &ChunkConfig) -> impl Iterator<Item = NodeId> {
+fn fill_participants(config: &ChunkConfig) -> impl Iterator<Item = NodeId> {
     let copies = config.learners.first().map(|_| config.primary);
     copies.into_iter().chain(config.learners.iter().copied()).map(|replica| replica.node)
 }
@@ -344,8 +344,8 @@ impl ZoneState {
     }
 
     /// The same for stores that were given up because they were replaced (`replaced.rs`).
-    pub(crate) fn erasures_given_up(&self) -> impl Iterator<Item = EraseOrder> {
-        self.erasures_where(|place| self.is_given_up(place.store))
+    pub(crate) fn erasures_on_abandoned_stores(&self) -> impl Iterator<Item = EraseOrder> {
+        self.erasures_where(|place| self.is_store_abandoned(place.store))
     }
 
     fn erasures_where(
@@ -360,10 +360,13 @@ impl ZoneState {
     }
 
     /// How many orders are kept for each store that is away, and was not given up.
-    pub(crate) fn orders_away(&self) -> impl Iterator<Item = (StoreLocation, usize)> {
+    pub(crate) fn order_counts_of_absent_stores(
+        &self,
+    ) -> impl Iterator<Item = (StoreLocation, usize)> {
         let stores = self.index.erasing.iter();
-        let away = stores
-            .filter(|((node, store), _)| self.is_gone(*node, *store) && !self.is_given_up(*store));
+        let away = stores.filter(|((node, store), _)| {
+            self.is_gone(*node, *store) && !self.is_store_abandoned(*store)
+        });
         away.map(|((node, store), of_store)| {
             (StoreLocation { node: *node, store: *store }, of_store.len())
         })
@@ -371,7 +374,7 @@ impl ZoneState {
 
     /// What a node is to erase, store by store.
     pub fn erasures_on(&self, node: NodeId) -> impl Iterator<Item = EraseOrder> {
-        self.erasing_on(node).flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
+        self.erasures_by_store(node).flat_map(|(_, of_store)| of_store).copied().inspect(|_| look())
     }
 
     /// The same from a given order on, excluding absent stores.
@@ -384,7 +387,8 @@ impl ZoneState {
             Bound::Included((_, replica)) | Bound::Excluded((_, replica)) => replica.store,
             Bound::Unbounded => StoreId(0),
         };
-        let stores = self.awaited_on(node).skip_while(move |(store, _)| *store < first);
+        let stores =
+            self.awaited_erasures_by_store(node).skip_while(move |(store, _)| *store < first);
         let rest = stores.flat_map(move |(store, of_store)| {
             let from = if store == first { from } else { Bound::Unbounded };
             of_store.range::<EraseOrder, _>((from, Bound::<EraseOrder>::Unbounded))
@@ -394,14 +398,20 @@ impl ZoneState {
 
     /// How many of them there are.
     pub(crate) fn awaited_erasure_count_on(&self, node: NodeId) -> usize {
-        self.awaited_on(node).map(|(_, of_store)| of_store.len()).sum()
+        self.awaited_erasures_by_store(node).map(|(_, of_store)| of_store.len()).sum()
     }
 
-    fn awaited_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
-        self.erasing_on(node).filter(move |(store, _)| !self.is_gone(node, *store))
+    fn awaited_erasures_by_store(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
+        self.erasures_by_store(node).filter(move |(store, _)| !self.is_gone(node, *store))
     }
 
-    fn erasing_on(&self, node: NodeId) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
+    fn erasures_by_store(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = (StoreId, &BTreeSet<EraseOrder>)> {
         let on = |store| (node, store);
         let stores = self.index.erasing.range(on(StoreId(0))..=on(StoreId(u128::MAX)));
         stores.map(|((_, store), of_store)| (*store, of_store))
@@ -430,7 +440,7 @@ impl ZoneState {
 
     /// Whether a replica is to be erased.
     #[must_use]
-    pub fn is_erasure(&self, chunk: ChunkId, replica: ReplicaId) -> bool {
+    pub fn has_erase_order(&self, chunk: ChunkId, replica: ReplicaId) -> bool {
         self.erasures.contains(&(chunk, replica))
     }
 
@@ -465,7 +475,7 @@ impl ZoneState {
     }
 
     /// Chunks of which a node has a learner or a stale replica.
-    pub(crate) fn behind_on(&self, node: NodeId) -> impl Iterator<Item = ChunkId> {
+    pub(crate) fn out_of_sync_on(&self, node: NodeId) -> impl Iterator<Item = ChunkId> {
         self.held_on(node).flat_map(|(_, held)| &held.behind).copied()
     }
 
@@ -491,7 +501,7 @@ impl ZoneState {
     }
 
     /// Configurations with a surplus replica, in sync or being filled, ordered by chunk.
-    pub fn configs_in_motion(&self) -> impl Iterator<Item = &ChunkConfig> {
+    pub fn configs_with_surplus(&self) -> impl Iterator<Item = &ChunkConfig> {
         self.index.in_motion.iter().filter_map(|chunk| self.config(*chunk))
     }
 
@@ -501,7 +511,7 @@ impl ZoneState {
     }
 
     /// Configurations with fewer in sync than are wanted, in order of chunk.
-    pub fn configs_short(&self) -> impl Iterator<Item = &ChunkConfig> {
+    pub fn degraded_configs(&self) -> impl Iterator<Item = &ChunkConfig> {
         self.index.short.iter().filter_map(|chunk| self.config(*chunk))
     }
 
@@ -511,7 +521,7 @@ impl ZoneState {
     }
 
     /// Configurations that name more or fewer replicas, of whatever kind, than are wanted.
-    pub(crate) fn configs_uneven(&self) -> impl Iterator<Item = &ChunkConfig> {
+    pub(crate) fn configs_with_wrong_count(&self) -> impl Iterator<Item = &ChunkConfig> {
         self.index.uneven.iter().filter_map(|chunk| self.config(*chunk))
     }
 

@@ -15,12 +15,12 @@ use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
 /// Most chunks in one question: as many configurations as a message has elsewhere.
-pub const ASKED_AT_ONCE_MAX: usize = 256;
+pub const CHUNKS_PER_QUERY_MAX: usize = 256;
 /// Most chunks that are settled by one command, and as many that are found to be newer: some 300 bytes each, and 700
 /// with as many replicas as a chunk can have.
-pub const SETTLED_AT_ONCE_MAX: usize = 1_024;
+pub const SETTLED_PER_COMMAND_MAX: usize = 1_024;
 /// Timeout after which an unanswered query is repeated.
-const ASK_AGAIN: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Pending queries and the answers so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,11 +96,11 @@ impl Inquiry {
             return None;
         }
         self.begin(state);
-        if self.asked.get(&node).is_some_and(|(at, _)| now.since(*at) < ASK_AGAIN) {
+        if self.asked.get(&node).is_some_and(|(at, _)| now.since(*at) < QUERY_TIMEOUT) {
             return None;
         }
         let due = self.due.get(&node).into_iter().flatten().copied();
-        let chunks: Vec<ChunkId> = due.take(ASKED_AT_ONCE_MAX).collect();
+        let chunks: Vec<ChunkId> = due.take(CHUNKS_PER_QUERY_MAX).collect();
         if chunks.is_empty() && self.spoken.contains(&node) {
             return None;
         }
@@ -118,7 +118,7 @@ impl Inquiry {
 
     /// Handles a node's answer. `by_stream`: it came over the node's own stream, on which it has already reported all
     /// its replicas.
-    pub fn on_told(
+    pub fn on_query_reply(
         &mut self,
         state: &ZoneState,
         node: NodeId,
@@ -198,7 +198,7 @@ impl Inquiry {
         let silent = self.silent_nodes(state);
         let (mut settled, mut looked) = (Vec::new(), Vec::new());
         for chunk in &self.touched {
-            if settled.len() >= SETTLED_AT_ONCE_MAX {
+            if settled.len() >= SETTLED_PER_COMMAND_MAX {
                 break;
             }
             looked.push(*chunk);
@@ -213,7 +213,8 @@ impl Inquiry {
     /// Newer configurations of chunks that are not settled yet: committed, so that their nodes are known
     /// where an operator states that one of them is lost.
     pub fn found(&mut self) -> Vec<ChunkConfig> {
-        let chunks: Vec<ChunkId> = self.found.iter().copied().take(SETTLED_AT_ONCE_MAX).collect();
+        let chunks: Vec<ChunkId> =
+            self.found.iter().copied().take(SETTLED_PER_COMMAND_MAX).collect();
         for chunk in &chunks {
             self.found.remove(chunk);
         }
@@ -229,7 +230,7 @@ impl Inquiry {
     fn look(&self, state: &ZoneState, chunk: ChunkId, all_spoken: bool) -> Option<SettledChunk> {
         let newest = self.newest(state, chunk).filter(|known| !state.is_settled(known))?;
         let (fenced, silent) = self.voices(state, newest);
-        let is_heard = || all_spoken && self.still_asked(state, chunk).next().is_none();
+        let is_heard = || all_spoken && self.nodes_yet_to_reply(state, chunk).next().is_none();
         let is_sure = silent.is_empty() && (!self.is_in_doubt(chunk, &fenced) || is_heard());
         // Writes are acknowledged by `copies_min` nodes. While fewer are fenced, and all others know nothing
         // newer, none can be missing.
@@ -255,13 +256,17 @@ impl Inquiry {
         let mut nodes: BTreeSet<NodeId> = silent.into_iter().map(|replica| replica.node).collect();
         if self.is_in_doubt(chunk, &fenced) {
             nodes.extend(self.silent_nodes(state));
-            nodes.extend(self.still_asked(state, chunk));
+            nodes.extend(self.nodes_yet_to_reply(state, chunk));
         }
         nodes
     }
 
     /// Nodes that hold a replica of the chunk and have not reported, or cannot report, its configuration.
-    fn still_asked(&self, state: &ZoneState, chunk: ChunkId) -> impl Iterator<Item = NodeId> {
+    fn nodes_yet_to_reply(
+        &self,
+        state: &ZoneState,
+        chunk: ChunkId,
+    ) -> impl Iterator<Item = NodeId> {
         let asked = self.due.iter().chain(&self.withheld);
         let holders =
             asked.filter(move |(_, chunks)| chunks.contains(&chunk)).map(|(node, _)| *node);
@@ -276,7 +281,7 @@ impl Inquiry {
         let is_silent = |record: &&crate::command::NodeRecord| {
             state.check_revoked(record).is_ok()
                 && (!self.spoken.contains(&record.node)
-                    || state.lacks_a_store_unfenced(record.node))
+                    || state.has_unfenced_missing_store(record.node))
         };
         state.nodes().filter(is_silent).map(|record| record.node).collect()
     }

@@ -47,7 +47,7 @@ pub const AWAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// Maximum duration of an interruption.
 pub const LONGEST: Duration = Duration::from_secs(15 * 60);
 /// It is over when the nodes are back for this long. Primaries reach them a few seconds later than the control plane.
-pub const BACK_FOR: Duration = Duration::from_secs(10);
+pub const ENDS_AFTER_RETURN: Duration = Duration::from_secs(10);
 /// Duration of each step of the ramp-up.
 pub const STEP: Duration = Duration::from_secs(10);
 
@@ -78,7 +78,7 @@ impl Interruption {
         }
         let are_many = |count: usize| count >= LOST_MIN && count * 100 >= nodes * LOST_PERCENT;
         let is_closed = self.since.is_some() && self.opening.is_none();
-        let begins = !is_closed && are_many(self.lost_lately(now));
+        let begins = !is_closed && are_many(self.recent_loss_count(now));
         if begins {
             self.since.get_or_insert(now);
             self.opening = None;
@@ -97,7 +97,7 @@ impl Interruption {
 
     /// Number of lost nodes that count towards a new interruption. Losses from before the last ramp-up have already had
     /// their effect.
-    fn lost_lately(&self, now: Time) -> usize {
+    fn recent_loss_count(&self, now: Time) -> usize {
         let is_new = |at: &&Time| self.opening.is_none_or(|opening| **at > opening);
         let lately = self.lost.values().filter(|at| now.since(**at) < LOST_WITHIN);
         lately.filter(is_new).count()
@@ -106,7 +106,7 @@ impl Interruption {
     /// Starts the ramp-up when it is due: first for urgent chunks, then for all.
     fn may_end(&mut self, now: Time, since: Time) {
         let quiet = now.since(self.last_loss);
-        let are_back = self.back.is_some_and(|at| now.since(at) >= BACK_FOR);
+        let are_back = self.back.is_some_and(|at| now.since(at) >= ENDS_AFTER_RETURN);
         let stay_away = !are_back && (quiet >= AWAY_MAX || now.since(since) >= LONGEST);
         if are_back || stay_away {
             (self.since, self.back) = (None, None);

@@ -57,7 +57,7 @@ impl Key {
 
     /// Whether its kind can have hundreds of thousands of entries, or sorts between such kinds. These keys sort in the
     /// same order as their bytes.
-    pub(crate) const fn is_of_many(&self) -> bool {
+    pub(crate) const fn is_bulk_kind(&self) -> bool {
         matches!(self, Self::Chunk(_) | Self::Node(_) | Self::Token(_) | Self::Erase(..))
     }
 

@@ -26,7 +26,7 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         match action {
             ZoneAction::AddMember { token, member, address, before } => {
-                self.bring_in(before, changed);
+                self.record_initial_members(before, changed);
                 assert!(!self.members.contains_key(member), "member {member} is added twice");
                 self.put_member(added(*member, address, None), changed);
                 let answer = CommandResult::Member { member: *member, address: address.clone() };
@@ -34,7 +34,7 @@ impl ZoneState {
                 Ok(answer)
             }
             ZoneAction::RemoveMember { token, member, before } => {
-                self.bring_in(before, changed);
+                self.record_initial_members(before, changed);
                 let known = self.members.get(member).cloned();
                 let known = known.unwrap_or_else(|| added(*member, "", None));
                 let answer =
@@ -50,7 +50,7 @@ impl ZoneState {
                 self.start_member(*member, *store, changed)
             }
             ZoneAction::NoteLost { member, cause, before } => {
-                self.bring_in(before, changed);
+                self.record_initial_members(before, changed);
                 let record = self.living(*member)?.clone();
                 let end = (0..=CAUSE_BYTES_MAX.min(cause.len()))
                     .rev()
@@ -95,7 +95,7 @@ impl ZoneState {
     }
 
     /// Records the zone's initial members at the first membership change.
-    fn bring_in(&mut self, before: &[(u64, String)], changed: &mut BTreeSet<Key>) {
+    fn record_initial_members(&mut self, before: &[(u64, String)], changed: &mut BTreeSet<Key>) {
         if self.members.is_empty() {
             for (member, address) in before {
                 self.put_member(added(*member, address, Some(0)), changed);

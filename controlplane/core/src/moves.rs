@@ -19,7 +19,7 @@
 
 use crate::balance::{self, FillLevels};
 use crate::command::{CHANGES_PER_COMMAND_MAX, ChangeKind, StoreLocation};
-use crate::observe::{Observations, SILENT_DOUBT_MILLIS, is_down};
+use crate::observe::{Observations, SILENT_TIEBREAK_MILLIS, is_down};
 use crate::place::{WantedReplica, ZoneSpace};
 use crate::plan::{LeaderPlan, ProposalJudge, owns};
 use crate::stages::{MoveStage, stage};
@@ -56,12 +56,12 @@ pub(crate) fn holders(config: &ChunkConfig, state: &ZoneState) -> Vec<NodeId> {
 }
 
 /// Nodes that the primary reaches on neither network: it could not fill them, and would propose their removal at once.
-pub(crate) fn unreached_by(
+pub(crate) fn unreachable_from(
     primary: NodeId,
     seen: &Observations,
 ) -> impl Iterator<Item = NodeId> + '_ {
     let evidence = seen.node(primary).map(|view| view.evidence.as_slice());
-    let down = |path| is_down(path, SILENT_DOUBT_MILLIS);
+    let down = |path| is_down(path, SILENT_TIEBREAK_MILLIS);
     evidence
         .unwrap_or_default()
         .iter()
@@ -70,12 +70,12 @@ pub(crate) fn unreached_by(
 }
 
 /// Nodes that cannot be filled: holders, and those that the primary does not reach.
-pub(crate) fn not_homes(
+pub(crate) fn excluded_targets(
     config: &ChunkConfig,
     state: &ZoneState,
     seen: &Observations,
 ) -> Vec<NodeId> {
-    let unreached = unreached_by(config.primary.node, seen);
+    let unreached = unreachable_from(config.primary.node, seen);
     holders(config, state).into_iter().chain(unreached).collect()
 }
 
@@ -89,14 +89,14 @@ pub(crate) fn wanted(
     let stays = config.in_sync.iter().chain(&config.learners).map(|replica| replica.node);
     WantedReplica {
         bytes: state.bytes_of(config.chunk),
-        not: not_homes(config, state, seen),
+        not: excluded_targets(config, state, seen),
         holders: config.replicas().map(|replica| replica.node).collect(),
         apart: stays.filter(|node| !state.is_draining(*node)).collect(),
     }
 }
 
 /// The message that no node can take a replica, with each node's reason.
-pub(crate) fn no_home(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> String {
+pub(crate) fn no_target_message(bytes: u64, not: &[NodeId], space: &ZoneSpace<'_>) -> String {
     let rejected = space.rejected(bytes, not);
     let reasons: Vec<String> =
         rejected.iter().map(|rejected| format!("{}: {}", rejected.node, rejected.why)).collect();
@@ -164,7 +164,11 @@ impl<'a> ProposalJudge<'a> {
                 return;
             }
             let Some(config) = state.config(chunk) else { continue };
-            let take = if drained.is_some() { ZoneSpace::take_one } else { ZoneSpace::take_apart };
+            let take = if drained.is_some() {
+                ZoneSpace::claim_any_place
+            } else {
+                ZoneSpace::claim_in_new_rack
+            };
             let leaves = drained.or_else(|| crowding(config, state).map(|replica| replica.node));
             let Some(node) = leaves else { continue };
             self.begin_move(config, node, take as FindPlace<'a>, &mut busy, plan);

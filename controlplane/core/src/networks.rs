@@ -19,7 +19,7 @@ use ashlar_types::{NodeId, Time};
 /// Fewest poor paths for a node to be blamed.
 const PATHS_MIN: usize = 2;
 /// If fewer than one in this many paths is healthy, the network is blamed.
-const WELL_ONE_IN: usize = 10;
+const HEALTHY_PATHS_ONE_IN: usize = 10;
 
 /// A network that is up, but slow or lossy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Paths {
     fn blame(mut self, network: Network) -> Vec<PoorNetwork> {
         let all: usize = self.up.values().sum();
         let poor: usize = self.poor.values().map(BTreeMap::len).sum();
-        if all.saturating_sub(poor) * WELL_ONE_IN < all {
+        if all.saturating_sub(poor) * HEALTHY_PATHS_ONE_IN < all {
             let paths = self.poor.into_values().flat_map(BTreeMap::into_values);
             let path = usual(&paths.collect::<Vec<_>>());
             return [PoorNetwork { network, node: None, path }].into();

@@ -5,7 +5,7 @@
 //! it does not contain. Per-node observations are in `observe/node.rs`.
 
 use crate::adoption::Adoption;
-use crate::balance::BALANCE_REST;
+use crate::balance::BALANCE_BACKOFF;
 use crate::inquiry::Inquiry;
 use crate::place::PendingPlacements;
 use crate::proposals::PendingProposals;
@@ -40,30 +40,30 @@ pub const SLOW_REPLICAS_MAX: u32 = 64;
 /// Heartbeats that stop for this long make a node suspected (design.md section 6).
 pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long a leader listens before it judges, after its election or after a stall of [`TICK_GAP_MAX`]: two heartbeats.
-pub const LISTEN_FIRST: Duration = Duration::from_millis(600);
+pub const LEADER_GRACE_PERIOD: Duration = Duration::from_millis(600);
 /// A longer gap between ticks means that this process stalled, not the others.
 pub const TICK_GAP_MAX: Duration = Duration::from_millis(300);
 /// Rate limit on elections for idle chunks. A node that is merely restarting keeps the remaining primaries, and each
 /// election costs all members and the chunk's nodes some 100 µs.
-const QUIET_ELECTIONS_PER_SECOND: u32 = 1_000;
-pub(crate) const QUIET_ELECTIONS_AT_ONCE: u32 = 1_024;
+const IDLE_ELECTIONS_PER_SECOND: u32 = 1_000;
+pub(crate) const IDLE_ELECTIONS_BURST: u32 = 1_024;
 /// A volume that is not attached counts as idle once it has not been looked up for this long.
-const ASKED_LATELY: Duration = Duration::from_secs(60);
+const RECENT_LOOKUP_WINDOW: Duration = Duration::from_secs(60);
 /// Silence after which a peer counts as unreachable in votes on its verdict: as long as a primary waits before it
 /// proposes a removal. Half of it would take primaries from nodes whose host only stalls briefly.
 pub const SILENT_VOTE_MILLIS: u32 = 1_000;
 /// The same for votes that only decide which side of an accusation to believe. Shorter, because the isolated node may
 /// have noticed first: three beats, so that one lost beat accuses no node.
-pub const SILENT_DOUBT_MILLIS: u32 = 500;
+pub const SILENT_TIEBREAK_MILLIS: u32 = 500;
 /// How long a node may still report erased replicas as used space. A checkpoint frees it, half a second later unless
 /// the disk is busy, and then a heartbeat reports that.
-const GIVEN_BACK_WITHIN: Duration = Duration::from_secs(10);
+const RECLAIMED_WITHIN: Duration = Duration::from_secs(10);
 /// How long a node is elected only as a last resort after its primary network has recovered.
-pub const HIDDEN_REST: Duration = Duration::from_secs(5);
+pub const HIDDEN_COOLDOWN: Duration = Duration::from_secs(5);
 /// How often the ports of a node without a stream are probed.
 pub const PROBE_EVERY: Duration = Duration::from_millis(250);
 /// Timeout after which a change that is neither committed nor rejected is proposed again.
-pub const PROPOSAL_PATIENCE: Duration = Duration::from_secs(2);
+pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// All observations of this leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl Observations {
             hidden: BTreeMap::new(),
             move_at: now,
             balance_at: now,
-            quiet_elections: Pace::new(QUIET_ELECTIONS_PER_SECOND, QUIET_ELECTIONS_AT_ONCE),
+            quiet_elections: Pace::new(IDLE_ELECTIONS_PER_SECOND, IDLE_ELECTIONS_BURST),
             balance_turn: 0,
             turn: 0,
             placing: BTreeMap::new(),
@@ -170,7 +170,7 @@ impl Observations {
 
     /// When the client with this attachment called last.
     #[must_use]
-    pub fn client_heard(&self, volume: VolumeId, generation: Generation) -> Option<Time> {
+    pub fn client_last_seen(&self, volume: VolumeId, generation: Generation) -> Option<Time> {
         let (heard, at) = self.clients.get(&volume)?;
         (*heard == generation).then_some(*at)
     }
@@ -195,7 +195,7 @@ impl Observations {
 
     /// Records the placements of a command handed to Raft at this index. Their space counts as used before it is
     /// committed.
-    pub fn on_placing(&mut self, index: u64, placing: Vec<PendingPlacements>) {
+    pub fn on_placement_proposed(&mut self, index: u64, placing: Vec<PendingPlacements>) {
         if !placing.is_empty() {
             self.placing.insert(index, placing);
         }
@@ -228,24 +228,24 @@ impl Observations {
     }
 
     /// Records a lookup of a volume's chunk map.
-    pub fn on_asked_for(&mut self, now: Time, volume: VolumeId) {
+    pub fn on_map_lookup(&mut self, now: Time, volume: VolumeId) {
         self.asked_for.insert(volume, now);
     }
 
     /// Whether it was looked up recently: a client that finds no primary does so repeatedly.
     #[must_use]
-    pub fn is_asked_for(&self, now: Time, volume: VolumeId) -> bool {
-        self.asked_for.get(&volume).is_some_and(|at| now.since(*at) <= ASKED_LATELY)
+    pub fn was_looked_up_recently(&self, now: Time, volume: VolumeId) -> bool {
+        self.asked_for.get(&volume).is_some_and(|at| now.since(*at) <= RECENT_LOOKUP_WINDOW)
     }
 
     /// How many primaries may be elected now for chunks of volumes that are not attached.
     #[must_use]
-    pub fn quiet_elections_left(&self, now: Time) -> usize {
+    pub fn idle_elections_left(&self, now: Time) -> usize {
         self.quiet_elections.left(now)
     }
 
     /// So many are.
-    pub fn note_quiet_elections(&mut self, now: Time, elected: usize) {
+    pub fn note_idle_elections(&mut self, now: Time, elected: usize) {
         self.quiet_elections.take(now, elected);
     }
 
@@ -256,7 +256,7 @@ impl Observations {
     }
 
     /// A plan was made.
-    pub const fn next_turn(&mut self) {
+    pub const fn on_plan_made(&mut self) {
         self.turn = self.turn.wrapping_add(1);
     }
 
@@ -276,7 +276,7 @@ impl Observations {
     pub fn note_balance(&mut self, now: Time, rest: Option<Duration>) {
         let Some(rest) = rest else { return };
         self.balance_at = now + rest;
-        self.balance_turn = self.balance_turn.wrapping_add(usize::from(rest == BALANCE_REST));
+        self.balance_turn = self.balance_turn.wrapping_add(usize::from(rest == BALANCE_BACKOFF));
     }
 
     /// Nodes recently treated as slow.
@@ -303,14 +303,14 @@ impl Observations {
 
     /// Records that these nodes are hidden from clients now.
     pub fn note_hidden(&mut self, now: Time, nodes: impl Iterator<Item = NodeId>) {
-        self.hidden.retain(|_, seen| now.since(*seen) < HIDDEN_REST);
+        self.hidden.retain(|_, seen| now.since(*seen) < HIDDEN_COOLDOWN);
         self.hidden.extend(nodes.map(|node| (node, now)));
     }
 
     /// Whether a node was hidden from clients a moment ago.
     #[must_use]
     pub fn was_hidden(&self, now: Time, node: NodeId) -> bool {
-        self.hidden.get(&node).is_some_and(|seen| now.since(*seen) < HIDDEN_REST)
+        self.hidden.get(&node).is_some_and(|seen| now.since(*seen) < HIDDEN_COOLDOWN)
     }
 
     /// Advances the time. Call at least every 100 ms, after waiting inputs were handled: after a
@@ -320,8 +320,8 @@ impl Observations {
             self.listening_since = now;
         }
         self.last_tick = now;
-        self.proposed.retain(|_, (_, at)| now.since(*at) < PROPOSAL_PATIENCE);
-        self.electing.retain(|_, (_, at)| now.since(*at) < PROPOSAL_PATIENCE);
+        self.proposed.retain(|_, (_, at)| now.since(*at) < PROPOSAL_TIMEOUT);
+        self.electing.retain(|_, (_, at)| now.since(*at) < PROPOSAL_TIMEOUT);
         let silent: Vec<NodeId> =
             self.tally.counted().filter(|node| !has_vote(now, *node, self)).collect();
         silent.into_iter().for_each(|node| self.forget_vote(node));
@@ -340,7 +340,7 @@ impl Observations {
     /// Whether it has listened for long enough to judge silence.
     #[must_use]
     pub fn may_judge(&self, now: Time) -> bool {
-        now.since(self.listening_since) >= LISTEN_FIRST
+        now.since(self.listening_since) >= LEADER_GRACE_PERIOD
     }
 
     /// Whether a node has not connected to this leader yet but still may: it finds a new leader by trying the members
@@ -392,7 +392,7 @@ impl Observations {
 
     /// Records any message on a node's own stream. It proves the node alive, although its next heartbeat may be queued
     /// behind thousands of reports.
-    pub fn on_word(&mut self, now: Time, node: NodeId) {
+    pub fn on_stream_message(&mut self, now: Time, node: NodeId) {
         let view = self.nodes.entry(node).or_default();
         let noticed = Duration::from_millis(SILENT_VOTE_MILLIS.into());
         if view.last_contact.is_none_or(|at| now.since(at) >= noticed) {
@@ -404,7 +404,7 @@ impl Observations {
 
     /// A sign of life, and what the node sees of its peers.
     pub fn on_heartbeat(&mut self, now: Time, node: NodeId, beat: Heartbeat) {
-        self.on_word(now, node);
+        self.on_stream_message(now, node);
         let view = self.nodes.entry(node).or_default();
         view.last_beat = Some(now);
         view.stores = beat.stores;
@@ -462,7 +462,7 @@ impl Observations {
             let config = state.config(chunk);
             let Some(config) = config.filter(|config| config.replicas().any(|r| r == replica))
             else {
-                if report.state == ReplicaState::Gone && state.is_erasure(chunk, replica) {
+                if report.state == ReplicaState::Gone && state.has_erase_order(chunk, replica) {
                     self.erased.insert((chunk, replica));
                     if let Some(view) = self.nodes.get_mut(&node) {
                         view.erased_at = Some(self.last_tick);
@@ -521,7 +521,7 @@ impl Observations {
     /// Waiting proposals were judged, in this order.
     pub fn forget_proposals(&mut self, chunks: &[ChunkId]) {
         for chunk in chunks {
-            self.proposals.on_judged(*chunk);
+            self.proposals.on_evaluated(*chunk);
         }
     }
 
@@ -531,7 +531,7 @@ impl Observations {
     }
 
     /// A primary is asked to follow another.
-    pub fn on_asked(&mut self, now: Time, chunk: ChunkId, epoch: Epoch) {
+    pub fn on_handover_requested(&mut self, now: Time, chunk: ChunkId, epoch: Epoch) {
         match self.asked.get_mut(&chunk) {
             Some((asked, _, last)) if *asked == epoch => *last = now,
             _ => {
@@ -549,12 +549,12 @@ impl Observations {
 
     /// Whether the primary of a configuration has agreed to follow another at this very epoch.
     #[must_use]
-    pub fn has_agreed(&self, config: &ChunkConfig) -> bool {
+    pub fn has_agreed_to_follow(&self, config: &ChunkConfig) -> bool {
         self.agreed.get(&config.chunk) == Some(&(config.epoch, config.primary))
     }
 
     /// An election was handed to Raft.
-    pub fn on_electing(&mut self, now: Time, chunk: ChunkId, epoch: Epoch) {
+    pub fn on_election_proposed(&mut self, now: Time, chunk: ChunkId, epoch: Epoch) {
         self.electing.insert(chunk, (epoch, now));
     }
 
@@ -616,9 +616,9 @@ impl Observations {
     }
 
     /// Whether a node may not yet have freed the space of erased replicas.
-    pub(crate) fn has_erased_lately(&self, node: NodeId) -> bool {
+    pub(crate) fn has_erased_recently(&self, node: NodeId) -> bool {
         let erased_at = self.nodes.get(&node).and_then(|view| view.erased_at);
-        erased_at.is_some_and(|at| self.last_tick.since(at) < GIVEN_BACK_WITHIN)
+        erased_at.is_some_and(|at| self.last_tick.since(at) < RECLAIMED_WITHIN)
     }
 
     /// Chunks whose primary reports, perhaps under an earlier epoch, that it is stale, gone or not serving yet; with
@@ -653,7 +653,7 @@ impl Observations {
     /// Whether a node has reported, on its current connection, that its replicas of a chunk have durably adopted this
     /// configuration or a later one.
     #[must_use]
-    pub fn says_adopted(&self, node: NodeId, config: &ChunkConfig) -> bool {
+    pub fn has_reported_adoption(&self, node: NodeId, config: &ChunkConfig) -> bool {
         let mut held = config.replicas().filter(|replica| replica.node == node);
         held.all(|replica| {
             let said = self.report(config.chunk, replica);

@@ -35,7 +35,7 @@ mod pending;
 mod reclaim;
 mod reserve;
 
-use pending::widened;
+use pending::last_chunk_growth;
 pub use pending::{PendingPlacements, placing};
 
 /// Nodes tried for one replica of a chunk before backtracking: if the first few do not fit, the next rarely do.
@@ -132,16 +132,16 @@ impl NodeSpace {
         for room in self.stores.iter_mut().filter(|room| room.store == store) {
             room.free = room.free.saturating_sub(bytes);
         }
-        self.note_best();
+        self.update_best_store();
     }
 
-    fn note_best(&mut self) {
+    fn update_best_store(&mut self) {
         let left = self.stores.iter().map(|room| (room.store, room.left()));
         self.best = left.max_by_key(|(id, left)| (*left, Reverse(*id)));
     }
 
     /// Why a store with `left` bytes available cannot take the `next` or the `last` chunk of a volume.
-    fn no_room(&self, left: u64, bytes: u64, chunk: &str) -> String {
+    fn no_space_message(&self, left: u64, bytes: u64, chunk: &str) -> String {
         if left >= bytes {
             return format!("a node takes at most {} replicas; add nodes", self.replicas_max);
         }
@@ -188,11 +188,11 @@ impl<'a> ZoneSpace<'a> {
                 replicas_max,
                 is_quarantined,
             };
-            match why_unusable(node, state, seen, verdicts) {
+            match unusable_reason(node, state, seen, verdicts) {
                 Some(why) => unusable.push(RejectedNode { node, why }),
-                None => home.stores = free_stores(node, state, seen),
+                None => home.stores = free_space_by_store(node, state, seen),
             }
-            home.note_best();
+            home.update_best_store();
             homes.push(home);
         }
         let placing = seen.placing().collect();
@@ -227,7 +227,7 @@ impl<'a> ZoneSpace<'a> {
         for one in core::mem::take(&mut self.placing) {
             let nodes = one.places.iter().map(|place| place.node);
             let circle =
-                circle_of(&mut sharing, self.state, one.holders.iter().copied().chain(nodes));
+                chunk_nodes_of(&mut sharing, self.state, one.holders.iter().copied().chain(nodes));
             sharing.place(&circle, self.state);
         }
         sharing
@@ -248,7 +248,7 @@ impl<'a> ZoneSpace<'a> {
     fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<RejectedNode> {
         let home = self.homes.get(self.position(place.node)?)?;
         let left = home.stores.iter().find(|room| room.store == place.store)?.left();
-        let why = || home.no_room(left, bytes, "last");
+        let why = || home.no_space_message(left, bytes, "last");
         (left < bytes).then(|| RejectedNode { node: place.node, why: why() })
     }
 
@@ -261,7 +261,13 @@ impl<'a> ZoneSpace<'a> {
     /// Whether replicas totalling `bytes`, none larger than `largest`, are sure to fit on nodes outside `not`, in any
     /// arrangement. For each chunk at most `others` nodes are excluded as holders, in the worst case those with the
     /// most space. The rest can take a replica until every store has less than `largest` left.
-    pub(crate) fn has_plenty(&self, bytes: u64, largest: u64, others: usize, not: NodeId) -> bool {
+    pub(crate) fn has_ample_space(
+        &self,
+        bytes: u64,
+        largest: u64,
+        others: usize,
+        not: NodeId,
+    ) -> bool {
         let takes = |home: &NodeSpace| -> u64 {
             home.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
         };
@@ -272,12 +278,12 @@ impl<'a> ZoneSpace<'a> {
     }
 
     /// Claims a place for one more replica. Succeeds whenever any node has space.
-    pub fn take_one(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
+    pub fn claim_any_place(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
         self.take(wanted, &RULES)
     }
 
     /// The same, but only in a rack without a replica.
-    pub fn take_apart(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
+    pub fn claim_in_new_rack(&mut self, wanted: &WantedReplica) -> Option<StoreLocation> {
         self.take(wanted, RULES.get(..Bound::ALL.len()).unwrap_or_default())
     }
 
@@ -296,7 +302,7 @@ impl<'a> ZoneSpace<'a> {
 
     /// The constraints on one more replica: the chunk's holders, and the racks of those that stay.
     fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
-        let circle = circle_of(sharing, self.state, wanted.holders.iter().copied());
+        let circle = chunk_nodes_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
         let racks = apart.filter_map(|at| self.homes.get(at)).map(|home| home.rack).collect();
         ChunkChoice { circle, racks, ..ChunkChoice::default() }
@@ -317,7 +323,7 @@ impl<'a> ZoneSpace<'a> {
     }
 
     /// Claims a place for one more replica on the given node; none if that would break the bound on sharing nodes.
-    pub(crate) fn take_there(
+    pub(crate) fn claim_on_node(
         &mut self,
         node: NodeId,
         wanted: &WantedReplica,
@@ -325,7 +331,7 @@ impl<'a> ZoneSpace<'a> {
         let at = self.position(node)?;
         let (store, _) = self.homes.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
         let mut sharing = self.sharing();
-        let mut circle = circle_of(&mut sharing, self.state, wanted.holders.iter().copied());
+        let mut circle = chunk_nodes_of(&mut sharing, self.state, wanted.holders.iter().copied());
         let keeps = |bound: &Bound| *bound != Bound::None && sharing.allows(*bound, &circle, at);
         let may = Bound::ALL.iter().any(keeps);
         if may {
@@ -339,7 +345,7 @@ impl<'a> ZoneSpace<'a> {
     }
 
     /// Claims a place on a node that already holds the chunk.
-    pub fn take_on(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
+    pub fn claim_on_holder(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
         let at = self.position(node)?;
         let (store, _) = self.homes.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
         let place = StoreLocation { node, store };
@@ -421,7 +427,8 @@ impl<'a> ZoneSpace<'a> {
                     why: "holds a replica of the chunk, or its primary does not reach it".into(),
                 });
             } else if !home.fits(bytes) {
-                rejected.push(RejectedNode { node, why: home.no_room(free, bytes, "next") });
+                rejected
+                    .push(RejectedNode { node, why: home.no_space_message(free, bytes, "next") });
             }
         }
         rejected.sort_unstable_by_key(|rejected| rejected.node);
@@ -484,7 +491,7 @@ struct ChunkChoice {
     circle: ChunkNodes,
 }
 
-fn circle_of(
+fn chunk_nodes_of(
     sharing: &mut Sharing,
     state: &ZoneState,
     nodes: impl Iterator<Item = NodeId>,
@@ -498,7 +505,7 @@ fn circle_of(
     circle
 }
 
-fn why_unusable(
+fn unusable_reason(
     node: NodeId,
     state: &ZoneState,
     seen: &Observations,
@@ -520,14 +527,14 @@ fn why_unusable(
 }
 
 /// Free bytes on each store of a node. A store not reported yet has none.
-fn free_stores(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<StoreSpace> {
+fn free_space_by_store(node: NodeId, state: &ZoneState, seen: &Observations) -> Vec<StoreSpace> {
     let stores = state.node(node).map(|record| record.stores.as_slice()).unwrap_or_default();
     let free = |store: &StoreId| {
         let told = seen.node(node).and_then(|view| view.store(*store));
         let (capacity, used) = told.map_or((0, 0), |s| (s.capacity_bytes, s.used_bytes));
         let promised = state.allocated_on(node, *store);
         let free = capacity.saturating_sub(promised.max(used));
-        let gives_back = state.is_erasing_on(node, *store) || seen.has_erased_lately(node);
+        let gives_back = state.is_erasing_on(node, *store) || seen.has_erased_recently(node);
         let returning = if gives_back { used.min(capacity).saturating_sub(promised) } else { 0 };
         StoreSpace { store: *store, capacity, free, headroom: 0, returning }
     };
@@ -610,15 +617,15 @@ pub fn place_growth(
     to: Geometry,
     space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
-    headroom::place(space, |space| place_more(volume, to, space))
+    headroom::place(space, |space| place_added_chunks(volume, to, space))
 }
 
-fn place_more(
+fn place_added_chunks(
     volume: &VolumeRecord,
     to: Geometry,
     mut space: ZoneSpace<'_>,
 ) -> Result<Placement, NoPlacement> {
-    let (places, bytes) = widened(volume, to, space.state);
+    let (places, bytes) = last_chunk_growth(volume, to, space.state);
     // An absent holder does not block growth: it keeps its promised space, and is replaced if it stays away.
     let short: Vec<RejectedNode> =
         places.iter().filter_map(|place| space.short_of(*place, bytes)).collect();

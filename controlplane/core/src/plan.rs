@@ -11,7 +11,9 @@ use crate::elect::successor;
 use crate::index::in_turn;
 use crate::index::lacking::urgently_missing;
 use crate::moves;
-use crate::observe::{Observations, PROBE_EVERY, SILENT_DOUBT_MILLIS, SLOW_REPLICAS_MAX, is_down};
+use crate::observe::{
+    Observations, PROBE_EVERY, SILENT_TIEBREAK_MILLIS, SLOW_REPLICAS_MAX, is_down,
+};
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
 use crate::verdict::{self, Verdict, Verdicts};
@@ -96,9 +98,10 @@ pub fn plan(
     retire(state, seen, &mut plan);
     plan.changes
         .retain(|change| state.config(change.chunk).is_some_and(|config| state.is_settled(config)));
-    find_served(state, seen, &mut plan);
-    let erased = seen.erased().filter(|(chunk, r)| state.is_erasure(*chunk, *r));
-    plan.erased = erased.chain(state.erasures_given_up()).take(CHANGES_PER_COMMAND_MAX).collect();
+    find_ready_volumes(state, seen, &mut plan);
+    let erased = seen.erased().filter(|(chunk, r)| state.has_erase_order(*chunk, *r));
+    plan.erased =
+        erased.chain(state.erasures_on_abandoned_stores()).take(CHANGES_PER_COMMAND_MAX).collect();
     plan.probes = probes(now, state, seen);
     plan
 }
@@ -131,7 +134,7 @@ pub(crate) fn owns(config: &ChunkConfig, replica: ReplicaId, seen: &Observations
 }
 
 /// Finds new volumes whose chunks all serve, and growths whose new chunks do.
-fn find_served(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
+fn find_ready_volumes(state: &ZoneState, seen: &Observations, plan: &mut LeaderPlan) {
     for volume in state.creating() {
         match unserved(volume, ChunkIndex(0), state, seen) {
             None => plan.ready.push(volume),
@@ -172,7 +175,7 @@ fn unserved(
 
 /// A primary that has not reached a secondary for this long is replaced if peers blame it rather than the secondary.
 /// Half of it could be a brief network stall.
-const MAKES_WAY_MILLIS: u32 = 2_000;
+const REPLACE_PRIMARY_AFTER_MILLIS: u32 = 2_000;
 
 /// Nodes without heartbeats, unless they were just probed.
 fn probes(now: Time, state: &ZoneState, seen: &Observations) -> Vec<NodeId> {
@@ -247,7 +250,8 @@ impl<'a> ProposalJudge<'a> {
         plan.judged.push(proposal.chunk);
         let slow = slow_node(proposal);
         let decided = self.decide(config, proposal);
-        let within_budget = || slow.map_or(Ok(()), |node| self.may_be_slow(node, &plan.slow));
+        let within_budget =
+            || slow.map_or(Ok(()), |node| self.check_slow_node_limit(node, &plan.slow));
         match decided.and_then(|kind| within_budget().map(|()| kind)) {
             Ok(kind) => {
                 plan.change(config, kind);
@@ -260,7 +264,7 @@ impl<'a> ProposalJudge<'a> {
     /// One node in ten, and at least one, may be treated as slow at a time. If more seem slow, the cause lies
     /// elsewhere, and replicas would be removed needlessly. A node also loses no more replicas this way than can be
     /// refilled in time.
-    fn may_be_slow(&self, node: NodeId, planned: &[NodeId]) -> Result<(), String> {
+    fn check_slow_node_limit(&self, node: NodeId, planned: &[NodeId]) -> Result<(), String> {
         let now = planned.iter().filter(|known| **known == node).count();
         let lost = self.seen.slow_replicas(self.now, node) as usize + now;
         if lost >= SLOW_REPLICAS_MAX as usize {
@@ -291,7 +295,7 @@ impl<'a> ProposalJudge<'a> {
         }
         match &proposal.change {
             Change::RemoveSecondary { replica, reason } => {
-                self.judge_removal(config, *replica, *reason)
+                self.evaluate_removal(config, *replica, *reason)
             }
             Change::ReadoptStale { replica } => {
                 if !config.is_stale(*replica) {
@@ -300,8 +304,8 @@ impl<'a> ProposalJudge<'a> {
                 if self.state.is_store_gone(*replica) {
                     return Err(format!("{} does not have that store now", replica.node));
                 }
-                self.must_be_able_to_follow(replica.node)?;
-                if self.refills_another(config) {
+                self.check_can_follow(replica.node)?;
+                if self.is_refilling_from_last_replica(config) {
                     return Err(
                         "one replica is in sync, and one that was is being filled again: what is left of \
                          the others is kept until then"
@@ -332,7 +336,7 @@ impl<'a> ProposalJudge<'a> {
 
     /// Whether only one replica is in sync and a former one is being overwritten. Until that one is in sync again, the
     /// other stale replicas may be all that survives a disk failure. A learner without space may never get in sync.
-    fn refills_another(&self, config: &ChunkConfig) -> bool {
+    fn is_refilling_from_last_replica(&self, config: &ChunkConfig) -> bool {
         let refilled = self.state.chunks.get(&config.chunk).map(|chunk| &chunk.readopting);
         let has_room = |replica: ReplicaId| {
             let node = self.seen.node(replica.node);
@@ -355,7 +359,7 @@ impl<'a> ProposalJudge<'a> {
         Ok(ChangeKind::Elect { primary, evidence: RemovalEvidence::Unreachable {} })
     }
 
-    fn must_be_able_to_follow(&self, node: NodeId) -> Result<(), String> {
+    fn check_can_follow(&self, node: NodeId) -> Result<(), String> {
         match self.verdicts.get(&node) {
             Some(verdict) if verdict.can_follow() => Ok(()),
             Some(verdict) => Err(format!("{node}: {}", verdict.cause())),
@@ -366,7 +370,7 @@ impl<'a> ProposalJudge<'a> {
     /// Evaluates a primary's claim that a secondary does not answer. The claim is wrong if the primary itself is cut
     /// off, which the secondary and the other peers then report. If that lasts, the primary is replaced: it cannot
     /// complete a write without the secondary.
-    fn judge_removal(
+    fn evaluate_removal(
         &mut self,
         config: &ChunkConfig,
         replica: ReplicaId,
@@ -405,7 +409,9 @@ impl<'a> ProposalJudge<'a> {
             return removed(RemovalEvidence::Unreachable {});
         }
         match reason {
-            RemovalReason::Silent { millis } if millis >= MAKES_WAY_MILLIS => self.succeed(config),
+            RemovalReason::Silent { millis } if millis >= REPLACE_PRIMARY_AFTER_MILLIS => {
+                self.succeed(config)
+            }
             _for_now => {
                 Err(format!("peers see {} fail rather than {}", proposer.node, replica.node))
             }
@@ -415,18 +421,19 @@ impl<'a> ProposalJudge<'a> {
     /// Whether the secondary accuses back and the others see the primary fail more than it. A tie
     /// keeps the primary.
     fn primary_is_worse(&mut self, primary: NodeId, secondary: NodeId) -> bool {
-        const DOUBT: u32 = SILENT_DOUBT_MILLIS;
+        const TIEBREAK_MILLIS: u32 = SILENT_TIEBREAK_MILLIS;
         if let Some(known) = self.worse.get(&(primary, secondary)) {
             return *known;
         }
         let accuses = verdict::has_vote(self.now, secondary, self.seen)
             && self.seen.node(secondary).and_then(|view| view.evidence_about(primary)).is_some_and(
                 |evidence| {
-                    is_down(evidence.primary_net, DOUBT) && is_down(evidence.replication_net, DOUBT)
+                    is_down(evidence.primary_net, TIEBREAK_MILLIS)
+                        && is_down(evidence.replication_net, TIEBREAK_MILLIS)
                 },
             );
         let voices = |about, without| {
-            votes(self.now, about, Some(without), DOUBT, self.state, self.seen).down
+            votes(self.now, about, Some(without), TIEBREAK_MILLIS, self.state, self.seen).down
         };
         // The two parties do not vote on each other here: their evidence is in question.
         let is_worse = accuses && voices(primary, secondary) > voices(secondary, primary);
@@ -452,19 +459,20 @@ impl<'a> ProposalJudge<'a> {
         if can_wait && space.fits(wanted.bytes, &[]) && space.is_reserved(wanted.bytes) {
             return Err("the room that is left is kept for chunks with a single replica".into());
         }
-        if let Some(place) = self.space().take_one(&wanted) {
+        if let Some(place) = self.space().claim_any_place(&wanted) {
             return Ok(ChangeKind::AddLearnerOn { proposer, place });
         }
-        if let Some((place, away)) = self.place_of_one_away(config, wanted.bytes) {
+        if let Some((place, away)) = self.place_over_absent_replica(config, wanted.bytes) {
             return Ok(ChangeKind::AddLearnerInstead { proposer, place, away });
         }
-        Err(moves::no_home(wanted.bytes, &wanted.not, self.space()))
+        Err(moves::no_target_message(wanted.bytes, &wanted.not, self.space()))
     }
 
     /// How many of the replicas in sync the primary reaches. With fewer than writes need, it asks for another one only
     /// while clients wait.
     fn reached(&self, config: &ChunkConfig) -> usize {
-        let unreached: Vec<NodeId> = moves::unreached_by(config.primary.node, self.seen).collect();
+        let unreached: Vec<NodeId> =
+            moves::unreachable_from(config.primary.node, self.seen).collect();
         let is_reached = |replica: &&ReplicaId| !unreached.contains(&replica.node);
         config.in_sync.iter().filter(is_reached).count()
     }
@@ -472,7 +480,7 @@ impl<'a> ProposalJudge<'a> {
     /// If no other node can take a replica, picks a node that has returned without the store of its stale replica. That
     /// replica is dropped, the least useful to a salvage first. While only one replica is in sync and another is being
     /// filled, absent replicas are kept: they may be all that is left.
-    fn place_of_one_away(
+    fn place_over_absent_replica(
         &mut self,
         config: &ChunkConfig,
         bytes: u64,
@@ -481,7 +489,7 @@ impl<'a> ProposalJudge<'a> {
             return None;
         }
         let unreached: BTreeSet<NodeId> =
-            moves::unreached_by(config.primary.node, self.seen).collect();
+            moves::unreachable_from(config.primary.node, self.seen).collect();
         let is_erasing = |node: NodeId| {
             let here = |r: ReplicaId| r.node == node && !self.state.is_store_gone(r);
             self.state.erasures_of(config.chunk).any(here)
@@ -495,7 +503,7 @@ impl<'a> ProposalJudge<'a> {
             .collect();
         away.sort_unstable();
         away.into_iter().find_map(|(.., replica)| {
-            self.space().take_on(replica.node, bytes).map(|place| (place, replica))
+            self.space().claim_on_holder(replica.node, bytes).map(|place| (place, replica))
         })
     }
 }

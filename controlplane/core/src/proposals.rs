@@ -62,7 +62,7 @@ impl PendingProposals {
     }
 
     /// Records that a chunk's proposal was evaluated.
-    pub(crate) fn on_judged(&mut self, chunk: ChunkId) {
+    pub(crate) fn on_evaluated(&mut self, chunk: ChunkId) {
         for queue in [&mut self.urgent, &mut self.usual] {
             if queue.waiting.remove(&chunk).is_some() {
                 queue.judged = Some(chunk);

@@ -4,7 +4,7 @@
 //! Its data may be needed, and it may fail again. So it gets its own replicas back, but other nodes are preferred for
 //! new ones (`place.rs`). Nothing is stored for this: it follows from the configurations.
 
-use crate::index::lacking::held_back_by;
+use crate::index::lacking::nodes_of_missing_replicas;
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
 use alloc::vec::Vec;
@@ -37,12 +37,15 @@ pub fn quarantine(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Optio
             .then_some(Quarantine { chunks, named });
     }
     let holds_back = |id: &ChunkId| {
-        state.chunks.get(id).is_some_and(|chunk| held_back_by(chunk).any(|held| held == node))
+        state
+            .chunks
+            .get(id)
+            .is_some_and(|chunk| nodes_of_missing_replicas(chunk).any(|held| held == node))
     };
     let named = if is_dead {
         state.chunks_of_node(node).take(NAMED_MAX).collect()
     } else {
-        state.behind_on(node).take(LOOKS_MAX).filter(holds_back).take(NAMED_MAX).collect()
+        state.out_of_sync_on(node).take(LOOKS_MAX).filter(holds_back).take(NAMED_MAX).collect()
     };
     Some(Quarantine { chunks, named })
 }

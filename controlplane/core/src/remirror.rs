@@ -90,7 +90,7 @@ impl RemirrorContext<'_> {
     pub fn stuck(&self, config: &ChunkConfig) -> Option<StuckReason> {
         let health = health(config, self.state, self.seen, self.verdicts);
         let ChunkHealth::Stuck(mut stuck) = health else { return None };
-        if self.lacks_replicas_alone(config)
+        if self.is_only_short_of_replicas(config)
             && let (RemirrorState::Parked, away, next_action) = self.wait(config)
         {
             stuck.next_action = next_action;
@@ -102,7 +102,7 @@ impl RemirrorContext<'_> {
     }
 
     /// Whether writes need more replicas, none is being filled, and nothing is wrong with the primary.
-    fn lacks_replicas_alone(&self, config: &ChunkConfig) -> bool {
+    fn is_only_short_of_replicas(&self, config: &ChunkConfig) -> bool {
         let serves = match self.verdicts.get(&config.primary.node) {
             None | Some(Verdict::Dead { .. } | Verdict::Hidden { .. }) => false,
             Some(Verdict::Up { .. } | Verdict::Relayed { .. } | Verdict::Unknown { .. }) => {
@@ -211,7 +211,7 @@ impl RemirrorContext<'_> {
             let next = "they return; other nodes get replicas once the large interruption is over";
             return (RemirrorState::Parked, away, next.into());
         }
-        let not = moves::not_homes(config, self.state, self.seen);
+        let not = moves::excluded_targets(config, self.state, self.seen);
         let bytes = self.state.bytes_of(config.chunk);
         if !self.space.fits(bytes, &not) {
             let next = "no other node can take a replica (`ashlar place explain` says why): a node \

@@ -46,7 +46,7 @@ impl CallClass {
 
     /// Longest deadline of a call: a longer wait would only occupy a slot.
     #[must_use]
-    pub const fn within_max(self) -> Duration {
+    pub const fn timeout_max(self) -> Duration {
         match self {
             Self::Describe => Duration::from_secs(5),
             Self::Change => Duration::from_secs(10),

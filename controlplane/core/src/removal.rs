@@ -21,7 +21,7 @@ use thiserror::Error;
 /// Most volumes listed when reporting a node's replicas.
 const VOLUMES_NAMED_MAX: usize = 5;
 /// No node has this number. The revoked stores of removed nodes are noted under it.
-pub(crate) const NOBODY: NodeId = NodeId(0);
+pub(crate) const NO_NODE: NodeId = NodeId(0);
 
 /// One reason why a node cannot be removed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -119,7 +119,7 @@ impl ZoneState {
         let to_erase = unconfirmed.iter().map(|(_, replica)| replica.store);
         let stores: BTreeSet<StoreId> = known.stores.iter().copied().chain(to_erase).collect();
         for store in stores {
-            let place = StoreLocation { node: NOBODY, store };
+            let place = StoreLocation { node: NO_NODE, store };
             self.revoked.insert(place);
             changed.insert(Key::Revoked(place));
         }

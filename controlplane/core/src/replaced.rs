@@ -12,7 +12,7 @@
 //! - no chunk is unsettled after a rescue, as other nodes may know of replicas there.
 
 use crate::command::StoreLocation;
-use crate::removal::NOBODY;
+use crate::removal::NO_NODE;
 use crate::state::{Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -25,13 +25,15 @@ pub const ORDERS_KEPT_MAX: usize = 250_000;
 impl ZoneState {
     /// The stores to give up so that at most `kept_max` orders remain for absent stores.
     #[must_use]
-    pub fn stores_to_give_up(&self, kept_max: usize) -> Vec<StoreLocation> {
-        let mut kept: usize = self.orders_away().map(|(_, orders)| orders).sum();
+    pub fn stores_to_abandon(&self, kept_max: usize) -> Vec<StoreLocation> {
+        let mut kept: usize = self.order_counts_of_absent_stores().map(|(_, orders)| orders).sum();
         if kept <= kept_max {
             return Vec::new();
         }
-        let mut useless: Vec<_> =
-            self.orders_away().filter(|(place, _)| self.is_useless(*place)).collect();
+        let mut useless: Vec<_> = self
+            .order_counts_of_absent_stores()
+            .filter(|(place, _)| self.is_obsolete_store(*place))
+            .collect();
         useless.sort_by_key(|(_, orders)| Reverse(*orders));
         let is_one_too_many = |(_, orders): &(StoreLocation, usize)| {
             let is_full = kept > kept_max;
@@ -42,7 +44,7 @@ impl ZoneState {
     }
 
     /// Whether nothing on a store can ever count again, and no node has it.
-    fn is_useless(&self, place: StoreLocation) -> bool {
+    fn is_obsolete_store(&self, place: StoreLocation) -> bool {
         self.node(place.node).is_some()
             && self.nodes().all(|known| !known.stores.contains(&place.store))
             && self.replicas_on_store(place.node, place.store) == 0
@@ -50,15 +52,15 @@ impl ZoneState {
     }
 
     /// Whether it was given up, or its node was removed.
-    pub(crate) fn is_given_up(&self, store: StoreId) -> bool {
-        self.revoked.contains(&StoreLocation { node: NOBODY, store })
+    pub(crate) fn is_store_abandoned(&self, store: StoreId) -> bool {
+        self.revoked.contains(&StoreLocation { node: NO_NODE, store })
     }
 
     /// Gives up those of these stores that are no longer of any use.
-    pub(crate) fn give_up_stores(&mut self, stores: &[StoreLocation], changed: &mut BTreeSet<Key>) {
+    pub(crate) fn abandon_stores(&mut self, stores: &[StoreLocation], changed: &mut BTreeSet<Key>) {
         for place in stores {
-            if self.is_useless(*place) {
-                let given_up = StoreLocation { node: NOBODY, store: place.store };
+            if self.is_obsolete_store(*place) {
+                let given_up = StoreLocation { node: NO_NODE, store: place.store };
                 self.revoked.insert(given_up);
                 changed.insert(Key::Revoked(given_up));
             }

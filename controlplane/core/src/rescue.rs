@@ -14,7 +14,7 @@
 use crate::apply::CommandRefusal;
 use crate::change;
 use crate::command::{StoreLocation, ZoneAction, ZoneCommand};
-use crate::removal::NOBODY;
+use crate::removal::NO_NODE;
 use crate::salvage::AtRisk;
 use crate::state::{AttachmentRecord, Chunk, Key, VolumeRecord, ZoneState};
 use alloc::collections::BTreeSet;
@@ -88,7 +88,7 @@ impl ZoneState {
     /// Number of nodes with a store that was ever stated to be fenced. Stores of removed nodes do not count: those
     /// nodes held nothing, then or since.
     pub(crate) fn fenced_nodes(&self) -> usize {
-        let nodes = self.revoked.iter().map(|place| place.node).filter(|node| *node != NOBODY);
+        let nodes = self.revoked.iter().map(|place| place.node).filter(|node| *node != NO_NODE);
         nodes.collect::<BTreeSet<_>>().len()
     }
 
@@ -154,7 +154,11 @@ impl ZoneState {
     }
 
     /// Adopts configurations that only nodes had. This settles nothing.
-    pub(crate) fn take_over_found(&mut self, found: &[ChunkConfig], changed: &mut BTreeSet<Key>) {
+    pub(crate) fn adopt_found_configs(
+        &mut self,
+        found: &[ChunkConfig],
+        changed: &mut BTreeSet<Key>,
+    ) {
         for config in found {
             if self.may_settle(config) {
                 let readopting = self.readopting(config);
@@ -202,7 +206,7 @@ impl ZoneState {
             (newest, Some(UNKNOWN_CLIENT))
         };
         if generation > volume.generation {
-            self.take_over_generation(volume, generation, client, changed);
+            self.adopt_generation(volume, generation, client, changed);
         }
         let mut config = found.config.clone();
         (config.epoch, config.generation) = (floor, generation);
@@ -220,7 +224,7 @@ impl ZoneState {
 
     /// Moves the volume to a later generation. If nodes knew that generation, it was attached or detached since. Its
     /// client is unknown, so taking it over needs `--force`.
-    fn take_over_generation(
+    fn adopt_generation(
         &mut self,
         volume: VolumeRecord,
         generation: Generation,

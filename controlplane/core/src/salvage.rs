@@ -17,7 +17,7 @@
 use crate::apply::{CommandRefusal, CommandResult};
 use crate::change;
 use crate::command::{ChunkSalvage, NodeRecord, StoreLocation, ZoneAction};
-use crate::removal::NOBODY;
+use crate::removal::NO_NODE;
 use crate::state::{Chunk, Key, ZoneState};
 use alloc::collections::BTreeSet;
 use alloc::string::String;
@@ -139,7 +139,7 @@ impl ZoneState {
         let revoked = self.revoked.iter().find(|place| node.stores.contains(&place.store));
         match revoked.copied() {
             None => Ok(()),
-            Some(StoreLocation { node: NOBODY, store }) => {
+            Some(StoreLocation { node: NO_NODE, store }) => {
                 Err(CommandRefusal::NodeRemoved { node: node.node, store })
             }
             Some(StoreLocation { node, store }) => {
@@ -198,14 +198,14 @@ impl ZoneState {
         if info.suspect {
             return Err(SalvageRefusal::Suspect { node });
         }
-        if self.is_out_of_the_way(replica, fenced) {
+        if self.can_never_serve(replica, fenced) {
             return Err(SalvageRefusal::Gone { node });
         }
         Ok(info.last_in_sync)
     }
 
     /// Whether a replica can never serve again: its store is revoked, is about to be, or is gone.
-    fn is_out_of_the_way(&self, replica: ReplicaId, fenced: &BTreeSet<StoreLocation>) -> bool {
+    fn can_never_serve(&self, replica: ReplicaId, fenced: &BTreeSet<StoreLocation>) -> bool {
         fenced.contains(&StoreLocation::of(replica)) || self.is_store_gone(replica)
     }
 
@@ -222,13 +222,13 @@ impl ZoneState {
         }
         let complete_to = self.complete_to(old, wanted.primary, fenced)?;
         let may_serve = |replica: &&ReplicaId| {
-            !self.is_out_of_the_way(**replica, fenced) && !wanted.confirmed.contains(replica)
+            !self.can_never_serve(**replica, fenced) && !wanted.confirmed.contains(replica)
         };
         if let Some(replica) = old.in_sync.iter().find(may_serve) {
             let (node, store) = (replica.node, replica.store);
             return Err(SalvageRefusal::NotFenced { node, store });
         }
-        let is_left = |replica: &ReplicaId| !self.is_out_of_the_way(*replica, fenced);
+        let is_left = |replica: &ReplicaId| !self.can_never_serve(*replica, fenced);
         // Learners were filled from data that is now lost. A formerly in-sync replica keeps its data, like any stale
         // replica; it returns empty, as a new incarnation.
         let forgotten = old.learners.clone();

@@ -140,7 +140,7 @@ impl Sharing {
             peers,
             group: vec![usize::MAX; count],
             size: Vec::new(),
-            usual: usual_group(count, peers_max),
+            usual: default_group_size(count, peers_max),
         };
         for node in 0..count {
             sharing.gather(node, state);
@@ -294,7 +294,7 @@ impl Sharing {
 }
 
 /// The group size that divides the zone evenly, with room to grow; the whole zone if it fits in one group.
-fn usual_group(nodes: usize, peers_max: usize) -> usize {
+fn default_group_size(nodes: usize, peers_max: usize) -> usize {
     if nodes <= peers_max.saturating_add(1) {
         return peers_max.saturating_add(1);
     }

@@ -38,7 +38,7 @@ impl SnapshotDraft {
     /// Writes the next batch of entries. True once all numerous entries are written.
     pub fn write_more(&mut self, state: &ZoneState, count: usize) -> bool {
         let (last, mut written) = (self.last.clone(), 0);
-        for key in state.many_keys_after(last.as_ref()).take(count) {
+        for key in state.bulk_keys_after(last.as_ref()).take(count) {
             put_entry(&mut self.many, state, &key);
             self.last = Some(key);
             written += 1;
@@ -49,7 +49,7 @@ impl SnapshotDraft {
     /// Records changed entries. Must be called for every change of the state.
     pub fn on_changed(&mut self, changed: &BTreeSet<Key>) {
         let Some(last) = &self.last else { return };
-        let is_written = |key: &&Key| key.is_of_many() && *key <= last;
+        let is_written = |key: &&Key| key.is_bulk_kind() && *key <= last;
         self.changed.extend(changed.iter().filter(is_written).cloned());
     }
 

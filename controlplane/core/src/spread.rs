@@ -20,7 +20,7 @@
 
 use crate::command::{ChangeKind, ChunkChange, RemovalEvidence};
 use crate::elect::{Elections, Primaries};
-use crate::observe::{Observations, PROPOSAL_PATIENCE};
+use crate::observe::{Observations, PROPOSAL_TIMEOUT};
 use crate::plan::owns;
 use crate::state::ZoneState;
 use crate::verdict::{Verdict, Verdicts};
@@ -36,11 +36,11 @@ use core::time::Duration;
 /// How long a node must have been healthy before it gives or takes primaries.
 pub const REST: Duration = Duration::from_secs(60);
 /// The longest cooldown of a node that keeps relapsing. After this long without a relapse, its cooldown is reset.
-pub const REST_MAX: Duration = Duration::from_secs(60 * 60);
+pub const COOLDOWN_MAX: Duration = Duration::from_secs(60 * 60);
 /// Primaries that are handed over in one turn. There is one turn a second.
 pub const AT_ONCE: u32 = 16;
 /// Turns to skip after one that made clients wait, or after a fruitless scan of all chunks.
-const TURNS_OF_PEACE: usize = 30;
+const BACKOFF_TURNS: usize = 30;
 /// Chunks that are looked at in one turn: one millisecond's work.
 const LOOKS: usize = 1_024;
 
@@ -70,11 +70,11 @@ impl NodeRest {
     }
 
     /// Records that the node is unhealthy now.
-    fn note_unwell(&mut self, now: Time) {
+    fn note_unhealthy(&mut self, now: Time) {
         if now >= self.until {
-            let is_relapse = now.since(self.until) < REST_MAX;
+            let is_relapse = now.since(self.until) < COOLDOWN_MAX;
             let twice = if is_relapse { self.length * 2 } else { Duration::ZERO };
-            self.length = twice.clamp(REST, REST_MAX);
+            self.length = twice.clamp(REST, COOLDOWN_MAX);
         }
         self.until = now + self.length.max(REST);
     }
@@ -155,7 +155,7 @@ impl PrimaryBalancer {
     ) -> Elections {
         let leads = self.partners(now, state, seen, verdicts);
         let mut elections = self.elect(now, state, seen, &leads);
-        let is_free = self.asked.is_empty() && is_calm(state, seen, search);
+        let is_free = self.asked.is_empty() && has_no_urgent_work(state, seen, search);
         if !is_free || !self.is_due(now, &leads) {
             return elections;
         }
@@ -179,7 +179,7 @@ impl PrimaryBalancer {
             self.asked.insert(chunk, HandOver { epoch, to: *to, since: now });
         }
         self.walk = walk.after_turn(!chosen.is_empty());
-        let turns = if disturbs || self.walk.is_none() { TURNS_OF_PEACE } else { 1 };
+        let turns = if disturbs || self.walk.is_none() { BACKOFF_TURNS } else { 1 };
         self.pace.take(now, AT_ONCE as usize * turns);
         elections
     }
@@ -201,7 +201,7 @@ impl PrimaryBalancer {
         for node in state.nodes().map(|record| record.node) {
             let rest = self.rests.entry(node).or_insert_with(|| NodeRest::new(now));
             if !is_well(now, node, state, seen, verdicts) {
-                rest.note_unwell(now);
+                rest.note_unhealthy(now);
             } else if state.filling().contains_key(&node) {
                 rest.note_filling(now);
             }
@@ -225,12 +225,12 @@ impl PrimaryBalancer {
         self.asked.retain(|chunk, asked| {
             let is_as_before = |config: &&ChunkConfig| {
                 config.epoch == asked.epoch
-                    && now.since(asked.since) < PROPOSAL_PATIENCE
+                    && now.since(asked.since) < PROPOSAL_TIMEOUT
                     && leads.contains_key(&asked.to.node)
                     && is_sound(config, seen)
             };
             let Some(config) = state.config(*chunk).filter(is_as_before) else { return false };
-            if seen.has_agreed(config) && !seen.is_proposed(*chunk, config.epoch) {
+            if seen.has_agreed_to_follow(config) && !seen.is_proposed(*chunk, config.epoch) {
                 let evidence = RemovalEvidence::Agreed { by: config.primary };
                 let kind = ChangeKind::Elect { primary: asked.to, evidence };
                 elections.changes.push(ChunkChange { chunk: *chunk, epoch: config.epoch, kind });
@@ -243,7 +243,8 @@ impl PrimaryBalancer {
     /// Whether the imbalance is too large and the next turn is due. The threshold to stop is lower than the one to
     /// start (hysteresis); otherwise every new difference of one chunk would cause another hand-over.
     fn is_due(&mut self, now: Time, leads: &PrimaryCounts) -> bool {
-        let enough = if self.walk.is_some() { good_enough(leads) } else { left_alone(leads) };
+        let enough =
+            if self.walk.is_some() { stop_threshold(leads) } else { start_threshold(leads) };
         if difference(leads) <= enough {
             self.walk = None;
             return false;
@@ -253,10 +254,10 @@ impl PrimaryBalancer {
 }
 
 /// Whether there is nothing more urgent to do.
-fn is_calm(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
+fn has_no_urgent_work(state: &ZoneState, seen: &Observations, search: SearchBudget) -> bool {
     search.is_full()
-        && state.configs_short().next().is_none()
-        && state.configs_in_motion().next().is_none()
+        && state.degraded_configs().next().is_none()
+        && state.configs_with_surplus().next().is_none()
         && state.unsettled().next().is_none()
         && seen.primaries_in_doubt(..).next().is_none()
 }
@@ -296,12 +297,12 @@ fn share(leads: &PrimaryCounts) -> u32 {
 }
 
 /// The largest difference that starts no rebalancing: a quarter of the mean, or what one small volume causes.
-fn left_alone(leads: &PrimaryCounts) -> u32 {
+fn start_threshold(leads: &PrimaryCounts) -> u32 {
     (share(leads) / 4).max(3)
 }
 
 /// The difference that is good enough once hand-overs have begun.
-fn good_enough(leads: &PrimaryCounts) -> u32 {
+fn stop_threshold(leads: &PrimaryCounts) -> u32 {
     (share(leads) / 10).max(2)
 }
 
@@ -325,7 +326,7 @@ fn successor(config: &ChunkConfig, leads: &PrimaryCounts) -> Option<(ReplicaId, 
 /// most, to avoid needless hand-overs.
 fn choose(mut due: Vec<&ChunkConfig>, mut leads: PrimaryCounts) -> Vec<(&ChunkConfig, ReplicaId)> {
     let mut chosen = Vec::new();
-    while chosen.len() < AT_ONCE as usize && difference(&leads) > good_enough(&leads) {
+    while chosen.len() < AT_ONCE as usize && difference(&leads) > stop_threshold(&leads) {
         let least = least_gain(&leads);
         let gain = |(at, config): (usize, &&ChunkConfig)| {
             let (to, gain) = successor(config, &leads)?;
@@ -348,7 +349,7 @@ mod tests {
     use crate::command::{Placement, StoreLocation, ZoneAction};
     use crate::index::counted::looks;
     use crate::tests::{FILLED, Zone, beat_of, chunk, record};
-    use crate::verdict::judge_all;
+    use crate::verdict::evaluate_nodes;
     use ashlar_types::message::cluster::{
         Change, PathState, Proposal, ReplicaReport, ReplicaState,
     };
@@ -409,7 +410,7 @@ mod tests {
 
         fn plan(&mut self) -> Elections {
             let Zone { now, state, seen, search, .. } = &self.zone;
-            let verdicts = judge_all(*now, state, seen);
+            let verdicts = evaluate_nodes(*now, state, seen);
             self.spreading.hand_over(*now, state, seen, &verdicts, *search)
         }
 
@@ -499,7 +500,7 @@ mod tests {
         assert!(first.len() == 6 && first.iter().all(|chunk| chunk.volume == quiet), "{first:?}");
         assert_eq!(play.turn(), [], "it looks whether there are more of them");
         assert_eq!(play.turn().len(), AT_ONCE as usize);
-        for _ in 1..TURNS_OF_PEACE {
+        for _ in 1..BACKOFF_TURNS {
             assert_eq!(play.turn(), []);
         }
         assert_eq!((play.turn().len(), play.difference()), (8, 2));
@@ -607,10 +608,10 @@ mod tests {
         }
         let mut node = NodeRest::new(Time::ZERO);
         for _ in 0..20 {
-            node.note_unwell(node.until);
+            node.note_unhealthy(node.until);
         }
-        assert_eq!(node.length, REST_MAX);
-        node.note_unwell(node.until + REST_MAX);
+        assert_eq!(node.length, COOLDOWN_MAX);
+        node.note_unhealthy(node.until + COOLDOWN_MAX);
         assert_eq!(node.length, REST, "it was well for long");
     }
 

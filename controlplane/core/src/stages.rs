@@ -5,7 +5,7 @@
 //! full scan is needed. The rest depends on the leader's observations: whether the primary can copy, and whether there
 //! is space.
 
-use crate::moves::{has_spare, no_home, not_homes};
+use crate::moves::{excluded_targets, has_spare, no_target_message};
 use crate::observe::Observations;
 use crate::place::ZoneSpace;
 use crate::state::ZoneState;
@@ -33,7 +33,7 @@ pub(crate) enum MoveStage {
 }
 
 /// The move stage of a node's replica of a chunk, from the configuration alone.
-fn by_config(config: &ChunkConfig, node: NodeId) -> MoveStage {
+fn stage_from_config(config: &ChunkConfig, node: NodeId) -> MoveStage {
     let is_stale = config.stale.iter().any(|(replica, _)| replica.node == node);
     let is_filled_elsewhere = config.learners.iter().any(|replica| replica.node != node);
     if has_spare(config) || is_filled_elsewhere || (is_stale && config.is_whole()) {
@@ -47,7 +47,7 @@ fn by_config(config: &ChunkConfig, node: NodeId) -> MoveStage {
 }
 
 /// Why a primary can copy nothing now; none: it can.
-pub(crate) fn no_source(primary: NodeId, verdicts: &Verdicts) -> Option<&str> {
+pub(crate) fn copy_blocked_reason(primary: NodeId, verdicts: &Verdicts) -> Option<&str> {
     match verdicts.get(&primary) {
         Some(verdict) if verdict.is_usable() => None,
         Some(verdict) => Some(verdict.cause()),
@@ -64,15 +64,16 @@ pub(crate) fn stage(
     verdicts: &Verdicts,
     space: &ZoneSpace<'_>,
 ) -> MoveStage {
-    let stage = by_config(config, node);
+    let stage = stage_from_config(config, node);
     if stage != MoveStage::Due {
         return stage;
     }
-    if no_source(config.primary.node, verdicts).is_some() {
+    if copy_blocked_reason(config.primary.node, verdicts).is_some() {
         return MoveStage::NoSource;
     }
     let bytes = state.bytes_of(config.chunk);
-    let fits = space.fits(bytes, &not_homes(config, state, seen)) && !is_kept(bytes, state, space);
+    let fits =
+        space.fits(bytes, &excluded_targets(config, state, seen)) && !is_kept(bytes, state, space);
     if fits { MoveStage::Due } else { MoveStage::NoRoom }
 }
 
@@ -101,13 +102,18 @@ pub(crate) fn cause(
         }
         MoveStage::NoSource => {
             let primary = config.primary.node;
-            let cause = no_source(primary, verdicts).unwrap_or_default();
+            let cause = copy_blocked_reason(primary, verdicts).unwrap_or_default();
             Some(format!("its primary on {primary} cannot copy it now: {cause}"))
         }
         MoveStage::NoRoom => {
-            let (bytes, not) = (state.bytes_of(config.chunk), not_homes(config, state, seen));
+            let (bytes, not) =
+                (state.bytes_of(config.chunk), excluded_targets(config, state, seen));
             let kept = || "the room that is left is kept for missing replicas".into();
-            Some(if space.fits(bytes, &not) { kept() } else { no_home(bytes, &not, space) })
+            Some(if space.fits(bytes, &not) {
+                kept()
+            } else {
+                no_target_message(bytes, &not, space)
+            })
         }
     }
 }
@@ -147,7 +153,7 @@ impl Stages {
     pub(crate) fn add(&mut self, config: &ChunkConfig) {
         for node in config.replicas().map(|replica| replica.node) {
             let counts = self.0.entry((node, config.primary.node)).or_default();
-            *counts.of(by_config(config, node)) += 1;
+            *counts.of(stage_from_config(config, node)) += 1;
         }
     }
 
@@ -158,7 +164,7 @@ impl Stages {
             let Some(counts) = self.0.get_mut(&pair) else {
                 unreachable!("the replica on {node} was counted")
             };
-            let count = counts.of(by_config(config, node));
+            let count = counts.of(stage_from_config(config, node));
             *count = count.saturating_sub(1);
             if *counts == StageCounts::default() {
                 self.0.remove(&pair);

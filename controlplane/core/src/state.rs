@@ -34,7 +34,7 @@ pub const VALUE_VERSION: u8 = 6;
 const RESCUE_VERSION: u8 = 5;
 /// The version of all other entries, so that a zone that was never rescued and has no limit can be downgraded to the
 /// previous release.
-const USUAL_VERSION: u8 = 4;
+const BASELINE_VERSION: u8 = 4;
 /// Version of the list of entries in a snapshot.
 pub const SNAPSHOT_VERSION: u16 = 1;
 /// Most volumes of a zone.
@@ -52,7 +52,7 @@ pub const TOKENS_MAX: usize = 100_000;
 pub const TOKEN_LIFE_MILLIS: u64 = 24 * 60 * 60 * 1_000;
 
 /// Whether these numbers of volumes and chunks are within a zone's limits.
-pub(crate) const fn may_have(volumes: usize, chunks: usize) -> bool {
+pub(crate) const fn is_within_zone_limits(volumes: usize, chunks: usize) -> bool {
     volumes <= VOLUMES_MAX && chunks <= CHUNKS_PER_ZONE_MAX
 }
 
@@ -60,7 +60,7 @@ impl ZoneState {
     /// Whether adding these numbers of volumes and chunks stays within the limits.
     #[must_use]
     pub fn may_add(&self, volumes: usize, chunks: usize) -> bool {
-        may_have(self.volumes.len() + volumes, self.chunks.len() + chunks)
+        is_within_zone_limits(self.volumes.len() + volumes, self.chunks.len() + chunks)
     }
 }
 
@@ -336,7 +336,7 @@ impl ZoneState {
     }
 
     /// Whether the node should hold a replica whose store is gone and has not been stated to be fenced.
-    pub(crate) fn lacks_a_store_unfenced(&self, node: NodeId) -> bool {
+    pub(crate) fn has_unfenced_missing_store(&self, node: NodeId) -> bool {
         let mut stores = self.stores_in_use(node);
         stores.any(|store| self.is_gone(node, store) && !self.is_revoked(node, store))
     }
@@ -399,7 +399,7 @@ impl ZoneState {
 
     /// How many chunks all volumes have.
     #[must_use]
-    pub fn all_chunks(&self) -> usize {
+    pub fn total_chunk_count(&self) -> usize {
         self.chunks.len()
     }
 
@@ -424,14 +424,14 @@ impl ZoneState {
 
     /// Appends an entry's value. Returns false, and appends nothing, if the entry does not exist.
     pub(crate) fn put_value(&self, key: &Key, out: &mut Vec<u8>) -> bool {
-        fn of_version(version: u8, value: Option<&impl Wire>, out: &mut Vec<u8>) -> bool {
+        fn put_versioned(version: u8, value: Option<&impl Wire>, out: &mut Vec<u8>) -> bool {
             let Some(value) = value else { return false };
             out.push(version);
             value.put(out);
             true
         }
         fn usual(value: Option<&impl Wire>, out: &mut Vec<u8>) -> bool {
-            of_version(USUAL_VERSION, value, out)
+            put_versioned(BASELINE_VERSION, value, out)
         }
         match key {
             Key::Clock => usual(Some(&(self.zone, self.clock_millis)), out),
@@ -457,19 +457,19 @@ impl ZoneState {
                 usual(self.error_after.get(id).map(|millis| (*id, *millis)).as_ref(), out)
             }
             Key::Growth(id) => usual(self.growing.get(id), out),
-            Key::Rescue => of_version(RESCUE_VERSION, self.rescued.as_ref(), out),
-            Key::Limit => of_version(VALUE_VERSION, self.limit.as_ref(), out),
+            Key::Rescue => put_versioned(RESCUE_VERSION, self.rescued.as_ref(), out),
+            Key::Limit => put_versioned(VALUE_VERSION, self.limit.as_ref(), out),
         }
     }
 
-    /// The first keys, in order; their entries need not exist. [`Self::many_keys_after`] follows.
+    /// The first keys, in order; their entries need not exist. [`Self::bulk_keys_after`] follows.
     pub(crate) fn first_keys(&self) -> impl Iterator<Item = Key> {
         core::iter::once(Key::Clock).chain(self.volumes.keys().map(|id| Key::Volume(*id)))
     }
 
     /// Keys of the numerous entries after `last`, or all of them, in order: chunks, nodes, tokens, erasures.
     /// [`Self::last_keys`] follows.
-    pub(crate) fn many_keys_after(&self, last: Option<&Key>) -> impl Iterator<Item = Key> {
+    pub(crate) fn bulk_keys_after(&self, last: Option<&Key>) -> impl Iterator<Item = Key> {
         // Where each kind resumes; none if it is finished.
         let chunks = match last {
             None => Some(Bound::Unbounded),
@@ -521,7 +521,7 @@ impl ZoneState {
 
     /// All entries: key and value, in order of key.
     pub fn entries(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
-        let keys = self.first_keys().chain(self.many_keys_after(None)).chain(self.last_keys());
+        let keys = self.first_keys().chain(self.bulk_keys_after(None)).chain(self.last_keys());
         keys.filter_map(|key| self.value(&key).map(|value| (key.encode(), value)))
     }
 

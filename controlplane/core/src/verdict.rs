@@ -113,7 +113,7 @@ pub type Verdicts = BTreeMap<NodeId, Verdict>;
 
 /// Judges every node.
 #[must_use]
-pub fn judge_all(now: Time, state: &ZoneState, seen: &Observations) -> Verdicts {
+pub fn evaluate_nodes(now: Time, state: &ZoneState, seen: &Observations) -> Verdicts {
     let ballot = Ballot::new(now, state, seen);
     state.nodes().map(|record| (record.node, judge(now, record.node, &ballot, seen))).collect()
 }
@@ -169,7 +169,11 @@ const REPLICATION_CUT_MILLIS: u32 = 3_000;
 
 /// Nodes that most of their reporting peers cannot reach over the replication network.
 #[must_use]
-pub fn without_replication(now: Time, state: &ZoneState, seen: &Observations) -> BTreeSet<NodeId> {
+pub fn nodes_without_replication_network(
+    now: Time,
+    state: &ZoneState,
+    seen: &Observations,
+) -> BTreeSet<NodeId> {
     let mut votes: BTreeMap<NodeId, (u32, u32)> = BTreeMap::new();
     for voter in state.nodes().map(|record| record.node).filter(|node| has_vote(now, *node, seen)) {
         for evidence in seen.node(voter).into_iter().flat_map(|view| &view.evidence) {

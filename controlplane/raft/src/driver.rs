@@ -112,7 +112,7 @@ pub struct RaftOutbox {
 /// Proof that this member was the leader when the round began, and so knows everything committed by then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// As returned by [`Driver::confirm_lead`].
+    /// As returned by [`Driver::confirm_leadership`].
     pub round: u64,
     /// The index that has to be applied before the state is read.
     pub index: u64,
@@ -252,11 +252,11 @@ impl Driver {
         self.node.tick();
         self.reset_election_timeout();
         self.retry_snapshots();
-        self.promote_filled();
+        self.promote_caught_up_learner();
     }
 
     /// A tick for a stalled member: it votes, but neither leads nor campaigns.
-    pub fn tick_without_standing(&mut self) {
+    pub fn tick_without_campaigning(&mut self) {
         if self.is_leader() {
             self.resign();
         }
@@ -362,7 +362,7 @@ impl Driver {
     /// Starts a round to confirm this member's leadership. Returns the round number, which appears in
     /// [`RaftOutbox::confirmed`] once a quorum has confirmed. Heartbeats repeat the request. Only for a leader that has
     /// committed an entry in its term; otherwise, or if it loses leadership, the round is dropped.
-    pub fn confirm_lead(&mut self) -> u64 {
+    pub fn confirm_leadership(&mut self) -> u64 {
         self.round += 1;
         self.node.read_index(self.round.to_be_bytes().into());
         self.round
@@ -381,7 +381,7 @@ impl Driver {
     }
 
     /// Sets the newest proposal format version that this member can read, advertised in every message.
-    pub const fn set_reads(&mut self, version: u32) {
+    pub const fn set_readable_version(&mut self, version: u32) {
         self.reads = version;
     }
 
@@ -456,7 +456,7 @@ impl Driver {
 
     /// Promotes a learner that has caught up to voter: it has everything that is committed, and was
     /// heard from lately. One at a time.
-    fn promote_filled(&mut self) {
+    fn promote_caught_up_learner(&mut self) {
         if !self.is_leader() || self.node.raft.has_pending_conf() {
             return;
         }

@@ -266,7 +266,7 @@ impl From<Bytes> for EncodedMessage {
 }
 
 /// Appends the header of a second `snapshot` field that holds only `data`. A protobuf decoder merges it with the first.
-fn announce_state(len: usize, head: &mut Vec<u8>) {
+fn put_snapshot_data_header(len: usize, head: &mut Vec<u8>) {
     let (snapshot, data) = (10, 4);
     let field = key_len(data) + encoded_len_varint(len as u64) + len;
     for (tag, len) in [(snapshot, field), (data, len)] {
@@ -299,7 +299,7 @@ pub(crate) fn encode(mut message: eraft::Message, note: SenderStatus) -> Encoded
         reads: note.reads,
     };
     let mut head = wire.encode_to_vec();
-    state.iter().for_each(|state| announce_state(state.len(), &mut head));
+    state.iter().for_each(|state| put_snapshot_data_header(state.len(), &mut head));
     EncodedMessage([head.into(), state.unwrap_or_default()])
 }
 

@@ -63,7 +63,7 @@ impl PersistentState {
     ///
     /// # Errors
     /// The storage failed. It holds either the old log or the new one.
-    pub fn begin_alone(&mut self, id: u64, state: Vec<u8>) -> Result<u64, StorageError> {
-        self.storage.begin_alone(id, state.into())
+    pub fn force_new_cluster(&mut self, id: u64, state: Vec<u8>) -> Result<u64, StorageError> {
+        self.storage.force_new_cluster(id, state.into())
     }
 }

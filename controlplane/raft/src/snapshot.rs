@@ -50,15 +50,15 @@ impl SnapshotFiles {
     /// The newest snapshot, if its file has at most `max` bytes.
     pub(crate) fn newest_up_to(&self, max: u64) -> Result<Option<WireSnapshot>, StorageError> {
         for _ in 1..LOOKS {
-            match self.look_for_newest(max) {
+            match self.find_newest(max) {
                 Err(StorageError::Disk(DiskError::NotFound { .. })) => {}
                 other => return other,
             }
         }
-        self.look_for_newest(max)
+        self.find_newest(max)
     }
 
-    fn look_for_newest(&self, max: u64) -> Result<Option<WireSnapshot>, StorageError> {
+    fn find_newest(&self, max: u64) -> Result<Option<WireSnapshot>, StorageError> {
         let names = self.disk.list()?;
         let newest = names.iter().filter(|name| name.starts_with(PREFIX)).max();
         let Some(name) = newest else { return Ok(None) };
@@ -67,7 +67,7 @@ impl SnapshotFiles {
     }
 
     /// Makes the existing file names durable. Nothing may depend on a snapshot before that.
-    pub(crate) fn sync_names(&self) -> Result<(), StorageError> {
+    pub(crate) fn sync_directory(&self) -> Result<(), StorageError> {
         Ok(self.disk.sync_dir()?)
     }
 
@@ -80,15 +80,19 @@ impl SnapshotFiles {
 
     /// Writes a leader's snapshot; on return it is durable and older ones are gone.
     pub(crate) fn write(&self, snapshot: &WireSnapshot) -> Result<(), StorageError> {
-        self.write_by(UNFINISHED, snapshot)
+        self.write_via_temp_file(UNFINISHED, snapshot)
     }
 
     /// Like `write`, for a snapshot of this member's own state.
     pub(crate) fn write_own(&self, snapshot: &WireSnapshot) -> Result<(), StorageError> {
-        self.write_by(UNFINISHED_OWN, snapshot)
+        self.write_via_temp_file(UNFINISHED_OWN, snapshot)
     }
 
-    fn write_by(&self, unfinished: &str, snapshot: &WireSnapshot) -> Result<(), StorageError> {
+    fn write_via_temp_file(
+        &self,
+        unfinished: &str,
+        snapshot: &WireSnapshot,
+    ) -> Result<(), StorageError> {
         let body = snapshot.encode_to_vec();
         let (crc, len) = (crc32c::crc32c(&body).to_le_bytes(), (body.len() as u64).to_le_bytes());
         let head = [&MAGIC[..], &crc, &len].concat();

@@ -248,7 +248,7 @@ impl RaftStorage {
             let known = self.term_in_log(newest.index)?;
             if newest.index > self.remembered.base.0 && known != Some(newest.term) {
                 // A killed process may have left the snapshot's file name unsynced.
-                self.files.sync_names()?;
+                self.files.sync_directory()?;
                 self.start_after(&newest);
             }
         }
@@ -442,8 +442,8 @@ impl RaftStorage {
         self.remembered.commit
     }
 
-    /// See [`crate::PersistentState::begin_alone`].
-    pub(crate) fn begin_alone(&mut self, id: u64, data: Bytes) -> Result<u64, StorageError> {
+    /// See [`crate::PersistentState::force_new_cluster`].
+    pub(crate) fn force_new_cluster(&mut self, id: u64, data: Bytes) -> Result<u64, StorageError> {
         let (index, term) = (self.last() + SKIPPED, self.remembered.term + SKIPPED);
         self.install(&WireSnapshot { index, term, voters: vec![id], learners: Vec::new(), data })?;
         Ok(index)
@@ -458,12 +458,12 @@ impl RaftStorage {
         }
         let StoredState { voters, learners, .. } = self.remembered.clone();
         let snapshot = WireSnapshot { index, term, voters, learners, data: Bytes::new() };
-        let keep_from = keep_from.max(self.light_from(index));
+        let keep_from = keep_from.max(self.first_index_within_budget(index));
         Some(Compaction { files: self.files.clone(), snapshot, keep_from })
     }
 
     /// The index, at most `index` + 1, from which the entries total at most [`KEPT_BYTES_MAX`].
-    fn light_from(&self, index: u64) -> u64 {
+    fn first_index_within_budget(&self, index: u64) -> u64 {
         let mut bytes = self.entry_bytes;
         let is_too_much = |entry: &&Entry| {
             let too_much = bytes > KEPT_BYTES_MAX && entry.index <= index;

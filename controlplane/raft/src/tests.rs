@@ -248,7 +248,8 @@ impl Group {
 
     /// Starts a leadership confirmation and returns its round.
     fn ask_lead(&mut self, id: u64) -> u64 {
-        let round = self.members.get_mut(&id).unwrap().driver.as_mut().unwrap().confirm_lead();
+        let round =
+            self.members.get_mut(&id).unwrap().driver.as_mut().unwrap().confirm_leadership();
         self.collect(id);
         round
     }
@@ -447,7 +448,7 @@ fn members_say_up_to_which_version_they_read() {
     let other = 1 + leader % 3;
     let all_read = |group: &Group| group.members[&leader].driver.as_ref().unwrap().all_read(13);
     let say = |group: &mut Group, id: u64, version| {
-        group.members.get_mut(&id).unwrap().driver.as_mut().unwrap().set_reads(version);
+        group.members.get_mut(&id).unwrap().driver.as_mut().unwrap().set_readable_version(version);
     };
     (1..=3).filter(|id| *id != other).for_each(|id| say(&mut group, id, 14));
     group.commit();

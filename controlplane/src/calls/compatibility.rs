@@ -15,7 +15,7 @@ use tonic::{Code, Status};
 
 /// Timeout for probing a member, as a share of the caller's remaining time; the rest is for the removal itself. A slow
 /// disk alone can stall a member for a second or two. All members are probed concurrently.
-fn member_within(left: Duration) -> Duration {
+fn member_probe_timeout(left: Duration) -> Duration {
     left / 2
 }
 
@@ -32,7 +32,7 @@ impl LocalCalls {
             let checked = self.member.call(Request::RemoveNode(dry_run), left()).await?;
             // Otherwise it was already executed under the same client token.
             if matches!(&checked, Reply::RemoveNode(reply) if reply.dry_run) {
-                self.check_all_know_removal(until).await?;
+                self.check_all_support_removal(until).await?;
             } else {
                 return Ok(checked);
             }
@@ -40,12 +40,12 @@ impl LocalCalls {
         self.member.call(request.clone(), left()).await
     }
 
-    async fn check_all_know_removal(&self, until: Instant) -> Result<(), ApiError> {
+    async fn check_all_support_removal(&self, until: Instant) -> Result<(), ApiError> {
         let leader = self.member.leadership().borrow().leader;
         let mut others = self.member.members().addresses.clone();
         others.retain(|id, _| Some(*id) != leader);
         let asked = others.into_iter().map(|(member, address)| async move {
-            (member, self.knows_removal(&address, until).await)
+            (member, self.probe_removal_support(&address, until).await)
         });
         let answers = join_all(asked).await;
         let obstacles: Vec<String> =
@@ -62,17 +62,17 @@ impl LocalCalls {
 
     /// Probes a member by asking it to remove an impossible node, which it rejects if it supports the call. A
     /// restarting member accepts no connections yet, so the probe is retried until its timeout.
-    async fn knows_removal(&self, address: &str, until: Instant) -> Result<(), Status> {
+    async fn probe_removal_support(&self, address: &str, until: Instant) -> Result<(), Status> {
         let silence = || Status::deadline_exceeded("no answer in time");
         let channel = self.way_to(address).ok_or_else(silence)?;
         let began = Instant::now();
-        let until = began + member_within(until.saturating_duration_since(began));
+        let until = began + member_probe_timeout(until.saturating_duration_since(began));
         loop {
             let left = until.saturating_duration_since(Instant::now());
             let nobody = v1::RemoveNodeRequest { node: 0, dry_run: true, ..Default::default() };
             let asked = send(channel.clone(), Request::RemoveNode(nobody), left, Hop::Leader);
             let answer = timeout(left, asked).await.unwrap_or_else(|_| Err(silence())).map(drop);
-            let is_silent = answer.as_ref().is_err_and(tells_nothing);
+            let is_silent = answer.as_ref().is_err_and(is_probe_unanswered);
             if !is_silent || Instant::now() + LEADER_POLL >= until {
                 return answer;
             }
@@ -82,7 +82,7 @@ impl LocalCalls {
 }
 
 /// Whether the probe got no answer. A member without support for the call does answer.
-fn tells_nothing(status: &Status) -> bool {
+fn is_probe_unanswered(status: &Status) -> bool {
     status.code() != Code::Unimplemented && ApiError::from_status(status).is_none()
 }
 
@@ -92,7 +92,7 @@ fn obstacle(member: u64, answer: &Result<(), Status>) -> Option<String> {
         Err(status) if status.code() == Code::Unimplemented => {
             Some(format!("member {member} does not support it: upgrade it first"))
         }
-        Err(status) if tells_nothing(status) => Some(format!(
+        Err(status) if is_probe_unanswered(status) => Some(format!(
             "member {member} does not answer: start it, or remove it (`ashlar controlplane remove \
              {member}`)"
         )),
@@ -111,15 +111,16 @@ mod tests {
     #[test]
     fn a_member_that_stands_still_for_a_moment_is_waited_for() {
         // The time left to a command that calls the first of three members.
-        assert!(member_within(Duration::from_millis(4_850)) > Duration::from_secs(2));
+        assert!(member_probe_timeout(Duration::from_millis(4_850)) > Duration::from_secs(2));
     }
 
     #[tokio::test]
     async fn a_member_that_takes_no_connections_may_be_starting_and_is_asked_again() {
         let calls = LocalCalls::new(lone_member(), Arc::new(TcpConnector));
         let asked = Instant::now();
-        let answer = calls.knows_removal("127.0.0.1:1", asked + Duration::from_secs(1)).await;
-        assert!(tells_nothing(&answer.unwrap_err()));
+        let answer =
+            calls.probe_removal_support("127.0.0.1:1", asked + Duration::from_secs(1)).await;
+        assert!(is_probe_unanswered(&answer.unwrap_err()));
         assert!(asked.elapsed() >= Duration::from_millis(300), "{:?}", asked.elapsed());
     }
 

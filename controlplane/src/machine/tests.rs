@@ -107,7 +107,7 @@ fn relayed_reports() -> ControlUp {
 async fn however_much_nodes_say_calls_have_their_turn() {
     for says in [reports, relayed_reports] {
         let (calls, events) = mpsc::channel(INPUTS_MAX);
-        let (nodes, of_nodes) = mpsc::channel(OF_NODES_MAX);
+        let (nodes, of_nodes) = mpsc::channel(NODE_MESSAGES_MAX);
         let mut inbox = Inbox { events, of_nodes };
         for number in 0..4 {
             let said = MemberInput::NodeSaid { session: SessionKey(number), message: says() };

@@ -135,7 +135,7 @@ impl Member {
 
     /// The attachment is committed. The operator's statement that the previous client is fenced is
     /// committed next.
-    pub(super) fn commit_statement(
+    pub(super) fn commit_fence_declaration(
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),

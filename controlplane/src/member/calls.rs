@@ -83,10 +83,10 @@ impl Member {
     ) {
         // The call expired in the queue: its caller has given up, and would not expect a change.
         if deadline <= now.time {
-            return refuse(call, api_error::too_late(), out);
+            return refuse(call, api_error::deadline_passed_before_start(), out);
         }
         if request.may_be_stale() {
-            return self.carry_out_call(now, (call, deadline), &request, out);
+            return self.execute_call(now, (call, deadline), &request, out);
         }
         if !self.is_serving() {
             return refuse(call, self.not_leader(), out);
@@ -110,7 +110,7 @@ impl Member {
     }
 
     /// Executes a call that may be answered from the current state.
-    pub(super) fn carry_out_call(
+    pub(super) fn execute_call(
         &mut self,
         now: Now,
         (call, deadline): (CallId, Time),
@@ -226,7 +226,13 @@ impl Member {
                     }
                     (Ok(answer), AfterCommit::FenceStatement(by)) => {
                         let volume = volume_of(answer);
-                        return self.commit_statement(now, (call, deadline), &volume, by, out);
+                        return self.commit_fence_declaration(
+                            now,
+                            (call, deadline),
+                            &volume,
+                            by,
+                            out,
+                        );
                     }
                 };
                 match result {

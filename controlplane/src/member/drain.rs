@@ -71,7 +71,7 @@ impl Member {
         {
             return Err(api_error::throttled("the drain of another node is being decided"));
         }
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = || lead.space(&self.state, &verdicts, self.options.peers_per_node_max);
         drain::check(node, &self.state, space()).map_err(|refusal| {
             let chunk = match &refusal {
@@ -83,12 +83,13 @@ impl Member {
                 }
             };
             let giving_back = space().giving_back();
-            let has_homes_soon = || drain::check(node, &self.state, space().given_back()).is_ok();
+            let has_homes_soon =
+                || drain::check(node, &self.state, space().after_reclaim()).is_ok();
             if !giving_back.is_empty() && has_homes_soon() {
-                return api_error::room_returning(&giving_back);
+                return api_error::space_being_reclaimed(&giving_back);
             }
             // Nodes may have space shortly, unless they already hold a replica of the chunk.
-            let mut settling = self.settling_homes(now, lead, &verdicts);
+            let mut settling = self.soon_eligible_nodes(now, lead, &verdicts);
             let config = self.state.config(*chunk);
             let has_replica =
                 |home: NodeId| config.is_some_and(|c| c.replicas().any(|r| r.node == home));
@@ -96,7 +97,7 @@ impl Member {
             if settling.is_empty() {
                 errors::not_drained(&refusal)
             } else {
-                api_error::homes_settling(&settling)
+                api_error::nodes_not_yet_eligible(&settling)
             }
         })
     }

@@ -17,7 +17,7 @@ const CONFIGS_PER_MESSAGE_MAX: usize = 256;
 /// Most erasures in one message.
 const ERASURES_PER_MESSAGE_MAX: usize = 1_024;
 /// A node with at most this many replicas is sent all at once, which is faster than waiting for its reports.
-const TOLD_UNASKED_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
+const FULL_PUSH_REPLICAS_MAX: usize = 4 * CONFIGS_PER_MESSAGE_MAX;
 
 /// A replica that is to be erased.
 type DueErasure = (ChunkId, ReplicaId);
@@ -52,7 +52,7 @@ impl DueOrders {
 
     /// Like `everything`, for a node that has just opened its stream.
     pub(super) fn for_new_stream(now: Time, state: &ZoneState, node: NodeId) -> Self {
-        let has_many = state.replicas_on(node) > TOLD_UNASKED_MAX;
+        let has_many = state.replicas_on(node) > FULL_PUSH_REPLICAS_MAX;
         Self { reported: has_many.then_some((None, now)), ..Self::everything() }
     }
 
@@ -66,7 +66,7 @@ impl DueOrders {
     }
 
     /// Checks for stalled reports: a node whose reports stop advancing may not know the remaining chunks.
-    pub(super) fn on_time(&mut self, now: Time) {
+    pub(super) fn check_stalled_reports(&mut self, now: Time) {
         self.reported.take_if(|(_, since)| now.since(*since) >= HEARTBEAT_TIMEOUT);
     }
 
@@ -128,7 +128,7 @@ impl DueOrders {
     /// The next chunks.
     fn next_chunks(&mut self, state: &ZoneState, node: NodeId, most: usize) -> Vec<ChunkId> {
         if !self.configs.is_empty() {
-            return first_of(&mut self.configs, most);
+            return take_message_batch(&mut self.configs, most);
         }
         let Some(from) = self.rest else { return Vec::new() };
         let mut all = state.chunks_of_node_from(node, from).peekable();
@@ -147,7 +147,7 @@ impl DueOrders {
         most: usize,
     ) -> Vec<DueErasure> {
         if !self.erase.is_empty() {
-            return first_of(&mut self.erase, most);
+            return take_message_batch(&mut self.erase, most);
         }
         let Some(from) = self.rest_to_erase else { return Vec::new() };
         let orders = state.awaited_erasures_on(node, from);
@@ -158,6 +158,6 @@ impl DueOrders {
 }
 
 /// Dequeues enough items for one message.
-fn first_of<T: Ord>(due: &mut BTreeSet<T>, count: usize) -> Vec<T> {
+fn take_message_batch<T: Ord>(due: &mut BTreeSet<T>, count: usize) -> Vec<T> {
     std::iter::from_fn(|| due.pop_first()).take(count).collect()
 }

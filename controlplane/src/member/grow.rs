@@ -59,10 +59,10 @@ impl Member {
     ) -> Result<Placement, ApiError> {
         self.check_size_of_zone(0, to.chunk_count().saturating_sub(volume.geometry.chunk_count()))?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
         let placed = place::place_growth(volume, to, space);
-        placed.map_err(|error| self.not_placed(now, lead, &verdicts, &error))
+        placed.map_err(|error| self.placement_error(now, lead, &verdicts, &error))
     }
 
     /// The answer of a dry run.

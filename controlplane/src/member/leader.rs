@@ -10,7 +10,7 @@ use super::relay::Relay;
 use super::sessions::NodeSession;
 use super::{CHANGES_LOGGED_MAX, CallId, Member, MemberOptions, MemberOutput, Now, SessionKey};
 use ashlar_controlplane_core::command::{
-    ChunkChange, GIVING_UP_VERSION, StoreLocation, ZoneAction, ZoneCommand,
+    ABANDON_STORES_VERSION, ChunkChange, StoreLocation, ZoneAction, ZoneCommand,
 };
 use ashlar_controlplane_core::describe;
 use ashlar_controlplane_core::elect::{Elections, elections};
@@ -39,15 +39,15 @@ use std::time::Duration;
 /// Maximum changes awaiting commit; further calls get THROTTLED.
 const PENDING_MAX: usize = 1_024;
 /// How long a rejected process that reconnects counts as the same one. It retries every second.
-const DOUBTED_FOR: Duration = Duration::from_secs(10);
+const SAME_PROCESS_WINDOW: Duration = Duration::from_secs(10);
 /// How often all chunks of the zone are checked for being stuck.
-const LOOK_FOR_STUCK_EVERY: Duration = Duration::from_secs(1);
+const STUCK_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause per chunk that a plan examined, several times the planning cost. This leaves time for calls and node messages.
-const REST_PER_LOOK: Duration = Duration::from_micros(10);
-const PLAN_REST_MAX: Duration = Duration::from_millis(150);
+const PAUSE_PER_CHUNK: Duration = Duration::from_micros(10);
+const PLAN_PAUSE_MAX: Duration = Duration::from_millis(150);
 /// Maximum accumulated pause that does not delay planning. Nothing wakes the member to plan before its next tick, and a
 /// search would have to wait for that.
-const PLAN_REST_OWED_MAX: Duration = Duration::from_millis(2);
+const PLAN_PAUSE_DEBT_MAX: Duration = Duration::from_millis(2);
 /// How far the zone's clock may lag before an entry is committed just to advance it. Token expiry depends on it, and
 /// the next leader continues from it.
 const CLOCK_BEHIND_MAX_MILLIS: u64 = 60 * 60 * 1_000;
@@ -216,13 +216,17 @@ impl LeaderState {
     ///
     /// # Errors
     /// It is not known yet.
-    pub(super) fn still_speaks(&mut self, now: Time, node: NodeId) -> Result<bool, ApiError> {
+    pub(super) fn is_previous_process_alive(
+        &mut self,
+        now: Time,
+        node: NodeId,
+    ) -> Result<bool, ApiError> {
         if !verdict::is_fresh(now, node, &self.seen) {
             self.doubted.remove(&node);
             return Ok(false);
         }
         let came = self.doubted.entry(node).or_insert(now);
-        if now.since(*came) >= DOUBTED_FOR {
+        if now.since(*came) >= SAME_PROCESS_WINDOW {
             *came = now;
         }
         let spoke = self.seen.node(node).and_then(|view| view.last_beat);
@@ -233,7 +237,7 @@ impl LeaderState {
     }
 
     /// A node's pending orders on every route to it, since a stream may be dead without this member noticing.
-    fn due_of(&mut self, node: NodeId) -> impl Iterator<Item = &mut DueOrders> {
+    fn pending_orders_of(&mut self, node: NodeId) -> impl Iterator<Item = &mut DueOrders> {
         let streams = self.sessions.values_mut().filter(move |s| s.active && s.node() == node);
         let relay = self.relays.get_mut(&node).map(|relay| &mut relay.due);
         streams.map(|session| &mut session.due).chain(relay)
@@ -315,7 +319,7 @@ impl LeaderState {
                         configs.entry(replica.node).or_default().push(*chunk);
                     }
                 }
-                Key::Erase(chunk, replica) if state.is_erasure(*chunk, *replica) => {
+                Key::Erase(chunk, replica) if state.has_erase_order(*chunk, *replica) => {
                     erase.entry(replica.node).or_default().push((*chunk, *replica));
                 }
                 Key::Erase(chunk, replica) => {
@@ -349,10 +353,10 @@ impl LeaderState {
             }
         }
         for (node, chunks) in configs {
-            self.due_of(node).for_each(|due| due.configs.extend(&chunks));
+            self.pending_orders_of(node).for_each(|due| due.configs.extend(&chunks));
         }
         for (node, orders) in erase {
-            self.due_of(node).for_each(|due| due.erase.extend(&orders));
+            self.pending_orders_of(node).for_each(|due| due.erase.extend(&orders));
         }
     }
 }
@@ -373,22 +377,22 @@ impl Member {
             return false;
         }
         let is_due = |lead: &LeaderState| {
-            lead.plan_due && now.time + PLAN_REST_OWED_MAX >= lead.plan_rests_until
+            lead.plan_due && now.time + PLAN_PAUSE_DEBT_MAX >= lead.plan_rests_until
         };
         if !self.lead.as_ref().is_some_and(is_due) {
             return false;
         }
-        let found = self.note_found(now);
+        let found = self.note_lost_member_returned(now);
         let lead = leading(&mut self.lead);
         lead.plan_due = false;
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let hidden = |(node, verdict): (&NodeId, &Verdict)| {
             matches!(verdict, Verdict::Hidden { .. }).then_some(*node)
         };
         lead.seen.note_hidden(now.time, verdicts.iter().filter_map(hidden));
         let elections = elections(now.time, &self.state, &lead.seen, &verdicts);
         let elections_looks = elections.looks;
-        lead.seen.note_quiet_elections(now.time, elections.quiet);
+        lead.seen.note_idle_elections(now.time, elections.quiet);
         let found = self.elect(now, elections, out) || found;
         let lead = leading(&mut self.lead);
         if self.limits_searches
@@ -407,13 +411,13 @@ impl Member {
         let peers_max = self.options.peers_per_node_max;
         let mut plan = plan(now.time, &self.state, &lead.seen, &verdicts, search, peers_max);
         let looks = u32::try_from(elections_looks + plan.looks).unwrap_or(u32::MAX);
-        let rest = (REST_PER_LOOK * looks).min(PLAN_REST_MAX);
+        let rest = (PAUSE_PER_CHUNK * looks).min(PLAN_PAUSE_MAX);
         lead.plan_rests_until = lead.plan_rests_until.max(now.time) + rest;
         lead.seen.forget_proposals(&plan.judged);
         lead.seen.note_slow(now.time, &plan.slow);
         lead.seen.note_moves(now.time, plan.moves, search);
         lead.seen.note_balance(now.time, plan.balance);
-        lead.seen.next_turn();
+        lead.seen.on_plan_made();
         lead.seen.unserved.clone_from(&plan.unserved);
         for node in &plan.probes {
             lead.seen.on_probe_asked(now.time, *node);
@@ -431,7 +435,7 @@ impl Member {
         let lead = leading(&mut self.lead);
         let mut asked: BTreeMap<NodeId, Vec<(ChunkId, Epoch)>> = BTreeMap::new();
         for (node, chunk, epoch) in asks {
-            lead.seen.on_asked(now.time, chunk, epoch);
+            lead.seen.on_handover_requested(now.time, chunk, epoch);
             asked.entry(node).or_default().push((chunk, epoch));
         }
         for (node, chunks) in asked {
@@ -447,11 +451,13 @@ impl Member {
         let action = ZoneAction::Change { changes };
         let data = self.command(now, action).encode();
         if let Err(error) = self.raft.propose_urgent(data) {
-            note_not_taken(error);
+            log_rejected_proposal(error);
             return false;
         }
         let lead = leading(&mut self.lead);
-        marks.iter().for_each(|(chunk, epoch)| lead.seen.on_electing(now.time, *chunk, *epoch));
+        marks
+            .iter()
+            .for_each(|(chunk, epoch)| lead.seen.on_election_proposed(now.time, *chunk, *epoch));
         true
     }
 
@@ -516,9 +522,9 @@ impl Member {
         let is_behind =
             clock_millis.saturating_sub(self.state.clock_millis()) >= CLOCK_BEHIND_MAX_MILLIS;
         let lead = leading(&mut self.lead);
-        if now.time.since(lead.stuck_looked) >= LOOK_FOR_STUCK_EVERY {
+        if now.time.since(lead.stuck_looked) >= STUCK_SCAN_INTERVAL {
             lead.stuck_looked = now.time;
-            let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+            let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
             let stuck = describe::stuck_chunks(&self.state, &lead.seen, &verdicts);
             lead.seen.note_stuck(now.time, &stuck);
             let events = lead.told.look(LeaderView {
@@ -531,7 +537,7 @@ impl Member {
             });
             self.watched.note_events((clock_millis, self.applied.0), events);
             let is_awaited = |(chunk, replica): &(ChunkId, ReplicaId)| {
-                self.state.is_erasure(*chunk, *replica) && !self.state.is_store_gone(*replica)
+                self.state.has_erase_order(*chunk, *replica) && !self.state.is_store_gone(*replica)
             };
             lead.erasing.look(now.time, is_awaited, self.state.awaited_erasures());
         }
@@ -546,21 +552,21 @@ impl Member {
             for node in there {
                 let orders = self.state.awaited_erasures_on(node, Bound::Unbounded);
                 let orders: Vec<_> = orders.take(ERASURES_REPEATED_MAX).collect();
-                lead.due_of(node).for_each(|due| due.erase.extend(&orders));
+                lead.pending_orders_of(node).for_each(|due| due.erase.extend(&orders));
             }
             if is_behind {
                 // Only advances the clock. If the proposal is dropped, it is retried soon.
                 self.propose(now, ZoneAction::MarkReady { volumes: Vec::new() }).ok();
             }
-            self.give_up_replaced(now);
+            self.abandon_replaced_stores(now);
         }
     }
 
     /// Abandons replaced disks that have too many pending erase orders. A member of an earlier release would exit on
     /// finding this command in its log, so it must be upgraded first.
-    fn give_up_replaced(&mut self, now: Now) {
-        let stores = self.state.stores_to_give_up(ORDERS_KEPT_MAX);
-        if stores.is_empty() || !self.raft.all_read(GIVING_UP_VERSION.into()) {
+    fn abandon_replaced_stores(&mut self, now: Now) {
+        let stores = self.state.stores_to_abandon(ORDERS_KEPT_MAX);
+        if stores.is_empty() || !self.raft.all_read(ABANDON_STORES_VERSION.into()) {
             return;
         }
         for StoreLocation { node, store } in &stores {
@@ -583,7 +589,7 @@ impl Member {
     pub(super) fn propose(&mut self, now: Now, action: ZoneAction) -> Result<u64, ApiError> {
         let command = self.command(now, action);
         let index = self.raft.propose(command.encode()).map_err(|error| {
-            note_not_taken(error);
+            log_rejected_proposal(error);
             match error {
                 ProposeError::NotLeader => self.not_leader(),
                 ProposeError::Busy => {
@@ -595,7 +601,7 @@ impl Member {
             }
         })?;
         let lead = leading(&mut self.lead);
-        lead.seen.on_placing(index, place::placing(&command.action, &self.state));
+        lead.seen.on_placement_proposed(index, place::placing(&command.action, &self.state));
         Ok(index)
     }
 
@@ -616,7 +622,7 @@ impl Member {
 
 /// A dropped proposal is planned again. An oversized one fails every time, which would go unnoticed without this log
 /// line.
-fn note_not_taken(error: ProposeError) {
+fn log_rejected_proposal(error: ProposeError) {
     match error {
         ProposeError::TooLong(_) => tracing::error!(%error, "a change can never be committed"),
         ProposeError::NotLeader | ProposeError::Busy => {

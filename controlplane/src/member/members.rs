@@ -25,7 +25,7 @@ use std::time::Duration;
 /// Maximum members, including learners: five voters, and one or two being replaced.
 const MEMBERS_MAX: usize = 7;
 /// Most members that are known only from their own messages.
-const HEARD_MAX: usize = 16;
+const UNLISTED_MEMBERS_MAX: usize = 16;
 /// How long after its reported loss a member must be heard from to count as recovered: several election timeouts.
 const FOUND_AFTER: Duration = Duration::from_secs(5);
 /// Grace period for a member that falls silent or has not yet contacted a new leader: its host may stall for some
@@ -90,12 +90,12 @@ impl Member {
     }
 
     /// A member reports its address. It matters only if the state does not have the member.
-    pub(super) fn on_peer_at(&mut self, peer: u64, address: String) {
+    pub(super) fn on_peer_address(&mut self, peer: u64, address: String) {
         let joining = self.is_joining();
         let unknown = self.state.member(peer).is_none()
             && !self.options.addresses.contains_key(&peer)
             && (Driver::is_added(peer) || joining);
-        let room = self.heard.len() < HEARD_MAX || self.heard.contains_key(&peer);
+        let room = self.heard.len() < UNLISTED_MEMBERS_MAX || self.heard.contains_key(&peer);
         if unknown && room && self.heard.get(&peer) != Some(&address) {
             tracing::info!(peer, %address, "learned the address of a member that was added \
                                             meanwhile");
@@ -105,7 +105,7 @@ impl Member {
     }
 
     /// Announces changed addresses of members.
-    pub(super) fn tell_members(&mut self, out: &mut Vec<MemberOutput>) {
+    pub(super) fn announce_member_addresses(&mut self, out: &mut Vec<MemberOutput>) {
         if std::mem::take(&mut self.members_due) {
             let known = |peer: &u64| self.state.member(*peer).is_some();
             self.heard = std::mem::take(&mut self.heard)
@@ -369,7 +369,7 @@ impl Member {
 
     /// A member that was reported lost and is heard from again has found its store intact after
     /// all. Being heard from before the loss does not count.
-    pub(super) fn note_found(&mut self, now: Now) -> bool {
+    pub(super) fn note_lost_member_returned(&mut self, now: Now) -> bool {
         let lead = leading(&mut self.lead);
         let lost = |id: &u64| self.state.member(*id).is_some_and(|record| !record.lost.is_empty());
         lead.lost_since.retain(|id, _| lost(id));

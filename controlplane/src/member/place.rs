@@ -38,7 +38,7 @@ impl Member {
         if !lead.seen.may_judge(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         if request.volume.is_empty() {
             let geometry = geometry(request.size_bytes, 0, self.options.small_chunks)?;
             let copies = usize::from(copies_wanted(request.copies)?);

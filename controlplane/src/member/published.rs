@@ -26,7 +26,7 @@ const WATCHED_FOR: Duration = Duration::from_secs(10);
 const PUBLISH_EVERY: Duration = Duration::from_millis(100);
 /// How often a state is published although nothing was applied: space, health and heartbeats change
 /// without log entries.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Deleted volumes, and removed nodes, that are remembered.
 const DELETED_MAX: usize = 1_024;
 /// Events that are remembered.
@@ -174,7 +174,7 @@ impl Member {
         if let Some((made, published)) = &self.watched.published {
             let age = now.time.since(*made);
             let is_same = published.revision == self.applied.0;
-            let due = if is_same { LOOK_EVERY } else { publish_every(published.volumes.len()) };
+            let due = if is_same { CHECK_EVERY } else { publish_every(published.volumes.len()) };
             if age < due {
                 return;
             }

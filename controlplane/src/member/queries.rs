@@ -43,7 +43,7 @@ impl Member {
         let token = if stale { None } else { self.renewed(now, volume, &request.token) };
         let token = token.unwrap_or_default();
         if let Some(lead) = &mut self.lead {
-            lead.seen.on_asked_for(now.time, id);
+            lead.seen.on_map_lookup(now.time, id);
         }
         let reply = v1::GetVolumeMapResponse { map: Some(map), token, revision: None };
         Ok(CallStep::DoneWithMap(MemberReply { reply: Reply::GetVolumeMap(reply), chunks }))

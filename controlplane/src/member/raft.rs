@@ -27,7 +27,7 @@ use std::thread::JoinHandle;
 
 /// Ticks after which a leader steps down if its member has stopped collecting entries, and so decides nothing. With 50
 /// ms ticks, 10 s.
-const STANDS_STILL: u32 = 200;
+const STALL_TICKS_MAX: u32 = 200;
 
 /// Input from other members.
 #[derive(Debug)]
@@ -145,13 +145,13 @@ impl LockedRaft {
     /// One Raft tick. A stalled member still votes, so that another can be elected, but does not lead.
     fn tick(&mut self) {
         self.awaited = self.awaited.saturating_add(1);
-        if self.awaited < STANDS_STILL {
+        if self.awaited < STALL_TICKS_MAX {
             self.driver.tick();
         } else {
             if self.driver.is_leader() {
                 tracing::error!("this member is stalled; giving up leadership");
             }
-            self.driver.tick_without_standing();
+            self.driver.tick_without_campaigning();
         }
     }
 
@@ -227,7 +227,7 @@ impl SharedRaft {
     }
 
     /// From now on, another thread calls [`Self::serve`], and messages are sent through the given callback.
-    pub(crate) fn serve_apart(
+    pub(crate) fn serve_on_other_thread(
         &self,
         send: impl Fn(u64, EncodedMessage) + std::marker::Send + 'static,
     ) {
@@ -340,9 +340,9 @@ impl SharedRaft {
         self.lock().driver.all_read(version)
     }
 
-    /// See [`Driver::confirm_lead`]. `None` if no longer the leader.
-    pub(super) fn confirm_lead(&self) -> Option<u64> {
-        self.lock().leading().ok().map(Driver::confirm_lead)
+    /// See [`Driver::confirm_leadership`]. `None` if no longer the leader.
+    pub(super) fn confirm_leadership(&self) -> Option<u64> {
+        self.lock().leading().ok().map(Driver::confirm_leadership)
     }
 
     pub(super) fn propose(&self, data: Vec<u8>) -> Result<u64, ProposeError> {

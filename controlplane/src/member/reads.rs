@@ -45,7 +45,7 @@ impl UnconfirmedCalls {
     }
 
     /// Calls that can be answered now that the state is applied up to this index.
-    fn take_sure(&mut self, applied: u64) -> Vec<WaitingCall> {
+    fn take_confirmed_calls(&mut self, applied: u64) -> Vec<WaitingCall> {
         let Some(confirmed) = self.confirmed else { return Vec::new() };
         let is_it = |(round, _): &mut (u64, Vec<WaitingCall>)| {
             *round <= confirmed.round && confirmed.index <= applied
@@ -71,7 +71,7 @@ pub(super) struct KnownCommitted {
 
 impl Member {
     /// Notes whether everything up to the leader's commit index is applied.
-    pub(super) fn note_whole(&mut self) {
+    pub(super) fn note_caught_up(&mut self) {
         if let Some((at, committed)) = self.known.told
             && committed <= self.applied.0
         {
@@ -85,7 +85,7 @@ impl Member {
         let believed = Duration::from_millis(super::TICK_MILLIS) * 2 * self.election_ticks();
         let known = if self.role.leads {
             // When a majority was last heard from, there was no other leader.
-            self.majority_heard(now)
+            self.time_since_quorum_heard(now)
         } else {
             self.known.whole.map(|at| now.time.since(at) + believed)
         };
@@ -97,7 +97,7 @@ impl Member {
     }
 
     /// How long ago a majority of the members was heard from.
-    fn majority_heard(&self, now: Now) -> Option<Duration> {
+    fn time_since_quorum_heard(&self, now: Now) -> Option<Duration> {
         let me = self.options.raft.id;
         let heard = |(id, at)| if id == me { Some(now.time) } else { at };
         let mut heard: Vec<Option<Time>> =
@@ -134,21 +134,21 @@ impl Member {
     }
 
     /// Begins a round if calls wait for one and none is running.
-    pub(super) fn ask_who_leads(&mut self) {
+    pub(super) fn begin_leadership_check(&mut self) {
         if !self.is_serving() {
             return;
         }
         if let Some(lead) = &mut self.lead
             && lead.unsure.asked.is_none()
             && !lead.unsure.next.is_empty()
-            && let Some(round) = self.raft.confirm_lead()
+            && let Some(round) = self.raft.confirm_leadership()
         {
             lead.unsure.asked = Some((round, std::mem::take(&mut lead.unsure.next)));
         }
     }
 
     /// Answers the calls for which a round has confirmed leadership. True if there were any.
-    pub(super) fn answer_sure(
+    pub(super) fn answer_confirmed_calls(
         &mut self,
         now: Now,
         confirmed: Option<ReadIndex>,
@@ -156,16 +156,16 @@ impl Member {
     ) -> bool {
         let Some(lead) = &mut self.lead else { return false };
         lead.unsure.confirmed = confirmed.or(lead.unsure.confirmed);
-        let sure = lead.unsure.take_sure(self.applied.0);
+        let sure = lead.unsure.take_confirmed_calls(self.applied.0);
         let any = !sure.is_empty();
         for WaitingCall { call, request, deadline } in sure {
-            self.carry_out_call(now, (call, deadline), &request, out);
+            self.execute_call(now, (call, deadline), &request, out);
         }
         any
     }
 
     /// Answers calls whose deadline passes before leadership is confirmed.
-    pub(super) fn expire_unsure(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
+    pub(super) fn expire_unconfirmed_calls(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         let late = lead.unsure.late(now.time);
         if late.is_empty() {
@@ -173,9 +173,13 @@ impl Member {
         }
         // A short timeout is no evidence about the members.
         let election = Duration::from_millis(super::TICK_MILLIS) * self.election_ticks();
-        let is_sure = self.majority_heard(now).is_some_and(|ago| ago < election);
+        let is_sure = self.time_since_quorum_heard(now).is_some_and(|ago| ago < election);
         for waiting in late {
-            let error = if is_sure { api_error::no_time() } else { api_error::lead_in_doubt() };
+            let error = if is_sure {
+                api_error::deadline_passed_before_reply()
+            } else {
+                api_error::leadership_unconfirmed()
+            };
             let result = Box::new(Err(error));
             out.push(MemberOutput::Answer { call: waiting.call, result });
         }

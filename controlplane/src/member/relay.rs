@@ -27,11 +27,11 @@ const GREETED_MAX: usize = 8;
 const PEERS_MAX: usize = 1_000;
 /// Rate limit per node over the replication network, in configurations or erase orders per second. At about 240 bytes
 /// each, this is a tenth of 10 Mbit/s.
-const TOLD_PER_SECOND: u32 = 512;
+const ORDERS_PER_SECOND: u32 = 512;
 /// Burst size of that limit: it delays later traffic by 25 ms.
-const TOLD_AT_ONCE: u32 = 128;
+const ORDER_BURST: u32 = 128;
 /// Maximum chunks scanned per burst.
-const LOOKED_AT_ONCE: usize = 4_096;
+const SCANNED_PER_BURST: usize = 4_096;
 
 /// The relay to one node.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Relay {
             heard: now,
             greeted: now,
             due: DueOrders::everything(),
-            pace: Pace::new(TOLD_PER_SECOND, TOLD_AT_ONCE),
+            pace: Pace::new(ORDERS_PER_SECOND, ORDER_BURST),
             urgent: BTreeSet::new(),
             later: BTreeSet::new(),
         }
@@ -73,7 +73,7 @@ impl Relay {
         self.by
     }
 
-    pub(super) fn goes_by(&self, session: SessionKey) -> bool {
+    pub(super) fn is_relayed_via(&self, session: SessionKey) -> bool {
         self.by == session
     }
 
@@ -104,7 +104,8 @@ impl Relay {
     ) -> usize {
         let said = seen.node(self.peer).and_then(|peer| peer.evidence_about(node));
         if said.is_none_or(|said| said.primary_net != PathState::Up) {
-            let message = if room > 0 { self.next_of_few(now, node, state, seen) } else { None };
+            let message =
+                if room > 0 { self.next_rate_limited(now, node, state, seen) } else { None };
             let message = message.map(|message| self.message(node, term, message));
             let told = usize::from(message.is_some());
             out.extend(message);
@@ -113,7 +114,7 @@ impl Relay {
         let mut due = std::mem::take(&mut self.due);
         due.configs.append(&mut self.urgent);
         due.configs.append(&mut self.later);
-        let has_adopted = |config: &ChunkConfig| seen.says_adopted(node, config);
+        let has_adopted = |config: &ChunkConfig| seen.has_reported_adoption(node, config);
         let tell = |message| out.push(self.message(node, term, message));
         let told = due.tell(state, node, room, has_adopted, tell);
         self.due = due;
@@ -121,25 +122,25 @@ impl Relay {
     }
 
     /// The next message under the rate limit.
-    fn next_of_few(
+    fn next_rate_limited(
         &mut self,
         now: Now,
         node: NodeId,
         state: &ZoneState,
         seen: &Observations,
     ) -> Option<ControlDown> {
-        let has_adopted = |config: &ChunkConfig| seen.says_adopted(node, config);
-        for chunk in self.due.take_configs(state, node, LOOKED_AT_ONCE, has_adopted) {
+        let has_adopted = |config: &ChunkConfig| seen.has_reported_adoption(node, config);
+        for chunk in self.due.take_configs(state, node, SCANNED_PER_BURST, has_adopted) {
             let volume = state.volume(chunk.volume);
             let is_attached = volume.is_some_and(|volume| volume.attachment.is_some());
             // Readers have no attachment.
-            let is_used = is_attached || seen.is_asked_for(now.time, chunk.volume);
+            let is_used = is_attached || seen.was_looked_up_recently(now.time, chunk.volume);
             let waiting = if is_used { &mut self.urgent } else { &mut self.later };
             waiting.insert(chunk);
         }
-        let most = self.pace.left(now.time).min(TOLD_AT_ONCE as usize);
+        let most = self.pace.left(now.time).min(ORDER_BURST as usize);
         let mut configs = Vec::new();
-        for _ in 0..LOOKED_AT_ONCE {
+        for _ in 0..SCANNED_PER_BURST {
             if configs.len() >= most {
                 break;
             }
@@ -235,7 +236,7 @@ impl Member {
                 lead.plan_due = true;
             }
             ControlUp::Configs(held) => {
-                lead.seen.inquiry.on_told(&self.state, node, held, false);
+                lead.seen.inquiry.on_query_reply(&self.state, node, held, false);
                 lead.plan_due = true;
             }
             // Nested relaying cannot arrive over the wire.

@@ -41,7 +41,7 @@ impl Member {
         }
         let budget = self.remirror_budget(now);
         let (state, seen) = (&self.state, &lead.seen);
-        let verdicts = verdict::judge_all(now.time, state, seen);
+        let verdicts = verdict::evaluate_nodes(now.time, state, seen);
         let space = lead.space(state, &verdicts, self.options.peers_per_node_max);
         let (search, interrupted_for) =
             (lead.interruption.budget(now.time), lead.interruption.left(now.time));
@@ -87,11 +87,11 @@ impl Member {
         let (chunks, filling) = self.state.count_unrestored();
         let [chunks, filling] =
             [chunks, filling].map(|count| u32::try_from(count).unwrap_or(u32::MAX));
-        let left = seen.remirrors.left_of(now, seen.leads_since(), chunks);
+        let left = seen.remirrors.estimated_time_left(now, seen.leads_since(), chunks);
         Some(v1::RemirrorBudget {
             chunks,
             filling,
-            restored: seen.remirrors.restored_lately(now),
+            restored: seen.remirrors.recently_restored(now),
             left_millis: left.map_or(0, millis),
             searches_per_second: search.per_second.min(search.most_per_second.unwrap_or(u32::MAX)),
             only_urgent: search.only_urgent,

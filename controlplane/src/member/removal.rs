@@ -50,7 +50,7 @@ impl Member {
         if !lead.seen.may_judge(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         removal::check(node, &self.state, &verdicts).map_err(|refusal| {
             let is_all = |obstacles: &[RemovalObstacle]| matches!(obstacles, [RemovalObstacle::Lives { .. }]);
             let lives_only =

@@ -143,7 +143,8 @@ pub fn rescue(
         let (at_millis, by) = (request.at_millis, request.by.clone());
         let lost = lost.into_iter().collect();
         state.rescue(&Statement { lost, left: (id, left), fenced, at_millis, by });
-        let index = persistent.begin_alone(id, state.to_snapshot()).map_err(MemberError::from)?;
+        let index =
+            persistent.force_new_cluster(id, state.to_snapshot()).map_err(MemberError::from)?;
         // After a crash here, the next start finds that the snapshot is newer than this store.
         replace_all(&state, index, disks.meta.as_ref()).map_err(MemberError::from)?;
     }
@@ -171,7 +172,7 @@ fn known(
         let index = entry.index;
         let command = ZoneCommand::decode(&entry.data)
             .map_err(|cause| MemberError::Command { index, cause })?;
-        if is_sure || makes_new(&command.action) {
+        if is_sure || creates_new_state(&command.action) {
             state.apply(&command);
         } else {
             left_out += 1;
@@ -180,7 +181,7 @@ fn known(
     Ok((state, left_out))
 }
 
-const fn makes_new(action: &ZoneAction) -> bool {
+const fn creates_new_state(action: &ZoneAction) -> bool {
     matches!(
         action,
         ZoneAction::RegisterNode { .. }

@@ -53,7 +53,7 @@ impl Member {
         if !lead.seen.may_judge(now.time) {
             return Err(api_error::just_elected());
         }
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let plan = salvage_plan::plan_salvage(volume, &wanted, &self.state, &lead.seen, &verdicts)
             .map_err(|refusal| match &refusal {
                 SalvageRequestError::NodeLives { node, .. }

@@ -24,15 +24,15 @@ use std::net::SocketAddr;
 const WAITING_MAX: usize = 64;
 
 /// Slots in a node's queue reserved for messages other than configurations and erase orders.
-const ROOM_KEPT: usize = 256;
+const RESERVED_SLOTS: usize = 256;
 /// The share of the reserved slots that droppable messages may use.
-const ROOM_SPARE: usize = ROOM_KEPT / 2;
+const DROPPABLE_SLOTS: usize = RESERVED_SLOTS / 2;
 /// Capacity of a node's queue. A few configuration messages, of 80 KB each, keep the node busy until the queue is
 /// refilled.
-pub(crate) const NODE_QUEUE: usize = ROOM_KEPT + 32;
+pub(crate) const NODE_QUEUE: usize = RESERVED_SLOTS + 32;
 /// Maximum configuration or erase messages sent at a time, across all nodes. After a leader change all nodes connect at
 /// once, and calls wait meanwhile.
-const TOLD_AT_ONCE: usize = 128;
+const ORDER_BURST: usize = 128;
 
 /// One stream.
 #[derive(Debug)]
@@ -161,7 +161,9 @@ impl Member {
             return Ok(());
         }
         let lead = leading(&mut self.lead);
-        if lost.len() == known.stores.len() && lead.still_speaks(now.time, known.node)? {
+        if lost.len() == known.stores.len()
+            && lead.is_previous_process_alive(now.time, known.node)?
+        {
             let refusal =
                 CommandRefusal::NodeTaken { node: known.node, store: known.first_store() };
             return Err(errors::refusal(&refusal, None));
@@ -190,7 +192,7 @@ impl Member {
             // The original may not have found this leader yet.
             return Err(errors::api_error::just_elected());
         }
-        if !lead.still_speaks(now.time, known.node)? {
+        if !lead.is_previous_process_alive(now.time, known.node)? {
             return Ok(());
         }
         let (node, address) = (known.node, &known.primary_address);
@@ -290,11 +292,11 @@ impl Member {
         lead.relays.remove(&node);
         lead.starts.insert(node, session.registration.start);
         for message in std::mem::take(&mut session.waiting) {
-            self.on_node_said(now, key, message, out);
+            self.on_node_message(now, key, message, out);
         }
     }
 
-    pub(super) fn on_node_said(
+    pub(super) fn on_node_message(
         &mut self,
         now: Now,
         key: SessionKey,
@@ -314,7 +316,7 @@ impl Member {
             return;
         }
         let node = session.node();
-        lead.seen.on_word(now.time, node);
+        lead.seen.on_stream_message(now.time, node);
         match message {
             ControlUp::Heartbeat(beat) => {
                 let ended = beat.noted.iter().filter(|noted| self.state.has_ended(noted));
@@ -336,15 +338,15 @@ impl Member {
             }
             ControlUp::Relayed(relayed) => self.on_relayed(now, key, node, relayed),
             ControlUp::Configs(held) => {
-                lead.seen.inquiry.on_told(&self.state, node, held, true);
+                lead.seen.inquiry.on_query_reply(&self.state, node, held, true);
                 lead.plan_due = true;
             }
         }
     }
 
-    pub(super) fn on_node_room(&mut self, session: SessionKey, messages: usize) {
+    pub(super) fn on_node_queue_capacity(&mut self, session: SessionKey, messages: usize) {
         let session = self.lead.as_mut().and_then(|lead| lead.sessions.get_mut(&session));
-        session.into_iter().for_each(|session| session.share_room(messages));
+        session.into_iter().for_each(|session| session.set_queue_capacity(messages));
     }
 
     pub(super) fn on_node_closed(&mut self, now: Now, session: SessionKey) {
@@ -354,7 +356,7 @@ impl Member {
     fn drop_session(&mut self, now: Now, key: SessionKey) {
         let Some(lead) = &mut self.lead else { return };
         let Some(session) = lead.sessions.remove(&key) else { return };
-        lead.relays.retain(|_, relay| !relay.goes_by(key));
+        lead.relays.retain(|_, relay| !relay.is_relayed_via(key));
         if session.active {
             tracing::info!(node = %session.node(), "node stream ended");
             lead.seen.on_disconnected(now.time, session.node());
@@ -363,7 +365,7 @@ impl Member {
     }
 
     /// Ends the streams of nodes that registered a store which was revoked since.
-    fn end_revoked(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
+    fn close_revoked_sessions(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
         let Some(lead) = &mut self.lead else { return };
         if !std::mem::take(&mut lead.revoked_due) {
             return;
@@ -382,7 +384,7 @@ impl Member {
 
     /// Sends to all nodes what has changed for them.
     pub(super) fn flush_sessions(&mut self, now: Now, out: &mut Vec<MemberOutput>) {
-        self.end_revoked(now, out);
+        self.close_revoked_sessions(now, out);
         let members = self.changed_addresses();
         self.greet_relayed(now, members.as_ref(), out);
         let Some(lead) = &mut self.lead else { return };
@@ -391,7 +393,7 @@ impl Member {
         let members = members.filter(|_| std::mem::take(&mut lead.members_due));
         let term = ControlTerm(lead.term);
         let search = lead.search_budget(now.time, &self.state);
-        let most = lead.told_to_each();
+        let most = lead.messages_per_node();
         for session in lead.sessions.values_mut().filter(|session| session.active) {
             let mut tell =
                 |message| out.push(MemberOutput::Node { session: session.key, term, message });
@@ -406,8 +408,8 @@ impl Member {
                 tell(ControlDown::Members(members.clone()));
             }
             let (room, node) = (session.room.min(most), session.registration.node);
-            let has_adopted = |config: &ChunkConfig| lead.seen.says_adopted(node, config);
-            session.due.on_time(now.time);
+            let has_adopted = |config: &ChunkConfig| lead.seen.has_reported_adoption(node, config);
+            session.due.check_stalled_reports(now.time);
             session.room -= session.due.tell(&self.state, node, room, has_adopted, tell);
         }
         lead.relays.retain(|_, relay| relay.is_used(now));
@@ -422,19 +424,19 @@ impl Member {
 
 impl LeaderState {
     /// How many messages of pending orders each node gets at a time.
-    fn told_to_each(&self) -> usize {
+    fn messages_per_node(&self) -> usize {
         let streams = self.sessions.values().map(|session| &session.due);
         let all = streams.chain(self.relays.values().map(|relay| &relay.due));
         let waiting = all.filter(|due| !due.is_empty()).count();
-        (TOLD_AT_ONCE / waiting.max(1)).max(1)
+        (ORDER_BURST / waiting.max(1)).max(1)
     }
 }
 
 impl NodeSession {
     /// Sets the free capacity of the node's queue.
-    fn share_room(&mut self, messages: usize) {
-        self.room = messages.saturating_sub(ROOM_KEPT);
-        self.spare = messages.saturating_sub(ROOM_KEPT - ROOM_SPARE).min(ROOM_SPARE);
+    fn set_queue_capacity(&mut self, messages: usize) {
+        self.room = messages.saturating_sub(RESERVED_SLOTS);
+        self.spare = messages.saturating_sub(RESERVED_SLOTS - DROPPABLE_SLOTS).min(DROPPABLE_SLOTS);
     }
 
     /// Reserves a slot for a droppable message.

@@ -39,7 +39,7 @@ const LOG_BYTES_MAX: usize = 64 << 20;
 const CHANGES_PER_ENTRY: usize = 4;
 
 /// Entries written to a snapshot per step: a few milliseconds of work. Calls are answered between steps.
-const ENTRIES_WRITTEN_AT_ONCE: usize = if cfg!(test) { 20 } else { 20_000 };
+const SNAPSHOT_ENTRIES_PER_STEP: usize = if cfg!(test) { 20 } else { 20_000 };
 
 /// The disks of a member, each a folder of its own.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Member {
             open_state(options.zone, &persistent, meta.as_ref())?;
         let meta_floor = meta.applied_index().unwrap_or(0);
         let mut driver = Driver::start(&options.raft, persistent, applied, election_rng)?;
-        driver.set_reads(COMMAND_VERSION.into());
+        driver.set_readable_version(COMMAND_VERSION.into());
         let mut watched = PublishedStates::default();
         watched.begin_after(applied);
         Ok(Self {
@@ -116,7 +116,7 @@ impl Member {
                 None => batch.remove(key.encode()),
             };
         }
-        self.is_stored = unless_full(self.meta.commit(batch))?;
+        self.is_stored = tolerate_full_store(self.meta.commit(batch))?;
         Ok(())
     }
 
@@ -140,7 +140,11 @@ impl Member {
             return Ok(());
         }
         let draft = self.draft.get_or_insert_default();
-        if draft.write_more(&self.state, ENTRIES_WRITTEN_AT_ONCE) { self.compact() } else { Ok(()) }
+        if draft.write_more(&self.state, SNAPSHOT_ENTRIES_PER_STEP) {
+            self.compact()
+        } else {
+            Ok(())
+        }
     }
 
     fn is_compaction_due(&self) -> bool {
@@ -229,7 +233,7 @@ fn may_be_stored(state: &ZoneState) -> bool {
 }
 
 /// Whether a batch was committed. A full store is not fatal.
-fn unless_full(committed: Result<(), MetaError>) -> Result<bool, MetaError> {
+fn tolerate_full_store(committed: Result<(), MetaError>) -> Result<bool, MetaError> {
     match committed {
         Err(error @ MetaError::Full { .. }) => {
             tracing::warn!(%error, "the state is kept in snapshots alone from now on");
@@ -271,7 +275,7 @@ pub(super) fn replace_all(
         for (key, value) in state.entries() {
             batch.put(key, value);
         }
-        is_stored = unless_full(meta.commit(batch))?;
+        is_stored = tolerate_full_store(meta.commit(batch))?;
     }
     if !is_stored {
         let mut batch = cleared(0);

@@ -167,7 +167,7 @@ impl World {
         if self.apart {
             host.sent = Arc::default();
             let sent = Arc::clone(&host.sent);
-            member.raft.serve_apart(move |to, message| {
+            member.raft.serve_on_other_thread(move |to, message| {
                 sent.lock().unwrap().push((to, message.into_bytes()))
             });
         }

@@ -51,7 +51,7 @@ impl<'a> View<'a> {
         let seen = member.lead.as_ref().map(|lead| &lead.seen);
         let state = &member.state;
         let verdicts =
-            seen.map(|seen| verdict::judge_all(now.time, state, seen)).unwrap_or_default();
+            seen.map(|seen| verdict::evaluate_nodes(now.time, state, seen)).unwrap_or_default();
         let members = member.members().addresses.into_values().collect();
         let MemberOptions { zone, headroom_percent, .. } = member.options;
         let zone_millis = { member.clock }.millis(now.time, now.wall_millis, state);
@@ -130,7 +130,7 @@ impl<'a> View<'a> {
     /// Time since an attachment's client last called, or for which it could have called and did not.
     fn client_silence(&self, volume: &VolumeRecord) -> (Option<u64>, u64) {
         let (Some(seen), Some(made)) = (self.seen, &volume.attachment) else { return (None, 0) };
-        if let Some(at) = seen.client_heard(volume.id, volume.generation) {
+        if let Some(at) = seen.client_last_seen(volume.id, volume.generation) {
             return (Some(self.millis_since(at)), 0);
         }
         let attached = self.zone_millis.saturating_sub(made.since_millis);
@@ -169,7 +169,7 @@ impl<'a> View<'a> {
             members: self.members.clone(),
         };
         // Chunks of a growth are shown once the new size is.
-        (map, self.state.told_configs(volume).cloned().collect())
+        (map, self.state.client_visible_configs(volume).cloned().collect())
     }
 
     pub(super) fn nodes(&self) -> Vec<v1::Node> {
@@ -177,7 +177,7 @@ impl<'a> View<'a> {
             self.seen.map(|seen| balance::shares(self.now.time, self.state, seen, &self.verdicts));
         let cut = self
             .seen
-            .map(|seen| verdict::without_replication(self.now.time, self.state, seen))
+            .map(|seen| verdict::nodes_without_replication_network(self.now.time, self.state, seen))
             .unwrap_or_default();
         let share = |node| shares.as_ref().and_then(|shares| shares.get(&node)).copied();
         let space = self.seen.map(|seen| {

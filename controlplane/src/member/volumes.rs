@@ -50,10 +50,10 @@ impl Member {
         }
         self.check_size_of_zone(1, geometry.chunk_count())?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        let verdicts = verdict::judge_all(now.time, &self.state, &lead.seen);
+        let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = lead.space_for_volumes(&self.state, &verdicts, &self.options);
         let placement = place::place_volume(geometry, usize::from(copies_wanted), space)
-            .map_err(|error| self.not_placed(now, lead, &verdicts, &error))?;
+            .map_err(|error| self.placement_error(now, lead, &verdicts, &error))?;
         let volume = self.draw_volume_id(now);
         if request.dry_run {
             let planned = VolumeRecord {
@@ -92,7 +92,7 @@ impl Member {
     }
 
     /// Does not report a lack of space if nodes will or may have some shortly.
-    pub(super) fn not_placed(
+    pub(super) fn placement_error(
         &self,
         now: Now,
         lead: &LeaderState,
@@ -100,19 +100,19 @@ impl Member {
         error: &NoPlacement,
     ) -> ApiError {
         if !error.giving_back.is_empty() {
-            return api_error::room_returning(&error.giving_back);
+            return api_error::space_being_reclaimed(&error.giving_back);
         }
-        let settling = self.settling_homes(now, lead, verdicts);
+        let settling = self.soon_eligible_nodes(now, lead, verdicts);
         // Without these nodes, more headroom is reserved too.
         let is_for_them = error.headroom_bytes > 0 || error.found + settling.len() >= error.wanted;
         if !settling.is_empty() && is_for_them {
-            return api_error::homes_settling(&settling);
+            return api_error::nodes_not_yet_eligible(&settling);
         }
         errors::no_placement(error, &self.options.zone.to_string())
     }
 
     /// Nodes that are not eligible now but may have free space shortly.
-    pub(super) fn settling_homes(
+    pub(super) fn soon_eligible_nodes(
         &self,
         now: Now,
         lead: &LeaderState,

@@ -27,7 +27,7 @@ pub enum GatewayStep {
 
 impl GatewayStep {
     /// The reply of the only zone that was called.
-    pub(super) fn of_only(mut parts: Vec<ZoneCall>) -> Self {
+    pub(super) fn from_single_zone(mut parts: Vec<ZoneCall>) -> Self {
         let none = || Err(api_error::no_quorum().into());
         Self::Done(parts.pop().map_or_else(none, |(_, answered)| answered))
     }

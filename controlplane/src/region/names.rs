@@ -54,7 +54,7 @@ impl ByName {
     pub(super) fn heard(&mut self, mut parts: Vec<ZoneCall>) -> GatewayStep {
         match self.stage {
             NameStage::Looking => self.looked(parts),
-            NameStage::Found => GatewayStep::of_only(parts),
+            NameStage::Found => GatewayStep::from_single_zone(parts),
             NameStage::Replaying { .. } => match parts.pop() {
                 Some((_, Err(status))) if is_not_found(&status) => self.replay(),
                 Some((_, answered)) => GatewayStep::Done(answered),
@@ -81,7 +81,7 @@ impl ByName {
                 self.replay()
             }
             [(zone, volume, revision)] => {
-                if cannot_be_undone(&self.request) && !found.missing.is_empty() {
+                if is_irreversible(&self.request) && !found.missing.is_empty() {
                     let error = api_error::name_may_be_ambiguous(name, &volume.id, &found.missing);
                     return GatewayStep::Done(Err(error.into()));
                 }
@@ -148,7 +148,7 @@ fn is_not_found(status: &Status) -> bool {
 }
 
 /// Whether the call needs a volume that is known for certain: see [`TargetZone::Volume`].
-fn cannot_be_undone(request: &Request) -> bool {
+fn is_irreversible(request: &Request) -> bool {
     matches!(request.properties().target, TargetZone::Volume { irreversible: true, .. })
 }
 
@@ -166,11 +166,11 @@ mod tests {
         let salvage = |dry_run| {
             Request::SalvageVolume(v1::SalvageVolumeRequest { dry_run, ..Default::default() })
         };
-        assert!(cannot_be_undone(&delete(false)) && cannot_be_undone(&attach(true)));
+        assert!(is_irreversible(&delete(false)) && is_irreversible(&attach(true)));
         let grow =
             |dry_run| Request::GrowVolume(v1::GrowVolumeRequest { dry_run, ..Default::default() });
-        assert!(cannot_be_undone(&salvage(false)) && !cannot_be_undone(&salvage(true)));
-        assert!(cannot_be_undone(&grow(false)) && !cannot_be_undone(&grow(true)));
-        assert!(!cannot_be_undone(&delete(true)) && !cannot_be_undone(&attach(false)));
+        assert!(is_irreversible(&salvage(false)) && !is_irreversible(&salvage(true)));
+        assert!(is_irreversible(&grow(false)) && !is_irreversible(&grow(true)));
+        assert!(!is_irreversible(&delete(true)) && !is_irreversible(&attach(false)));
     }
 }

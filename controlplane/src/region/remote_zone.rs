@@ -5,7 +5,7 @@
 use super::gate::{Permit, ZoneGate, now};
 use crate::errors::api_error;
 use crate::hop::Hop;
-use crate::methods::{Reply, Request, api_of, send};
+use crate::methods::{Reply, Request, call_class_of, send};
 use crate::server::{ServerError, endpoint};
 use crate::watch::{self, WatchMessage, WatchRequest};
 use ashlar_controlplane_core::bulkhead::CallOutcome;
@@ -96,12 +96,12 @@ impl ZoneRoute {
 
     /// Makes a call, if the bulkhead admits it.
     pub(super) async fn call(&self, request: Request, until: Instant) -> Result<Reply, Status> {
-        let api = api_of(&request);
-        let until = until.min(Instant::now() + api.within_max());
+        let api = call_class_of(&request);
+        let until = until.min(Instant::now() + api.timeout_max());
         let pass = self.enter(api, until).await?;
         let result = self.try_members(&request, until, &pass).await;
         let outcome = match &result {
-            Err(status) if is_silence(status) => CallOutcome::Failed,
+            Err(status) if is_unanswered(status) => CallOutcome::Failed,
             Ok(_) | Err(_) => CallOutcome::Answered,
         };
         pass.end(outcome);
@@ -146,11 +146,11 @@ impl ZoneRoute {
                 }
                 None => Err(silence()),
             };
-            let silent = opened.as_ref().is_err_and(is_silence);
+            let silent = opened.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
             if !silent || !tries.goes_on(now()) || !pass.may_retry() {
                 pass.end(if silent { CallOutcome::Failed } else { CallOutcome::Answered });
-                return opened.map(watch::passed_on).map_err(|status| {
+                return opened.map(watch::proxy_stream).map_err(|status| {
                     let typed = ApiError::from_status(&status).is_some();
                     if typed { status } else { self.unreachable(&status).into() }
                 });
@@ -171,8 +171,8 @@ impl ZoneRoute {
         let mut tries = Attempts::new(first, count, request.is_repeatable(), deadline);
         loop {
             let Attempt { member, until } = tries.next(now());
-            let result = self.ask_member(member, request.clone(), until.since(now())).await;
-            let silent = result.as_ref().is_err_and(is_silence);
+            let result = self.call_member(member, request.clone(), until.since(now())).await;
+            let silent = result.as_ref().is_err_and(is_unanswered);
             self.members.preferred.store(tries.preferred(!silent), Ordering::Relaxed);
             if !silent || !tries.goes_on(now()) || !pass.may_retry() {
                 return result;
@@ -180,7 +180,7 @@ impl ZoneRoute {
         }
     }
 
-    async fn ask_member(
+    async fn call_member(
         &self,
         index: usize,
         request: Request,
@@ -213,7 +213,7 @@ impl ZoneRoute {
 
 /// Whether the zone, or the member that was asked, did not answer.
 #[must_use]
-pub fn is_silence(status: &Status) -> bool {
+pub fn is_unanswered(status: &Status) -> bool {
     match ApiError::from_status(status) {
         // Its leader has to hear from nodes first.
         Some(error) if error.metadata.contains_key("nodes") => false,
@@ -238,8 +238,8 @@ async fn probe(way: ZoneRoute, gate: ZoneGate) {
         tokio::time::sleep(at.since(now())).await;
         let index = way.members.preferred.load(Ordering::Relaxed);
         let request = Request::ListMembers(v1::ListMembersRequest::default());
-        let outcome = match way.ask_member(index, request, PROBE_WITHIN).await {
-            Err(status) if is_silence(&status) => {
+        let outcome = match way.call_member(index, request, PROBE_WITHIN).await {
+            Err(status) if is_unanswered(&status) => {
                 // The next probe goes to another member.
                 let next = (index + 1) % way.members.channels.len().max(1);
                 way.members.preferred.store(next, Ordering::Relaxed);
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn a_zone_whose_leader_has_to_hear_from_nodes_is_not_silent() {
-        assert!(is_silence(&api_error::no_quorum().to_status()));
-        assert!(!is_silence(&api_error::homes_settling(&[NodeId(1)]).to_status()));
+        assert!(is_unanswered(&api_error::no_quorum().to_status()));
+        assert!(!is_unanswered(&api_error::nodes_not_yet_eligible(&[NodeId(1)]).to_status()));
     }
 }

@@ -24,9 +24,9 @@ use tonic::transport::{Channel, Endpoint};
 /// Large enough that rebalancing never considers one node fuller than another.
 const CAPACITY_BYTES: u64 = 1 << 50;
 /// Queue length of the stream, as in a real node.
-const UP_MAX: usize = 2;
+const STREAM_QUEUE_MAX: usize = 2;
 const BEAT_EVERY: Duration = Duration::from_millis(300);
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Delay before reconnecting.
 const REDIAL: Duration = Duration::from_millis(50);
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
@@ -159,12 +159,12 @@ async fn session(
     running: &Running,
     replicas: &mut Replicas,
 ) -> Option<String> {
-    let (up, messages) = mpsc::channel(UP_MAX);
+    let (up, messages) = mpsc::channel(STREAM_QUEUE_MAX);
     let hello = Up::Registration(me.clone());
     up.send(v1::NodeUp { message: Some(hello) }).await.ok()?;
     let mut client = NodeServiceClient::new(channel(member));
     let mut down = client.session(ReceiverStream::new(messages)).await.ok()?.into_inner();
-    let (mut beats, mut looks) = (interval(BEAT_EVERY), interval(LOOK_EVERY));
+    let (mut beats, mut looks) = (interval(BEAT_EVERY), interval(CHECK_EVERY));
     let (mut is_open, mut beat_due) = (false, false);
     loop {
         tokio::select! {

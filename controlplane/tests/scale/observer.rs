@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 /// Interval between reads.
 const READ_EVERY: Duration = Duration::from_millis(20);
 /// Minimum and maximum interval between status calls.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_MAX: Duration = Duration::from_secs(2);
 
 /// How long answers took.
@@ -108,7 +108,7 @@ async fn look(mut api: Api, told: watch::Sender<v1::GetStatusResponse>, looks: C
         let began = Instant::now();
         told.send_replace(looks.wait(api.status()).await);
         // Back off, to leave the leader time for other work.
-        sleep((began.elapsed() * 4).clamp(LOOK_EVERY, LOOK_EVERY_MAX)).await;
+        sleep((began.elapsed() * 4).clamp(CHECK_EVERY, LOOK_EVERY_MAX)).await;
     }
 }
 

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Reports or proposals per message, as in a real node.
-const TOLD_AT_ONCE_MAX: usize = 1_024;
-/// Idle chunks per scan for which a node proposes to remove or readopt a secondary (`QUIET_CHANGES_PER_SECOND` of
+const ITEMS_PER_MESSAGE_MAX: usize = 1_024;
+/// Idle chunks per scan for which a node proposes to remove or readopt a secondary (`IDLE_CHANGES_PER_SECOND` of
 /// `node/core/src/machine.rs`).
 const QUIET_PER_LOOK: usize = 500;
 
@@ -242,7 +242,7 @@ impl Replicas {
 
     fn report(&mut self) -> Option<Message> {
         let mut reports = Vec::new();
-        while reports.len() < TOLD_AT_ONCE_MAX
+        while reports.len() < ITEMS_PER_MESSAGE_MAX
             && let Some(chunk) = self.unreported.pop_first()
         {
             reports.extend(self.report_of(chunk));
@@ -264,7 +264,7 @@ impl Replicas {
 
     fn propose(&mut self) -> Option<Message> {
         let mut proposals = Vec::new();
-        while proposals.len() < TOLD_AT_ONCE_MAX
+        while proposals.len() < ITEMS_PER_MESSAGE_MAX
             && let Some(chunk) = self.unproposed.pop_first()
         {
             match self.proposal_of(chunk) {

@@ -19,7 +19,7 @@ use nix::fcntl::{FallocateFlags, FcntlArg, OFlag, fallocate, fcntl};
 use nix::sys::statfs::{TMPFS_MAGIC, fstatfs};
 
 use super::{Disk, DiskError, DiskFile, OpenHow, check_aligned, check_name};
-use crate::syscall::uninterrupted;
+use crate::syscall::retry_on_eintr;
 
 const LOCK_NAME: &str = ".lock";
 /// How long to wait for the previous process to release the lock. A store that is really in use is
@@ -259,7 +259,7 @@ impl DiskFile for RealFile {
         let from = i64::try_from(now).map_err(|_| out_of_range())?;
         let len = i64::try_from(size - now).map_err(|_| out_of_range())?;
         // Callers treat every error as a full disk.
-        match uninterrupted(|| Ok(fallocate(&self.file, FallocateFlags::empty(), from, len)?)) {
+        match retry_on_eintr(|| Ok(fallocate(&self.file, FallocateFlags::empty(), from, len)?)) {
             Ok(()) => Ok(()),
             // Without fallocate, space is allocated by the first write instead.
             Err(e) if e.raw_os_error() == Some(libc::EOPNOTSUPP) => self.truncate(size),

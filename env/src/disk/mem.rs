@@ -142,7 +142,7 @@ impl MemDisk {
 
     /// From now on all files report [`DiskFile::never_waits`]. By default they behave like files on a disk, which most
     /// tests need.
-    pub fn say_never_waits(&self) {
+    pub fn report_never_waits(&self) {
         self.lock().never_waits = true;
     }
 
@@ -289,7 +289,7 @@ impl MemDiskState {
         self.change_names(FolderChange::Create(name.to_owned(), id));
     }
 
-    fn sync_names(&mut self) {
+    fn sync_directory(&mut self) {
         self.record(|| DiskOperation::SyncFolder);
         self.durable_names = self.names.clone();
         self.pending_names.clear();
@@ -384,7 +384,7 @@ impl Disk for MemDisk {
         let mut s = self.lock();
         s.fault(FaultOn::Folder, "", "sync")?;
         s.change()?;
-        s.sync_names();
+        s.sync_directory();
         Ok(())
     }
 

@@ -22,7 +22,7 @@ use core::time::Duration;
 /// Queued replicas visited per tick: about 3 ms of its 50, as none of them is in the CPU caches.
 const TURNS_MAX: usize = 1_024;
 /// The lower limit just after a peer has connected, and how long it applies.
-const TURNS_AFTER_LINK_MAX: usize = 256;
+const VISITS_AFTER_CONNECT_MAX: usize = 256;
 const AFTER_LINK: Duration = Duration::from_secs(2);
 
 /// A replica's state on the agenda.
@@ -58,14 +58,14 @@ pub(crate) struct TickSchedule {
 impl TickSchedule {
     /// Schedules a replica that has received an input.
     pub(crate) fn wake(&mut self, replica: &mut Replica) {
-        if replica.due.is_next || !replica.may_be_due() {
+        if replica.due.is_next || !replica.may_have_tick_work() {
             return;
         }
         if replica.is_waited_for() {
             replica.due.is_next = true;
             self.next.push(replica.durable.config.chunk);
         } else {
-            self.give_turn(replica);
+            self.schedule_visit(replica);
         }
     }
 
@@ -80,7 +80,7 @@ impl TickSchedule {
     }
 
     /// Queues the replica after an event that may affect it and many others.
-    pub(crate) fn give_turn(&mut self, replica: &mut Replica) {
+    pub(crate) fn schedule_visit(&mut self, replica: &mut Replica) {
         if !replica.due.has_turn {
             replica.due.has_turn = true;
             self.turns.push_back(replica.durable.config.chunk);
@@ -90,12 +90,12 @@ impl TickSchedule {
     /// Removes and returns the chunks that this tick visits, in chunk order.
     pub(crate) fn take(&mut self, now: Time, replicas: &mut Replicas) -> Vec<ChunkId> {
         if core::mem::take(&mut self.all) {
-            for replica in replicas.values_mut().filter(|replica| replica.may_be_due()) {
-                self.give_turn(replica);
+            for replica in replicas.values_mut().filter(|replica| replica.may_have_tick_work()) {
+                self.schedule_visit(replica);
             }
         }
         let mut due = core::mem::take(&mut self.next);
-        let most = if now < self.yields_until { TURNS_AFTER_LINK_MAX } else { TURNS_MAX };
+        let most = if now < self.yields_until { VISITS_AFTER_CONNECT_MAX } else { TURNS_MAX };
         for chunk in self.turns.drain(..self.turns.len().min(most)) {
             if let Some(replica) = replicas.get_mut(&chunk) {
                 replica.due.has_turn = false;
@@ -117,7 +117,7 @@ impl TickSchedule {
     }
 
     /// Counts one visit for an event that affects several primaries.
-    pub(crate) const fn note_look(&mut self) {
+    pub(crate) const fn count_visit(&mut self) {
         self.looks += 1;
     }
 

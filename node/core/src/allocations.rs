@@ -98,7 +98,7 @@ impl Allocations {
     }
 
     /// Whether the queue should be served now.
-    pub(crate) fn take_news(&mut self) -> bool {
+    pub(crate) fn take_wakeup(&mut self) -> bool {
         core::mem::take(&mut self.has_news)
     }
 

@@ -222,7 +222,7 @@ impl BeatCore {
                 }
                 if now.since(self.window_began) >= WINDOW {
                     self.window_began = now;
-                    self.tell_quality(now, out);
+                    self.report_path_quality(now, out);
                 }
             }
             BeatInput::Frame(from, network, message) => {
@@ -294,7 +294,7 @@ impl BeatCore {
     }
 
     /// Reports the quality of each path over the last windows.
-    fn tell_quality(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
+    fn report_path_quality(&mut self, now: Time, out: &mut Vec<BeatEffect>) {
         for ((node, network), path) in &mut self.links {
             let (node, network, poor) = (*node, *network, path.end_window(now));
             out.push(BeatEffect::Tell(BeatNews::Measured { node, network, poor }));
@@ -316,7 +316,7 @@ impl BeatCore {
                 let reply = DataMessage::BeatReply { number, start, clock, granted, except };
                 out.push(BeatEffect::Send(node, network, reply));
                 let at = now - Duration::from_millis(behind_millis.into());
-                let short_of_space = self.newest_space(now, node, number, short_of_space);
+                let short_of_space = self.latest_space_report(now, node, number, short_of_space);
                 let news = BeatNews::Heard { node, network, at, short_of_space, has_control };
                 out.push(BeatEffect::Tell(news));
             }
@@ -340,7 +340,7 @@ impl BeatCore {
     /// A peer's latest report on its stores: later beats on one network may overtake a beat on the other. Beat numbers
     /// restart with each process, so a higher number takes precedence only briefly, and only over a report that a store
     /// has free space.
-    fn newest_space(
+    fn latest_space_report(
         &mut self,
         now: Time,
         peer: NodeId,

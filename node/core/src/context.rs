@@ -93,7 +93,7 @@ impl Tickets {
     }
 
     /// Removes and returns the pending read for a ticket.
-    pub(crate) fn redeem(&mut self, ticket: ReadTicket) -> Option<PendingRead> {
+    pub(crate) fn take_pending_read(&mut self, ticket: ReadTicket) -> Option<PendingRead> {
         self.open.remove(&ticket)
     }
 
@@ -237,7 +237,7 @@ impl Context<'_> {
     }
 
     /// Bytes that this node has in flight to others as a primary: writes, and copies for learners.
-    pub(crate) fn bytes_on_their_way(&self) -> usize {
+    pub(crate) fn replication_bytes_in_flight(&self) -> usize {
         *self.in_flight_bytes + self.fills.bytes_max(self.timing)
     }
 
@@ -248,7 +248,7 @@ impl Context<'_> {
 
     /// A sum of monotonic counters. It changes whenever this node learns anything that may change the control plane's
     /// decisions about a chunk.
-    pub(crate) fn changes_about(&self, config: &ChunkConfig) -> u64 {
+    pub(crate) fn change_counter(&self, config: &ChunkConfig) -> u64 {
         let nodes = config.replicas().map(|replica| self.peers.changes(replica.node));
         self.control_changes + nodes.sum::<u64>()
     }
@@ -269,7 +269,7 @@ impl Context<'_> {
 
     /// A peer's endpoint on the network that the pair uses.
     fn peer(&self, node: NodeId) -> Endpoint {
-        Endpoint::Peer(node, self.peers.via(node))
+        Endpoint::Peer(node, self.peers.network_in_use(node))
     }
 
     /// Emits an effect once everything journalled so far is durable.
@@ -280,7 +280,7 @@ impl Context<'_> {
     }
 
     /// Whether a copy of this size may be sent to a learner's node now. If so, the caller must send it.
-    pub(crate) fn lets_copy(
+    pub(crate) fn try_admit_copy(
         &mut self,
         to: NodeId,
         (chunk, place): (ChunkId, FillPlace),
@@ -289,7 +289,7 @@ impl Context<'_> {
         let (now, to) = (self.now, self.peer(to));
         let is_due =
             bytes == 0 || self.copy_pace.may_send(now, chunk, (bytes, priority), self.timing);
-        let is_let = is_due && self.networks.lets_copy(now, to, (bytes, place.is_awaited()));
+        let is_let = is_due && self.networks.try_admit_copy(now, to, (bytes, place.is_awaited()));
         if is_let && bytes > 0 {
             self.copy_pace.note_sent(now, (bytes, priority), self.timing);
         }

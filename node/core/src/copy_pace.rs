@@ -5,7 +5,7 @@
 //! - A source delays each copy until it is due. The zone may set a lower rate.
 //! - A target delays each acknowledgement until it is due. Sources have few copies in flight, so this limits their
 //!   total rate, however many there are. No acknowledgement is delayed so long that its copy times out.
-//! - Only the source knows whether a copy can wait, and flags it ([`CAN_WAIT`]). Unflagged copies are sent and
+//! - Only the source knows whether a copy can wait, and flags it ([`DEFERRABLE_FLAG`]). Unflagged copies are sent and
 //!   acknowledged at once, but count against the rate. They come from chunks that are down to one replica or whose
 //!   writes wait, and from earlier releases, which have shorter timeouts.
 //! - A fill that writes have outrun before might never finish if it yielded to them, so only the zone's rate limits it.
@@ -20,7 +20,7 @@ use ashlar_types::{ChunkId, NodeId, ReplicaId, Time};
 use core::time::Duration;
 
 /// Flag in the number of a copy that can wait. Learners of earlier releases echo it as part of the number.
-pub(crate) const CAN_WAIT: u64 = 1 << 63;
+pub(crate) const DEFERRABLE_FLAG: u64 = 1 << 63;
 /// Maximum size of a short copy.
 const SHORT_BYTES: usize = 32 << 10;
 /// Cost of one request: 4,000 small requests per second are full load.
@@ -102,7 +102,7 @@ impl CopyPace {
 
     /// Bytes per second that the request load leaves for copies; `None`: unlimited. Half load leaves four times the
     /// minimum.
-    fn left_by_requests(&self, timing: &NodeTiming) -> Option<u64> {
+    fn bandwidth_left_for_copies(&self, timing: &NodeTiming) -> Option<u64> {
         let least = timing.copy_bytes_per_second_min;
         (least > 0 && self.load >= LOAD_MIN)
             .then(|| least.saturating_mul(1_000_000) / (self.load * self.load))
@@ -110,7 +110,8 @@ impl CopyPace {
 
     fn send_rate(&self, priority: CopyPriority, timing: &NodeTiming) -> Option<u64> {
         let of_zone = Some(self.zone_bytes_per_second).filter(|rate| *rate > 0);
-        let left = self.left_by_requests(timing).filter(|_| priority != CopyPriority::Outrun);
+        let left =
+            self.bandwidth_left_for_copies(timing).filter(|_| priority != CopyPriority::Outrun);
         left.into_iter().chain(of_zone).min()
     }
 
@@ -124,7 +125,7 @@ impl CopyPace {
     ) -> bool {
         let ahead = if bytes <= SHORT_BYTES { SHORT_BYTES } else { 0 };
         let rate = self.send_rate(priority, timing).filter(|_| priority != CopyPriority::Urgent);
-        let may = rate.is_none_or(|rate| self.send_at <= now + time_for(ahead, rate));
+        let may = rate.is_none_or(|rate| self.send_at <= now + transfer_time(ahead, rate));
         if !may && !self.waiting.contains(&chunk) {
             self.waiting.push_back(chunk);
         }
@@ -151,7 +152,7 @@ impl CopyPace {
             // These are sent as soon as they are read: limit how long they delay the other copies.
             since = since.min(now + HELD_MAX);
         }
-        self.send_at = since + time_for(bytes, rate).min(WAIT_MAX);
+        self.send_at = since + transfer_time(bytes, rate).min(WAIT_MAX);
     }
 
     /// How many chunks wait.
@@ -179,9 +180,9 @@ impl CopyPace {
         (bytes, can_wait): (usize, bool),
         timing: &NodeTiming,
     ) -> Vec<HeldAck> {
-        let rate = self.left_by_requests(timing);
+        let rate = self.bandwidth_left_for_copies(timing);
         let due = if rate.is_some() { self.take_at.max(now) } else { now };
-        let takes = rate.map_or(Duration::ZERO, |rate| time_for(bytes, rate));
+        let takes = rate.map_or(Duration::ZERO, |rate| transfer_time(bytes, rate));
         self.take_at = (due + takes).min(now + HELD_MAX);
         let (chunk, is_due) = (ack.chunk, due <= now || bytes == 0);
         let is_of_chunk = |(_, held): &(Time, HeldAck)| held.chunk == chunk;
@@ -204,7 +205,7 @@ impl CopyPace {
     }
 }
 
-fn time_for(bytes: usize, per_second: u64) -> Duration {
+fn transfer_time(bytes: usize, per_second: u64) -> Duration {
     Duration::from_nanos((bytes as u64).saturating_mul(1_000_000_000) / per_second.max(1))
 }
 

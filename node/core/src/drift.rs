@@ -13,7 +13,7 @@ use ashlar_types::{StartNumber, Time};
 /// Interval between comparisons. It is long compared with a beat's network delay, which would hide the drift.
 const WINDOW: Duration = Duration::from_secs(5);
 /// How long a granter's leases are ignored after its clock was found to run fast.
-const DISTRUST: Duration = Duration::from_secs(60);
+const DISTRUST_PERIOD: Duration = Duration::from_secs(60);
 
 /// One granter's clock, as seen in its beat replies.
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ impl Drift {
         let runs_ahead = theirs.since(first_theirs) * 100 > ours * 123;
         let is_new = runs_ahead && self.is_trusted(now);
         if runs_ahead {
-            self.distrusted_until = now + DISTRUST;
+            self.distrusted_until = now + DISTRUST_PERIOD;
         }
         is_new
     }

@@ -108,7 +108,7 @@ impl ReplicaDurable {
 
     /// The highest incarnation that is refused once this replica is erased: all that existed up to its configuration.
     /// If that configuration names a later one on this node, that one is still to be created.
-    pub(crate) fn refused_once_erased(&self) -> Epoch {
+    pub(crate) fn highest_refused_incarnation(&self) -> Epoch {
         let later = |other: &ReplicaId| {
             other.node == self.replica.node && other.incarnation > self.replica.incarnation
         };
@@ -120,7 +120,7 @@ impl ReplicaDurable {
 
     /// Whether `uncommitted` lists every write that is not known to be committed. False after a fill, until the primary
     /// has reported the committed position.
-    pub(crate) fn names_all_uncommitted(&self) -> bool {
+    pub(crate) fn lists_all_uncommitted(&self) -> bool {
         let named = u64::try_from(self.uncommitted.len()).unwrap_or(u64::MAX);
         self.committed.term == self.last.term
             && self.committed.counter.saturating_add(named) >= self.last.counter
@@ -286,7 +286,7 @@ impl DurableState {
             }
             Record::Erase { chunk } => {
                 if let Some(replica) = self.replicas.remove(*chunk) {
-                    self.erased_mut().note(*chunk, replica.refused_once_erased());
+                    self.erased_mut().note(*chunk, replica.highest_refused_incarnation());
                 }
             }
             Record::Refuse { chunk, upto } => self.erased_mut().note(*chunk, *upto),
@@ -358,7 +358,7 @@ impl DurableState {
 
     /// Estimated size of [`Self::encode`], without visiting each replica.
     #[must_use]
-    pub fn about_bytes(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         self.replicas.len() * REPLICA_BYTES + self.erased.len() * ERASED_BYTES
     }
 

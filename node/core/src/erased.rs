@@ -25,9 +25,9 @@ use ashlar_types::{ChunkId, ChunkIndex, Epoch, ReplicaId, Time, VolumeId};
 use core::ops::RangeInclusive;
 
 /// A volume is reported again after this multiple of the first delay: it may have ended meanwhile, or a reply was lost.
-const TOLD_AGAIN: u32 = 6;
+const REPORT_AGAIN_FACTOR: u32 = 6;
 /// Maximum volumes per heartbeat: more than a zone can delete in one interval.
-const TOLD_MAX: usize = 256;
+const VOLUMES_PER_HEARTBEAT_MAX: usize = 256;
 /// Number of ended volumes that remain refused as a whole.
 const ENDED_KEPT: usize = 1 << 16;
 /// How many of these survive a restart.
@@ -162,11 +162,11 @@ impl ErasedReplicas {
     pub(crate) fn note(&mut self, now: Time, chunk: ChunkId, upto: Epoch, timing: &NodeTiming) {
         note_erased(&mut self.notes, chunk, upto);
         if !self.told_at.contains_key(&chunk.volume) {
-            self.tell_at(now + timing.ended_asked, chunk.volume);
+            self.schedule_report(now + timing.ended_asked, chunk.volume);
         }
     }
 
-    fn tell_at(&mut self, at: Time, volume: VolumeId) {
+    fn schedule_report(&mut self, at: Time, volume: VolumeId) {
         if let Some(before) = self.told_at.insert(volume, at) {
             self.turns.remove(&(before, volume));
         }
@@ -199,10 +199,10 @@ impl ErasedReplicas {
     /// The volumes to report to the control plane now.
     pub(crate) fn tell(&mut self, now: Time, timing: &NodeTiming) -> Vec<NotedVolume> {
         let mut told = Vec::new();
-        while told.len() < TOLD_MAX
+        while told.len() < VOLUMES_PER_HEARTBEAT_MAX
             && let Some((_, volume)) = self.turns.first().copied().filter(|(at, _)| *at <= now)
         {
-            self.tell_at(now + timing.ended_asked * TOLD_AGAIN, volume);
+            self.schedule_report(now + timing.ended_asked * REPORT_AGAIN_FACTOR, volume);
             let upto = self.notes.range(chunks_of(volume)).map(|(_, upto)| *upto).max();
             told.extend(upto.map(|upto| NotedVolume { volume, upto }));
         }

@@ -38,7 +38,7 @@ impl<'a> FoundReplicas<'a> {
                 other = found;
             }
             self.left_over.push((*chunk, other.replica.store));
-            self.erased.merge(*chunk, other.refused_once_erased());
+            self.erased.merge(*chunk, other.highest_refused_incarnation());
         }
     }
 }

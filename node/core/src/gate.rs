@@ -153,7 +153,7 @@ impl DurabilityGate {
     }
 
     /// Notes that the last record needed is this node's own write to the chunk.
-    pub fn note_own(&mut self, chunk: ChunkId) {
+    pub fn note_own_write(&mut self, chunk: ChunkId) {
         self.held.push_back((self.needed, HeldEffects::Own(chunk)));
     }
 

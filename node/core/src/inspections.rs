@@ -7,7 +7,7 @@ use ashlar_types::{BlockData, BlockRange, Time};
 /// Blocks per second: 16 MiB, the default scrub rate of an idle node.
 const BLOCKS_PER_SECOND: u32 = 4_096;
 /// Burst size in blocks.
-const BLOCKS_AT_ONCE: u32 = 1_024;
+const BURST_BLOCKS: u32 = 1_024;
 
 /// The rate limiter for inspection reads.
 #[derive(Debug)]
@@ -18,7 +18,7 @@ pub(crate) struct Inspections {
 
 impl Inspections {
     pub(crate) const fn new() -> Self {
-        Self { pace: Pace::new(BLOCKS_PER_SECOND, BLOCKS_AT_ONCE), is_reading: false }
+        Self { pace: Pace::new(BLOCKS_PER_SECOND, BURST_BLOCKS), is_reading: false }
     }
 
     /// Begins a read if the limit allows. It is charged one block, so that reads of holes are paced too.

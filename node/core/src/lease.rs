@@ -81,7 +81,7 @@ impl LeaseWait {
     }
 
     /// An order is in force; orders take effect one after the other.
-    pub(crate) fn in_force(&mut self, number: u64, until: Time) {
+    pub(crate) fn on_order_applied(&mut self, number: u64, until: Time) {
         let Some(order) = self.order else { return };
         self.until = self.until.max(until);
         if order <= number {
@@ -120,7 +120,7 @@ impl Leases {
     }
 
     /// The settled exceptions of all peers.
-    pub(crate) fn all_settled(
+    pub(crate) fn settled_exceptions(
         &self,
         adopted: impl Fn(ChunkId) -> Option<Epoch>,
     ) -> Vec<(NodeId, Exceptions)> {

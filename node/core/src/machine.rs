@@ -20,7 +20,7 @@ use crate::outbox::{Alarm, Endpoint, NodeEffect, NodeOutbox};
 use crate::peers::{Peers, RouteChange};
 use crate::primary::Backlog;
 use crate::record::JournalSeq;
-use crate::relay::{Uplink, tell_replicas};
+use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
 use crate::search::Searches;
 use crate::shared::{SharedChunks, peers_of};
@@ -39,8 +39,8 @@ use ashlar_types::{
 
 /// Rate at which an absent node leaves, and later rejoins, the in-sync sets of idle chunks that have two other
 /// replicas. Each change costs all members and the chunk's nodes about 100 µs.
-const QUIET_CHANGES_PER_SECOND: u32 = 500;
-pub(crate) const QUIET_CHANGES_AT_ONCE: u32 = 256;
+const IDLE_CHANGES_PER_SECOND: u32 = 500;
+pub(crate) const IDLE_CHANGES_BURST: u32 = 256;
 /// Up to this many replicas, a debug build checks the node after each input; above, after each tick.
 const ALWAYS_CHECKED_MAX: usize = 32;
 
@@ -130,7 +130,7 @@ impl DataCore {
             networks: NetworkLimiter::new(&timing),
             searches: Searches::default(),
             copied_bytes: 0,
-            quiet_changes: Pace::new(QUIET_CHANGES_PER_SECOND, QUIET_CHANGES_AT_ONCE),
+            quiet_changes: Pace::new(IDLE_CHANGES_PER_SECOND, IDLE_CHANGES_BURST),
             sessions: BTreeMap::new(),
             touched: BTreeSet::new(),
             last_tick: now,
@@ -153,7 +153,7 @@ impl DataCore {
             core.stores.get_mut(store).into_iter().for_each(|part| part.erase(chunk, out));
         }
         for (chunk, durable) in replicas {
-            core.watch_members(now, &durable.config);
+            core.watch_replica_nodes(now, &durable.config);
             core.shared.enter(me.node, &durable.config);
             let (_, mut common) = core.split(now, out);
             let mut context = common.at(durable.replica.store);
@@ -221,7 +221,7 @@ impl DataCore {
         for replica in replicas.range_mut(chunks_of(volume)) {
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
-                common.agenda.note_look();
+                common.agenda.count_visit();
                 act(primary, &mut replica.durable, &mut common.at(store));
             }
         }
@@ -242,9 +242,9 @@ impl DataCore {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
-                common.agenda.note_look();
+                common.agenda.count_visit();
                 act(primary, &mut replica.durable, &mut common.at(store));
-                common.agenda.give_turn(replica);
+                common.agenda.schedule_visit(replica);
             }
         }
     }
@@ -273,17 +273,17 @@ impl DataCore {
                 let is_other = self.peers.process(node).is_some_and(|former| *former != process);
                 self.peers.linked(now, node, network, process);
                 self.agenda.on_link_up(now);
-                if network == self.peers.via(node) {
+                if network == self.peers.network_in_use(node) {
                     self.on_route(now, RouteChange { node, left: None }, out);
                 } else if self.left_ways.remove(&(node, network)) || is_other {
                     self.with_followed_by(now, node, out, |primary, durable, context| {
-                        primary.on_left_way_lost((node, network), durable, context);
+                        primary.on_draining_link_lost((node, network), durable, context);
                     });
                 }
             }
             NodeInput::LinkDown { node, network, refused } => {
                 self.networks.forget(Endpoint::Peer(node, network));
-                self.peers.unlinked(now, node, network, refused);
+                self.peers.on_disconnect(now, node, network, refused);
             }
             NodeInput::ClientGone { connection, volume } => {
                 self.networks.forget(Endpoint::Client(connection));
@@ -297,7 +297,7 @@ impl DataCore {
             NodeInput::Beats(news) => self.on_beats(now, news, out),
             NodeInput::ControlUp => {
                 self.uplink.opened();
-                self.report_everything(out);
+                self.report_all_replicas(out);
             }
             NodeInput::ControlLost => self.uplink.lost(),
             NodeInput::Control(order) => self.on_order(now, order, out),
@@ -331,7 +331,7 @@ impl DataCore {
         assert!(shared == self.shared.len(), "chunks that are shared with peers are miscounted");
         let bytes: usize = self.replicas.values().map(Replica::in_flight_bytes).sum();
         assert!(bytes == self.in_flight_bytes, "bytes in flight of all chunks are miscounted");
-        let mut fills = Fills::default().that_ended(&self.fills);
+        let mut fills = Fills::default().with_ended_count_of(&self.fills);
         for place in self.replicas.values().flat_map(Replica::fills) {
             fills.enter(place);
         }
@@ -392,7 +392,7 @@ impl DataCore {
         let was_short = part.is_short_of_space();
         part.space = space;
         if part.is_short_of_space() != was_short {
-            self.order_beats(now, out);
+            self.update_beat_core(now, out);
         }
     }
 
@@ -400,13 +400,13 @@ impl DataCore {
         match news {
             BeatNews::Excepted { number, chunk, until } => {
                 self.with_replica(now, chunk, out, |replica, context| {
-                    replica.on_excepted(number, until, context);
+                    replica.on_lease_exception(number, until, context);
                 });
             }
             BeatNews::Heard { node, network, at, short_of_space, has_control } => {
                 self.peers.heard(at, node, network);
-                self.peers.says_space(node, &short_of_space);
-                self.peers.says_control(node, has_control);
+                self.peers.record_low_space(node, &short_of_space);
+                self.peers.record_control_stream(node, has_control);
             }
             BeatNews::Answered { node, network, at, answer, granted, except } => {
                 // This proves that the network works. Only the peer's own beats tell whether its data core is alive.
@@ -443,7 +443,7 @@ impl DataCore {
         if !held && !answer {
             let refusal = PeerRefusal::NotHeld;
             let message = DataMessage::PeerRefused { chunk, refusal };
-            let to = Endpoint::Peer(from, self.peers.via(from));
+            let to = Endpoint::Peer(from, self.peers.network_in_use(from));
             out.push(NodeEffect::Send { to, message });
         }
     }
@@ -480,12 +480,12 @@ impl DataCore {
         let RouteChange { node, left } = change;
         self.left_ways.extend(left.map(|network| (node, network)));
         // Drop the other network's queue, which would be slower. Followers report what they lack.
-        self.networks.forget(Endpoint::Peer(node, self.peers.via(node).other()));
+        self.networks.forget(Endpoint::Peer(node, self.peers.network_in_use(node).other()));
         self.with_followed_by(now, node, out, |primary, durable, context| match left {
-            Some(left) => primary.on_way_back((node, left), durable, context),
+            Some(left) => primary.begin_failback((node, left), durable, context),
             None => primary.on_link_up(node, durable, context),
         });
-        self.answer_again(now, node, out);
+        self.resend_replies(now, node, out);
     }
 
     /// Handles an order of the control plane. Orders of a deposed leader are ignored: their Raft term is lower than one
@@ -536,7 +536,7 @@ impl DataCore {
                 for (chunk, epoch) in chunks {
                     self.with_replica(now, chunk, out, |replica, context| {
                         if let ReplicaRole::Primary(primary) = &mut replica.role {
-                            primary.asked_to_follow(epoch, &replica.durable, context);
+                            primary.on_handover_request(epoch, &replica.durable, context);
                         }
                     });
                 }
@@ -547,7 +547,7 @@ impl DataCore {
             }
             ControlDown::Relay { to, message } => {
                 let order = Box::new(Order { term: self.control_term, message: *message });
-                let to = Endpoint::Peer(to, self.peers.via(to));
+                let to = Endpoint::Peer(to, self.peers.network_in_use(to));
                 out.push(NodeEffect::Send { to, message: DataMessage::Relayed { order } });
             }
             ControlDown::Ended(volumes) => self.forget_ended(&volumes, out),
@@ -615,7 +615,7 @@ impl DataCore {
             let store = replica.store();
             let asks = match &mut replica.role {
                 ReplicaRole::Primary(primary) => {
-                    primary.on_turn(&replica.durable, &mut common.at(store))
+                    primary.on_opening_permit(&replica.durable, &mut common.at(store))
                 }
                 ReplicaRole::Secondary(_) | ReplicaRole::Stale | ReplicaRole::Suspect => false,
             };
@@ -626,13 +626,13 @@ impl DataCore {
     }
 
     /// Resends replies after a reconnect to a primary, as they may have been lost.
-    fn answer_again(&mut self, now: Time, node: NodeId, out: &mut NodeOutbox) {
+    fn resend_replies(&mut self, now: Time, node: NodeId, out: &mut NodeOutbox) {
         let shared: Vec<ChunkId> = self.shared.led_by(node).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
             let Some(replica) = replicas.get_mut(&chunk) else { continue };
             let store = replica.store();
-            replica.answer_again(&mut common.at(store));
+            replica.resend_replies(&mut common.at(store));
             common.agenda.wake(replica);
         }
     }
@@ -647,13 +647,13 @@ impl DataCore {
             .iter()
             .filter_map(|chunk| self.replicas.get(chunk).map(Replica::report))
             .collect();
-        tell_replicas(reports, out);
+        send_replica_reports(reports, out);
     }
 
-    fn report_everything(&mut self, out: &mut NodeOutbox) {
+    fn report_all_replicas(&mut self, out: &mut NodeOutbox) {
         let reports: Vec<ReplicaReport> = self.replicas.values().map(Replica::report).collect();
         self.dirty.clear();
-        tell_replicas(reports, out);
+        send_replica_reports(reports, out);
         self.last_heartbeat = Time::ZERO;
     }
 }

@@ -16,7 +16,7 @@
 //! only once. Without a configured capacity nothing is queued.
 
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox};
-use crate::primary::ON_A_SHARED_LINK_MAX;
+use crate::primary::SHARED_LINK_TRANSIT_MAX;
 use crate::timing::NodeTiming;
 use alloc::collections::{BTreeMap, VecDeque};
 use ashlar_types::message::cluster::NetworkUse;
@@ -32,11 +32,11 @@ use budget::Budget;
 use meter::Meter;
 
 /// If data uses at most the ceiling divided by this, it is not the cause of a slow network.
-const QUIET_ONE_IN: u64 = 2;
+const LOW_USAGE_DIVISOR: u64 = 2;
 
 /// How long to remember that data was queued: longer than any slow-replica timeout (`primary/slow.rs`).
-const WAITED_KNOWN_FOR: Duration = Duration::from_secs(26);
-const _: () = assert!(WAITED_KNOWN_FOR.as_secs() > ON_A_SHARED_LINK_MAX.as_secs() + 1);
+const QUEUEING_REMEMBERED_FOR: Duration = Duration::from_secs(26);
+const _: () = assert!(QUEUEING_REMEMBERED_FOR.as_secs() > SHARED_LINK_TRANSIT_MAX.as_secs() + 1);
 
 /// A receiver, and the chunk that its messages concern (`None` for clients).
 type Flow = (Endpoint, Option<ChunkId>);
@@ -61,7 +61,7 @@ impl NetworkLimiter {
         self.primary.iter_mut().chain(&mut self.replication)
     }
 
-    fn towards(&mut self, receiver: Endpoint) -> Option<&mut PacedNetwork> {
+    fn paced_network_to(&mut self, receiver: Endpoint) -> Option<&mut PacedNetwork> {
         match receiver {
             Endpoint::Client(_) | Endpoint::Peer(_, Network::Primary) => self.primary.as_mut(),
             Endpoint::Peer(_, Network::Replication) => self.replication.as_mut(),
@@ -72,7 +72,7 @@ impl NetworkLimiter {
     pub(crate) fn on_tick(&mut self, now: Time) {
         for network in self.all() {
             network.meter.on_tick(now);
-            network.waited.retain(|_, at| now.since(*at) < WAITED_KNOWN_FOR);
+            network.waited.retain(|_, at| now.since(*at) < QUEUEING_REMEMBERED_FOR);
         }
     }
 
@@ -94,7 +94,7 @@ impl NetworkLimiter {
             return false;
         };
         let free = replication.budget.ceiling().saturating_sub(replication.meter.per_second());
-        let is_quiet = primary.meter.per_second() <= primary.budget.ceiling() / QUIET_ONE_IN;
+        let is_quiet = primary.meter.per_second() <= primary.budget.ceiling() / LOW_USAGE_DIVISOR;
         let sent = primary.meter.per_second_to(node);
         is_quiet && primary.waiting.is_empty() && sent.saturating_mul(peers as u64) <= free
     }
@@ -110,7 +110,7 @@ impl NetworkLimiter {
                 if self.lets(now, &effect) {
                     out.push(effect);
                 } else if let NodeEffect::Send { to, message } = effect
-                    && let Some(network) = self.towards(to)
+                    && let Some(network) = self.paced_network_to(to)
                 {
                     network.keep(now, to, message);
                 }
@@ -120,15 +120,15 @@ impl NetworkLimiter {
     }
 
     /// Whether a copy of this size may be sent to a learner's node. If so, the caller must send it.
-    pub(crate) fn lets_copy(
+    pub(crate) fn try_admit_copy(
         &mut self,
         now: Time,
         to: Endpoint,
         (bytes, is_awaited): (usize, bool),
     ) -> bool {
-        self.towards(to).is_none_or(|network| {
+        self.paced_network_to(to).is_none_or(|network| {
             let is_free = network.waiting.is_empty();
-            let is_let = network.budget.takes_copy(now, bytes, (is_free, is_awaited));
+            let is_let = network.budget.try_charge_copy(now, bytes, (is_free, is_awaited));
             if is_let {
                 network.meter.add(to, bytes);
             }
@@ -138,7 +138,7 @@ impl NetworkLimiter {
 
     fn lets(&mut self, now: Time, effect: &NodeEffect) -> bool {
         let NodeEffect::Send { to, message } = effect else { return true };
-        self.towards(*to).is_none_or(|network| network.lets(now, *to, message))
+        self.paced_network_to(*to).is_none_or(|network| network.lets(now, *to, message))
     }
 
     /// The flows to a node for a chunk, one for each network with a ceiling.
@@ -167,7 +167,7 @@ impl NetworkLimiter {
 
     /// Drops a receiver's queues: its connection was closed or replaced, or is no longer used.
     pub(crate) fn forget(&mut self, receiver: Endpoint) {
-        if let Some(network) = self.towards(receiver) {
+        if let Some(network) = self.paced_network_to(receiver) {
             network.waiting.retain(|(to, _), _| *to != receiver);
         }
     }
@@ -255,10 +255,10 @@ impl PacedNetwork {
         if !is_answer || !messages.iter().any(|known| is_same_answer(known, &message)) {
             messages.push_back(message);
         }
-        self.note_waited(now, flow);
+        self.note_queued(now, flow);
     }
 
-    fn note_waited(&mut self, now: Time, flow: Flow) {
+    fn note_queued(&mut self, now: Time, flow: Flow) {
         if matches!(flow.0, Endpoint::Peer(..)) {
             self.waited.insert(flow, now);
         }
@@ -290,7 +290,7 @@ impl PacedNetwork {
             self.waiting.remove(&flow);
         }
         self.last = Some(flow);
-        self.note_waited(now, flow);
+        self.note_queued(now, flow);
         Some((flow.0, message))
     }
 }

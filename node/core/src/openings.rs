@@ -14,9 +14,9 @@ use ashlar_types::{ChunkId, Time};
 use core::time::Duration;
 
 /// With more primaries than this not yet serving, replies queue behind each other.
-const CROWD: usize = 256;
+const CONGESTION_THRESHOLD: usize = 256;
 /// The timeout multiplier in that case. On a busy host each retry would delay the replies further.
-const CROWD_PATIENCE: u32 = 8;
+const CONGESTION_TIMEOUT_FACTOR: u32 = 8;
 
 /// The permits and the queue for opening terms.
 #[derive(Debug, Default)]
@@ -49,7 +49,11 @@ impl Openings {
 
     /// The retry interval for an unused chunk, given the usual one.
     pub(crate) const fn patience(&self, usual: Duration) -> Duration {
-        if self.unserved > CROWD { usual.saturating_mul(CROWD_PATIENCE) } else { usual }
+        if self.unserved > CONGESTION_THRESHOLD {
+            usual.saturating_mul(CONGESTION_TIMEOUT_FACTOR)
+        } else {
+            usual
+        }
     }
 
     /// Whether a permit is free, out of `max`.

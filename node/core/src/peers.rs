@@ -47,7 +47,7 @@ impl Path {
     }
 
     /// Whether its first connection may still be established.
-    fn is_beginning(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
+    fn is_first_connect_pending(&self, now: Time, since: Time, timing: &NodeTiming) -> bool {
         let patience = timing.beat.saturating_mul(BEATS_UNANSWERED_MAX);
         let was_linked = self.answered > Time::ZERO;
         !was_linked && !self.refused && now.since(self.heard.max(since)) <= patience
@@ -135,14 +135,14 @@ impl Default for Peer {
 }
 
 impl Peer {
-    const fn via(&self) -> Network {
+    const fn network_in_use(&self) -> Network {
         match self.route {
             PeerRoute::Primary => Network::Primary,
             PeerRoute::Replication { .. } => Network::Replication,
         }
     }
 
-    const fn used_path(&self) -> &Path {
+    const fn active_path(&self) -> &Path {
         match self.route {
             PeerRoute::Primary => &self.primary,
             PeerRoute::Replication { .. } => &self.replication,
@@ -174,7 +174,7 @@ pub struct Peers {
 impl Peers {
     /// This node was paused. Messages of its peers may still be unread, so their silence counts from now on
     /// (design.md section 6).
-    pub fn listen_again(&mut self, now: Time) {
+    pub fn reset_silence_timers(&mut self, now: Time) {
         self.listening_since = now;
     }
 
@@ -204,12 +204,12 @@ impl Peers {
             let path = Path { linked: true, heard: now, answered: now, ..Path::default() };
             *peer.path(network) = path;
             peer.changes += 1;
-            self.new_ways += u64::from(peer.via() == network);
+            self.new_ways += u64::from(peer.network_in_use() == network);
         }
     }
 
     /// A connection to the peer broke or could not be established.
-    pub fn unlinked(&mut self, now: Time, node: NodeId, network: Network, refused: bool) {
+    pub fn on_disconnect(&mut self, now: Time, node: NodeId, network: Network, refused: bool) {
         self.watch(now, node);
         if let Some(peer) = self.peers.get_mut(&node) {
             let path = peer.path(network);
@@ -261,7 +261,7 @@ impl Peers {
     }
 
     /// Records which of the peer's stores are low on free space.
-    pub fn says_space(&mut self, node: NodeId, short: &[StoreId]) {
+    pub fn record_low_space(&mut self, node: NodeId, short: &[StoreId]) {
         if let Some(peer) = self.peers.get_mut(&node)
             && peer.short_of_space != short
         {
@@ -272,7 +272,7 @@ impl Peers {
     }
 
     /// Records whether the peer's stream to the control plane is open.
-    pub fn says_control(&mut self, node: NodeId, open: bool) {
+    pub fn record_control_stream(&mut self, node: NodeId, open: bool) {
         if let Some(peer) = self.peers.get_mut(&node) {
             peer.changes += u64::from(peer.has_control != open);
             peer.has_control = open;
@@ -283,7 +283,7 @@ impl Peers {
     #[must_use]
     pub fn can_relay(&self, now: Time, node: NodeId, timing: &NodeTiming) -> bool {
         self.peers.get(&node).is_some_and(|peer| {
-            peer.has_control && peer.used_path().works(now, self.listening_since, timing)
+            peer.has_control && peer.active_path().works(now, self.listening_since, timing)
         })
     }
 
@@ -305,14 +305,14 @@ impl Peers {
 
     /// The network that messages to the peer take.
     #[must_use]
-    pub fn via(&self, node: NodeId) -> Network {
-        self.peers.get(&node).map_or(Network::Primary, Peer::via)
+    pub fn network_in_use(&self, node: NodeId) -> Network {
+        self.peers.get(&node).map_or(Network::Primary, Peer::network_in_use)
     }
 
     /// Whether messages can be sent to the peer, over the network that the pair uses.
     #[must_use]
     pub fn reachable(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| match peer.via() {
+        self.peers.get(&node).is_some_and(|peer| match peer.network_in_use() {
             Network::Primary => peer.primary.linked,
             Network::Replication => peer.replication.linked,
         })
@@ -320,7 +320,7 @@ impl Peers {
 
     /// Whether beats over that network are answered.
     #[must_use]
-    pub fn works_over(
+    pub fn is_responsive_on(
         &self,
         now: Time,
         node: NodeId,
@@ -349,18 +349,18 @@ impl Peers {
         let mut changed = Vec::new();
         for (node, peer) in &mut self.peers {
             let (primary, replication) = (works(&peer.primary), works(&peer.replication));
-            let before = peer.via();
+            let before = peer.network_in_use();
             let has_left = matches!(peer.route, PeerRoute::Replication { overflows: true, .. });
             // A lossy network appears down at times, and still counts as poor then.
             let is_better = !has_left
                 && replication
-                && overflow::is_much(peer.primary.poor)
+                && overflow::is_poor_enough_to_leave(peer.primary.poor)
                 && peer.replication.poor.is_none()
                 && may_overflow(*node);
             let leaves = peer.overflow.is_due(now, is_better, self.overflowed, timing);
             peer.route = match peer.route {
                 // On first contact use the primary network, even if the other one connects slightly earlier.
-                PeerRoute::Primary if peer.primary.is_beginning(now, since, timing) => {
+                PeerRoute::Primary if peer.primary.is_first_connect_pending(now, since, timing) => {
                     PeerRoute::Primary
                 }
                 PeerRoute::Primary if leaves || (!primary && replication) => {
@@ -383,7 +383,7 @@ impl Peers {
             if leaves {
                 self.overflowed = now;
             }
-            if peer.via() != before {
+            if peer.network_in_use() != before {
                 let is_whole = primary && replication;
                 self.new_ways += u64::from(!is_whole);
                 changed.push(RouteChange { node: *node, left: is_whole.then_some(before) });
@@ -401,7 +401,7 @@ impl Peers {
     /// Why the peer counts as unresponsive, if it does: refused on both networks, or silent on
     /// both for at least `silence`.
     #[must_use]
-    pub fn unresponsive(
+    pub fn unresponsive_reason(
         &self,
         now: Time,
         node: NodeId,
@@ -417,7 +417,7 @@ impl Peers {
 
     /// Updates which peers count as unresponsive. Returns those that have become so since the last call, in order.
     pub fn note_unresponsive(&mut self, now: Time, silence: Duration) -> Vec<NodeId> {
-        let is_lost = |node: &NodeId| self.unresponsive(now, *node, silence).is_some();
+        let is_lost = |node: &NodeId| self.unresponsive_reason(now, *node, silence).is_some();
         let lost: Vec<NodeId> = self.peers.keys().copied().filter(is_lost).collect();
         let mut newly_lost = Vec::new();
         for (node, peer) in &mut self.peers {
@@ -434,7 +434,7 @@ impl Peers {
     }
 
     /// Time since anything was received from a peer, including pauses of this node.
-    pub(crate) fn unheard_for(&self, now: Time, node: NodeId) -> Duration {
+    pub(crate) fn time_since_heard(&self, now: Time, node: NodeId) -> Duration {
         let heard = |peer: &Peer| peer.primary.heard.max(peer.replication.heard);
         now.since(self.peers.get(&node).map_or(Time::ZERO, heard))
     }
@@ -541,11 +541,11 @@ mod tests {
         let began = Time::ZERO + Duration::from_secs(1);
         peers.linked(began, node, Network::Replication, process);
         assert!(peers.choose_routes(began, &timing, |_| false).is_empty());
-        assert_eq!(peers.via(node), Network::Primary);
+        assert_eq!(peers.network_in_use(node), Network::Primary);
         let later = began + timing.beat * (BEATS_UNANSWERED_MAX + 1);
         peers.answered(later, node, Network::Replication);
         let changes = peers.choose_routes(later, &timing, |_| false);
         assert_eq!(changes, [RouteChange { node, left: None }], "there is no primary network");
-        assert_eq!(peers.via(node), Network::Replication);
+        assert_eq!(peers.network_in_use(node), Network::Replication);
     }
 }

@@ -27,9 +27,9 @@ pub(crate) const WINDOW: Duration = Duration::from_secs(WINDOW_SECONDS);
 /// Number of windows on which a path is rated: half a minute.
 const WINDOWS: usize = 6;
 /// Number of these that must agree.
-const AGREEING: usize = 3;
+const AGREEING_WINDOWS_MIN: usize = 3;
 /// Minimum time that a path has been poor when that is detected.
-const NOTICED_AFTER: Duration = Duration::from_secs(WINDOW_SECONDS * AGREEING as u64);
+const NOTICED_AFTER: Duration = Duration::from_secs(WINDOW_SECONDS * AGREEING_WINDOWS_MIN as u64);
 /// Maximum replies sampled per window. With a beat every 150 ms there are 34.
 const ANSWERS_MAX: usize = 64;
 
@@ -127,7 +127,7 @@ impl Quality {
     fn agreed(&self, of: fn(&Window) -> u32) -> u32 {
         let mut values: Vec<u32> = self.windows.iter().map(of).collect();
         values.sort_unstable_by_key(|value| Reverse(*value));
-        values.get(AGREEING - 1).copied().unwrap_or(0)
+        values.get(AGREEING_WINDOWS_MIN - 1).copied().unwrap_or(0)
     }
 
     /// Packet loss over all windows: a single one has too few packets.

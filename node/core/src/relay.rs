@@ -30,7 +30,7 @@ use core::time::Duration;
 
 /// Reports repeated per heartbeat: about 13 KB. On a 10 Mbit/s network they delay later messages by 10 ms, and use 3 %
 /// of it.
-const REPEATED_AT_ONCE: usize = 128;
+const REPEATS_PER_HEARTBEAT: usize = 128;
 /// Minimum heartbeats between repeats of a report: 3 s by default.
 const ROUND_HEARTBEATS: u32 = 10;
 /// Maximum reports per message: well below the frame size limit.
@@ -107,7 +107,7 @@ impl Uplink {
             return Vec::new();
         }
         let every = timing.heartbeat * ROUND_HEARTBEATS;
-        let most = REPEATED_AT_ONCE;
+        let most = REPEATS_PER_HEARTBEAT;
         let mut reports = self.unfit.next_reports((now, every), replicas, most, Replica::is_unfit);
         let most = most - reports.len();
         reports.extend(self.all.next_reports((now, every), replicas, most, |_| true));
@@ -118,7 +118,7 @@ impl Uplink {
     /// has no stream.
     pub(crate) fn route(&self, from: usize, store: StoreId, peers: &Peers, out: &mut NodeOutbox) {
         let Some(relay) = self.relay else { return };
-        let to = Endpoint::Peer(relay, peers.via(relay));
+        let to = Endpoint::Peer(relay, peers.network_in_use(relay));
         for effect in out.since(from) {
             if let NodeEffect::Control(up) = effect {
                 let up = core::mem::replace(up, ControlUp::Replicas(Vec::new()));
@@ -162,7 +162,7 @@ impl ReportRound {
 }
 
 /// Reports replicas to the control plane in messages of bounded size. An empty report is sent as well.
-pub(crate) fn tell_replicas(reports: Vec<ReplicaReport>, out: &mut NodeOutbox) {
+pub(crate) fn send_replica_reports(reports: Vec<ReplicaReport>, out: &mut NodeOutbox) {
     if reports.len() <= REPORTS_MAX {
         out.push(NodeEffect::Control(ControlUp::Replicas(reports)));
         return;

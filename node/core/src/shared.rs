@@ -57,7 +57,7 @@ impl SharedChunks {
     }
 
     /// Number of chunks shared with the peer, in either role.
-    pub(crate) fn count_with(&self, peer: NodeId) -> usize {
+    pub(crate) fn chunks_shared_with(&self, peer: NodeId) -> usize {
         self.0.get(&peer).map_or(0, WithPeer::len)
     }
 

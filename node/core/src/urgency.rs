@@ -1,7 +1,7 @@
 //! The order in which chunks get new replicas when a node cannot fill all at once (design.md section 7): chunks whose
 //! clients wait, then chunks that could not accept writes, then chunks with a single replica, then the rest.
 
-use crate::primary::{NETWORK_BYTES_PER_SECOND, ON_THE_WAY_MAX};
+use crate::primary::{NETWORK_BYTES_PER_SECOND, TRANSIT_TIME_MAX};
 use crate::timing::NodeTiming;
 use ashlar_types::{BLOCK_SIZE, ChunkConfig};
 
@@ -45,7 +45,7 @@ const URGENCIES: usize = 4;
 /// These copies delay writes by at most half of the extra time that a slow replica is allowed for the network.
 const _: () = assert!(
     URGENCIES as u64 * SMALL_BLOCKS_MAX as u64 * BLOCK_SIZE as u64
-        <= NETWORK_BYTES_PER_SECOND as u64 * ON_THE_WAY_MAX.as_secs() / 2
+        <= NETWORK_BYTES_PER_SECOND as u64 * TRANSIT_TIME_MAX.as_secs() / 2
 );
 
 /// A fill's permit: its share of the node's fill capacity. It counts against fills of equal or lower urgency.
@@ -73,7 +73,7 @@ impl FillPlace {
     }
 
     /// The empty permit of a fill with nothing left to copy.
-    pub(crate) const fn of_copied(self) -> Self {
+    pub(crate) const fn empty_permit(self) -> Self {
         Self { small: Some(0), ..self }
     }
 }
@@ -104,11 +104,11 @@ impl Fills {
     pub(crate) fn bytes_max(&self, timing: &NodeTiming) -> usize {
         let window = timing.copies_in_flight_max.saturating_mul(timing.copy_blocks) as usize;
         let small: u32 = self.small.iter().sum();
-        (small as usize + self.as_urgent(Urgency::Usual) * window) * BLOCK_SIZE
+        (small as usize + self.fills_at_least_as_urgent(Urgency::Usual) * window) * BLOCK_SIZE
     }
 
     /// Large fills of chunks that are at least as urgent.
-    fn as_urgent(&self, urgency: Urgency) -> usize {
+    fn fills_at_least_as_urgent(&self, urgency: Urgency) -> usize {
         self.running.iter().skip(urgency as usize).sum()
     }
 
@@ -127,7 +127,7 @@ impl Fills {
 
     /// Whether one more fill would get a permit.
     pub(crate) fn has_place(&self, urgency: Urgency, small: Option<u32>, max: usize) -> bool {
-        let Some(blocks) = small else { return self.as_urgent(urgency) < max };
+        let Some(blocks) = small else { return self.fills_at_least_as_urgent(urgency) < max };
         let copied: u32 = self.small.iter().skip(urgency as usize).sum();
         copied + blocks.max(SMALL_BLOCKS_MIN) <= SMALL_BLOCKS_MAX
     }
@@ -138,7 +138,7 @@ impl Fills {
     }
 
     /// Takes over the count of ended fills from `others`, so that the two can be compared.
-    pub(crate) const fn that_ended(self, others: &Self) -> Self {
+    pub(crate) const fn with_ended_count_of(self, others: &Self) -> Self {
         Self { ended: others.ended, ..self }
     }
 
@@ -181,7 +181,7 @@ impl Fills {
             Urgency::SingleReplica => Urgency::Stuck,
             Urgency::Usual => Urgency::SingleReplica,
         };
-        place.small.is_none() && self.as_urgent(more_urgent) > 0
+        place.small.is_none() && self.fills_at_least_as_urgent(more_urgent) > 0
     }
 }
 

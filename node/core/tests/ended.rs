@@ -31,7 +31,7 @@ fn pass(hands: &mut Hands, time: Duration) {
 }
 
 /// An old configuration names the replica again.
-fn comes_back(hands: &mut Hands) -> bool {
+fn may_reclaim_space(hands: &mut Hands) -> bool {
     hands.peer_says(1, DataMessage::Adopt { config: Box::new(config(1)) });
     hands.core.durable(chunk()).is_some()
 }
@@ -55,14 +55,14 @@ fn the_control_plane_is_told_of_volumes_with_notes_again_and_again() {
 #[test]
 fn notes_go_when_their_volume_has_ended_and_not_before() {
     let mut hands = erased();
-    assert_eq!(hands.core.erased_notes(), 1);
+    assert_eq!(hands.core.erased_note_count(), 1);
     let other = VolumeId { uuid: 7, ..chunk().volume };
     hands.feed(order(ControlDown::Ended(vec![other])));
-    assert_eq!(hands.core.erased_notes(), 1);
-    assert!(!comes_back(&mut hands), "its volume lives");
+    assert_eq!(hands.core.erased_note_count(), 1);
+    assert!(!may_reclaim_space(&mut hands), "its volume lives");
     hands.feed(order(ControlDown::Ended(vec![chunk().volume])));
-    assert_eq!(hands.core.erased_notes(), 0);
-    assert!(!comes_back(&mut hands), "sent before it ended");
+    assert_eq!(hands.core.erased_note_count(), 0);
+    assert!(!may_reclaim_space(&mut hands), "sent before it ended");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn a_volume_that_has_ended_does_not_come_back_after_a_restart() {
     assert_eq!(checkpoint.erased().count(), 1, "one note for all of it");
     let (mut hands, _) = Hands::new(2, 2, checkpoint);
     hands.link_up(1, 1);
-    assert!(!comes_back(&mut hands), "by a primary that was away");
+    assert!(!may_reclaim_space(&mut hands), "by a primary that was away");
     // A rescued control plane that does not know of the deletion asks for all chunks of the volume.
     let mut out = NodeOutbox::default();
     let asked = order(ControlDown::TellConfigs(vec![chunk(), second]));
@@ -117,9 +117,9 @@ fn a_replica_that_is_here_keeps_the_notes_of_its_volume() {
     let second = ChunkId { index: ChunkIndex(1), ..chunk() };
     hands.feed(order(ControlDown::Configs(vec![ChunkConfig { chunk: second, ..config(1) }])));
     hands.feed(order(ControlDown::Ended(vec![chunk().volume])));
-    assert_eq!(hands.core.erased_notes(), 1);
+    assert_eq!(hands.core.erased_note_count(), 1);
     assert!(hands.core.durable(second).is_some(), "nothing is erased without an order");
-    assert!(!comes_back(&mut hands));
+    assert!(!may_reclaim_space(&mut hands));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn volumes_that_come_and_go_leave_little() {
         if !ended.is_empty() {
             hands.feed(order(ControlDown::Ended(ended)));
         }
-        kept = kept.max(hands.core.erased_notes());
+        kept = kept.max(hands.core.erased_note_count());
     }
     assert!(kept < 50, "{kept} notes at a time");
     hands.sync();

@@ -145,11 +145,11 @@ pub(crate) fn request_bytes(message: &DataMessage) -> Option<usize> {
 /// # Errors
 /// If the socket failed, or the other side closed it.
 pub(crate) async fn read_some(stream: &TcpStream, input: &mut BytesMut) -> Result<(), ReadEnd> {
-    read_by(stream, || tcp::read_ready(stream, input)).await
+    read_when_ready(stream, || tcp::read_ready(stream, input)).await
 }
 
 /// Waits until `read` gets data from the socket.
-async fn read_by(
+async fn read_when_ready(
     stream: &TcpStream,
     mut read: impl FnMut() -> io::Result<usize>,
 ) -> Result<(), ReadEnd> {
@@ -178,7 +178,7 @@ pub(crate) async fn read_frames(
         let (messages, end) = parse(&mut input);
         let batch = Batch { connection, messages, events };
         let handed = match credit {
-            Some(credit) => batch.hand_over_within(credit, stream).await,
+            Some(credit) => batch.forward_within_credit(credit, stream).await,
             None => batch.hand_over().await,
         };
         if let Err(end) = handed {
@@ -189,7 +189,7 @@ pub(crate) async fn read_frames(
         }
         let append = |buffer: &mut BytesMut| tcp::read_ready(stream, buffer);
         let read = || input.read(append, |places| tcp::read_ready_into(stream, places));
-        if let Err(end) = read_by(stream, read).await {
+        if let Err(end) = read_when_ready(stream, read).await {
             return end;
         }
     }
@@ -213,7 +213,7 @@ impl Batch<'_> {
     }
 
     /// Forwards a client's requests, as many at a time as its credit allows.
-    async fn hand_over_within(
+    async fn forward_within_credit(
         mut self,
         credit: &Credit,
         stream: &TcpStream,

@@ -7,7 +7,7 @@
 
 use super::connection::read_to_end;
 use super::hello::{self, HelloError};
-use super::{DiallerNumber, NetContext, NetEvent, name, tune};
+use super::{DiallerNumber, NetContext, NetEvent, name, set_socket_options};
 use ashlar_env::rng::{Rng, SeededRng};
 use ashlar_env::task::{Task, spawn_named};
 use ashlar_node_core::PeerProcess;
@@ -30,7 +30,7 @@ const REDIAL: BackoffPolicy =
 /// Connect timeout: long enough for a lost packet, which is retransmitted after a second.
 const CONNECT_WITHIN: Duration = Duration::from_millis(1_500);
 /// A connection that lasted this long resets the backoff.
-const GOOD_LINK: Duration = Duration::from_secs(1);
+const LINK_STABLE_AFTER: Duration = Duration::from_secs(1);
 
 /// Local addresses of outgoing connections.
 #[derive(Clone, Copy, Debug)]
@@ -166,7 +166,7 @@ async fn keep_connected(net: NetContext, target: DialTarget, reconnect: Arc<Noti
                 if net.events.send(NetEvent::Closed { connection }).await.is_err() {
                     return;
                 }
-                if began.elapsed() >= GOOD_LINK {
+                if began.elapsed() >= LINK_STABLE_AFTER {
                     backoff.reset();
                     continue;
                 }
@@ -218,7 +218,7 @@ async fn connect(
         .await
         .map_err(|_elapsed| DialError::Silent)?
         .map_err(DialError::Connect)?;
-    tune(&stream);
+    set_socket_options(&stream);
     let process = hello::introduce(&stream, net, target.peer, target.network).await?;
     Ok((Arc::new(stream), process))
 }

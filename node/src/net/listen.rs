@@ -4,7 +4,9 @@
 //! are refused with a reply if that is cheap, and closed otherwise.
 
 use super::connection::{Credit, read_frames};
-use super::{BeatConnection, ConnectionNumber, NetContext, NetEvent, Remote, hello, name, tune};
+use super::{
+    BeatConnection, ConnectionNumber, NetContext, NetEvent, Remote, hello, name, set_socket_options,
+};
 use ashlar_env::task::spawn_named;
 use ashlar_types::message::data::{Lane, Network};
 use bytes::BytesMut;
@@ -58,7 +60,7 @@ async fn handle_connection(
     full: bool,
     net: NetContext,
 ) {
-    tune(&stream);
+    set_socket_options(&stream);
     let mut input = BytesMut::with_capacity(1024);
     let remote = match hello::receive(&stream, &net, network, full, &mut input).await {
         Ok(remote) => remote,

@@ -163,7 +163,7 @@ impl NetContext {
 }
 
 /// Sets the socket options of the data path: no delay, and detection of a dead peer.
-fn tune(stream: &TcpStream) {
+fn set_socket_options(stream: &TcpStream) {
     let keepalive = TcpKeepalive::new()
         .with_time(Duration::from_secs(10))
         .with_interval(Duration::from_secs(3))

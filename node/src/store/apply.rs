@@ -25,7 +25,7 @@ use super::format::{
     PAGE, SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, StateEnd, Superblock, as_u64, as_usize,
 };
 use super::map::{PageState, SlotChange, SlotMap, digest_of, slots_of};
-use super::outgrown::{StateFiles, may_pass};
+use super::outgrown::{StateFiles, is_retryable_error};
 use super::overlay::{BlockContent, ChunkLayer, SumRun};
 use super::place::{Bits, Claims};
 use super::shared::{ApplyJob, LockedState, StoreShared};
@@ -169,7 +169,7 @@ impl Applier {
     /// if the file system has no space for the replica state; retry then.
     pub(crate) fn run(&mut self, job: &ApplyJob) -> Result<bool, StoreFailure> {
         let state = match self.write_state(job) {
-            Err(error) if may_pass(&error) => return Ok(false),
+            Err(error) if is_retryable_error(&error) => return Ok(false),
             other => other?,
         };
         let mut work = self.plan(job)?;
@@ -220,7 +220,7 @@ impl Applier {
             self.state_files.reserve(job.expected)?;
             return Ok(None);
         };
-        let (shared, all) = (&self.shared, as_u64(state.about_bytes()).max(1));
+        let (shared, all) = (&self.shared, as_u64(state.estimated_bytes()).max(1));
         let end = self.state_files.write(state, &|bytes| {
             shared.lock().progress = (bytes * STATE_PROGRESS / all).min(STATE_PROGRESS);
             shared.journal_wake.notify();
@@ -237,7 +237,7 @@ impl Applier {
     fn plan(&self, job: &ApplyJob) -> Result<Vec<SlotWork>, StoreFailure> {
         let mut state = self.shared.lock();
         // All reads that began before the last checkpoint was complete have ended.
-        state.map.cooled();
+        state.map.release_deferred();
         let mut out = Vec::new();
         for (chunk, layer) in &job.layer.chunks {
             plan_chunk(&mut state.map, *chunk, layer, &mut out)?;
@@ -352,7 +352,7 @@ impl Applier {
         }
         debug_assert_eq!(state.map.digest(), self.superblock.map_digest);
         let claims = state.periods.pop_front().map_or_else(Claims::new, |period| period.claims);
-        state.end_claims(&claims, emptied);
+        state.release_claims(&claims, emptied);
         let reserved = state.reservations();
         state.map.set_reserved(reserved);
         state.applying = false;

@@ -49,7 +49,7 @@ impl LockedState {
     pub(super) fn may_carry(&self, records: &[NumberedRecord]) -> bool {
         let contents = records.iter().filter_map(|(_, record)| record.content());
         let bytes: usize = contents.map(|content| content.data.len()).sum();
-        let least = least_of(self.without_slot(self.periods.len()), self.map.overfull());
+        let least = smallest_parts(self.without_slot(self.periods.len()), self.map.overfull());
         let carried: u64 = least.iter().map(|(blocks, _)| bytes_of(*blocks)).sum();
         as_u64(bytes).saturating_add(carried) <= self.carried_max
     }
@@ -67,18 +67,18 @@ impl LockedState {
                 without_slot.remove(&part);
             }
         }
-        let over = as_u32(without_slot.len()).saturating_sub(self.map.takeable());
+        let over = as_u32(without_slot.len()).saturating_sub(self.map.allocatable_slots());
         let mut periods = self.periods.iter_mut();
         let (Some(oldest), Some(next)) = (periods.next(), periods.next()) else {
             return Vec::new();
         };
         let (from, to) = (Arc::make_mut(&mut oldest.layer), Arc::make_mut(&mut next.layer));
         let mut records = Vec::new();
-        for (_, (chunk, index)) in least_of(without_slot, over) {
+        for (_, (chunk, index)) in smallest_parts(without_slot, over) {
             let part = BlockRange::new(index.saturating_mul(SLOT_BLOCKS), SLOT_BLOCKS);
             for (range, content) in from.take_data(chunk, part) {
                 records.extend(record_of(chunk, range, &content));
-                to.put_below(chunk, range, &content);
+                to.insert_older(chunk, range, &content);
             }
         }
         records
@@ -110,7 +110,7 @@ impl LockedState {
 }
 
 /// The `count` parts with the fewest blocks, with their numbers of blocks.
-fn least_of(without_slot: BlocksWithoutSlot, count: u32) -> Vec<(u32, (ChunkId, u32))> {
+fn smallest_parts(without_slot: BlocksWithoutSlot, count: u32) -> Vec<(u32, (ChunkId, u32))> {
     if count == 0 {
         return Vec::new();
     }

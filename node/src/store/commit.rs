@@ -2,7 +2,7 @@
 //!
 //! A call of [`Committer::step`] writes at most one group. It never blocks on another thread, so that tests can run it
 //! step by step; `threads.rs` waits where necessary. If the journal is in memory, callers of the store write small
-//! groups inline ([`Committer::write_at_once`]), which saves two wake-ups, and leave everything else to the thread.
+//! groups inline ([`Committer::try_write_inline`]), which saves two wake-ups, and leave everything else to the thread.
 //!
 //! Waiting for the apply thread cannot deadlock: a period uses at most three eighths of the ring before it is closed,
 //! plus a quarter that may be queued by then, and applying the previous period needs no journal space. After a head
@@ -139,16 +139,16 @@ impl Committer {
             return 0;
         }
         // With many replicas, use the estimate instead of measuring each one every time.
-        let about = as_u64(self.state.about_bytes());
-        if about > 2 * self.share_for(about) {
+        let about = as_u64(self.state.estimated_bytes());
+        if about > 2 * self.journal_checkpoint_limit(about) {
             return self.share;
         }
         let bytes = checkpoint_bytes(self.state.encode().map(|replica| replica.len()));
-        bytes.min(self.share_for(bytes))
+        bytes.min(self.journal_checkpoint_limit(bytes))
     }
 
     /// Largest checkpoint that is written to the journal, for a state of `bytes`.
-    fn share_for(&self, bytes: u64) -> u64 {
+    fn journal_checkpoint_limit(&self, bytes: u64) -> u64 {
         let has_room = self.shared.lock().state_room >= bytes;
         if has_room { self.share } else { self.share_at_need }
     }
@@ -177,10 +177,10 @@ impl Committer {
 
     /// Non-blocking [`Self::step`]: writes the queue inline if the journal is in memory, the queue is small, and no
     /// checkpoint is due first. Returns `false` if work remains for the journal thread, which must then be woken.
-    pub(crate) fn write_at_once(&mut self) -> Result<bool, StoreFailure> {
+    pub(crate) fn try_write_inline(&mut self) -> Result<bool, StoreFailure> {
         self.release_applied();
         if self.batch.is_empty()
-            && self.shared.lock().begin_at_once()
+            && self.shared.lock().try_begin_inline()
             && self.boundary().is_none()
             && !self.is_ahead()
             && self.take()
@@ -226,11 +226,12 @@ impl Committer {
             self.state.apply(record);
             self.small_records += usize::from(record.content().is_none());
             // The state grows by less than four times the fields of a record.
-            self.checkpoint_bound += 4 * as_u64(record_fields(record));
+            self.checkpoint_bound += 4 * as_u64(record_fields_len(record));
         }
-        let most = if self.outgrown { 0 } else { self.share_for(self.checkpoint_bound) };
+        let most =
+            if self.outgrown { 0 } else { self.journal_checkpoint_limit(self.checkpoint_bound) };
         self.checkpoint_bound = self.checkpoint_bound.min(most);
-        self.settle_placed();
+        self.evict_placed_content();
         self.batch.clear();
         self.batch_placed = false;
         self.written = self.batch_last;
@@ -300,7 +301,7 @@ impl Committer {
     }
 
     /// Drops large content from memory once it is durable in the data file.
-    fn settle_placed(&self) {
+    fn evict_placed_content(&self) {
         if self.batch.iter().all(|queued| queued.slots.is_empty()) {
             return;
         }
@@ -397,12 +398,13 @@ impl Committer {
     fn entries(&self) -> Option<Vec<Vec<u8>>> {
         // Hysteresis: the state returns to the journal only when it is much smaller, because each move rewrites all of
         // it.
-        if self.outgrown && as_u64(self.state.about_bytes()) > self.share / 2 {
+        if self.outgrown && as_u64(self.state.estimated_bytes()) > self.share / 2 {
             return None;
         }
         let replicas: Vec<Vec<u8>> = self.state.encode().collect();
         let bytes = checkpoint_bytes(replicas.iter().map(Vec::len));
-        let most = if self.outgrown { self.share / 2 } else { self.share_for(bytes) };
+        let most =
+            if self.outgrown { self.share / 2 } else { self.journal_checkpoint_limit(bytes) };
         (bytes <= most && self.room_for(bytes) <= self.journal.room()).then_some(replicas)
     }
 
@@ -428,7 +430,7 @@ impl Committer {
             }
             self.write_group(&staged)?;
         }
-        let carried = self.carry_on(whole)?;
+        let carried = self.write_carried_over(whole)?;
         (self.period_start, self.small_records) = (mark.end, 0);
         self.outgrown = outgrown.is_some();
         self.checkpoint_bound = if self.outgrown { 0 } else { whole };
@@ -448,7 +450,7 @@ impl Committer {
 impl Committer {
     /// Writes content without a slot again, after the checkpoint of `whole` bytes; see `carry.rs`.
     /// Returns its size in bytes.
-    fn carry_on(&mut self, whole: u64) -> Result<u64, StoreFailure> {
+    fn write_carried_over(&mut self, whole: u64) -> Result<u64, StoreFailure> {
         let records = self.shared.lock().carry();
         let seq = self.written;
         let again = |record| QueuedRecord { seq, record, slots: Vec::new() };
@@ -480,7 +482,7 @@ fn checkpoint_bytes(replicas: impl Iterator<Item = usize>) -> u64 {
 }
 
 /// Size of a record's fields; blocks are not part of the state.
-fn record_fields(record: &Record) -> usize {
+fn record_fields_len(record: &Record) -> usize {
     // Writes are by far the most frequent and have a known size; measure anything else.
     if let Some(content) = record.content() {
         return 128 + content.data_blocks() * 4;

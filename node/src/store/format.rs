@@ -19,7 +19,7 @@ use super::suspects::Suspects;
 pub const VERSION: u32 = 5;
 /// The version written for all other stores. Version 1 has zeros in place of the suspects. Before version 3 the blocks
 /// of every record followed it in the journal, and a part of a chunk had one slot.
-pub(crate) const VERSION_USUAL: u32 = 4;
+pub(crate) const VERSION_DEFAULT: u32 = 4;
 /// Oldest supported format version.
 const VERSION_MIN: u32 = 1;
 /// Blocks per slot; a slot is 1 MiB.
@@ -119,7 +119,7 @@ impl Superblock {
         let mut body = Vec::with_capacity(PAGE);
         body.put_slice(&SUPER_MAGIC);
         body.put_u32_le(0);
-        body.put_u32_le(if self.state.is_some() { VERSION } else { VERSION_USUAL });
+        body.put_u32_le(if self.state.is_some() { VERSION } else { VERSION_DEFAULT });
         self.put(&mut body);
         sealed(&body)
     }
@@ -407,7 +407,7 @@ pub(crate) fn as_u32(n: usize) -> u32 {
 
 /// Verifies the blocks of `bytes` against `sums`; returns the index of the first damaged block, if
 /// any.
-pub(crate) fn first_bad(bytes: &[u8], sums: impl Iterator<Item = u32>) -> Option<usize> {
+pub(crate) fn first_corrupt_block(bytes: &[u8], sums: impl Iterator<Item = u32>) -> Option<usize> {
     let blocks = bytes.chunks(BLOCK_SIZE).zip(ashlar_proto::checksum::of_blocks(bytes));
     blocks.zip(sums).position(|((block, found), sum)| block.len() != BLOCK_SIZE || found != sum)
 }

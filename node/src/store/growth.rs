@@ -57,7 +57,7 @@ impl StoreShared {
                 return Ok(());
             }
         }
-        self.want_growth(state, more);
+        self.request_growth(state, more);
         if !state.growth.failed {
             return Err(NoSpace::Soon);
         }
@@ -73,11 +73,11 @@ impl StoreShared {
         let (grown, capacity) = (state.map.grown(), state.map.capacity());
         let ahead = if grown < capacity { GROW_AHEAD_SLOTS } else { LEAST_SLOTS };
         if grown > 0 && !state.growth.failed {
-            self.want_growth(state, ahead.min(capacity));
+            self.request_growth(state, ahead.min(capacity));
         }
     }
 
-    fn want_growth(&self, state: &mut LockedState, more: u32) {
+    fn request_growth(&self, state: &mut LockedState, more: u32) {
         let slots = steps(&state.map, more);
         if slots > state.map.grown() && slots > state.growth.wanted {
             state.growth.wanted = slots;
@@ -86,9 +86,9 @@ impl StoreShared {
     }
 
     /// Notes that the file system is full; the thread then tries again periodically.
-    pub(super) fn expect_no_room(&self, state: &mut LockedState) {
+    pub(super) fn mark_file_system_full(&self, state: &mut LockedState) {
         state.growth.failed = true;
-        self.want_growth(state, 0);
+        self.request_growth(state, 0);
     }
 
     /// Grows data and map file at once, in steps, until `more` slots fit in addition to those
@@ -103,7 +103,7 @@ impl StoreShared {
 
     /// Grows the files as requested, without holding the lock, and records whether it failed.
     /// Returns `false` if nothing was requested.
-    pub(crate) fn grow_as_wanted(&self, reporter: &Reporter) -> bool {
+    pub(crate) fn grow_if_requested(&self, reporter: &Reporter) -> bool {
         let mut state = self.lock();
         let wanted = std::mem::take(&mut state.growth.wanted);
         let (grown, failed) = (state.map.grown(), state.growth.failed);
@@ -179,7 +179,7 @@ pub(super) fn grow_thread(shared: &StoreShared, reporter: &Reporter) {
         };
         if may_begin {
             drop(state);
-            shared.grow_as_wanted(reporter);
+            shared.grow_if_requested(reporter);
             state = shared.lock();
         }
     }

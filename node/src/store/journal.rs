@@ -24,7 +24,7 @@ use bytes::Bytes;
 use super::OpenError;
 use super::format::{
     ENTRY_HEAD, GROUP_HEAD, GroupHead, GroupKind, PAGE, PLACED, as_u32, as_u64, as_usize,
-    first_bad, put, slice,
+    first_corrupt_block, put, slice,
 };
 use super::map::slots_of;
 use super::place::QueuedRecord;
@@ -327,7 +327,7 @@ pub(super) fn replay(
     while let Some((head, entries, crc)) = ring.next(&cursor) {
         let Some(items) = ring.items(&head, &entries) else { break };
         let damaged = items.iter().any(|item| matches!(item, ReplayedItem::Damaged(_)));
-        if damaged && ring.intact_after(head.number).is_none() {
+        if damaged && ring.find_intact_group_after(head.number).is_none() {
             // The last group is torn, so nothing in it was durable. Its header must be wiped: after
             // the groups before it have been wiped, it would look like the rest of a gap.
             torn = Some(head.position);
@@ -366,7 +366,7 @@ pub(super) fn replay(
         let why = "the first checkpoint is unreadable";
         return Err(OpenError::Damaged { what: "journal", at: mark.end, why });
     }
-    let later = ring.intact_after(cursor.number);
+    let later = ring.find_intact_group_after(cursor.number);
     if let Some(later) = later {
         tracing::error!(
             stopped = cursor.end,
@@ -378,7 +378,7 @@ pub(super) fn replay(
         cursor = before_trailing;
     }
     trailing.extend(torn);
-    let left_over = if later.is_some() { ring.all_from(cursor.number) } else { trailing };
+    let left_over = if later.is_some() { ring.intact_groups_from(cursor.number) } else { trailing };
     Ok(ReplayEnd { cursor, start, left_over, has_gap: later.is_some() })
 }
 
@@ -472,7 +472,7 @@ impl Ring {
             fields.finish().ok()?;
             let bad = record.content().and_then(|content| {
                 let sums = content.iter().filter_map(|(_, block)| block.map(|(sum, _)| sum));
-                first_bad(&content.data, sums)
+                first_corrupt_block(&content.data, sums)
             });
             items.push(match bad {
                 None => ReplayedItem::Record(record),
@@ -484,12 +484,12 @@ impl Ring {
     }
 
     /// Position of an intact group with a number above `expected`, if there is any.
-    fn intact_after(&self, expected: u64) -> Option<u64> {
+    fn find_intact_group_after(&self, expected: u64) -> Option<u64> {
         self.heads().find(|head| head.number > expected).map(|head| head.position)
     }
 
     /// Positions of all intact groups with at least this number, ordered by number.
-    fn all_from(&self, number: u64) -> Vec<u64> {
+    fn intact_groups_from(&self, number: u64) -> Vec<u64> {
         let mut found: Vec<_> = self.heads().filter(|head| head.number >= number).collect();
         found.sort_by_key(|head| head.number);
         found.into_iter().map(|head| head.position).collect()

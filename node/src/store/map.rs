@@ -102,11 +102,11 @@ impl SlotMap {
         sb: &Superblock,
         suspects: &mut Suspects,
     ) -> Result<Self, OpenError> {
-        const PAGES_AT_ONCE: usize = 512;
+        const PAGES_PER_BATCH: usize = 512;
         let mut map = Self::new(sb.capacity_slots);
         let mut loading = LoadFindings { suspects: *suspects, ..LoadFindings::default() };
         let mut slot = 0u32;
-        let mut buf = AlignedBuf::zeroed(PAGES_AT_ONCE * PAGE);
+        let mut buf = AlignedBuf::zeroed(PAGES_PER_BATCH * PAGE);
         let used = u64::from(sb.slots_used) * 2 * as_u64(PAGE);
         // An unfinished checkpoint may have written pages beyond the used slots. The next one does not overwrite them
         // all, because it skips a slot whose large write is superseded.
@@ -120,7 +120,7 @@ impl SlotMap {
                 if slot < sb.slots_used {
                     map.load_slot(slot, pair, sb, &mut loading);
                 } else {
-                    map.void_slot(slot, pair);
+                    map.invalidate_slot(slot, pair);
                 }
                 slot += 1;
             }
@@ -132,7 +132,7 @@ impl SlotMap {
                 undecodable = loading.damaged.len(),
                 "pages of the store's map are damaged or missing"
             );
-            rot::mark_owners(lacking, &loading.damaged, &mut loading.suspects);
+            rot::mark_owners_suspect(lacking, &loading.damaged, &mut loading.suspects);
         }
         *suspects = loading.suspects;
         Ok(map)
@@ -140,7 +140,7 @@ impl SlotMap {
 
     /// Wipes invalid pages: the next checkpoint reuses the number of the unfinished one, and would
     /// make its pages valid.
-    pub(crate) fn wipe_void(&mut self, file: &dyn DiskFile) -> Result<(), DiskError> {
+    pub(crate) fn wipe_invalid_pages(&mut self, file: &dyn DiskFile) -> Result<(), DiskError> {
         let zeros = AlignedBuf::zeroed(PAGE);
         let places = std::mem::take(&mut self.void);
         places.iter().try_for_each(|at| file.write_at(&zeros, *at))?;
@@ -148,7 +148,7 @@ impl SlotMap {
     }
 
     /// Marks whatever is in these pages as invalid.
-    fn void_slot(&mut self, slot: u32, pair: &[u8]) {
+    fn invalidate_slot(&mut self, slot: u32, pair: &[u8]) {
         let written = pair.chunks(PAGE).zip(0..).filter(|(page, _)| !is_blank(page));
         let first = u64::from(slot) * 2 * as_u64(PAGE);
         self.void.extend(written.map(|(_, copy): (_, u64)| first + copy * as_u64(PAGE)));
@@ -332,7 +332,7 @@ impl SlotMap {
     }
 
     /// Marks blocks of a slot as free, but possibly still in use by reads.
-    pub(crate) fn cool(&mut self, slot: u32, bits: Bits) {
+    pub(crate) fn defer_reuse(&mut self, slot: u32, bits: Bits) {
         if !bits.is_empty() {
             let known = self.cooling.entry(slot).or_default();
             *known = known.with(bits);
@@ -340,18 +340,23 @@ impl SlotMap {
     }
 
     /// Whether reads may still be using some of the blocks.
-    pub(crate) fn is_cooling(&self, slot: u32, bits: Bits) -> bool {
+    pub(crate) fn is_reuse_deferred(&self, slot: u32, bits: Bits) -> bool {
         self.cooling.get(&slot).is_some_and(|cooling| cooling.meets(bits))
     }
 
     /// Ends all cooling: the reads that began before the last checkpoint have ended.
-    pub(crate) fn cooled(&mut self) {
+    pub(crate) fn release_deferred(&mut self) {
         self.cooling.clear();
     }
 
     /// Allocates the slots named in replayed records. If a slot cannot belong to the record, its
     /// chunk becomes suspect. The data file has `data_slots`.
-    pub(crate) fn occupy(&mut self, claims: &Claims, data_slots: u32, suspects: &mut Suspects) {
+    pub(crate) fn allocate_replayed_slots(
+        &mut self,
+        claims: &Claims,
+        data_slots: u32,
+        suspects: &mut Suspects,
+    ) {
         for (slot, claim) in claims {
             let fits = *slot < data_slots && {
                 while self.used() <= *slot {
@@ -405,7 +410,7 @@ impl SlotMap {
             *to = Some(page);
         }
         let before = self.present((chunk, index), slot);
-        self.cool(slot, before.without(blocks.present()));
+        self.defer_reuse(slot, before.without(blocks.present()));
         let parts = self.chunks.entry(chunk).or_default();
         let slots = parts.entry(index).or_default();
         let held = slots.len();

@@ -11,7 +11,9 @@ use ashlar_env::disk::{IoBuf, IoOp, RecycledBuf};
 use ashlar_types::{BLOCK_SIZE, BlockRange, ChunkId};
 
 use super::apply::{Applier, SlotWork};
-use super::format::{SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_bad};
+use super::format::{
+    SLOT_BLOCKS, SLOT_BYTES, SlotBlocks, as_u32, as_u64, as_usize, first_corrupt_block,
+};
 use super::map::{MappedSlot, SlotChange};
 use super::overlay::{BlockContent, SumRun};
 use super::place::add_claim;
@@ -65,7 +67,9 @@ impl Applier {
                 let op = IoOp::new(self.shared.data.clone(), offset, IoBuf::Read(buf));
                 let read = self.engine.run(vec![op]).pop()?;
                 let sums: Vec<u32> = run.blocks().filter_map(|b| from.blocks.get(b)).collect();
-                if read.result.is_err() || first_bad(&read.buf, sums.iter().copied()).is_some() {
+                if read.result.is_err()
+                    || first_corrupt_block(&read.buf, sums.iter().copied()).is_some()
+                {
                     return None;
                 }
                 run.blocks().for_each(|b| blocks.set(b, from.blocks.get(b)));

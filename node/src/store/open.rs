@@ -149,14 +149,14 @@ fn open_found(
     replayed.damaged.iter().for_each(|chunk| suspects.add(*chunk));
     map.set_grown(grown(&*data_file, &*map_file)?);
     let data_slots = u32::try_from(data_file.size()? / SLOT_BYTES).unwrap_or(u32::MAX);
-    map.occupy(&replayed.claims, data_slots, &mut suspects);
+    map.allocate_replayed_slots(&replayed.claims, data_slots, &mut suspects);
     if end.has_gap {
         suspects.add_gap();
     }
     superblock.suspects = suspects;
     superblock.map_digest = map.digest();
     increment_start(&*super_file, &mut superblock, end.start.max(options.start_above))?;
-    map.wipe_void(&*map_file)?;
+    map.wipe_invalid_pages(&*map_file)?;
     wipe(&*journal_file, superblock.journal_bytes, &end.left_over)?;
 
     replayed.end_checkpoint();
@@ -319,7 +319,7 @@ fn restore_reservations(shared: &StoreShared) -> Result<(), OpenError> {
     }
     match shared.grow(&mut state.map, 0) {
         // The file system is full: the content stays in the journal, as before the start.
-        Err(DiskError::NoSpace { .. }) => shared.expect_no_room(&mut state),
+        Err(DiskError::NoSpace { .. }) => shared.mark_file_system_full(&mut state),
         other => other?,
     }
     Ok(())

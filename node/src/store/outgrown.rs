@@ -24,7 +24,7 @@ use super::journal::{Cursor, GROUP_BYTES, Journal};
 pub(crate) const STATE: [&str; 2] = ["state-0", "state-1"];
 
 /// Whether an error is transient: no space, or too many open files.
-pub(crate) fn may_pass(error: &DiskError) -> bool {
+pub(crate) fn is_retryable_error(error: &DiskError) -> bool {
     match error {
         DiskError::NoSpace { .. } => true,
         DiskError::Io { errno, .. } => [libc::EMFILE, libc::ENFILE].contains(errno),
@@ -56,7 +56,7 @@ impl StateFiles {
     }
 
     /// Writes the state durably, and returns the position for the next superblock. Can be retried after an error that
-    /// [`may_pass`]. Calls `progress` with the number of bytes written.
+    /// [`is_retryable_error`]. Calls `progress` with the number of bytes written.
     pub(crate) fn write(
         &mut self,
         state: &DurableState,
@@ -100,7 +100,7 @@ impl StateFiles {
         }
         for copy in [0, 1] {
             let file = match self.file(copy) {
-                Err(error) if may_pass(&error) => return Ok(()),
+                Err(error) if is_retryable_error(&error) => return Ok(()),
                 other => other?,
             };
             if file.preallocate(bytes).is_err() {

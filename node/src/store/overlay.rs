@@ -220,7 +220,12 @@ impl Layer {
     }
 
     /// Adds older content below what is already here.
-    pub(crate) fn put_below(&mut self, chunk: ChunkId, range: BlockRange, content: &BlockContent) {
+    pub(crate) fn insert_older(
+        &mut self,
+        chunk: ChunkId,
+        range: BlockRange,
+        content: &BlockContent,
+    ) {
         let layer = self.chunks.entry(chunk).or_default();
         if layer.cleared {
             return;

@@ -162,7 +162,7 @@ impl LockedState {
         let (known, has_any) = self.slot_of_part(part, bits);
         let slot = match known {
             Some(slot) => slot,
-            None => self.fresh_slot(has_any)?,
+            None => self.allocate_fresh_slot(has_any)?,
         };
         let newest = self.periods.back_mut()?;
         add_claim(&mut newest.claims, slot, part, bits);
@@ -184,7 +184,7 @@ impl LockedState {
         let is_fresh = |(slot, present): &(u32, Bits)| {
             has_any = true;
             !present.meets(bits)
-                && !self.map.is_cooling(*slot, bits)
+                && !self.map.is_reuse_deferred(*slot, bits)
                 && !self.is_claimed(*slot, bits)
         };
         let found = mapped.chain(claimed).find(is_fresh).map(|(slot, _)| slot);
@@ -196,7 +196,7 @@ impl LockedState {
     }
 
     /// Whether earlier records have claimed slots that no map page refers to yet.
-    pub(super) fn has_claims_beside(&self, made: &[NewClaim]) -> bool {
+    pub(super) fn has_other_claims(&self, made: &[NewClaim]) -> bool {
         let mut claims = self.periods.iter().flat_map(|period| &period.claims);
         claims.any(|(slot, claim)| {
             !self.map.has(claim.part, *slot)
@@ -212,7 +212,7 @@ impl LockedState {
     /// Allocates a free slot that can be written immediately. `beside`: the part already has a
     /// slot, so the additional one is temporary. At most an eighth of the store is used for these,
     /// and none when less than that is left.
-    fn fresh_slot(&mut self, beside: bool) -> Option<u32> {
+    fn allocate_fresh_slot(&mut self, beside: bool) -> Option<u32> {
         let eighth = self.map.capacity() / 8;
         let claimed: usize = self.periods.iter().map(|p| p.claims.len()).sum();
         let lent = self.map.split_parts() + super::format::as_u32(claimed);
@@ -225,7 +225,7 @@ impl LockedState {
         if (beside || self.growth.failed) && self.map.lacks(1) {
             return None;
         }
-        self.map.take_cold()
+        self.map.take_reusable_slot()
     }
 
     /// Undoes claims that were just made. `used`: the number of slots ever allocated before them.
@@ -246,18 +246,18 @@ impl LockedState {
     }
 
     /// Whether the newest period should end, because only its checkpoint releases its claims.
-    pub(crate) fn claims_enough(&self) -> bool {
+    pub(crate) fn is_claim_limit_reached(&self) -> bool {
         let limit = (self.map.capacity() / 32).clamp(1, PERIOD_SLOTS_MAX);
         self.periods.back().is_some_and(|p| p.claims.len() >= as_usize(u64::from(limit)))
     }
 
     /// Ends the claims of a period whose checkpoint is complete. Slots without content become free,
     /// including those of `emptied`, unless a later period claims them.
-    pub(crate) fn end_claims(&mut self, claims: &Claims, emptied: Vec<u32>) {
+    pub(crate) fn release_claims(&mut self, claims: &Claims, emptied: Vec<u32>) {
         for (slot, claim) in claims {
             // Reads may still be using superseded content.
             let present = self.map.present(claim.part, *slot);
-            self.map.cool(*slot, claim.bits.without(present));
+            self.map.defer_reuse(*slot, claim.bits.without(present));
         }
         let unused = claims.iter().filter(|(slot, claim)| !self.map.has(claim.part, **slot));
         let unused: Vec<u32> = unused.map(|(slot, _)| *slot).chain(emptied).collect();

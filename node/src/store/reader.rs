@@ -8,7 +8,7 @@ use ashlar_types::limit::SURVEY_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Sums};
 use bytes::Bytes;
 
-use super::format::{as_usize, first_bad};
+use super::format::{as_usize, first_corrupt_block};
 use super::overlay::BlockContent;
 use super::shared::{ReadSection, StoreShared};
 use crate::log_line::log_line;
@@ -99,7 +99,7 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
             failed = failed.or(Some(ReadError::Disk { chunk, range: *range, cause }));
             continue;
         }
-        if let Some(bad) = first_bad(&op.buf, sums.iter().copied()) {
+        if let Some(bad) = first_corrupt_block(&op.buf, sums.iter().copied()) {
             let first = range.first + super::format::as_u32(bad);
             let range = BlockRange::new(first, range.end() - first);
             log_line!(LogLine::Damaged, %chunk, %range);

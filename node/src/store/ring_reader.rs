@@ -26,7 +26,7 @@ use crate::seam::{Mutex, MutexGuard, PoisonError};
 const BLOCKS_MAX: u32 = 32;
 
 /// Submitting takes a few microseconds per read. A submission that takes this long was blocked.
-const HELD_UP: Duration = Duration::from_millis(10);
+const SUBMIT_STALL_THRESHOLD: Duration = Duration::from_millis(10);
 
 /// How long the ring is bypassed after a stall.
 const REST: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ impl RingReader {
     }
 
     /// Offset and length of a job's disk read, if it is a single small one.
-    pub(super) fn place_of(job: &ReadJob) -> Option<(u64, u32)> {
+    pub(super) fn single_read_extent(job: &ReadJob) -> Option<(u64, u32)> {
         let mut places = job.pieces.iter().filter_map(|(range, piece)| match piece {
             ReadSection::Disk { offset, .. } => Some((*offset, range.count * as_u32(BLOCK_SIZE))),
             ReadSection::Memory(_) => None,
@@ -74,7 +74,7 @@ impl RingReader {
         if began.as_nanos() >= self.rests_until.load(Ordering::Relaxed) {
             self.ring().begin(&mut jobs);
             let ended = now();
-            if ended.since(began) >= HELD_UP {
+            if ended.since(began) >= SUBMIT_STALL_THRESHOLD {
                 self.rests_until.store((ended + REST).as_nanos(), Ordering::Relaxed);
             }
         }

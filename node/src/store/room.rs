@@ -9,7 +9,7 @@
 //!
 //! Trims, erasures and writes to parts that have a slot need no space. When the file system is
 //! full, new writes get no position (`primary/space.rs` of the core). Writes that
-//! already have one may use the reserve (`Store::append_kept`), and small ones even more
+//! already have one may use the reserve (`Store::append_using_reserve`), and small ones even more
 //! (`carry.rs`), so the records behind them, which may free slots, never wait for long.
 
 use std::collections::BTreeSet;
@@ -55,7 +55,7 @@ impl StoreShared {
             return Ok(());
         }
         let needed = as_u32(new.len());
-        if needed > state.map.room() && state.comes_back() {
+        if needed > state.map.room() && state.may_reclaim_space() {
             state.checkpoint_wanted = true;
             self.journal_wake.notify();
             return Err(NoSpace::Soon);
@@ -67,7 +67,7 @@ impl StoreShared {
             let carried = kept && none != NoSpace::Soon && !takes_slots;
             if !(carried && state.may_carry(records)) {
                 // Large first writes get their slots only at a checkpoint; overwrites wait for it.
-                if none != NoSpace::Soon && state.has_claims_beside(made) {
+                if none != NoSpace::Soon && state.has_other_claims(made) {
                     state.checkpoint_wanted = true;
                     self.journal_wake.notify();
                 }
@@ -125,7 +125,7 @@ impl LockedState {
     /// Whether the next checkpoints may free slots, because data was erased or trimmed, or lies in
     /// several slots. Gives up after [`RECLAIM_CHECKPOINTS_MAX`], when the space is evidently in
     /// use.
-    fn comes_back(&mut self) -> bool {
+    fn may_reclaim_space(&mut self) -> bool {
         let any = self.map.split_parts() > 0 || self.periods.iter().any(|p| p.frees);
         let asked = *self.reclaim_since.get_or_insert(self.checkpoints);
         let waits = any && self.checkpoints < asked.saturating_add(RECLAIM_CHECKPOINTS_MAX);
@@ -138,7 +138,7 @@ impl LockedState {
     pub(crate) fn give_back(&mut self) -> bool {
         let short = self.growth.failed && self.map.lacks(1);
         // Content that was carried over gets a slot.
-        let settles = self.map.takeable() > 0 && self.map.overfull() > 0;
+        let settles = self.map.allocatable_slots() > 0 && self.map.overfull() > 0;
         let merges = short && self.map.split_parts() > 0;
         // With plenty of space, a busy store can rely on its regular checkpoints.
         let is_quiet = std::mem::replace(&mut self.last_at_reclaim, self.last) == self.last;

@@ -35,7 +35,7 @@ impl DamagedPage {
 
 /// Marks the owners of lost pages as suspect. `lacking` is the superblock's digest minus that of
 /// all valid pages.
-pub(crate) fn mark_owners(lacking: u64, damaged: &[DamagedPage], suspects: &mut Suspects) {
+pub(crate) fn mark_owners_suspect(lacking: u64, damaged: &[DamagedPage], suspects: &mut Suspects) {
     let all = damaged.iter().map(|page| page.lack(page.stored)).fold(0, u64::wrapping_add);
     let one =
         |page: &&DamagedPage| [page.stored, page.computed].map(|c| page.lack(c)).contains(&lacking);
@@ -45,12 +45,12 @@ pub(crate) fn mark_owners(lacking: u64, damaged: &[DamagedPage], suspects: &mut 
         None => Vec::new(),
     };
     if proven.is_empty() {
-        suspects.add_all();
+        suspects.mark_all_suspect();
     }
     for page in proven {
         match page.other {
             Some((_, Some(owner))) => suspects.add(owner),
-            Some((_, None)) | None => suspects.add_all(),
+            Some((_, None)) | None => suspects.mark_all_suspect(),
         }
     }
 }

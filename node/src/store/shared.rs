@@ -30,7 +30,7 @@ pub(crate) const GROUP_DELAY_MAX: Duration = Duration::from_millis(5);
 
 /// Most bytes, by [`journal_cost`], that a caller writes inline to an in-memory journal: 42 writes of 4 KiB. Larger
 /// amounts are copied in parallel with the caller's other work.
-const AT_ONCE_BYTES_MAX: u64 = 512 << 10;
+const INLINE_WRITE_BYTES_MAX: u64 = 512 << 10;
 
 /// Shared by all threads of a store.
 #[derive(Debug)]
@@ -296,7 +296,7 @@ impl StoreShared {
                 state.close_period();
             }
         }
-        if state.newest_bytes > self.queue_limit || state.claims_enough() {
+        if state.newest_bytes > self.queue_limit || state.is_claim_limit_reached() {
             state.close_period();
         }
         self.grow_ahead(state);
@@ -437,10 +437,10 @@ impl LockedState {
 
     /// Whether a caller may write the whole queue inline to an in-memory journal: it is small, and goes only to the
     /// journal. Deferrable records are included, because deferring them would wake the journal thread.
-    pub(crate) fn begin_at_once(&mut self) -> bool {
+    pub(crate) fn try_begin_inline(&mut self) -> bool {
         let begins = self.failed.is_none()
             && !self.queue.is_empty()
-            && self.queue_bytes <= AT_ONCE_BYTES_MAX
+            && self.queue_bytes <= INLINE_WRITE_BYTES_MAX
             && self.queue.iter().all(|queued| queued.slots.is_empty());
         self.overdue |= begins;
         begins

@@ -43,7 +43,7 @@ impl Suspects {
     }
 
     /// Marks every replica of the store as suspect.
-    pub(crate) const fn add_all(&mut self) {
+    pub(crate) const fn mark_all_suspect(&mut self) {
         self.whose = SuspectOf::All;
     }
 

@@ -197,7 +197,7 @@ impl Rig {
     fn grow(&mut self) -> bool {
         let sink = self.events.clone();
         let reporter = Reporter(Arc::new(move |e| sink.lock().unwrap().push(e)));
-        self.parts.shared.grow_as_wanted(&reporter)
+        self.parts.shared.grow_if_requested(&reporter)
     }
 
     /// Runs a waiting checkpoint; `false` if there is none, or no space for it.

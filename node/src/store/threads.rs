@@ -29,7 +29,7 @@ const VERIFY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Most blocks per call that a caller reads inline from an in-memory store: 128 KiB. Scrubs and copies for learners
 /// read twice as much at a time, so they use the read thread.
-const READ_AT_ONCE_BLOCKS_MAX: u32 = 32;
+const INLINE_READ_BLOCKS_MAX: u32 = 32;
 
 /// Idle time after which the journal is sealed. Long compared to the gaps between the writes of a
 /// busy client, so that it pays for no second sync, and short compared to the time in which disks
@@ -126,7 +126,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`Store::append`].
-    pub fn append_kept(&self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
+    pub fn append_using_reserve(&self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         self.append_as(records, true)
     }
 
@@ -145,7 +145,7 @@ impl Store {
         if self.writes_at_once
             && let Ok(mut committer) = self.committer.try_lock()
         {
-            match committer.write_at_once() {
+            match committer.try_write_inline() {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(failure) => {
@@ -176,7 +176,7 @@ impl Store {
         let mut waiting = false;
         let (mut at_once, mut for_ring) = (Vec::new(), Vec::new());
         let in_memory = self.shared.data.never_waits();
-        let mut blocks_left = if in_memory { READ_AT_ONCE_BLOCKS_MAX } else { 0 };
+        let mut blocks_left = if in_memory { INLINE_READ_BLOCKS_MAX } else { 0 };
         let ring = self.ring.as_ref();
         let mut state = self.shared.lock();
         for request in requests {
@@ -189,7 +189,7 @@ impl Store {
                     at_once.push(job);
                 }
                 ResolvedRead::Disk(job) => {
-                    if let Some((offset, len)) = ring.and(RingReader::place_of(&job)) {
+                    if let Some((offset, len)) = ring.and(RingReader::single_read_extent(&job)) {
                         for_ring.push((job, offset, len));
                     } else {
                         waiting = true;
@@ -232,8 +232,8 @@ impl Store {
     }
 
     /// Reserves this many slots for writes that already have a position when the file system fills up.
-    pub fn keep_for_writes(&self, slots: usize) {
-        self.shared.lock().map.keep_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));
+    pub fn reserve_for_writes(&self, slots: usize) {
+        self.shared.lock().map.reserve_for_writes(u32::try_from(slots).unwrap_or(u32::MAX));
     }
 
     /// Fails the store if its data file was deleted. Writes to it would still succeed, but be lost when the process

@@ -13,7 +13,7 @@ use super::apply::{Applier, write_superblock};
 use super::format::{MapPage, PAGE, Superblock, as_u64, as_usize, stored_crc};
 
 /// Number of slots whose pages are read at once (4 MiB).
-const SLOTS_AT_ONCE: u32 = 512;
+const SLOTS_PER_READ: u32 = 512;
 
 impl Applier {
     /// Verifies the next section, if a verification is running.
@@ -23,13 +23,13 @@ impl Applier {
             let Some(from) = state.verify_at else { return Ok(()) };
             (from, state.map.used())
         };
-        let to = from.saturating_add(SLOTS_AT_ONCE).min(used);
+        let to = from.saturating_add(SLOTS_PER_READ).min(used);
         if from < to {
             self.verify_pages(from, to)?;
         }
         let done = to >= used;
         if done {
-            self.renew_superblock()?;
+            self.repair_superblock()?;
             self.state_files.renew = true;
         }
         let mut state = self.shared.lock();
@@ -73,7 +73,7 @@ impl Applier {
     }
 
     /// Rewrites both copies of the superblock if one of them is damaged.
-    fn renew_superblock(&mut self) -> Result<(), StoreFailure> {
+    fn repair_superblock(&mut self) -> Result<(), StoreFailure> {
         let intact = (0..2u64).all(|copy| {
             let mut page = AlignedBuf::zeroed(PAGE);
             self.super_file.read_at(&mut page, copy * as_u64(PAGE)).is_ok()

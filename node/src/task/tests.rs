@@ -52,7 +52,7 @@ impl Storage for Scripted {
         Ok(())
     }
 
-    fn append_kept(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
+    fn append_using_reserve(&mut self, records: &mut Vec<NumberedRecord>) -> Result<(), NoSpace> {
         let blocks: usize =
             records.iter().filter_map(|(_, r)| r.content()).map(BlockData::data_blocks).sum();
         if blocks > self.kept {

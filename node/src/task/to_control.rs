@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
 
 /// Most reports, proposals or volumes with notes in one message.
-const TOLD_AT_ONCE_MAX: usize = 1_024;
+const ITEMS_PER_MESSAGE_MAX: usize = 1_024;
 
 /// The node's end of the stream.
 #[derive(Debug, Default)]
@@ -112,7 +112,7 @@ impl PendingReports {
         match up {
             ControlUp::Heartbeat(mut beat) => {
                 if let Some(before) = self.heartbeat.take() {
-                    keep_noted(&mut beat, before);
+                    inherit_noted_volumes(&mut beat, before);
                 }
                 self.heartbeat = Some(beat);
             }
@@ -162,11 +162,11 @@ impl PendingReports {
         let others_wait = self.has_proposed && (self.reports.is_some() || self.configs.is_some());
         if !others_wait && !self.proposals.is_empty() {
             self.has_proposed = true;
-            return Some(ControlUp::Propose(first_of(&mut self.proposals)));
+            return Some(ControlUp::Propose(take_message_batch(&mut self.proposals)));
         }
         self.has_proposed = false;
         if let Some(reports) = &mut self.reports {
-            let first = first_of(reports);
+            let first = take_message_batch(reports);
             if reports.is_empty() {
                 self.reports = None;
             }
@@ -191,22 +191,25 @@ impl PendingReports {
 }
 
 /// Volumes are listed in a heartbeat only once a minute, so the heartbeat that replaces it inherits them.
-fn keep_noted(beat: &mut Heartbeat, before: Heartbeat) {
+fn inherit_noted_volumes(beat: &mut Heartbeat, before: Heartbeat) {
     let named: BTreeSet<VolumeId> = beat.noted.iter().map(|noted| noted.volume).collect();
     let others = before.noted.into_iter().filter(|noted| !named.contains(&noted.volume));
     beat.noted.extend(others);
-    beat.noted.truncate(TOLD_AT_ONCE_MAX);
+    beat.noted.truncate(ITEMS_PER_MESSAGE_MAX);
 }
 
 /// Removes as many entries as fit one message.
-fn first_of<K: Ord, V>(all: &mut BTreeMap<K, V>) -> Vec<V> {
-    std::iter::from_fn(|| all.pop_first()).take(TOLD_AT_ONCE_MAX).map(|(_, value)| value).collect()
+fn take_message_batch<K: Ord, V>(all: &mut BTreeMap<K, V>) -> Vec<V> {
+    std::iter::from_fn(|| all.pop_first())
+        .take(ITEMS_PER_MESSAGE_MAX)
+        .map(|(_, value)| value)
+        .collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::control::UP_MAX;
+    use crate::control::STREAM_QUEUE_MAX;
     use ashlar_proto::convert::NodeMessage;
     use ashlar_types::message::cluster::{NotedVolume, ReplicaState};
     use ashlar_types::{ChunkIndex, Epoch, Generation};
@@ -373,7 +376,7 @@ mod tests {
     /// A zone's leader needs 10 ms per message, and there are many nodes.
     #[test]
     fn a_heartbeat_waits_behind_few_reports_however_many_there_are() {
-        let (stream, mut messages) = mpsc::channel(UP_MAX);
+        let (stream, mut messages) = mpsc::channel(STREAM_QUEUE_MAX);
         let mut control = ToControl::default();
         control.open(stream);
         (0..20_000).for_each(|index| control.say(report(index, 1)));

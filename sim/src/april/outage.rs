@@ -39,7 +39,7 @@ impl World {
             _nothing_new => {}
         }
         for _ in april.created_by(second)..april.created_by(second + 1) {
-            self.begin_passing(1, KEPT_FOR);
+            self.begin_churn_volume(1, KEPT_FOR);
         }
     }
 

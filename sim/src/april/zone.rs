@@ -14,7 +14,7 @@ const AT_ONCE: u32 = 500;
 /// How long that may take.
 const CREATED_WITHIN: Duration = Duration::from_secs(60);
 /// Polling interval.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Longer than any run: no volume is deleted.
 pub(super) const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
 /// Retry delay after a rejected create, as given in the error.
@@ -32,7 +32,7 @@ impl World {
         }
         while idle > 0 {
             let some = idle.min(AT_ONCE);
-            (0..some).for_each(|_| self.begin_passing(1, KEPT_FOR));
+            (0..some).for_each(|_| self.begin_churn_volume(1, KEPT_FOR));
             idle -= some;
             self.wait_until_created()?;
         }
@@ -49,7 +49,7 @@ impl World {
                 let (waiting, members) = (self.passing.waiting(), self.control.describe());
                 return Err(format!("{waiting} volumes are not created: {members}"));
             }
-            let look = self.now + LOOK_EVERY;
+            let look = self.now + CHECK_EVERY;
             while self.step(look) {}
         }
         Ok(())

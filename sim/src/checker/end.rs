@@ -83,7 +83,7 @@ impl World {
             return;
         }
         if !self.is_drained() {
-            let detail = self.what_holds_drains();
+            let detail = self.describe_drain_progress();
             self.checker.violated(self.now, "not drained", detail);
             return;
         }

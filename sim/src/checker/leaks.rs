@@ -1,6 +1,6 @@
 //! Checks for leaks: the state left at the end of a run must depend on what exists, not on history.
 
-use crate::control::member::{COMPACT_AFTER, KEEP_ENTRIES, right_wall_millis};
+use crate::control::member::{COMPACT_AFTER, KEEP_ENTRIES, true_wall_millis};
 use crate::world::World;
 use ashlar_controlplane::member::Member;
 use ashlar_types::VolumeId;
@@ -23,7 +23,7 @@ impl World {
             self.checker.violated(self.now, "kept for ever", detail);
         }
         let clock_millis = self.control.state().map_or(0, |state| state.clock_millis());
-        let ahead = clock_millis.saturating_sub(right_wall_millis(self.now));
+        let ahead = clock_millis.saturating_sub(true_wall_millis(self.now));
         if ahead > CLOCK_AHEAD_MAX_MILLIS {
             self.checker.violated(self.now, "the zone's clock is ahead", format!("by {ahead} ms"));
         }
@@ -31,7 +31,8 @@ impl World {
 
     fn kept_too_long(&self) -> Option<String> {
         let of_node = self.nodes.iter().find_map(|(id, node)| {
-            let volume = node.core()?.noted_volumes().find(|volume| self.has_ended(*volume))?;
+            let volume =
+                node.core()?.volumes_with_erased_notes().find(|volume| self.has_ended(*volume))?;
             Some(format!("{id} has notes of {volume}"))
         });
         let mut members = self.control.members().filter_map(|(_, member)| member.process());

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Events between two checks of who could acknowledge writes. A state with two such nodes would last for
 /// milliseconds.
-pub(crate) const LOOK_EVERY: u64 = 16;
+pub(crate) const CHECK_EVERY: u64 = 16;
 /// Events between two checks of queue lengths: queues grow and shrink over hundreds of events.
 const COUNT_EVERY: u64 = 64;
 /// Placement attempts of a chunk that are allowed in [`PLACEMENTS_WITHIN`] (I6).
@@ -44,7 +44,7 @@ impl InvariantMonitor {
     }
 
     /// Reduces the scan frequency to account for this many more chunks.
-    pub(crate) fn look_rarely(&mut self, chunks: u64) {
+    pub(crate) fn reduce_scan_frequency(&mut self, chunks: u64) {
         self.rarer = self.rarer.max((chunks / 8).max(1).ilog2());
     }
 
@@ -86,7 +86,7 @@ impl World {
             self.watch_unsettled();
             self.forget_deleted();
         }
-        if self.events.is_multiple_of(LOOK_EVERY << self.watch.rarer) {
+        if self.events.is_multiple_of(CHECK_EVERY << self.watch.rarer) {
             self.watch_primaries();
         }
         if self.events.is_multiple_of(COUNT_EVERY << self.watch.rarer) {
@@ -109,7 +109,7 @@ impl World {
 
     /// Chunks of deleted volumes are not checked.
     fn forget_deleted(&mut self) {
-        if self.control.state().map_or(0, ZoneState::all_chunks) < self.watch.configs.len() {
+        if self.control.state().map_or(0, ZoneState::total_chunk_count) < self.watch.configs.len() {
             let named: BTreeSet<ChunkId> = self.control.configs().map(|c| c.chunk).collect();
             self.watch.configs.retain(|chunk, _| named.contains(chunk));
         }

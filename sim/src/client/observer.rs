@@ -107,7 +107,7 @@ impl World {
     }
 
     /// Checks a reply that has arrived.
-    pub(crate) fn observer_told(&mut self, message: &DataMessage) {
+    pub(crate) fn check_observer_reply(&mut self, message: &DataMessage) {
         let DataMessage::ReadDone { id, data } = message else { return };
         let Some((block, floor)) = self.observer.unanswered.remove(&id.0) else { return };
         let known = &self.clients[block.client];

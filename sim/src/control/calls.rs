@@ -100,7 +100,7 @@ impl World {
                 self.growth_answered(request, None);
             }
             Request::CreateVolume(_) | Request::DeleteVolume(_) => {
-                self.passing_answered(request, None);
+                self.churn_call_answered(request, None);
             }
             _attaching => self.schedule_in(REDIAL_MAX, SimEvent::AttachAgain),
         }
@@ -118,7 +118,7 @@ impl World {
             || self.limit_answered(&request, Some(&result))
             || self.growth_answered(&request, Some(&result))
             || self.renewal_answered(&request, Some(&result))
-            || self.passing_answered(&request, Some(&result))
+            || self.churn_call_answered(&request, Some(&result))
         {
             return;
         }

@@ -29,7 +29,7 @@ const COMPACT_LARGE_AFTER: usize = 20_000;
 pub(crate) const KEEP_ENTRIES: u8 = 8;
 
 /// The correct wall-clock time, in milliseconds since 1970.
-pub(crate) const fn right_wall_millis(now: Time) -> u64 {
+pub(crate) const fn true_wall_millis(now: Time) -> u64 {
     WALL_MILLIS + now.as_nanos() / 1_000_000
 }
 
@@ -140,9 +140,9 @@ impl SimMember {
     }
 
     /// Enables headroom for rebuilding replicas, as in a real member.
-    pub(super) fn keep_headroom(&mut self) {
+    pub(super) fn configure_headroom(&mut self) {
         self.headroom_percent = HEADROOM_PERCENT;
-        self.process.iter_mut().for_each(|member| member.keep_headroom(HEADROOM_PERCENT));
+        self.process.iter_mut().for_each(|member| member.configure_headroom(HEADROOM_PERCENT));
     }
 
     /// Corrupts a synced sector of the log; false if there is none. The process must be down.
@@ -189,7 +189,7 @@ impl SimMember {
 
     /// Its wall clock, milliseconds since 1970.
     pub(super) const fn wall_millis(&self, now: Time) -> u64 {
-        right_wall_millis(now).saturating_add_signed(self.wall_wrong_seconds * 1_000)
+        true_wall_millis(now).saturating_add_signed(self.wall_wrong_seconds * 1_000)
     }
 
     /// Gives the process an input if it runs.

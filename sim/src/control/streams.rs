@@ -32,7 +32,7 @@ impl World {
     }
 
     /// Schedules the ping timeouts of a paused host's streams.
-    pub(crate) fn control_misses(&mut self, host: SimHost) {
+    pub(crate) fn schedule_ping_timeouts(&mut self, host: SimHost) {
         let touches = |session: &NodeStream| {
             SimHost::Node(session.node) == host || SimHost::Member(session.member) == host
         };
@@ -98,7 +98,7 @@ impl World {
     }
 
     /// A node reports the space of its stores.
-    pub(crate) fn tell_space(&mut self, id: NodeId) {
+    pub(crate) fn report_store_space(&mut self, id: NodeId) {
         let capacity_bytes = self.room_bytes;
         let short = self.short_of_space.contains(&id);
         let used_bytes = if short { capacity_bytes + 1 } else { self.used_bytes };
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// A node registers again, because its stores have changed.
-    pub(crate) fn introduce_again(&mut self, id: NodeId) {
+    pub(crate) fn register_again(&mut self, id: NodeId) {
         if let Some(session) = self.control.stream_of.get(&id).copied() {
             let leader = self.control.sessions.get(&session).map(|known| known.member);
             self.control_in(Duration::ZERO, ControlPlaneEvent::Close { session, leader });
@@ -134,7 +134,7 @@ impl World {
         }
     }
 
-    pub(crate) fn control_send_up(&mut self, node: NodeId, message: ControlUp) {
+    pub(crate) fn send_to_control_plane(&mut self, node: NodeId, message: ControlUp) {
         let (from, said) = match &message {
             ControlUp::Relayed(relayed) => {
                 self.tally.note("messages relayed");

@@ -35,7 +35,7 @@ impl World {
             let chunks = CHUNKS_MIN + self.fault_rng.below(3 * CHUNKS_MIN);
             let length = storm / 2 + self.draw_fault_time(storm);
             self.tally.struck(FaultKind::ManyChunks.name());
-            self.strike_told(SimFault::ShortLived { chunks, length });
+            self.inject_and_log(SimFault::ShortLived { chunks, length });
         }
         for (kind, every) in [(FaultKind::Churn, CHURN_EVERY), (FaultKind::YearsWrong, JUMP_EVERY)]
         {

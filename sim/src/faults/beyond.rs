@@ -128,7 +128,7 @@ impl World {
             self.expect_lines_of(Kinds::NONE.with(FaultKind::Salvage));
         }
         if rng.chance(1, 4) {
-            self.let_clocks_run_apart(&mut rng);
+            self.inject_clock_drift(&mut rng);
         }
         if acts && rng.chance(2, 3) {
             self.schedule_absence(at, &mut rng);
@@ -148,7 +148,7 @@ impl World {
     }
 
     /// Lets each clock drift at its own rate, by more than is promised.
-    fn let_clocks_run_apart(&mut self, rng: &mut SeededRng) {
+    fn inject_clock_drift(&mut self, rng: &mut SeededRng) {
         self.lines_allowed.push("runs faster than read leases allow for".to_owned());
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
@@ -212,7 +212,7 @@ impl World {
 
     /// Ends all faults except the losses, and checks the zone after `calm`.
     pub(crate) fn end_beyond(&mut self, calm: Duration) {
-        self.quiet_down();
+        self.end_all_faults();
         self.check_loss();
         let until = self.now + calm;
         self.run_until(until, |_| false);

@@ -141,6 +141,6 @@ impl World {
         let node = self.nodes.get(&replica.node);
         let store = node.and_then(|node| node.store(replica.store));
         !self.salvages.stranded_by.contains(&replica.node)
-            && store.is_some_and(|store| !store.disk.gives_wrong(self.now, config.chunk))
+            && store.is_some_and(|store| !store.disk.may_corrupt_io(self.now, config.chunk))
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct Descriptors {
 
 impl World {
     /// Exhausts a process's descriptors for `length`.
-    pub(crate) fn no_descriptors(&mut self, host: SimHost, length: Duration) {
+    pub(crate) fn exhaust_descriptors(&mut self, host: SimHost, length: Duration) {
         let until = self.descriptors.gone.entry(host).or_default();
         *until = (*until).max(self.now + length);
         if let SimHost::Member(member) = host {
@@ -31,7 +31,7 @@ impl World {
     }
 
     /// Ends the fault, unless a later one of this kind lasts longer.
-    pub(crate) fn descriptors_again(&mut self, host: SimHost) {
+    pub(crate) fn restore_descriptors(&mut self, host: SimHost) {
         let now = self.now;
         if self.descriptors.gone.get(&host).is_none_or(|until| *until > now) {
             return;
@@ -69,11 +69,11 @@ impl World {
     }
 
     /// Ends all faults of this kind.
-    pub(crate) fn all_descriptors_again(&mut self) {
+    pub(crate) fn restore_all_descriptors(&mut self) {
         let hosts: Vec<SimHost> = self.descriptors.gone.keys().copied().collect();
         for host in hosts {
             self.descriptors.gone.insert(host, self.now);
-            self.descriptors_again(host);
+            self.restore_descriptors(host);
         }
     }
 }

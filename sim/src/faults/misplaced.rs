@@ -65,7 +65,7 @@ impl World {
     }
 
     /// Whether a node cannot start because it has the disk of another one. It is started again later.
-    pub(crate) fn disks_keep_it_down(&mut self, node: NodeId) -> bool {
+    pub(crate) fn is_blocked_by_foreign_disk(&mut self, node: NodeId) -> bool {
         let Some(disk) = self.misplaced.disks.iter().find(|disk| disk.into == node) else {
             return false;
         };

@@ -84,7 +84,7 @@ impl World {
         let paused = self.pauses.hosts.entry(host);
         paused.or_insert(Paused { number, waiting: Vec::new() }).number = number;
         self.schedule_in(length, SimEvent::Resume { host, number });
-        self.control_misses(host);
+        self.schedule_ping_timeouts(host);
     }
 
     /// Continues a host, unless a later pause lasts longer.
@@ -115,7 +115,7 @@ impl World {
     }
 
     /// Continues a data core, unless a later stall lasts longer: it handles the inputs that have waited.
-    pub(crate) fn core_goes_on(&mut self, id: NodeId) {
+    pub(crate) fn resume_core(&mut self, id: NodeId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let waited = node.resume(now);
@@ -126,12 +126,12 @@ impl World {
     }
 
     /// Continues all data cores.
-    pub(crate) fn all_cores_go_on(&mut self) {
+    pub(crate) fn resume_all_cores(&mut self) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in all {
             let now = self.now;
             self.nodes.get_mut(&id).into_iter().for_each(|node| node.stall_ends(now));
-            self.core_goes_on(id);
+            self.resume_core(id);
         }
     }
 

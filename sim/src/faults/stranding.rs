@@ -41,7 +41,7 @@ impl World {
             let at = usize::try_from(self.fault_rng.below(holders.len() as u64)).unwrap_or(0);
             let crash = holders.get(at).map(|node| SimFault::Crash { node: *node, away: AWAY });
             if let Some(crash) = crash.filter(|crash| self.may_strike(crash)) {
-                self.strike_told(crash);
+                self.inject_and_log(crash);
             }
         }
         self.schedule_in(LOOK_AGAIN, SimEvent::Fault(SimFault::Strand));

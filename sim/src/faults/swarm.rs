@@ -123,13 +123,13 @@ impl World {
         let drawn = self.fault_of(kind, swarm.away_max);
         if let Some(fault) = drawn.filter(|fault| self.may_strike(fault)) {
             self.tally.struck(kind.name());
-            self.strike_told(fault);
+            self.inject_and_log(fault);
         }
         let wait = self.draw_fault_time(swarm.calm_max);
         self.schedule_in(wait, SimEvent::Fault(SimFault::Draw));
     }
 
-    pub(crate) fn strike_drawn(&mut self, kind: FaultKind) {
+    pub(crate) fn inject_random_fault(&mut self, kind: FaultKind) {
         let fault = (0..DRAWS_MAX).find_map(|_| self.fault_of(kind, PAIRED_AWAY_MAX));
         let Some(fault) = fault else {
             // All nodes are down: tries again later.
@@ -137,11 +137,11 @@ impl World {
             return self.schedule_in(DRAW_AGAIN, again);
         };
         self.tally.struck(kind.name());
-        self.strike_told(fault);
+        self.inject_and_log(fault);
     }
 
     /// Executes a drawn fault and logs it.
-    pub(super) fn strike_told(&mut self, fault: SimFault) {
+    pub(super) fn inject_and_log(&mut self, fault: SimFault) {
         let text = match &fault {
             // One host and all others: too many wires for a log line.
             SimFault::Cut { wires, length } | SimFault::Clog { wires, length, .. }
@@ -287,7 +287,7 @@ impl World {
                 let cancel = self.drains.nodes().any(|drained| drained == node);
                 Some(SimFault::Drain { node, cancel })
             }
-            FaultKind::BadDisk => self.spoil(node, away),
+            FaultKind::BadDisk => self.draw_disk_fault(node, away),
             FaultKind::ShortLived => Some(SimFault::ShortLived { chunks: 1, length: away }),
             FaultKind::TurnAway => Some(SimFault::TurnAway { node, length: away }),
             FaultKind::Partition => self.part(away),
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// Draws a fault of a disk. It is the same disk for the whole run.
-    fn spoil(&mut self, node: NodeId, away: Duration) -> Option<SimFault> {
+    fn draw_disk_fault(&mut self, node: NodeId, away: Duration) -> Option<SimFault> {
         let how = self.fault_rng.below(4);
         let node = self.promise.bad_disk.unwrap_or(node);
         if !self.may_spoil(node) {

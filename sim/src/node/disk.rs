@@ -52,7 +52,7 @@ impl DiskFaults {
     }
 
     /// Lets reads return the current content until then.
-    pub(crate) fn show_old(&mut self, until: Time, now_there: &Blocks) {
+    pub(crate) fn serve_stale_reads(&mut self, until: Time, now_there: &Blocks) {
         self.stale = Some((until, now_there.clone()));
     }
 
@@ -131,7 +131,7 @@ impl DiskFaults {
     }
 
     /// Whether reads or writes of a chunk may go wrong.
-    pub(crate) fn gives_wrong(&self, now: Time, chunk: ChunkId) -> bool {
+    pub(crate) fn may_corrupt_io(&self, now: Time, chunk: ChunkId) -> bool {
         let (from, to) = ((chunk, 0), (chunk, u32::MAX));
         self.next_write.is_some()
             || self.wrong.range(from..=to).next().is_some()

@@ -152,8 +152,8 @@ impl SimStore {
     }
 
     /// Lets reads return the current content until then.
-    pub(crate) fn show_old(&mut self, until: Time) {
-        self.disk.show_old(until, &self.live);
+    pub(crate) fn serve_stale_reads(&mut self, until: Time) {
+        self.disk.serve_stale_reads(until, &self.live);
     }
 
     /// Copies the content and checksum of a written block over another one, as if a write had been lost before it

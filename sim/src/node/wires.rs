@@ -45,7 +45,7 @@ impl World {
         if self.nodes.get(&id).is_none_or(SimNode::is_up) || self.lost.nodes.contains(&id) {
             return;
         }
-        if self.start_waits(id) || self.disks_keep_it_down(id) {
+        if self.start_waits(id) || self.is_blocked_by_foreign_disk(id) {
             return;
         }
         if self.is_off(id) {
@@ -102,7 +102,7 @@ impl World {
                 }
             }
             self.net.lose_all_to(host);
-            self.control_misses(host);
+            self.schedule_ping_timeouts(host);
             return;
         }
         for wire in self.net.wires_of(host) {
@@ -141,7 +141,8 @@ impl World {
         let peer = self.nodes.get(&to).filter(|peer| peer.is_up()).map(SimNode::process);
         let cannot = self.lacks_descriptor(wire.from);
         let dark = cannot || self.net.is_dark(self.now, wire) || self.is_off(to);
-        let turned_away = !cannot && !self.is_off(to) && self.net.turns_away(self.now, wire.to);
+        let turned_away =
+            !cannot && !self.is_off(to) && self.net.refuses_connections(self.now, wire.to);
         let refused = turned_away || peer.is_none() && !dark;
         match peer.filter(|_| !dark) {
             // The kernel accepts the connection, but the hello gets no reply.

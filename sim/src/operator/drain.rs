@@ -41,16 +41,16 @@ impl World {
         if cancel {
             self.drains.agreed.remove(&node);
         }
-        self.drain_again(node);
+        self.retry_drain(node);
     }
 
     /// Requests to remove a node: the zone refuses that while it holds anything or is not declared dead.
     pub(crate) fn begin_removal(&mut self, node: NodeId) {
         self.drains.removing.insert(node);
-        self.remove_again(node);
+        self.retry_removal(node);
     }
 
-    fn remove_again(&mut self, node: NodeId) {
+    fn retry_removal(&mut self, node: NodeId) {
         let client_token = format!("remove-{}", node.0);
         self.control.find_leader();
         self.ask(Request::RemoveNode(v1::RemoveNodeRequest {
@@ -77,9 +77,9 @@ impl World {
         true
     }
 
-    pub(crate) fn drain_again(&mut self, node: NodeId) {
+    pub(crate) fn retry_drain(&mut self, node: NodeId) {
         if self.drains.removing.contains(&node) {
-            return self.remove_again(node);
+            return self.retry_removal(node);
         }
         let Some(cancel) = self.drains.asking.get(&node).copied() else { return };
         let request = v1::DrainNodeRequest {
@@ -146,7 +146,7 @@ impl World {
     }
 
     /// Human-readable drain progress from the zone's status, and the replicas awaiting erasure.
-    pub(crate) fn what_holds_drains(&mut self) -> String {
+    pub(crate) fn describe_drain_progress(&mut self) -> String {
         let request = Request::ListNodes(v1::ListNodesRequest::default());
         let listed = match self.ask_until_done(&request) {
             Ok(Reply::ListNodes(listed)) => listed.nodes,

@@ -188,7 +188,7 @@ impl World {
     }
 
     /// A write of the former client reaches a node.
-    pub(crate) fn former_heard(&mut self, node: NodeId, life: u64, message: DataMessage) {
+    pub(crate) fn on_former_client_write(&mut self, node: NodeId, life: u64, message: DataMessage) {
         if self.lives(node, life) {
             self.tally.note("former client's writes");
             let message = self.forge(node, message);

@@ -46,10 +46,10 @@ impl World {
         let (limit, client_token) = (Some(limit), format!("limit-{}", self.limits.turn));
         self.limits.asking =
             Some(v1::LimitRemirrorsRequest { limit, client_token, ..Default::default() });
-        self.limit_again();
+        self.retry_limit();
     }
 
-    pub(crate) fn limit_again(&mut self) {
+    pub(crate) fn retry_limit(&mut self) {
         if let Some(request) = self.limits.asking.clone() {
             self.control.find_leader();
             self.ask(Request::LimitRemirrors(request));

@@ -49,7 +49,7 @@ impl World {
         if let Some(first) = self.clients.first_mut() {
             first.client.may_be_fenced = true;
         }
-        self.salvage_again();
+        self.retry_salvage();
     }
 
     /// Nodes that are down and prevent a chunk from being served.
@@ -63,7 +63,7 @@ impl World {
         lost.flat_map(|config| config.in_sync.iter().map(|replica| replica.node)).collect()
     }
 
-    pub(crate) fn salvage_again(&mut self) {
+    pub(crate) fn retry_salvage(&mut self) {
         if !self.salvages.asking {
             if !self.salvages.stranded_by.is_empty() {
                 self.begin_salvage();

@@ -20,7 +20,7 @@ const SENTENCES: [(&str, &str); 3] = [
 
 impl World {
     /// Asks for the status.
-    pub(crate) fn look_at_status(&mut self) {
+    pub(crate) fn poll_status(&mut self) {
         self.control.find_leader();
         self.ask(Request::GetStatus(v1::GetStatusRequest::default()));
     }

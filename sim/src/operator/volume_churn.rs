@@ -54,15 +54,15 @@ impl VolumeChurn {
 
 impl World {
     /// Creates another volume of `chunks` chunks, to be deleted after `length`.
-    pub(crate) fn begin_passing(&mut self, chunks: u64, length: Duration) {
+    pub(crate) fn begin_churn_volume(&mut self, chunks: u64, length: Duration) {
         self.passing.turn += 1;
-        self.watch.look_rarely(chunks);
+        self.watch.reduce_scan_frequency(chunks);
         let name = format!("passing-{}", self.passing.turn);
         self.passing.wanted.insert(name.clone(), WantedCall::Create { chunks, length });
-        self.passing_again(name);
+        self.retry_churn_call(name);
     }
 
-    pub(crate) fn passing_again(&mut self, name: String) {
+    pub(crate) fn retry_churn_call(&mut self, name: String) {
         let Some(wanted) = self.passing.wanted.get(&name).copied() else { return };
         self.control.find_leader();
         self.ask(match wanted {
@@ -83,7 +83,7 @@ impl World {
     }
 
     /// Handles the answer to a call, or its timeout. True if it was such a call.
-    pub(crate) fn passing_answered(
+    pub(crate) fn churn_call_answered(
         &mut self,
         request: &Request,
         result: Option<&Result<Reply, ApiError>>,
@@ -123,7 +123,7 @@ impl World {
     }
 
     /// Gives up creations that were not confirmed, and deletes what was created.
-    pub(crate) fn give_up_passing(&mut self) {
+    pub(crate) fn abandon_churn_volumes(&mut self) {
         self.passing.wanted.retain(|_, wanted| *wanted == WantedCall::Gone);
     }
 

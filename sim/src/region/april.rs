@@ -24,7 +24,7 @@ pub(crate) fn replay(
         && let Some(zone) = region.zones.get_mut(STRUCK)
     {
         // Enabled only now, so that the zone is equally full at the start of the outage with and without headroom.
-        zone.world.control.keep_headroom();
+        zone.world.control.configure_headroom();
     }
     let begun = region.begin_calls(april);
     let (mut timeline, mut broken) = (Vec::new(), Vec::new());
@@ -85,7 +85,7 @@ impl SimRegion {
         self.now = begun;
         self.asks_until = begun + Duration::from_secs(april.ends_at());
         // What the zone has to create is the same with and without protections.
-        self.zones.iter_mut().for_each(|zone| zone.caller.only_ask());
+        self.zones.iter_mut().for_each(|zone| zone.caller.stop_creating_volumes());
         for zone in 0..self.zones.len() {
             self.schedule(begun, RegionEvent::Ask { zone });
         }

@@ -98,12 +98,12 @@ impl ZoneCallers {
     }
 
     /// Creates no volumes from now on.
-    pub(super) const fn only_ask(&mut self) {
+    pub(super) const fn stop_creating_volumes(&mut self) {
         self.creates = 0;
     }
 
     /// All faults have ended: goes back to the usual number of calls.
-    pub(super) fn calm_down(&mut self) {
+    pub(super) fn restore_normal_call_rate(&mut self) {
         self.per_second = PER_SECOND.min(self.per_second);
         self.creates = CREATES.min(self.creates);
         self.creates_there = false;

@@ -86,12 +86,12 @@ impl SimRegion {
                     self.violated("fault in another zone", detail);
                 }
             },
-            None => self.judge_of_all(done),
+            None => self.check_all_zones_call(done),
         }
     }
 
     /// Checks a list of all zones, or a lookup by name in all zones.
-    fn judge_of_all(&mut self, done: &FinishedCall) {
+    fn check_all_zones_call(&mut self, done: &FinishedCall) {
         let missing = match &done.answer {
             Ok(Reply::ListVolumes(reply)) => &reply.unreachable_zones,
             Ok(Reply::GetVolume(reply)) => &reply.unreachable_zones,

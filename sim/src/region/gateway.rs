@@ -5,7 +5,7 @@ use super::callers::{FinishedCall, NextCall, PATIENCE, SimCallKind};
 use super::{CallReply, MEMBERS, RegionEvent, STRUCK, SimRegion};
 use crate::run::InjectedBug;
 use ashlar_controlplane::gateway::{
-    CallRoute, FanOut, GatewayStep, Status, ZoneCall, api_of, is_silence, route,
+    CallRoute, FanOut, GatewayStep, Status, ZoneCall, call_class_of, is_unanswered, route,
 };
 use ashlar_controlplane::member::Request;
 use ashlar_controlplane_core::bulkhead::{
@@ -184,9 +184,9 @@ impl SimRegion {
     fn begin_part(&mut self, call: u64, at: usize, to: usize, ask: Request, until: Time) {
         let Some(known) = self.calls.get(&call) else { return };
         let (zone, member) = (known.zone, known.member);
-        let api = api_of(&ask);
+        let api = call_class_of(&ask);
         let part = self.number();
-        let within = self.now + api.within_max();
+        let within = self.now + api.timeout_max();
         let until = if to == zone { until } else { until.min(within) };
         let wanted =
             CallPart { call, at, to, ask: ask.clone(), until, gate: None, tries: None, nth: 0 };
@@ -207,7 +207,7 @@ impl SimRegion {
         if let Some(part) = self.parts.get_mut(&part) {
             part.gate = Some((key, id));
         }
-        self.tell_gate(key, BulkheadInput::Ask { call: id, deadline: until });
+        self.feed_bulkhead(key, BulkheadInput::Ask { call: id, deadline: until });
     }
 
     fn gate(&mut self, key: GateKey) -> Option<&mut SimBulkhead> {
@@ -231,7 +231,7 @@ impl SimRegion {
         }))
     }
 
-    fn tell_gate(&mut self, key: GateKey, input: BulkheadInput) {
+    fn feed_bulkhead(&mut self, key: GateKey, input: BulkheadInput) {
         let now = self.now;
         let mut effects = Vec::new();
         let Some(gate) = self.gate(key) else { return };
@@ -392,7 +392,7 @@ impl SimRegion {
         let (Some(tries), Some((key, id)), to) = (known.tries, known.gate, known.to) else {
             return;
         };
-        let silent = answer.as_ref().is_err_and(is_silence);
+        let silent = answer.as_ref().is_err_and(is_unanswered);
         if silent && self.bug == InjectedBug::SharedState {
             let own = self.zones.get_mut(key.zone);
             own.map(|zone| zone.world.rng.next_u64());
@@ -409,7 +409,7 @@ impl SimRegion {
         if let Some(gate) = self.gate(key) {
             gate.parts.remove(&id);
         }
-        self.tell_gate(key, BulkheadInput::Ended { call: id, outcome });
+        self.feed_bulkhead(key, BulkheadInput::Ended { call: id, outcome });
         let answer = match answer {
             Err(status) if ApiError::from_status(&status).is_none() => {
                 let error = ApiError::new(Reason::ZoneUnreachable, "the zone does not answer");
@@ -428,7 +428,7 @@ impl SimRegion {
             gate.parts.remove(&id);
             gate.waiting = gate.waiting.saturating_sub(1);
         }
-        self.tell_gate(key, BulkheadInput::Gone { call: id });
+        self.feed_bulkhead(key, BulkheadInput::Gone { call: id });
         let error = ApiError::new(Reason::ZoneShedding, "its turn did not come in time");
         self.part_ends(part, Err(error.to_status()));
     }
@@ -455,14 +455,14 @@ impl SimRegion {
         let Some(gate) = self.gate(key).filter(|gate| gate.probes == nth) else { return };
         // Only the first answer or timeout counts.
         gate.probes += 1;
-        let silent = error.is_some_and(is_silence);
+        let silent = error.is_some_and(is_unanswered);
         if silent {
             let next = (self.preferred(key, key.to) + 1) % MEMBERS;
             self.prefer(key, key.to, next);
         }
         let outcome = if silent { CallOutcome::Failed } else { CallOutcome::Answered };
         self.tally.note(if silent { "probes without an answer" } else { "probes answered" });
-        self.tell_gate(key, BulkheadInput::Probed { outcome });
+        self.feed_bulkhead(key, BulkheadInput::Probed { outcome });
     }
 
     fn part_ends(&mut self, part: u64, answer: CallReply) {

@@ -7,7 +7,7 @@ use super::{CallReply, RegionEvent, SimRegion};
 use crate::control::ControlPlaneEvent;
 use crate::net::SimHost;
 use crate::world::SimEvent;
-use ashlar_controlplane::gateway::{LEADER_POLL, Status, may_ask_again};
+use ashlar_controlplane::gateway::{LEADER_POLL, Status, check_safe_to_retry};
 use ashlar_controlplane::member::{CallId, Reply, Request};
 use ashlar_proto::reason::{ApiError, Reason};
 use ashlar_types::Time;
@@ -37,11 +37,11 @@ impl SimRegion {
         let local = self.number();
         self.locals.insert(local, LocalCall { zone, member, ask, until, asker, leader: None });
         self.schedule(until, RegionEvent::LocalEnds { local });
-        self.ask_member(local);
+        self.call_member(local);
     }
 
     /// Passes the call to the receiving member.
-    pub(super) fn ask_member(&mut self, id: u64) {
+    pub(super) fn call_member(&mut self, id: u64) {
         if let Some(local) = self.locals.get_mut(&id) {
             local.leader = None;
             let member = local.member;
@@ -89,7 +89,7 @@ impl SimRegion {
     /// Handles an error, and repeats the call if that is safe.
     fn failed(&mut self, id: u64, status: Status) {
         let Some(local) = self.locals.get(&id) else { return };
-        let again = may_ask_again(&status, &local.ask);
+        let again = check_safe_to_retry(&status, &local.ask);
         let in_time = self.now + LEADER_POLL < local.until;
         match again {
             Ok(()) if in_time => {

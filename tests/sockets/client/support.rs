@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 const BLOCK: u64 = 4096;
 /// Interval between unmount attempts.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A server on its own thread: an in-memory device and its exports.
 pub(crate) struct Server {
@@ -193,7 +193,7 @@ pub(crate) fn unmount(mut mounted: FuseFile) {
         let is_busy = error.kind() == ErrorKind::ResourceBusy;
         assert!(is_busy && Instant::now() < until, "{error}");
         mounted = still;
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(CHECK_EVERY);
     }
 }
 

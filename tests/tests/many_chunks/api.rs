@@ -22,7 +22,7 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// How long one member may take for a call, before the next one is tried.
 const TRY_WITHIN: Duration = Duration::from_secs(60);
 /// Polling interval.
-const ASK_EVERY: Duration = Duration::from_millis(100);
+const POLL_EVERY: Duration = Duration::from_millis(100);
 /// Number of concurrent calls that create volumes.
 const CREATORS: usize = 32;
 
@@ -114,7 +114,7 @@ impl Api {
     ) {
         let asked = async {
             while !shows(&self.status().await) {
-                sleep(ASK_EVERY).await;
+                sleep(POLL_EVERY).await;
             }
         };
         assert!(timeout(within(), asked).await.is_ok(), "waited in vain for {what}");
@@ -124,7 +124,7 @@ impl Api {
     pub(super) async fn until_available(&mut self, volume: &str) {
         let asked = async {
             while self.get(volume).await.volume.unwrap().state() == v1::VolumeState::Creating {
-                sleep(ASK_EVERY / 10).await;
+                sleep(POLL_EVERY / 10).await;
             }
         };
         assert!(timeout(within(), asked).await.is_ok(), "{volume} does not serve");

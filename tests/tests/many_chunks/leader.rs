@@ -15,7 +15,7 @@ use super::{AWAY, NODES, SHORT_LIVED, create, large_zone, return_of, within};
 /// Clients that ask for the status, and as many that create and delete volumes.
 const CLIENTS: usize = 4;
 /// Minimum and maximum interval between a client's requests.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const POLL_EVERY: Duration = Duration::from_millis(50);
 const ASK_EVERY_MAX: Duration = Duration::from_secs(2);
 /// Interval between a client's volumes: a zone accepts 100,000 mutating calls a day.
 const CREATE_EVERY: Duration = Duration::from_millis(500);
@@ -56,7 +56,7 @@ async fn ask(members: &[String], elections: &Elections, is_over: &AtomicBool) ->
         let took = waits.note(asked);
         elections.note(asked, status.term);
         // Keep the load on the leader low.
-        sleep((took * 4).clamp(ASK_EVERY, ASK_EVERY_MAX)).await;
+        sleep((took * 4).clamp(POLL_EVERY, ASK_EVERY_MAX)).await;
     }
     waits
 }

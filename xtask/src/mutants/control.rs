@@ -158,12 +158,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a node says that a replica is erased which the zone counts on",
-        changes: &[("node/core/src/machine/holding.rs", "self.report_gone(chunk, named, out)", "")],
+        changes: &[(
+            "node/core/src/machine/holding.rs",
+            "self.report_erased(chunk, named, out)",
+            "",
+        )],
         noticed_by: &[MutantCheck::Scenario("rescued-after-all-holders-are-lost")],
     },
     Mutant {
         rule: "a node that lacks a store has not spoken for it",
-        changes: &[(INQUIRY, "state.lacks_a_store_unfenced(record.node)", "false")],
+        changes: &[(INQUIRY, "state.has_unfenced_missing_store(record.node)", "false")],
         noticed_by: &[CORE, MutantCheck::Scenario("rescued-while-a-disk-is-missing")],
     },
     Mutant {
@@ -228,7 +232,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a chunk that lacks a replica does not wait for its turn among thousands of idle ones",
-        changes: &[("controlplane/core/src/elect.rs", "quiet.len() > QUIET_AT_ONCE", "false")],
+        changes: &[(
+            "controlplane/core/src/elect.rs",
+            "quiet.len() > IDLE_CHUNKS_PER_PLAN",
+            "false",
+        )],
         noticed_by: &[CORE],
     },
 ];

@@ -167,7 +167,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "an opening names no more than its followers can answer in one frame",
         changes: &[(
             "node/core/src/primary/differing.rs",
-            "WITH_KNOWN_MAX.saturating_sub(all.len())",
+            "RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len())",
             "usize::MAX",
         )],
         noticed_by: &[NODE],
@@ -204,7 +204,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "nodes that meet use the primary network, whichever is connected first",
         changes: &[(
             "node/core/src/peers.rs",
-            "if «peer.primary.is_beginning(now, since, timing)»",
+            "if «peer.primary.is_first_connect_pending(now, since, timing)»",
             "false",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("nodes-meet-on-the-primary-net")],
@@ -213,7 +213,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "nobody is slow for a network that all share",
         changes: &[(
             "node/core/src/primary/slow.rs",
-            "self.time_on_the_way(&lag, context)",
+            "self.transit_time(&lag, context)",
             "core::time::Duration::ZERO",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("bulk-over-any-network")],

@@ -55,7 +55,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "what is written while a replica is away is copied to it",
-        changes: &[("node/core/src/primary/write.rs", "self.note_for_others(data.range)", "")],
+        changes: &[("node/core/src/primary/write.rs", "self.record_missed_write(data.range)", "")],
         noticed_by: &[
             NODE,
             MutantCheck::Scenario("two-nodes-one-after-the-other"),
@@ -93,14 +93,18 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "beside a single replica, the others are not all overwritten at once",
-        changes: &[("controlplane/core/src/plan.rs", "self.refills_another(config)", "false")],
+        changes: &[(
+            "controlplane/core/src/plan.rs",
+            "self.is_refilling_from_last_replica(config)",
+            "false",
+        )],
         noticed_by: &[CONTROL, MutantCheck::Scenario("last-disk-dies-while-it-fills")],
     },
     Mutant {
         rule: "a node that stands still is not filled before it answers",
         changes: &[(
             CHOOSE,
-            "context.peers.unresponsive(context.now, node, silence).is_none()",
+            "context.peers.unresponsive_reason(context.now, node, silence).is_none()",
             "true",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("n33-paused-secondary-keeps-its-copies")],
@@ -136,7 +140,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "at the end of a fill writes wait for the learner more and more",
-        changes: &[(TAIL, "self.kept_for(at).len() <= max", "true")],
+        changes: &[(TAIL, "self.writes_retained_for(at).len() <= max", "true")],
         noticed_by: &[MutantCheck::Scenario("fill-ends-under-load")],
     },
     Mutant {
@@ -228,14 +232,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "an urgent fill waits for no place that a less urgent one has",
         changes: &[(
             URGENCY,
-            "return «self.as_urgent(urgency)» < max",
-            "self.as_urgent(Urgency::Usual)",
+            "return «self.fills_at_least_as_urgent(urgency)» < max",
+            "self.fills_at_least_as_urgent(Urgency::Usual)",
         )],
         noticed_by: &[NODE, MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {
         rule: "other fills make way for an urgent one",
-        changes: &[(URGENCY, "self.as_urgent(more_urgent) > 0", "false")],
+        changes: &[(URGENCY, "self.fills_at_least_as_urgent(more_urgent) > 0", "false")],
         noticed_by: &[NODE, MutantCheck::Scenario("awaited-chunk-is-filled-first")],
     },
     Mutant {

@@ -85,7 +85,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "a replica that is still here keeps the notes of its volume",
-        changes: &[(HOLDING, "«!self.holds_any_of(*volume)» && self.erased.end", "true")],
+        changes: &[(HOLDING, "«!self.has_replica_of_volume(*volume)» && self.erased.end", "true")],
         noticed_by: &[CORE],
     },
     Mutant {
@@ -140,12 +140,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "what was erased is waited for before the file gets longer than promised",
-        changes: &[("node/src/store/room.rs", "«state.comes_back()» {", "false")],
+        changes: &[("node/src/store/room.rs", "«state.may_reclaim_space()» {", "false")],
         noticed_by: &[FULL],
     },
     Mutant {
         rule: "writes that had a position hold up no trim behind them",
-        changes: &[("node/src/store_queue.rs", "self.full.ticks >= PATIENCE_TICKS", "false")],
+        changes: &[(
+            "node/src/store_queue.rs",
+            "self.full.ticks >= USE_RESERVE_AFTER_TICKS",
+            "false",
+        )],
         noticed_by: &[SEAT],
     },
     Mutant {
@@ -185,7 +189,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "first writes that wait behind a slow store do not wait to find that out themselves",
         changes: &[(
             "node/core/src/primary/slow.rs",
-            "self.slow_for_others(durable, context)",
+            "self.replica_on_slow_store(durable, context)",
             "None",
         )],
         noticed_by: &[CORE, MutantCheck::Scenario("first-writes-and-a-disk-that-hangs")],
@@ -222,8 +226,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         rule: "a read is answered whose content comes after its confirmations",
         changes: &[(
             "node/core/src/primary/read.rs",
-            "«self.finish_reads(durable, context)»;\n        if !self.is_leased(",
-            "if self.is_leased(durable, context) { self.finish_reads(durable, context) }",
+            "«self.finish_reads(durable, context)»;\n        if !self.has_all_read_leases(",
+            "if self.has_all_read_leases(durable, context) { self.finish_reads(durable, context) }",
         )],
         noticed_by: &[CORE, MutantCheck::Scenario("late-reads-without-leases")],
     },

@@ -67,14 +67,14 @@ impl ComposeBackend {
         self.find_start(injury)?.context("its container was made without what that takes")
     }
 
-    pub(super) fn hurt_disk(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
+    pub(super) fn begin_disk_fault(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {
         let id = self.id(process)?;
         self.disks.begin(&self.disk(process)?, fault, || self.docker(&["kill", id]))?;
         if fault == DiskFault::Foreign { self.start_ended(process) } else { Ok(()) }
     }
 
-    pub(super) fn is_disk_hurt(&self, process: &str, fault: DiskFault) -> anyhow::Result<bool> {
-        if fault.keeps_away() && has(&self.look(process)?, "Running") {
+    pub(super) fn has_disk_fault(&self, process: &str, fault: DiskFault) -> anyhow::Result<bool> {
+        if fault.keeps_process_down() && has(&self.look(process)?, "Running") {
             return Ok(false);
         }
         self.disks.has_struck(&self.disk(process)?, fault)

@@ -46,7 +46,7 @@ impl ComposeBackend {
         self.ports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn hurt_port(
+    pub(super) fn begin_port_fault(
         &self,
         injury: &ProcessFault,
         network: FaultNetwork,

@@ -152,7 +152,7 @@ impl NetfilterQueue {
     ///
     /// # Errors
     /// If the kernel does not take the answer.
-    pub(super) fn let_pass(&self, id: u32) -> io::Result<()> {
+    pub(super) fn release_packets(&self, id: u32) -> io::Result<()> {
         let verdict = [ACCEPT.to_be_bytes(), id.to_be_bytes()].concat();
         self.send(VERDICT, REQUEST, &attribute(DECISION, &verdict))
     }

@@ -66,7 +66,7 @@ impl DiskFaults {
         kill: impl Fn() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         // Kill the process first: it must not report the disk failure to others.
-        if fault.keeps_away() {
+        if fault.keeps_process_down() {
             kill()?;
         }
         match fault {
@@ -130,7 +130,7 @@ impl DiskFaults {
                 // Another run may have begun it.
                 disk.resume()
             }
-            DiskFault::Full => disk.give_room(),
+            DiskFault::Full => disk.free_filler_space(),
             DiskFault::Foreign => {
                 let was_used = disk.is_foreign_store_used();
                 if disk.take_own_store_back()? {
@@ -211,7 +211,7 @@ impl FaultyDisk {
     }
 
     /// Frees the space that [`Self::fill`] has taken.
-    pub(super) fn give_room(&self) -> anyhow::Result<()> {
+    pub(super) fn free_filler_space(&self) -> anyhow::Result<()> {
         let Ok(root) = self.open() else { return Ok(()) };
         match fs::remove_file(self.folder.join(FILLER)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),

@@ -114,7 +114,7 @@ fn a_store_that_its_configuration_has_and_the_node_has_not_is_found() {
 
 #[test]
 fn a_node_whose_number_runs_elsewhere_is_found_on_the_host_of_the_copy() {
-    let check = |address| zone().nodes_here(&well(), &configured(address));
+    let check = |address| zone().check_local_nodes(&well(), &configured(address));
     assert_eq!(check("10.1.0.1:7").outcome(), Fine);
     assert_eq!(check("10.1.0.1:0").outcome(), Fine, "any port");
     let copy = check("10.1.0.9:7");
@@ -122,7 +122,7 @@ fn a_node_whose_number_runs_elsewhere_is_found_on_the_host_of_the_copy() {
     assert_eq!(copy.found, "node-1 runs at 10.1.0.1:7; in node it has 10.1.0.9:7");
     let mut away = well();
     away.nodes[0].state = v1::NodeState::Dead.into();
-    assert_eq!(zone().nodes_here(&away, &configured("10.1.0.9:7")).outcome(), Fine);
+    assert_eq!(zone().check_local_nodes(&away, &configured("10.1.0.9:7")).outcome(), Fine);
 }
 
 #[test]

@@ -9,7 +9,7 @@ const SIMPLE_MAGIC: u32 = 0x6744_6698;
 const STRUCTURED_MAGIC: u32 = 0x668e_33ef;
 const REQUEST_BYTES: usize = 28;
 /// Bytes allocated for a payload before any of it has arrived.
-const ROOM_AT_ONCE: usize = 1 << 20;
+const PAYLOAD_PREALLOC_BYTES: usize = 1 << 20;
 
 /// FUA. Writes are on stable media before they are acknowledged, so it changes nothing. Allowed with any command.
 const FLAG_FUA: u16 = 1;
@@ -154,7 +154,7 @@ pub fn next_request(
         if input.len() < whole {
             // One allocation instead of several that double. For an unusually large payload, the buffer grows only
             // by as much as the client has already sent.
-            let at_once = input.len().max(ROOM_AT_ONCE);
+            let at_once = input.len().max(PAYLOAD_PREALLOC_BYTES);
             input.reserve((whole - input.len()).min(at_once));
             return Ok(None);
         }

@@ -1,7 +1,7 @@
 //! The kernel's side of a FUSE file: the mount and its connection descriptor.
 
 use crate::fd_passing;
-use ashlar_env::syscall::uninterrupted;
+use ashlar_env::syscall::retry_on_eintr;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::mount::{MntFlags, MsFlags};
@@ -39,12 +39,12 @@ impl Kernel {
             Err(Errno::EPERM) => Self(mount_by_helper(dir, source, read_only)?),
             Err(error) => return Err(error.into()),
         };
-        kernel.never_wait()?;
+        kernel.make_nonblocking()?;
         Ok(kernel)
     }
 
     /// Makes [`Self::read`] non-blocking.
-    fn never_wait(&self) -> io::Result<()> {
+    fn make_nonblocking(&self) -> io::Result<()> {
         let flags = OFlag::from_bits_retain(fcntl(&self.0, FcntlArg::F_GETFL)?);
         fcntl(&self.0, FcntlArg::F_SETFL(flags | OFlag::O_NONBLOCK))?;
         Ok(())
@@ -83,7 +83,7 @@ impl Kernel {
 pub(crate) fn is_connected(connection: &OwnedFd) -> bool {
     let mut one = [PollFd::new(connection.as_fd(), PollFlags::empty())];
     // A signal interrupts even a poll with a zero timeout.
-    let polled = uninterrupted(|| Ok(poll(&mut one, PollTimeout::ZERO)?));
+    let polled = retry_on_eintr(|| Ok(poll(&mut one, PollTimeout::ZERO)?));
     polled.is_ok()
         && one.iter().all(|fd| !fd.revents().is_some_and(|e| e.contains(PollFlags::POLLERR)))
 }

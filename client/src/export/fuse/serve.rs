@@ -66,7 +66,7 @@ impl FuseSession {
     }
 
     /// Stops all replies: the kernel will send the pending requests to another process.
-    pub(super) fn fall_silent(&self) {
+    pub(super) fn stop_replying(&self) {
         let _table = self.lock();
         self.silent.store(true, Ordering::Release);
         self.changed.notify_all();

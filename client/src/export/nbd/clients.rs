@@ -118,15 +118,15 @@ impl Clients {
 
     /// Waits until no connection may write, or for `within`; returns how many still may.
     pub async fn wait_no_writer(&self, within: Duration) -> usize {
-        self.wait_no(|count| count.writers.len(), within).await
+        self.wait_count_zero(|count| count.writers.len(), within).await
     }
 
     /// The same, but does not wait for the requests in progress of clients that have left.
     pub(crate) async fn wait_writers_left(&self, within: Duration) -> usize {
-        self.wait_no(|count| count.staying_writers, within).await
+        self.wait_count_zero(|count| count.staying_writers, within).await
     }
 
-    async fn wait_no(&self, number: fn(&ClientCount) -> usize, within: Duration) -> usize {
+    async fn wait_count_zero(&self, number: fn(&ClientCount) -> usize, within: Duration) -> usize {
         let mut count = self.0.count.subscribe();
         let none = count.wait_for(|count| number(count) == 0);
         if tokio::time::timeout(within, none).await.is_ok() {

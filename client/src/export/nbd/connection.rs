@@ -201,7 +201,7 @@ impl NbdConnection {
     }
 
     /// Borrows budget for writes beyond half of the connection's own limit, and returns what it no longer needs.
-    fn settle_loans(&mut self) {
+    fn adjust_borrowed_budget(&mut self) {
         self.loans.truncate(self.loans_wanted());
         if self.loans.len() < self.loans_wanted() {
             self.loans.extend(LOANS.try_acquire().ok());
@@ -264,7 +264,7 @@ impl NbdConnection {
         let is_write = matches!(io, Io::Write { .. });
         self.bytes += bytes;
         self.write_bytes += if is_write { bytes } else { 0 };
-        self.settle_loans();
+        self.adjust_borrowed_budget();
         let tag = self.open.insert(OpenRequest { cookie: request.cookie, wanted, bytes, is_write });
         Some(Command { tag: tag | flag, io })
     }
@@ -274,7 +274,7 @@ impl NbdConnection {
             let Some(request) = self.open.remove(completion.tag & !TAKES_SPACE) else { continue };
             self.bytes -= request.bytes;
             self.write_bytes -= if request.is_write { request.bytes } else { 0 };
-            self.settle_loans();
+            self.adjust_borrowed_budget();
             let cookie = request.cookie;
             match (completion.result, request.wanted) {
                 // The client retries it on its next connection.

@@ -1,6 +1,6 @@
 //! NBD listeners and client sockets: Unix or TCP.
 
-use crate::connection::end_when_silent;
+use crate::connection::set_dead_peer_timeout;
 use crate::mount::name_of_process;
 use ashlar_env::address::is_private;
 use ashlar_env::tcp::read_ready;
@@ -76,7 +76,7 @@ impl Listener {
                 let (stream, _) = listener.accept().await?;
                 // Requests and replies are written whole.
                 stream.set_nodelay(true)?;
-                end_when_silent(&stream, SILENT_HOST_MILLIS)?;
+                set_dead_peer_timeout(&stream, SILENT_HOST_MILLIS)?;
                 Ok(Socket::Tcp(stream))
             }
         }

@@ -5,7 +5,7 @@
 //! another file at any time.
 
 use super::super::{MountError, filesystem};
-use super::{DETACH_WITHIN, HeldLoopDevice, LOOK_EVERY, backing_file, status, wait_free};
+use super::{CHECK_EVERY, DETACH_WITHIN, HeldLoopDevice, backing_file, status, wait_free};
 use crate::export::fuse::{is_open_by_others, is_open_for_writing};
 use ashlar_env::task::spawn_thread;
 use std::collections::BTreeSet;
@@ -113,16 +113,16 @@ impl SameNameDevice {
 
 /// The device number of the file system that is mounted at this file's folder. Read from the mount table, so that a
 /// stuck FUSE server cannot block it.
-fn number_under(file: &Path) -> Option<u64> {
-    file.parent().and_then(filesystem::number_of_mount).map(as_the_kernel_does)
+fn mount_device_number(file: &Path) -> Option<u64> {
+    file.parent().and_then(filesystem::number_of_mount).map(encode_device_number)
 }
 
 /// Opens the loop devices whose backing files have this name, and asks each whether it is this file.
-fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevice> {
+fn same_name_devices(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevice> {
     // Each of our files is alone on its file system, whose number therefore identifies the file. If nothing is
     // mounted at the folder, devices with this path belong to another mount namespace: to a container with the same
     // folders.
-    let ours = number_under(file);
+    let ours = mount_device_number(file);
     let devices = ours.and_then(|_| std::fs::read_dir("/sys/block").ok()).into_iter().flatten();
     let behind = move |device: &Path| {
         backing_file(device).filter(|behind| behind.file_name() == file.file_name())
@@ -136,7 +136,9 @@ fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevi
         let is_over = match number {
             Ok(number) => Ok(Some(number) == ours),
             // A volume without a daemon cannot answer, but the mount table may show that it is another one.
-            Err(_) if number_under(&behind).is_some_and(|other| Some(other) != ours) => Ok(false),
+            Err(_) if mount_device_number(&behind).is_some_and(|other| Some(other) != ours) => {
+                Ok(false)
+            }
             Err(error) => Err(error),
         };
         let held = match opened {
@@ -149,7 +151,7 @@ fn namesakes(file: &Path, within: Duration) -> impl Iterator<Item = SameNameDevi
 
 /// Opens all loop devices of this file, whichever mount namespace uses them. On a busy host this may take `within`.
 /// Devices of unresponsive volumes add only a short delay.
-pub(in super::super) fn hold_over(
+pub(in super::super) fn open_loop_devices(
     file: &Path,
     within: Duration,
 ) -> Vec<Result<HeldLoopDevice, MountError>> {
@@ -159,7 +161,7 @@ pub(in super::super) fn hold_over(
     };
     let until = Instant::now() + within;
     loop {
-        let found = namesakes(file, STATUS_WITHIN);
+        let found = same_name_devices(file, STATUS_WITHIN);
         let held: Vec<_> = found.filter_map(|found| found.guess(file)).collect();
         if !held.iter().any(is_late) || Instant::now() >= until {
             return held;
@@ -169,7 +171,7 @@ pub(in super::super) fn hold_over(
 
 /// All loop devices of this file, whichever mount namespace uses them.
 pub(in super::super) fn devices_over(file: &Path) -> Vec<PathBuf> {
-    namesakes(file, STATUS_WITHIN).filter_map(|found| name(found.guess(file)?)).collect()
+    same_name_devices(file, STATUS_WITHIN).filter_map(|found| name(found.guess(file)?)).collect()
 }
 
 /// The name of a device, even if it could not be opened: a busy host may take longer than callers can wait.
@@ -180,9 +182,9 @@ fn name(held: Result<HeldLoopDevice, MountError>) -> Option<PathBuf> {
     }
 }
 
-/// Like [`hold_over`], but without guesses, for a file whose daemon is known to answer. A device of another volume
+/// Like [`open_loop_devices`], but without guesses, for a file whose daemon is known to answer. A device of another volume
 /// may not answer until the next daemon of that volume has started.
-fn hold_surely_over(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
+fn open_verified_loop_devices(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
     let is_ours = |found: SameNameDevice| match (found.is_over, found.held) {
         (Ok(is_over), held) => is_over.then_some(held),
         (Err(error), held) if error.kind() == io::ErrorKind::TimedOut => {
@@ -195,21 +197,24 @@ fn hold_surely_over(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
         // The FUSE server of its backing file is gone, so it is not ours.
         (Err(_), Ok(_)) => None,
     };
-    namesakes(file, SPEAKS_WITHIN).filter_map(is_ours).collect()
+    same_name_devices(file, SPEAKS_WITHIN).filter_map(is_ours).collect()
 }
 
 /// Opens the loop device of this file, if there is one. `opened` is the caller's descriptor of the file.
-pub(super) fn the_one(file: &Path, opened: &File) -> Result<Option<HeldLoopDevice>, MountError> {
+pub(super) fn open_sole_loop_device(
+    file: &Path,
+    opened: &File,
+) -> Result<Option<HeldLoopDevice>, MountError> {
     // If nothing else has the file open, it has no loop device, so skip the queries: devices of other volumes may hang.
     if matches!(is_open_by_others(opened), Ok(false)) {
         return Ok(None);
     }
-    let mut held = hold_surely_over(file)?;
+    let mut held = open_verified_loop_devices(file)?;
     if held.len() > 1 {
         // Two caches of one volume: free those that are not in use.
         let given = held.into_iter().map(HeldLoopDevice::give_back).collect::<Result<_, _>>()?;
         wait_free(given, DETACH_WITHIN);
-        held = hold_surely_over(file)?;
+        held = open_verified_loop_devices(file)?;
     }
     match (held.pop(), held.pop()) {
         (Some(held), Some(_)) => held.refuse("is not the only one"),
@@ -225,7 +230,7 @@ pub(super) fn refuse_writers(file: &Path, opened: &File) -> Result<(), MountErro
         match is_open_for_writing(opened) {
             Ok(false) => return Ok(()),
             // The kernel has no notification for "a lease is possible again".
-            Ok(true) if Instant::now() < until => std::thread::sleep(LOOK_EVERY),
+            Ok(true) if Instant::now() < until => std::thread::sleep(CHECK_EVERY),
             Ok(true) => return Err(MountError::UsedAsFile(file.to_owned())),
             // Leases are switched off (fs.leases-enable).
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
@@ -243,11 +248,11 @@ pub(in super::super) fn is_on_file_system_of(device: &Path, path: &Path) -> bool
     let Ok(there) = std::fs::metadata(path) else { return false };
     let number = (libc::major(there.dev()), libc::minor(there.dev()));
     let answers = open_and_ask(&[device.to_owned()], STATUS_WITHIN);
-    matches!(answers.first(), Some((_, Ok(behind))) if *behind == as_the_kernel_does(number))
+    matches!(answers.first(), Some((_, Ok(behind))) if *behind == encode_device_number(number))
 }
 
 /// A device number in the kernel's 64-bit encoding (`huge_encode_dev`).
-fn as_the_kernel_does((major, minor): (u32, u32)) -> u64 {
+fn encode_device_number((major, minor): (u32, u32)) -> u64 {
     let (major, minor) = (u64::from(major), u64::from(minor));
     (minor & 0xff) | (major << 8) | ((minor & !0xff) << 12)
 }

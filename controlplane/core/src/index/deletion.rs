@@ -23,14 +23,14 @@ impl ZoneState {
         self.index.remove_volume(volume, &taken, bytes_of);
         join(changed, taken.iter().map(|config| Key::Chunk(config.chunk)).collect());
         let orders: Vec<EraseOrder> =
-            taken.iter().flat_map(|config| self.orders_of(config)).collect();
+            taken.iter().flat_map(|config| self.erase_orders_for(config)).collect();
         join(changed, orders.iter().map(|(chunk, gone)| Key::Erase(*chunk, *gone)).collect());
         self.index.add_erasures(&orders);
         join(&mut self.erasures, orders);
     }
 
     /// The erase orders for a deleted chunk, in order.
-    fn orders_of(&self, config: &ChunkConfig) -> Vec<EraseOrder> {
+    fn erase_orders_for(&self, config: &ChunkConfig) -> Vec<EraseOrder> {
         let is_there = |replica: &ReplicaId| !self.is_revoked(replica.node, replica.store);
         let replicas = config.replicas().filter(is_there);
         let mut orders: Vec<EraseOrder> = replicas.map(|replica| (config.chunk, replica)).collect();
@@ -48,7 +48,7 @@ impl Indexes {
         bytes_of: impl Fn(ChunkIndex) -> u64,
     ) {
         let Some(any) = chunks.first() else { return };
-        for (set, _) in self.by_condition(any) {
+        for (set, _) in self.condition_sets(any) {
             take_from(set, volume);
         }
         take_from(&mut self.crowded, volume);
@@ -58,7 +58,7 @@ impl Indexes {
             for replica in config.replicas() {
                 *stores.entry((replica.node, replica.store)).or_default() += bytes;
             }
-            self.count_no_more(config);
+            self.remove_from_counters(config);
         }
         for (store, bytes) in stores {
             let Some(held) = self.held.get_mut(&store) else { continue };

@@ -25,7 +25,7 @@ pub(crate) fn urgently_missing(config: &ChunkConfig) -> usize {
 }
 
 /// The nodes whose former replicas a chunk still lacks.
-pub(crate) fn held_back_by(chunk: &Chunk) -> impl Iterator<Item = NodeId> {
+pub(crate) fn nodes_of_missing_replicas(chunk: &Chunk) -> impl Iterator<Item = NodeId> {
     let former = chunk.config.stale.iter().chain(&chunk.readopting);
     former.filter(|_| !chunk.config.is_whole()).map(|(replica, _)| replica.node)
 }
@@ -65,7 +65,7 @@ impl MissingReplicas {
             let bytes = u128::from(bytes) * replicas as u128;
             *sum = if adds { *sum + bytes } else { sum.saturating_sub(bytes) };
         }
-        held_back_by(chunk).for_each(|node| count(&mut self.holding_back, node, adds));
+        nodes_of_missing_replicas(chunk).for_each(|node| count(&mut self.holding_back, node, adds));
         if !config.learners.is_empty() && !crate::plan::is_urgent(config) {
             count(&mut self.sources, config.primary.node, adds);
         }

@@ -112,7 +112,7 @@ impl ObservedNode {
 
     /// Whether it reaches no peer on either network.
     #[must_use]
-    pub fn hears_nobody(&self, silent_millis: u32) -> bool {
+    pub fn reaches_no_peer(&self, silent_millis: u32) -> bool {
         let down = |path| is_down(path, silent_millis);
         !self.evidence.is_empty()
             && self.evidence.iter().all(|e| down(e.primary_net) && down(e.replication_net))

@@ -78,7 +78,7 @@ pub fn explain_chunk(
     let erasing = moves::holders(config, state);
     let explain = |(at, home): (usize, &NodeSpace)| {
         let node = home.node;
-        let unusable = space.why_unusable(node);
+        let unusable = space.unusable_reason(node);
         if let Some(role) = role(config, node) {
             let away = unusable.map(|why| format!("; the node is unusable: {why}"));
             return home
@@ -103,7 +103,7 @@ pub fn explain_chunk(
                 home.explained(NodeOutcome::Possible, QUARANTINED.into())
             }
             Some(best) if best != node => home.explained(NodeOutcome::Possible, preferred(best)),
-            _itself => home.explained(NodeOutcome::Chosen, concession(rule).into()),
+            _itself => home.explained(NodeOutcome::Chosen, relaxed_rule_text(rule).into()),
         }
     };
     let nodes: Vec<NodeExplanation> = space.homes.iter().enumerate().map(explain).collect();
@@ -132,7 +132,7 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
             let why = format!("it gets a replica of {copies} of {} chunks", geometry.chunk_count());
             return NodeExplanation { copies: *copies, ..home.explained(NodeOutcome::Chosen, why) };
         }
-        if let Some(why) = space.why_unusable(home.node) {
+        if let Some(why) = space.unusable_reason(home.node) {
             return home.explained(NodeOutcome::Refused, why.into());
         }
         if let Some(obstacle) = obstacle(&sharing, &first, rule, bytes, (at, home)) {
@@ -153,7 +153,7 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
 
 impl ZoneSpace<'_> {
     /// Why a node cannot take any replica now.
-    fn why_unusable(&self, node: NodeId) -> Option<&str> {
+    fn unusable_reason(&self, node: NodeId) -> Option<&str> {
         let at = self.unusable.binary_search_by_key(&node, |rejected| rejected.node).ok()?;
         self.unusable.get(at).map(|rejected| rejected.why.as_str())
     }
@@ -170,7 +170,7 @@ impl NodeSpace {
 
     fn words(&self, obstacle: PlacementObstacle, bytes: u64) -> String {
         match obstacle {
-            PlacementObstacle::Room => self.no_room(self.free(), bytes, "next"),
+            PlacementObstacle::Room => self.no_space_message(self.free(), bytes, "next"),
             PlacementObstacle::Rack => "its rack has a replica, and another rack has room".into(),
             PlacementObstacle::Sharing => {
                 "it would share chunks with too many nodes, and other candidates would not".into()
@@ -202,7 +202,7 @@ fn preferred(best: NodeId) -> String {
 }
 
 /// Why the node was chosen, and which preference was relaxed for it.
-const fn concession(rule: PlacementRule) -> &'static str {
+const fn relaxed_rule_text(rule: PlacementRule) -> &'static str {
     match rule {
         (true, Bound::None) => "it has room; no node within the sharing limit has any",
         (true, _) => "it has most room of those that could take a replica",

@@ -36,7 +36,7 @@ impl ZoneSpace<'_> {
             for room in &mut home.stores {
                 room.headroom = share(room.capacity, kept, capacity);
             }
-            home.note_best();
+            home.update_best_store();
         }
         self
     }
@@ -45,7 +45,7 @@ impl ZoneSpace<'_> {
     fn with_headroom(mut self) -> Self {
         for home in &mut self.homes {
             home.stores.iter_mut().for_each(|room| room.headroom = 0);
-            home.note_best();
+            home.update_best_store();
         }
         self
     }
@@ -98,7 +98,7 @@ pub(super) fn place<'a>(
     let headroom_bytes: u64 = space.homes.iter().map(NodeSpace::headroom).sum();
     let all = (headroom_bytes > 0).then(|| space.clone().with_headroom());
     let giving_back = space.giving_back();
-    let soon = (!giving_back.is_empty()).then(|| space.clone().given_back());
+    let soon = (!giving_back.is_empty()).then(|| space.clone().after_reclaim());
     find(space).map_err(|error| {
         let has_places =
             |space: Option<ZoneSpace<'a>>| space.is_some_and(|space| find(space).is_ok());

@@ -67,13 +67,13 @@ fn placing_growth(
         bytes: ZoneState::chunk_bytes(to, index),
         holders: Vec::new(),
     });
-    let (places, bytes) = widened(volume, to, state);
+    let (places, bytes) = last_chunk_growth(volume, to, state);
     let last = PendingPlacements { places, bytes, holders: Vec::new() };
     new.chain((bytes > 0).then_some(last)).collect()
 }
 
 /// The nodes that hold the last chunk of a volume, and how much more it can hold at another size.
-pub(super) fn widened(
+pub(super) fn last_chunk_growth(
     volume: &VolumeRecord,
     to: Geometry,
     state: &ZoneState,

@@ -16,12 +16,12 @@ impl ZoneSpace<'_> {
 
     /// The same space once they have.
     #[must_use]
-    pub fn given_back(mut self) -> Self {
+    pub fn after_reclaim(mut self) -> Self {
         for home in &mut self.homes {
             for room in &mut home.stores {
                 room.free += core::mem::take(&mut room.returning);
             }
-            home.note_best();
+            home.update_best_store();
         }
         self
     }

@@ -11,7 +11,7 @@ use super::{NodeSpace, ZoneSpace};
 
 /// At most one part in this many of the capacity is reserved: a missing replica may be too large for any node, or have
 /// no source.
-const KEPT_ONE_IN: u64 = 10;
+const RESERVED_ONE_IN: u64 = 10;
 
 impl ZoneSpace<'_> {
     /// Whether a replica of this size would take space reserved for more urgent ones.
@@ -27,7 +27,7 @@ impl ZoneSpace<'_> {
             0..=3 => 0,
             nodes => (others / (nodes - 1) * 3).min(others / 2),
         };
-        let most = homes().map(NodeSpace::capacity).sum::<u64>() / KEPT_ONE_IN;
+        let most = homes().map(NodeSpace::capacity).sum::<u64>() / RESERVED_ONE_IN;
         room.saturating_sub(bytes) < urgent.saturating_add(for_next_loss).min(most)
     }
 }

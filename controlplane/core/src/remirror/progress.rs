@@ -8,9 +8,9 @@ use ashlar_types::{ChunkConfig, ChunkId, ReplicaId, Time};
 use core::time::Duration;
 
 /// How long a restored chunk is remembered.
-const LATELY: Duration = Duration::from_secs(60);
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Bucket width for counting restored chunks.
-const TOGETHER: Duration = Duration::from_secs(1);
+const BUCKET_WIDTH: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -65,8 +65,8 @@ impl RemirrorProgress {
     }
 
     fn note_restored(&mut self, now: Time) {
-        while self.restored.pop_front_if(|(at, _)| now.since(*at) > LATELY).is_some() {}
-        match self.restored.back_mut().filter(|(at, _)| now.since(*at) < TOGETHER) {
+        while self.restored.pop_front_if(|(at, _)| now.since(*at) > RATE_WINDOW).is_some() {}
+        match self.restored.back_mut().filter(|(at, _)| now.since(*at) < BUCKET_WIDTH) {
             Some((_, chunks)) => *chunks += 1,
             None => self.restored.push_back((now, 1)),
         }
@@ -74,16 +74,22 @@ impl RemirrorProgress {
 
     /// How many chunks got all their replicas within the last minute.
     #[must_use]
-    pub fn restored_lately(&self, now: Time) -> u32 {
-        let lately = self.restored.iter().filter(|(at, _)| now.since(*at) <= LATELY);
+    pub fn recently_restored(&self, now: Time) -> u32 {
+        let lately = self.restored.iter().filter(|(at, _)| now.since(*at) <= RATE_WINDOW);
         lately.map(|(_, chunks)| chunks).sum()
     }
 
     /// Time to restore this many more chunks at that rate, given when this member became leader. `None` if none was
     /// restored.
     #[must_use]
-    pub fn left_of(&self, now: Time, leads_since: Time, chunks: u32) -> Option<Duration> {
-        let each = now.since(leads_since).min(LATELY).checked_div(self.restored_lately(now))?;
+    pub fn estimated_time_left(
+        &self,
+        now: Time,
+        leads_since: Time,
+        chunks: u32,
+    ) -> Option<Duration> {
+        let each =
+            now.since(leads_since).min(RATE_WINDOW).checked_div(self.recently_restored(now))?;
         Some(each.saturating_mul(chunks))
     }
 
@@ -219,8 +225,8 @@ mod tests {
             progress.on_config(at(second), &whole);
         };
         [100, 100, 110, 120].into_iter().for_each(&mut restore);
-        let left = |now, chunks| progress.left_of(at(now), at(80), chunks);
-        assert_eq!(progress.restored_lately(at(120)), 4);
+        let left = |now, chunks| progress.estimated_time_left(at(now), at(80), chunks);
+        assert_eq!(progress.recently_restored(at(120)), 4);
         assert_eq!(left(120, 3), Some(Duration::from_secs(30)), "four in forty seconds");
         assert_eq!(left(170, 3), Some(Duration::from_secs(90)), "two within the last minute");
         assert_eq!(left(181, 3), None);

@@ -19,7 +19,7 @@ fn in_rack(node: u32, rack: &str) -> NodeRecord {
 /// Creates a volume with this number and size of chunks and three replicas, with normal or given placement.
 pub(super) fn fill(zone: &mut Zone, chunks: u64, chunk_bytes: u64, so: Option<&[u32]>) {
     let geometry = Geometry::new(chunks * chunk_bytes, chunk_bytes).unwrap();
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let place =
         |node: &u32| StoreLocation { node: NodeId(*node), store: StoreId(u128::from(*node)) };
@@ -60,7 +60,7 @@ fn spread(zone: &Zone) -> u64 {
 }
 
 fn shares(zone: &Zone) -> BTreeMap<NodeId, NodeBalance> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     balance::shares(zone.now, &zone.state, &zone.seen, &verdicts)
 }
 
@@ -80,11 +80,11 @@ fn racks_of(zone: &Zone) -> Vec<usize> {
 /// The number of moves in progress, and the maximum at one node.
 fn under_way(zone: &Zone) -> (usize, usize) {
     let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for config in zone.state.configs_in_motion().filter(|config| !config.learners.is_empty()) {
+    for config in zone.state.configs_with_surplus().filter(|config| !config.learners.is_empty()) {
         *busy.entry(config.primary.node).or_default() += 1;
         *busy.entry(config.learners[0].node).or_default() += 1;
     }
-    (zone.state.configs_in_motion().count(), busy.values().copied().max().unwrap_or(0))
+    (zone.state.configs_with_surplus().count(), busy.values().copied().max().unwrap_or(0))
 }
 
 /// Runs until nothing has moved for a long time; returns how many moves began. Checks that no chunk loses a replica or
@@ -100,7 +100,7 @@ fn settle(zone: &mut Zone) -> usize {
         assert!(before.iter().zip(racks_of(zone)).all(|(before, after)| after >= *before));
         let (all, at_one) = under_way(zone);
         assert!(all <= BALANCE_MOVES_MAX && at_one <= MOVES_PER_NODE_MAX, "{all} {at_one}");
-        let moves = zone.state.configs_in_motion().count() + zone.state.erasures().count();
+        let moves = zone.state.configs_with_surplus().count() + zone.state.erasures().count();
         quiet = if spares(&plan) + moves == 0 { quiet + 1 } else { 0 };
         if quiet > 40 {
             return begun;
@@ -217,7 +217,7 @@ fn nothing_moves_for_balance_while_something_is_more_urgent() {
     // A move is in flight in Raft.
     let mut zone = with_fifth();
     let action = ZoneAction::Change { changes: zone.plan().changes };
-    zone.seen.on_placing(7, crate::place::placing(&action, &zone.state));
+    zone.seen.on_placement_proposed(7, crate::place::placing(&action, &zone.state));
     assert_eq!(spares(&zone.plan()), 0);
     zone.seen.on_entry_applied(7);
     assert_ne!(spares(&zone.plan()), 0);
@@ -324,10 +324,10 @@ fn looks_go_on_behind_fruitless_ones_without_going_through_what_these_have_seen(
     fill(&mut zone, 3_000, 64 << 10, Some(&[1, 2, 3]));
     join(&mut zone, record(4));
     for _ in 0..40 {
-        zone.seen.note_balance(zone.now, Some(balance::BALANCE_REST));
+        zone.seen.note_balance(zone.now, Some(balance::BALANCE_BACKOFF));
     }
     zone.run(6_000);
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let (state, seen, search) = (&zone.state, &zone.seen, zone.search);
     let cost = looks(|| {
         let plan = plan(zone.now, state, seen, &verdicts, search, PEERS_PER_NODE_MAX);

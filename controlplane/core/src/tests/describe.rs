@@ -8,7 +8,7 @@ use crate::describe::{ChunkHealth, StuckReason, health};
 fn alone(zone: &Zone) -> StuckReason {
     let config = zone.config(0);
     let config = ChunkConfig { in_sync: [config.primary].into(), ..config };
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let ChunkHealth::Stuck(stuck) = health(&config, &zone.state, &zone.seen, &verdicts) else {
         panic!("not stuck")
     };

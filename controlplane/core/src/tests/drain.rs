@@ -17,10 +17,10 @@ pub(super) fn mark(
 }
 
 fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let (state, node) = (&zone.state, NodeId(node));
     let space = ZoneSpace::of(state, &zone.seen, &verdicts);
-    let homes = drain::find_homes(node, state, space.clone());
+    let homes = drain::check_replicas_placeable(node, state, space.clone());
     let found = drain::check(node, state, space);
     // The fast path agrees with checking each replica.
     assert!(homes.is_ok() || found.is_err(), "{homes:?}");
@@ -37,14 +37,14 @@ fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
 }
 
 pub(super) fn progress(zone: &Zone, node: u32) -> drain::DrainProgress {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     drain::progress(NodeId(node), &zone.state, &zone.seen, &verdicts)
 }
 
 /// Checks a node's counters against a scan of its replicas.
 fn counts_are_right(zone: &Zone, node: NodeId) {
     let (state, seen) = (&zone.state, &zone.seen);
-    let verdicts = judge_all(zone.now, state, seen);
+    let verdicts = evaluate_nodes(zone.now, state, seen);
     let space = ZoneSpace::of(state, seen, &verdicts);
     let stage_of = |config| stage(config, node, state, seen, &verdicts, &space);
     let stages: Vec<MoveStage> = state.configs_of_node(node).map(stage_of).collect();
@@ -338,7 +338,7 @@ fn moves_begin_at_a_bounded_pace_and_not_in_a_large_interruption() {
         zone.carry_out();
     }
     let mut busy: alloc::collections::BTreeMap<NodeId, usize> = Default::default();
-    for config in zone.state.configs_in_motion() {
+    for config in zone.state.configs_with_surplus() {
         *busy.entry(config.primary.node).or_default() += 1;
         *busy.entry(config.learners[0].node).or_default() += 1;
     }
@@ -354,7 +354,7 @@ fn a_new_leader_goes_on_and_a_cancelled_drain_keeps_the_old_copy() {
     let mut zone = Zone::with_volume();
     mark(&mut zone, 1, false).unwrap();
     round(&mut zone);
-    assert!(zone.state.configs_in_motion().count() > 0);
+    assert!(zone.state.configs_with_surplus().count() > 0);
     zone.seen = Observations::new(zone.now);
     for node in 1..=4 {
         zone.seen.on_connected(zone.now, NodeId(node));
@@ -365,7 +365,7 @@ fn a_new_leader_goes_on_and_a_cancelled_drain_keeps_the_old_copy() {
     for _ in 0..20 {
         round(&mut zone);
     }
-    assert_eq!(zone.state.configs_in_motion().count(), 0);
+    assert_eq!(zone.state.configs_with_surplus().count(), 0);
     assert_eq!(zone.state.replicas_on(NodeId(1)), 3, "who joined last has left");
 }
 

@@ -47,7 +47,7 @@ fn an_election_waits_for_no_other_change_of_its_chunk() {
     let epoch = zone.config(0).epoch;
     zone.seen.on_proposed(zone.now, chunk(0), epoch);
     assert_eq!(order(&zone), [(1, 0)], "another change is on its way");
-    zone.seen.on_electing(zone.now, chunk(0), epoch);
+    zone.seen.on_election_proposed(zone.now, chunk(0), epoch);
     assert_eq!(order(&zone), vec![], "it is on its way itself");
     assert!(zone.seen.is_proposed(chunk(0), epoch), "other changes wait for it");
     // The other change was committed first: the election is planned again.

@@ -83,16 +83,16 @@ fn replaced_disks_are_given_up_when_too_much_was_to_be_erased_there() {
             let chunk = ChunkId { volume: volume_id(9), index };
             zone.state.erase(chunk, replica, &mut BTreeSet::new());
         }
-        assert_eq!(zone.state.stores_to_give_up(0), [], "it is there, and will erase them");
+        assert_eq!(zone.state.stores_to_abandon(0), [], "it is there, and will erase them");
         let node = NodeRecord { stores: [StoreId(77 + store.0)].into(), ..record(node) };
         zone.apply(ZoneAction::RegisterNode { node }).answer.unwrap();
     }
-    assert_eq!(zone.state.stores_to_give_up(400), [], "configurations name them");
+    assert_eq!(zone.state.stores_to_abandon(400), [], "configurations name them");
     let delete = ZoneAction::DeleteVolume { token: None, volume: volume_id(1), force: false };
     zone.apply(delete).answer.unwrap();
-    assert_eq!(zone.state.stores_to_give_up(806), [], "they may come back");
+    assert_eq!(zone.state.stores_to_abandon(806), [], "they may come back");
     let place = |node: u32| StoreLocation { node: NodeId(node), store: StoreId(node.into()) };
-    let stores = zone.state.stores_to_give_up(400);
+    let stores = zone.state.stores_to_abandon(400);
     assert_eq!(stores, [place(2)]);
     // One of these has come back meanwhile.
     let stores = [place(2), place(3)].into();
@@ -104,5 +104,5 @@ fn replaced_disks_are_given_up_when_too_much_was_to_be_erased_there() {
     let replicas = zone.plan().erased;
     assert!(replicas.len() == 503 && replicas.iter().all(|(_, replica)| replica.node == NodeId(2)));
     zone.apply(ZoneAction::Forget { replicas }).answer.unwrap();
-    assert_eq!((zone.plan().erased, zone.state.stores_to_give_up(400)), (vec![], vec![]));
+    assert_eq!((zone.plan().erased, zone.state.stores_to_abandon(400)), (vec![], vec![]));
 }

@@ -9,7 +9,7 @@ fn look(
     told: &mut EventDetector,
     is_interrupted: bool,
 ) -> Vec<(EventKind, String)> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let stuck = stuck_chunks(&zone.state, &zone.seen, &verdicts);
     zone.seen.note_stuck(zone.now, &stuck);
     let (now, state, seen, verdicts) = (zone.now, &zone.state, &zone.seen, &verdicts);

@@ -9,7 +9,7 @@ use crate::place::{ZoneSpace, place_volume};
 use alloc::string::ToString;
 
 fn space(zone: &Zone) -> ZoneSpace<'_> {
-    ZoneSpace::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
+    ZoneSpace::of(&zone.state, &zone.seen, &evaluate_nodes(zone.now, &zone.state, &zone.seen))
 }
 
 fn of_chunk(zone: &Zone) -> Explanation {

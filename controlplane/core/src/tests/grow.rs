@@ -25,7 +25,7 @@ impl Zone {
         let volume = self.volume();
         let to = self.state.check_growth(&volume, size_bytes).unwrap();
         let Some(to) = to else { return Ok(Placement::default()) };
-        let verdicts = judge_all(self.now, &self.state, &self.seen);
+        let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
         place_growth(&volume, to, ZoneSpace::of(&self.state, &self.seen, &verdicts))
     }
 
@@ -64,7 +64,7 @@ fn a_volume_has_its_new_size_once_every_new_chunk_serves() {
     zone.grow(None, 384 * MIB).unwrap();
     assert_eq!((zone.size(), zone.state.grows_to(volume_id(1))), (256 * MIB, Some(384 * MIB)));
     assert_eq!(zone.state.volume_configs(volume_id(1)).count(), 6);
-    assert_eq!(zone.state.told_configs(&zone.volume()).count(), 4);
+    assert_eq!(zone.state.client_visible_configs(&zone.volume()).count(), 4);
     // The existing chunks serve, which implies nothing about the new ones.
     zone.serve(0..4);
     assert!(zone.plan().grown.is_empty());
@@ -74,7 +74,7 @@ fn a_volume_has_its_new_size_once_every_new_chunk_serves() {
     assert_eq!(zone.plan().grown, [(volume_id(1), 384 * MIB)]);
     zone.finish();
     assert_eq!((zone.size(), zone.state.grows_to(volume_id(1))), (384 * MIB, None));
-    assert_eq!(zone.state.told_configs(&zone.volume()).count(), 6);
+    assert_eq!(zone.state.client_visible_configs(&zone.volume()).count(), 6);
     assert!(zone.plan().grown.is_empty());
 }
 

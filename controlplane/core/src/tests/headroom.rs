@@ -17,7 +17,7 @@ fn nodes(count: u32) -> Zone {
 
 /// All free space while these nodes are dead.
 fn space<'a>(zone: &'a Zone, dead: &[u32]) -> ZoneSpace<'a> {
-    let mut verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let mut verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     for node in dead {
         verdicts.insert(NodeId(*node), Verdict::Dead { cause: "it is dead".into() });
     }
@@ -76,7 +76,7 @@ fn the_copies_of_a_lost_node_get_the_room_that_volumes_left() {
         fill(&mut zone, percent);
         let mut space = space(&zone, &[8]);
         let finds_none = |config: &&ChunkConfig| {
-            space.take_one(&crate::moves::wanted(config, &zone.state, &zone.seen)).is_none()
+            space.claim_any_place(&crate::moves::wanted(config, &zone.state, &zone.seen)).is_none()
         };
         zone.state.configs_of_node(NodeId(8)).filter(finds_none).count()
     };

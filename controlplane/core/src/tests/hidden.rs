@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::command::RemovalEvidence;
-use crate::verdict::{Verdict, without_replication};
+use crate::verdict::{Verdict, nodes_without_replication_network};
 use alloc::vec;
 
 const SILENT: PathState = PathState::Silent { millis: 1_000 };
 
 fn is_hidden(zone: &Zone, node: u32) -> bool {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     matches!(verdicts[&NodeId(node)], Verdict::Hidden { .. })
 }
 
@@ -60,10 +60,10 @@ fn a_node_without_its_replication_network_is_named_and_keeps_everything() {
         zone.off.extend([(1, peer, PathState::Up), (peer, 1, PathState::Up)]);
     }
     zone.run(300);
-    let named = without_replication(zone.now, &zone.state, &zone.seen);
+    let named = nodes_without_replication_network(zone.now, &zone.state, &zone.seen);
     assert_eq!(named, BTreeSet::from([NodeId(1)]));
     assert_eq!(
-        judge_all(zone.now, &zone.state, &zone.seen)[&NodeId(1)],
+        evaluate_nodes(zone.now, &zone.state, &zone.seen)[&NodeId(1)],
         Verdict::Up { cut: false }
     );
 }

@@ -8,7 +8,7 @@ use ashlar_types::message::cluster::RemovalReason;
 const SILENT: PathState = PathState::Silent { millis: 1_000 };
 
 fn lost(zone: &Zone) -> Vec<u32> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let lost = lost_nodes(zone.now, &zone.state, &zone.seen, &verdicts);
     lost.iter().flatten().map(|node| node.0).collect()
 }
@@ -27,7 +27,7 @@ fn the_dead_and_those_that_half_of_their_peers_miss_are_lost_others_are_not() {
     zone.run(600);
     assert_eq!(lost(&zone), [1, 4]);
     zone.seen = Observations::new(zone.now);
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let unknown = lost_nodes(zone.now, &zone.state, &zone.seen, &verdicts);
     assert_eq!(unknown, None, "the leader has just begun to listen");
 }
@@ -42,10 +42,10 @@ fn nodes_that_say_anything_are_not_lost_and_vote_once_they_are_heard() {
     for _ in 0..30 {
         zone.run(100);
         // The last node is gone, but its stream is still open.
-        (1..=3).for_each(|node| zone.seen.on_word(zone.now, NodeId(node)));
+        (1..=3).for_each(|node| zone.seen.on_stream_message(zone.now, NodeId(node)));
         assert_eq!(lost(&zone), []);
     }
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     assert!((1..=3).all(|node| verdicts[&NodeId(node)].is_usable()), "{verdicts:?}");
     assert!(!verdicts[&NodeId(4)].is_dead(), "its peers have had no say: {verdicts:?}");
     zone.beating = [1, 2, 3].into();

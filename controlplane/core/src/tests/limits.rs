@@ -6,7 +6,7 @@ use crate::index::counted::looks;
 use crate::interruption::lost_nodes;
 use crate::place::{ZoneSpace, place_volume};
 use crate::quota::{TOKENS_FOR_VOLUMES_MAX, admit};
-use crate::state::{NODES_MAX, TOKEN_LIFE_MILLIS, TokenRecord, may_have};
+use crate::state::{NODES_MAX, TOKEN_LIFE_MILLIS, TokenRecord, is_within_zone_limits};
 use crate::verdict::Verdict;
 use alloc::vec;
 use ashlar_types::message::cluster::RemovalReason;
@@ -56,14 +56,17 @@ fn a_zone_takes_10_000_volumes_and_another_one_when_one_is_deleted() {
 #[test]
 fn a_zone_takes_a_million_chunks() {
     // That many would take hundreds of megabytes here; controlplane/tests/scale covers them.
-    assert_eq!([1_000_000, 1_000_001].map(|chunks| may_have(10_000, chunks)), [true, false]);
+    assert_eq!(
+        [1_000_000, 1_000_001].map(|chunks| is_within_zone_limits(10_000, chunks)),
+        [true, false]
+    );
 }
 
 #[test]
 fn nodes_take_no_more_replicas_of_new_volumes_than_they_may_have() {
     let mut zone = Zone::of((1..=4).map(record));
     let place = |zone: &Zone, chunks| {
-        let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+        let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
         let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_replicas_max(6);
         place_volume(geometry(chunks), 3, space)
     };
@@ -98,7 +101,7 @@ fn what_256_nodes_say_of_each_other_costs_as_much_as_it_changes() {
                 let beat = Heartbeat { peers, ..Heartbeat::default() };
                 zone.seen.on_heartbeat(zone.now, NodeId(number), beat);
             }
-            let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+            let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
             let lost = lost_nodes(zone.now, &zone.state, &zone.seen, &verdicts);
             assert!(lost.unwrap().is_empty());
             let is_cut = verdicts[&NodeId(nodes)] == Verdict::Up { cut: true };
@@ -126,7 +129,7 @@ fn a_volume_grows_to_65_536_chunks() {
 #[test]
 fn five_copies_have_places_on_five_nodes() {
     let mut zone = Zone::of((1..=5).map(record));
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let placement = place_volume(geometry(1), 5, space).unwrap();
     zone.create_at(geometry(1), placement);

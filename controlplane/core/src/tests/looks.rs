@@ -26,7 +26,7 @@ fn what_rests_and_what_waits_for_a_node_that_is_away_is_not_looked_at() {
     zone.propose(0, Change::SeekLearner);
     let cost = |zone: &Zone| {
         let (state, seen) = (&zone.state, &zone.seen);
-        let verdicts = judge_all(zone.now, state, seen);
+        let verdicts = evaluate_nodes(zone.now, state, seen);
         looks(|| {
             let peers_max = PEERS_PER_NODE_MAX;
             let elected = elections(zone.now, state, seen, &verdicts).changes.len();
@@ -61,13 +61,13 @@ fn chunks_that_nobody_uses_get_another_primary_in_their_turn() {
     zone.stop(dead);
     zone.probe(dead, [ProbeResult::Refused; 2]);
     let elected = |zone: &Zone| {
-        let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+        let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
         elections(zone.now, &zone.state, &zone.seen, &verdicts).changes
     };
     assert_eq!(elected(&zone).len(), 1_024);
-    zone.seen.note_quiet_elections(zone.now, 1_024);
+    zone.seen.note_idle_elections(zone.now, 1_024);
     assert_eq!(elected(&zone), []);
-    zone.seen.on_asked_for(zone.now, volume_id(3));
+    zone.seen.on_map_lookup(zone.now, volume_id(3));
     let of_third = |change: &ChunkChange| change.chunk.volume == volume_id(3);
     assert_eq!(elected(&zone).iter().filter(|change| of_third(change)).count(), 1_000);
 }
@@ -92,7 +92,7 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     zone.apply(ZoneAction::Change { changes }).outcomes[0].result.unwrap();
     zone.stop(proposer.node.0);
     zone.probe(proposer.node.0, REFUSED);
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     assert_eq!(elections(zone.now, &zone.state, &zone.seen, &verdicts).changes[0].chunk, chunk);
 }
 
@@ -126,12 +126,12 @@ fn without(config: &ChunkConfig, node: u32) -> ChangeKind {
 }
 
 fn planned(zone: &Zone) -> LeaderPlan {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     plan(zone.now, &zone.state, &zone.seen, &verdicts, zone.search, PEERS_PER_NODE_MAX)
 }
 
 fn elected(zone: &Zone) -> Elections {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     elections(zone.now, &zone.state, &zone.seen, &verdicts)
 }
 
@@ -148,17 +148,17 @@ fn a_dead_node_costs_elections_a_look_at_what_it_leads_and_not_at_all_that_it_ho
 #[test]
 fn elections_that_nobody_waits_for_are_not_looked_at_beyond_the_quota_and_all_have_their_turn() {
     let mut zone = led_by_the_dead(&[5_000, 10]);
-    zone.seen.on_asked_for(zone.now, volume_id(2));
+    zone.seen.on_map_lookup(zone.now, volume_id(2));
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 1_024 + 10));
     assert!(cost < 1_100, "{cost}");
     // None of them is committed, for whatever reason; that does not block the others.
     let mut chunks = BTreeSet::new();
     for _ in 0..5 {
         chunks.extend(elected(&zone).changes.into_iter().map(|change| change.chunk));
-        zone.seen.next_turn();
+        zone.seen.on_plan_made();
     }
     assert_eq!(chunks.len(), 5_010);
-    zone.seen.note_quiet_elections(zone.now, 1_024);
+    zone.seen.note_idle_elections(zone.now, 1_024);
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 10));
     assert!(cost < 50, "{cost}");
 }
@@ -168,7 +168,7 @@ fn a_node_that_leads_many_chunks_may_restart_without_an_election_that_nobody_wai
     let mut zone = led_by_the_dead(&[2_000, 10, 5]);
     // The third volume is still being created.
     zone.apply(ZoneAction::MarkReady { volumes: [1, 2].map(volume_id).into() });
-    zone.seen.on_asked_for(zone.now, volume_id(2));
+    zone.seen.on_map_lookup(zone.now, volume_id(2));
     zone.run(14_000);
     let cost = looks(|| assert_eq!(elected(&zone).changes.len(), 10 + 5));
     assert!(cost < 50, "{cost}");
@@ -205,7 +205,7 @@ fn chunks_that_lack_a_copy_and_are_not_stuck_are_not_looked_at_each_second() {
     let mut zone = led_by_the_dead(&[5]);
     fill(&mut zone, 1_000, 64 * MIB, Some(&[2, 1, 3]));
     change_all(&mut zone, 2, |config| without(config, 1));
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let cost = looks(|| {
         let stuck = stuck_chunks(&zone.state, &zone.seen, &verdicts);
         let counts = |volume| volume_counts_by(volume_id(volume), &zone.state, &stuck);
@@ -288,7 +288,7 @@ fn stale_replicas_that_cannot_be_given_up_yet_hold_up_no_others() {
     }
     let cost = looks(|| assert_eq!(planned(&zone).changes, []));
     assert!(cost < 4_200, "{cost}");
-    zone.seen.next_turn();
+    zone.seen.on_plan_made();
     assert_eq!(planned(&zone).changes.len(), 1);
 }
 
@@ -377,7 +377,7 @@ fn the_progress_of_a_drain_costs_a_bounded_look_and_counts_all_copies() {
 fn whether_a_node_can_be_drained_costs_no_look_while_there_is_plenty_of_room() {
     let mut zone = Zone::of((1..=12).map(record));
     fill(&mut zone, 1_000, MIB, None);
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts);
     let mut found = None;
     let cost = looks(|| found = drain::check(NodeId(1), &zone.state, space).ok());

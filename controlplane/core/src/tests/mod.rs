@@ -41,7 +41,7 @@ use crate::elect::{Elections, Primaries, elections};
 use crate::observe::{Observations, ProbeResult, SILENT_VOTE_MILLIS};
 use crate::plan::{LeaderPlan, plan};
 use crate::state::{Key, VolumeRecord, ZoneState};
-use crate::verdict::judge_all;
+use crate::verdict::evaluate_nodes;
 use crate::votes::{Ballot, votes};
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -190,7 +190,7 @@ impl Zone {
     /// A command that creates a placed volume of four chunks.
     pub(super) fn creation(&self, name: &str) -> ZoneAction {
         let geometry = Geometry::new(256 * MIB, 64 * MIB).unwrap();
-        let verdicts = judge_all(self.now, &self.state, &self.seen);
+        let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
         let space = crate::place::ZoneSpace::of(&self.state, &self.seen, &verdicts);
         let placement = crate::place::place_volume(geometry, 3, space).unwrap();
         self.creation_at(name, geometry, placement)
@@ -307,7 +307,7 @@ impl Zone {
     }
 
     pub(super) fn elections_and_asks(&self) -> Elections {
-        let verdicts = judge_all(self.now, &self.state, &self.seen);
+        let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
         // Chunks that the plan skips need no action.
         let (state, seen) = (&self.state, &self.seen);
         // The tally matches the individual votes.
@@ -333,7 +333,7 @@ impl Zone {
 
     /// A volume's health counts, by examining each chunk.
     fn looked_at(&self, volume: VolumeId) -> HealthCounts {
-        let verdicts = judge_all(self.now, &self.state, &self.seen);
+        let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
         let mut counts = HealthCounts::default();
         for config in self.state.volume_configs(volume) {
             counts.total += 1;
@@ -350,7 +350,7 @@ impl Zone {
     pub(super) fn ask(&mut self) -> usize {
         let asks = self.elections_and_asks().asks;
         for (_, chunk, epoch) in &asks {
-            self.seen.on_asked(self.now, *chunk, *epoch);
+            self.seen.on_handover_requested(self.now, *chunk, *epoch);
         }
         asks.len()
     }
@@ -360,9 +360,9 @@ impl Zone {
         let mut elections = self.elections();
         let mut seen = self.seen.clone();
         for election in &elections {
-            seen.on_electing(self.now, election.chunk, election.epoch);
+            seen.on_election_proposed(self.now, election.chunk, election.epoch);
         }
-        let verdicts = judge_all(self.now, &self.state, &self.seen);
+        let verdicts = evaluate_nodes(self.now, &self.state, &self.seen);
         let peers_max = crate::sharing::PEERS_PER_NODE_MAX;
         let mut plan = plan(self.now, &self.state, &seen, &verdicts, self.search, peers_max);
         elections.append(&mut plan.changes);

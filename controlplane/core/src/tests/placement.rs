@@ -27,7 +27,7 @@ fn heard(zone: &mut Zone, capacity_bytes: u64) {
 }
 
 fn space(zone: &Zone) -> ZoneSpace<'_> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     ZoneSpace::of(&zone.state, &zone.seen, &verdicts)
 }
 
@@ -213,11 +213,11 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
     let change =
         |epoch, kind| ZoneAction::Change { changes: [ChunkChange { chunk, epoch, kind }].into() };
     commit(zone, change(config.epoch, leaves));
-    let mut verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let mut verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     verdicts.insert(dead, crate::verdict::Verdict::Dead { cause: "dead".into() });
     let config = zone.state.config(chunk).unwrap().clone();
     let wanted = crate::moves::wanted(&config, &zone.state, &zone.seen);
-    let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).take_one(&wanted).unwrap();
+    let place = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).claim_any_place(&wanted).unwrap();
     let kind = ChangeKind::AddLearnerOn { proposer: config.primary, place };
     commit(zone, change(config.epoch, kind));
     assert!(zone.state.config(chunk).unwrap().learners.iter().any(|r| r.node == place.node));
@@ -228,7 +228,7 @@ fn replace(zone: &mut Zone, config: &ChunkConfig, dead: NodeId) -> StoreLocation
 fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
     // Seven nodes in groups of at most six: one group of three, one of four.
     let mut zone = Zone::of((1..=7).map(record));
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let geometry = Geometry::new(20 * 64 * MIB, 64 * MIB).unwrap();
     let space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
     let placement = place_volume(geometry, 3, space).unwrap();
@@ -247,7 +247,7 @@ fn a_bound_that_cannot_be_kept_keeps_no_copy_from_being_made() {
     for config in zone.state.configs() {
         let wanted = crate::moves::wanted(config, &zone.state, &zone.seen);
         let mut space = ZoneSpace::of(&zone.state, &zone.seen, &verdicts).with_peers_max(5);
-        let place = space.take_one(&wanted).unwrap();
+        let place = space.claim_any_place(&wanted).unwrap();
         let peers = zone.state.peers_of(config.primary.node);
         groups.insert(peers);
         // The fourth node of the group or, if there is none, any node with space.
@@ -266,7 +266,7 @@ fn what_is_on_its_way_to_be_committed_is_taken() {
         zone.seen.on_heartbeat(zone.now, NodeId(node), beat_of(node, (1 << 30) - 3 * 64 * MIB));
     }
     let action = creation(&zone, 3, 3);
-    zone.seen.on_placing(7, placing(&action, &zone.state));
+    zone.seen.on_placement_proposed(7, placing(&action, &zone.state));
     let geometry = Geometry::new(64 * MIB, 64 * MIB).unwrap();
     let refused = place_volume(geometry, 3, space(&zone)).unwrap_err();
     assert_eq!(refused.found, 0);
@@ -302,7 +302,7 @@ fn learners_that_are_proposed_do_not_take_the_same_room_twice() {
             zone.seen.on_proposed(zone.now, change.chunk, change.epoch);
         }
         let action = ZoneAction::Change { changes: plan.changes.clone() };
-        zone.seen.on_placing(u64::from(index), placing(&action, &zone.state));
+        zone.seen.on_placement_proposed(u64::from(index), placing(&action, &zone.state));
         zone.seen.forget_proposals(&plan.judged);
     }
     let distinct: BTreeSet<StoreLocation> = places.iter().copied().collect();

@@ -16,7 +16,7 @@ fn told(zone: &Zone) -> (Option<Remirror>, u64) {
 /// Likewise, with the estimated time left.
 fn told_with_estimate(zone: &Zone) -> (Option<Remirror>, u64, Option<Duration>) {
     let (now, state, seen) = (zone.now, &zone.state, &zone.seen);
-    let verdicts = judge_all(zone.now, state, seen);
+    let verdicts = evaluate_nodes(zone.now, state, seen);
     let space = ZoneSpace::of(state, seen, &verdicts);
     let (verdicts, space, search) = (&verdicts, &space, zone.search);
     let known =

@@ -6,7 +6,7 @@ use crate::removal::{self, RemovalObstacle};
 use core::fmt::Debug;
 
 fn check(zone: &Zone, node: u32) -> Result<(), CommandRefusal> {
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     removal::check(NodeId(node), &zone.state, &verdicts)
 }
 

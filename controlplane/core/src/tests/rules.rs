@@ -159,7 +159,7 @@ fn a_learner_that_was_never_in_sync_is_forgotten_and_erased() {
     assert_eq!(learner.incarnation.0, 2, "a new replica is numbered by its first epoch");
     zone.change(0, ChangeKind::RemoveLearner { proposer, replica: learner }).unwrap();
     assert!(zone.config(0).replicas().all(|r| r != learner));
-    assert!(zone.state.is_erasure(chunk(0), learner));
+    assert!(zone.state.has_erase_order(chunk(0), learner));
 }
 
 #[test]
@@ -178,7 +178,7 @@ fn a_readopted_replica_whose_filling_fails_is_stale_again_and_a_base_for_nothing
     assert_eq!(again[0].0, replica);
     assert_eq!(again[0].1.last_in_sync, remembered[0].1.last_in_sync);
     assert!(again[0].1.suspect, "half of it is newer than the other half");
-    assert!(!zone.state.is_erasure(chunk(0), replica));
+    assert!(!zone.state.has_erase_order(chunk(0), replica));
 }
 
 #[test]
@@ -195,10 +195,10 @@ fn a_replica_that_its_store_has_lost_part_of_comes_back_under_another_name_only(
     assert_eq!((anew.node, anew.store), (replica.node, replica.store));
     assert_eq!(anew.incarnation.0, epoch.0, "later than everything that it may have lost");
     assert!(config.replicas().all(|named| named != replica));
-    assert!(zone.state.is_erasure(chunk(0), replica));
+    assert!(zone.state.has_erase_order(chunk(0), replica));
     zone.change(0, ChangeKind::RemoveLearner { proposer, replica: anew }).unwrap();
     assert!(zone.config(0).stale.is_empty(), "it never was in sync under this name");
-    assert!(zone.state.is_erasure(chunk(0), anew));
+    assert!(zone.state.has_erase_order(chunk(0), anew));
 }
 
 #[test]
@@ -320,7 +320,7 @@ fn a_stale_replica_is_retired_only_while_as_many_as_wanted_are_in_sync() {
     zone.change(0, ChangeKind::PromoteLearner { proposer, replica, durable }).unwrap();
     zone.change(0, retire(member)).unwrap();
     assert!(zone.config(0).stale.is_empty());
-    assert!(zone.state.is_erasure(chunk(0), member), "its holder is told to erase it");
+    assert!(zone.state.has_erase_order(chunk(0), member), "its holder is told to erase it");
 }
 
 /// A node registers with different stores.
@@ -414,7 +414,7 @@ fn a_replica_that_is_away_gives_way_on_its_own_node_only_and_is_erased_when_it_r
     zone.change(0, instead(own)).unwrap();
     let config = zone.config(0);
     assert_eq!((config.learners[0].store, config.stale.len()), (StoreId(77), 0));
-    assert!(zone.state.is_erasure(chunk(0), away), "its store may come back");
+    assert!(zone.state.has_erase_order(chunk(0), away), "its store may come back");
     assert_eq!(zone.change(0, instead(own)), Err("the replica is not known as stale".into()));
 }
 

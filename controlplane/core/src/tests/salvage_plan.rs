@@ -49,7 +49,7 @@ impl Lost {
     }
 
     fn ask(&self, request: &SalvageRequest) -> Result<SalvagePlan, SalvageRequestError> {
-        let verdicts = judge_all(self.zone.now, &self.zone.state, &self.zone.seen);
+        let verdicts = evaluate_nodes(self.zone.now, &self.zone.state, &self.zone.seen);
         let volume = self.zone.state.volume(volume_id(1)).unwrap();
         plan_salvage(volume, request, &self.zone.state, &self.zone.seen, &verdicts)
     }
@@ -274,7 +274,7 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
         fenced_nodes: [last.node].into(),
         ..SalvageRequest::default()
     };
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let plan = plan_salvage(&volume, &request, &zone.state, &zone.seen, &verdicts).unwrap();
     let step = plan.chunks[0].step.clone();
     assert!(matches!(step, SalvageStep::TakesOver { .. }), "{step:?}");

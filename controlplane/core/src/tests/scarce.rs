@@ -22,7 +22,7 @@ fn filled(percent: u64) -> Zone {
 }
 
 fn space(zone: &Zone) -> ZoneSpace<'_> {
-    ZoneSpace::of(&zone.state, &zone.seen, &judge_all(zone.now, &zone.state, &zone.seen))
+    ZoneSpace::of(&zone.state, &zone.seen, &evaluate_nodes(zone.now, &zone.state, &zone.seen))
 }
 
 /// A node dies, and its replicas leave their in-sync sets.
@@ -44,7 +44,8 @@ fn lose(zone: &mut Zone, node: u32) {
 
 /// Every degraded chunk searches once. Returns how many found a place.
 fn search(zone: &mut Zone) -> usize {
-    let short: Vec<u32> = zone.state.configs_short().map(|config| config.chunk.index.0).collect();
+    let short: Vec<u32> =
+        zone.state.degraded_configs().map(|config| config.chunk.index.0).collect();
     short.into_iter().for_each(|index| zone.propose(index, Change::SeekLearner));
     let plan = zone.carry_out();
     plan.changes
@@ -195,7 +196,7 @@ fn a_node_that_has_failed_gets_no_new_replica_until_its_chunks_have_all_theirs()
     let mut zone = filled(30);
     let held = zone.state.replicas_on(NodeId(4));
     let held_back = |zone: &Zone| {
-        quarantine(NodeId(4), &zone.state, &judge_all(zone.now, &zone.state, &zone.seen))
+        quarantine(NodeId(4), &zone.state, &evaluate_nodes(zone.now, &zone.state, &zone.seen))
     };
     assert_eq!(held_back(&zone), None);
     lose(&mut zone, 4);

@@ -64,13 +64,16 @@ fn a_store_without_room_takes_nothing_while_the_other_one_does() {
     let on_second = |replica: &ReplicaId| replica.store.0 > 100;
     assert!(zone.state.configs().all(|config| config.in_sync.iter().all(on_second)));
     // A store that no heartbeat has reported has no space either.
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let mut unheard = Zone::new();
     unheard.apply(ZoneAction::RegisterNode { node: two_stores(1) }).answer.unwrap();
     let mut space = crate::place::ZoneSpace::of(&unheard.state, &unheard.seen, &verdicts);
     let not: Vec<NodeId> = (2..=4).map(NodeId).collect();
     let wanted = crate::place::WantedReplica { bytes: 1, not, ..Default::default() };
-    assert_eq!(space.take_one(&wanted), Some(StoreLocation { node: NodeId(1), store: StoreId(1) }));
+    assert_eq!(
+        space.claim_any_place(&wanted),
+        Some(StoreLocation { node: NodeId(1), store: StoreId(1) })
+    );
 }
 
 #[test]
@@ -156,7 +159,7 @@ fn a_chunk_whose_stores_are_all_gone_is_stuck_and_says_so_though_their_nodes_are
     let config = zone.config(0);
     let in_sync = config.in_sync.clone();
     in_sync.iter().for_each(|replica| lose(&mut zone, *replica));
-    let verdicts = judge_all(zone.now, &zone.state, &zone.seen);
+    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let health = health(&zone.config(0), &zone.state, &zone.seen, &verdicts);
     let ChunkHealth::Stuck(stuck) = health else { panic!("{health:?}") };
     assert!(stuck.cause.contains("has lost all of the chunk"), "{}", stuck.cause);

@@ -49,7 +49,7 @@ fn keep_alives_of_either_side_keep_the_leader_in_office() {
 fn keep_alives_commit_nothing_and_confirm_no_read() {
     let (mut group, leader, followers) = led(2);
     group.driver(leader).propose(b"on one disk".to_vec()).unwrap();
-    group.driver(leader).confirm_lead();
+    group.driver(leader).confirm_leadership();
     let applied = group.members[&leader].applied;
     group.stall(&followers, true, |group| {
         assert_eq!(group.leader(), Some(leader));

@@ -52,7 +52,7 @@ fn serving(config: &ChunkConfig) -> ReplicaReport {
 /// The chunks sent to the node in this many messages, given its reports so far.
 fn told(due: &mut DueOrders, state: &ZoneState, seen: &Observations, messages: usize) -> Vec<u32> {
     let mut chunks = Vec::new();
-    let has_adopted = |config: &ChunkConfig| seen.says_adopted(NodeId(1), config);
+    let has_adopted = |config: &ChunkConfig| seen.has_reported_adoption(NodeId(1), config);
     let told = due.tell(state, NodeId(1), messages, has_adopted, |message| {
         let ControlDown::Configs(configs) = message else { panic!("{message:?}") };
         chunks.extend(configs.iter().map(|config| config.chunk.index.0));
@@ -112,14 +112,14 @@ fn a_node_with_many_replicas_is_told_no_further_than_it_has_reported_until_it_re
             config.chunk.volume.uuid == volume && config.chunk.index.0 != lacks
         };
         let reports: Vec<_> = state.configs().filter(is_held).map(serving).collect();
-        due.on_time(at(millis));
+        due.check_stalled_reports(at(millis));
         due.on_reports(at(millis), &reports);
         assert!(!seen.on_reports(&state, NodeId(1), reports));
         assert_eq!(told(&mut due, &state, &seen, 100), [lacks]);
     }
-    due.on_time(at(3_499));
+    due.check_stalled_reports(at(3_499));
     assert_eq!(told(&mut due, &state, &seen, 100), [0_u32; 0]);
-    due.on_time(at(3_500));
+    due.check_stalled_reports(at(3_500));
     assert_eq!(told(&mut due, &state, &seen, 100), [0, 1, 2, 3, 4]);
     assert!(due.is_empty());
 }
@@ -136,7 +136,7 @@ fn a_node_without_its_primary_network_is_told_little_at_a_time_and_of_chunks_in_
     let mut seen = Observations::new(Time::ZERO);
     // It has readers, and is not attached.
     let read = VolumeId { uuid: 4, ..volume };
-    seen.on_asked_for(Time::ZERO, read);
+    seen.on_map_lookup(Time::ZERO, read);
     let mut relay = Relay::new(SessionKey(1), NodeId(2), Time::ZERO);
     let mut told = |seen: &Observations, millis| -> Vec<ChunkId> {
         let now = Now { time: Time::from_millis(millis), wall_millis: 0 };

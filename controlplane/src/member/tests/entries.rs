@@ -4,7 +4,7 @@ use super::*;
 use ashlar_controlplane_core::command::{
     CHANGES_PER_COMMAND_MAX, ChangeKind, ChunkChange, StoreLocation, ZoneAction,
 };
-use ashlar_controlplane_core::inquiry::SETTLED_AT_ONCE_MAX;
+use ashlar_controlplane_core::inquiry::SETTLED_PER_COMMAND_MAX;
 use ashlar_controlplane_core::rescue::SettledChunk;
 use ashlar_controlplane_core::state::VOLUMES_MAX;
 use ashlar_types::limit::REPLICAS_PER_CHUNK_MAX;
@@ -39,8 +39,8 @@ fn the_longest_commands_that_are_planned_fit_into_an_entry() {
         },
         ZoneAction::Forget { replicas: vec![(chunk, replica); CHANGES_PER_COMMAND_MAX] },
         ZoneAction::Settle {
-            chunks: vec![settled; SETTLED_AT_ONCE_MAX],
-            found: vec![config; SETTLED_AT_ONCE_MAX],
+            chunks: vec![settled; SETTLED_PER_COMMAND_MAX],
+            found: vec![config; SETTLED_PER_COMMAND_MAX],
         },
         ZoneAction::MarkReady { volumes: vec![volume; VOLUMES_MAX] },
         ZoneAction::FinishGrowth { grown: vec![(volume, 0); VOLUMES_MAX] },

@@ -78,7 +78,7 @@ fn what_lacks_only_the_room_of_deleted_volumes_is_to_be_asked_for_again() {
     };
     let are_to_be_repeated = |world: &mut World| {
         (0..20).for_each(|_| world.tick());
-        requests().map(|request| world.refusal(request).awaits_room())
+        requests().map(|request| world.refusal(request).awaits_reclaim())
     };
     // As much as there is.
     world.used_bytes = 8 << 30;

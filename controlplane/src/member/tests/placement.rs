@@ -42,7 +42,7 @@ fn two_calls_at_once_are_not_promised_the_same_room() {
 /// Sets the headroom on all members.
 fn keep(world: &mut World, percent: u8) {
     let members = world.hosts.values_mut().filter_map(|host| host.member.as_mut());
-    members.for_each(|member| member.keep_headroom(percent));
+    members.for_each(|member| member.configure_headroom(percent));
 }
 
 #[test]

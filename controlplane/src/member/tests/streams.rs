@@ -1,7 +1,7 @@
 //! Streams of nodes: which one counts, and what peers relay for nodes without one.
 
 use super::*;
-use ashlar_controlplane_core::verdict::{Verdict, judge_all};
+use ashlar_controlplane_core::verdict::{Verdict, evaluate_nodes};
 use ashlar_types::message::cluster::{Change, Proposal};
 
 impl World {
@@ -92,7 +92,7 @@ fn nodes_that_only_report_for_a_while_are_not_called_dead() {
     }
     let leader = world.hosts[&world.serving().unwrap()].member.as_ref().unwrap();
     let lead = leader.lead.as_ref().unwrap();
-    let verdicts = judge_all(world.now().time, leader.state(), &lead.seen);
+    let verdicts = evaluate_nodes(world.now().time, leader.state(), &lead.seen);
     assert!(verdicts.values().all(Verdict::is_usable), "{verdicts:?}");
     assert!(lead.interruption.is_on().is_none());
 }

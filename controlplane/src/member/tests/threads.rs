@@ -135,7 +135,11 @@ fn a_replaced_leader_that_has_not_heard_of_it_does_not_call_its_state_new() {
     let Some(Ok(Reply::GetVolume(reply))) = world.answers.remove(&call) else { panic!() };
     let behind = reply.revision.unwrap().behind_millis.unwrap();
     assert!(behind >= 4_000, "{behind} ms, and another one has led for 5 s");
-    assert_eq!(raft.confirm_lead(), None, "the others would refuse the question with a warning");
+    assert_eq!(
+        raft.confirm_leadership(),
+        None,
+        "the others would refuse the question with a warning"
+    );
 }
 
 #[test]

@@ -140,7 +140,10 @@ impl CrashReplay {
         }
         let mut what = "after the last operation".to_owned();
         if let Some((disk, operation)) = self.operations.get(self.at).cloned() {
-            what = self.disks.get(disk).map_or_else(String::new, |d| in_words(&operation, d));
+            what = self
+                .disks
+                .get(disk)
+                .map_or_else(String::new, |d| describe_operation(&operation, d));
             match operation {
                 DiskOperation::Sync { .. } | DiskOperation::SyncFolder => {
                     self.late = Some((disk, operation));
@@ -165,7 +168,7 @@ impl CrashReplay {
         match operation {
             DiskOperation::Folder(FolderChange::Create(name, _)) => disk.create(name),
             DiskOperation::Folder(change) => disk.change_names(change.clone()),
-            DiskOperation::SyncFolder => disk.sync_names(),
+            DiskOperation::SyncFolder => disk.sync_directory(),
             DiskOperation::Write { file, offset, bytes } => disk.write(*file, *offset, bytes),
             DiskOperation::Size { file, size } => disk.set_size(*file, *size),
             DiskOperation::Sync { file } => disk.sync(*file),
@@ -173,7 +176,7 @@ impl CrashReplay {
     }
 }
 
-fn in_words(operation: &DiskOperation, disk: &MemDisk) -> String {
+fn describe_operation(operation: &DiskOperation, disk: &MemDisk) -> String {
     let named = |id: u64| {
         let shared = disk.lock();
         let found = shared.names.iter().find(|(_, file)| **file == id);

@@ -83,7 +83,7 @@ impl DataCore {
         if session > *newest {
             *newest = session;
             self.with_primaries_of(now, volume, out, |primary, _, context| {
-                primary.end_older_sessions(session, context);
+                primary.reject_older_sessions(session, context);
             });
             return None;
         }

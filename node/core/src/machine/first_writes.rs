@@ -19,7 +19,7 @@ impl DataCore {
 
     /// Gives released capacity to the chunks that have waited longest.
     pub(super) fn begin_next_first_writes(&mut self, now: Time, out: &mut NodeOutbox) {
-        if !self.allocations.take_news() {
+        if !self.allocations.take_wakeup() {
             return;
         }
         let (replicas, mut common) = self.split(now, out);

@@ -14,14 +14,14 @@ use ashlar_types::{
 };
 
 impl DataCore {
-    pub(super) fn watch_members(&mut self, now: Time, config: &ChunkConfig) {
+    pub(super) fn watch_replica_nodes(&mut self, now: Time, config: &ChunkConfig) {
         for replica in config.replicas().filter(|replica| replica.node != self.me.node) {
             self.peers.watch(now, replica.node);
         }
     }
 
     /// The replica, in sync or learner, that a configuration names on a store of this node.
-    pub(super) fn named_here(&self, config: &ChunkConfig) -> Option<ReplicaId> {
+    pub(super) fn local_replica_in(&self, config: &ChunkConfig) -> Option<ReplicaId> {
         config
             .in_sync
             .iter()
@@ -44,20 +44,20 @@ impl DataCore {
         config: &ChunkConfig,
         out: &mut NodeOutbox,
     ) {
-        self.watch_members(now, config);
-        let Some(named) = self.named_here(config) else { return };
+        self.watch_replica_nodes(now, config);
+        let Some(named) = self.local_replica_in(config) else { return };
         let chunk = config.chunk;
         if self.erased.refuses(chunk, named) {
             // A rescued control plane may rely on this replica.
             if config.is_in_sync(named) && !self.replicas.contains(&chunk) {
-                self.report_gone(chunk, named, out);
+                self.report_erased(chunk, named, out);
             }
             return;
         }
         let refused = match self.replicas.get(&chunk) {
             Some(held) if held.durable.replica == named => return,
-            Some(held) if held.outlives(named, config) => return,
-            Some(held) => !held.gives_way_to(named, config) || config.check().is_err(),
+            Some(held) if held.is_newer_than_config(named, config) => return,
+            Some(held) => !held.is_superseded_by(named, config) || config.check().is_err(),
             None => config.check().is_err(),
         };
         if refused {
@@ -67,12 +67,12 @@ impl DataCore {
         let has_gaps = self.stores.get(named.store).is_some_and(|part| part.has_gaps);
         let may_be_lost = has_gaps && !config.is_learner(named);
         self.with_replica(now, chunk, out, |former, context| former.adopt(config, context));
-        self.leave_other_store(chunk, named, out);
+        self.erase_on_other_store(chunk, named, out);
         let (_, mut common) = self.split(now, out);
         let mut context = common.at(named.store);
         let durable = ReplicaDurable::new(named, config.clone());
         let mut replica = if may_be_lost {
-            Replica::created_suspect(durable, &mut context)
+            Replica::new_suspect(durable, &mut context)
         } else {
             Replica::created(durable, &mut context)
         };
@@ -99,7 +99,7 @@ impl DataCore {
     }
 
     /// Erases the former replica if the new one is on another store.
-    pub(super) fn leave_other_store(
+    pub(super) fn erase_on_other_store(
         &mut self,
         chunk: ChunkId,
         named: ReplicaId,
@@ -129,7 +129,7 @@ impl DataCore {
         // Keep a different incarnation. The requested one is gone or does not exist yet: a configuration that names it
         // may still arrive, and must not create it.
         if self.replicas.get(&chunk).is_some_and(named) {
-            self.end_replica(now, chunk, out, Replica::leave);
+            self.drop_replica(now, chunk, out, Replica::leave);
             if let Some(part) = self.stores.get_mut(replica.store) {
                 part.erase(chunk, out);
             }
@@ -140,11 +140,11 @@ impl DataCore {
                 part.refuse(chunk, upto, out);
             }
         }
-        self.report_gone(chunk, replica, out);
+        self.report_erased(chunk, replica, out);
     }
 
     /// Tells the control plane that a replica is erased, once that is durable.
-    fn report_gone(&mut self, chunk: ChunkId, replica: ReplicaId, out: &mut NodeOutbox) {
+    fn report_erased(&mut self, chunk: ChunkId, replica: ReplicaId, out: &mut NodeOutbox) {
         let report = ReplicaReport {
             chunk,
             replica,
@@ -164,26 +164,26 @@ impl DataCore {
     /// report: it is kept, with all notes of its volume.
     pub(super) fn forget_ended(&mut self, volumes: &[VolumeId], out: &mut NodeOutbox) {
         for volume in volumes {
-            if !self.holds_any_of(*volume) && self.erased.end(*volume) {
+            if !self.has_replica_of_volume(*volume) && self.erased.end(*volume) {
                 self.stores.iter_mut().for_each(|part| part.forget(*volume, out));
                 out.order(BeatOrder::Ended(*volume));
             }
         }
     }
 
-    fn holds_any_of(&self, volume: VolumeId) -> bool {
+    fn has_replica_of_volume(&self, volume: VolumeId) -> bool {
         let first = ChunkId { volume, index: ChunkIndex(0) };
         self.replicas.range(first..).next().is_some_and(|(next, _)| next.volume == volume)
     }
 
     /// Number of chunks whose former replicas this node refuses.
     #[must_use]
-    pub fn erased_notes(&self) -> usize {
+    pub fn erased_note_count(&self) -> usize {
         self.erased.len()
     }
 
     /// The volumes that have notes of erased replicas.
-    pub fn noted_volumes(&self) -> impl Iterator<Item = VolumeId> {
+    pub fn volumes_with_erased_notes(&self) -> impl Iterator<Item = VolumeId> {
         self.erased.volumes()
     }
 
@@ -198,7 +198,7 @@ impl DataCore {
             |(chunk, replica): (ChunkId, &Replica)| (replica.store() == store).then_some(chunk);
         let chunks: Vec<ChunkId> = self.replicas.iter().filter_map(on_it).collect();
         for chunk in &chunks {
-            self.end_replica(now, *chunk, out, Replica::lost);
+            self.drop_replica(now, *chunk, out, Replica::lost);
         }
         self.stores.remove(store);
         // The replicas have already rejected all other waiting clients.
@@ -209,7 +209,7 @@ impl DataCore {
     }
 
     /// Drops a replica and releases what it used of the node's budgets. Its incarnation stays refused.
-    fn end_replica(
+    fn drop_replica(
         &mut self,
         now: Time,
         chunk: ChunkId,
@@ -221,13 +221,13 @@ impl DataCore {
             unreachable!("{chunk}: no replica to drop")
         };
         self.shared.leave(self.me.node, &ended.durable.config);
-        let upto = ended.durable.refused_once_erased();
+        let upto = ended.durable.highest_refused_incarnation();
         self.erased.note(now, chunk, upto, &self.timing);
         self.dirty.remove(&chunk);
         self.touched.remove(&chunk);
         self.searches.times.forget(chunk);
         let volume = chunk.volume;
-        if !self.holds_any_of(volume) {
+        if !self.has_replica_of_volume(volume) {
             self.sessions.remove(&volume);
             out.push(NodeEffect::VolumeLeft(volume));
         }

@@ -41,7 +41,7 @@ impl DataCore {
         range: BlockRange,
         out: &mut NodeOutbox,
     ) {
-        let refusal = match self.may_show(stamp, range) {
+        let refusal = match self.check_inspectable(stamp, range) {
             Ok((store, at)) => {
                 let part = self.stores.get_mut(store);
                 if part.is_some_and(|part| part.inspections.begin(now)) {
@@ -60,7 +60,11 @@ impl DataCore {
     }
 
     /// Store and position of the requested replica, if it may be inspected now.
-    fn may_show(&self, stamp: Stamp, range: BlockRange) -> Result<(StoreId, Lsn), Refusal> {
+    fn check_inspectable(
+        &self,
+        stamp: Stamp,
+        range: BlockRange,
+    ) -> Result<(StoreId, Lsn), Refusal> {
         let replica = self.replicas.get(&stamp.chunk).ok_or(Refusal::UnknownChunk)?;
         let durable = &replica.durable;
         let config = &durable.config;

@@ -45,7 +45,9 @@ impl DataCore {
         content: Option<BlockData>,
         out: &mut NodeOutbox,
     ) {
-        let Some((store, chunk, range, purpose)) = self.tickets.redeem(ticket) else { return };
+        let Some((store, chunk, range, purpose)) = self.tickets.take_pending_read(ticket) else {
+            return;
+        };
         if content.is_none() {
             out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));
         }
@@ -65,7 +67,7 @@ impl DataCore {
         }
         if let ReadFor::Fetch(to, _) | ReadFor::Recall(to, _) | ReadFor::Compare(to, _) = purpose {
             if let Some(message) = answer(chunk, range, purpose, content) {
-                let to = Endpoint::Peer(to, self.peers.via(to));
+                let to = Endpoint::Peer(to, self.peers.network_in_use(to));
                 out.push(NodeEffect::Send { to, message });
             }
             return;

@@ -14,7 +14,7 @@ use core::cmp::Reverse;
 impl DataCore {
     pub(super) fn on_tick(&mut self, now: Time, out: &mut NodeOutbox) {
         if now.since(self.last_tick) > self.timing.tick_gap {
-            self.peers.listen_again(now);
+            self.peers.reset_silence_timers(now);
         }
         self.last_tick = now;
         self.networks.on_tick(now);
@@ -24,7 +24,7 @@ impl DataCore {
         for change in self.peers.choose_routes(now, &self.timing, may_overflow) {
             self.on_route(now, change, out);
         }
-        self.order_beats(now, out);
+        self.update_beat_core(now, out);
         if self.uplink.choose(now, self.me.node, &self.peers, &self.timing) {
             // Send a heartbeat at once, so that the control plane knows that this node is alive.
             self.last_heartbeat = Time::ZERO;
@@ -116,13 +116,13 @@ impl DataCore {
     }
 
     /// Sends the beat core a liveness signal, and the state that beats report.
-    pub(super) fn order_beats(&mut self, now: Time, out: &mut NodeOutbox) {
+    pub(super) fn update_beat_core(&mut self, now: Time, out: &mut NodeOutbox) {
         let (short_of_space, has_control) = (self.stores.short_of_space(), self.uplink.is_open());
         out.order(BeatOrder::Progress { at: now, short_of_space, has_control });
         let replicas = &self.replicas;
         let adopted =
             |chunk| replicas.get(&chunk).map(|replica: &Replica| replica.durable.config.epoch);
-        for (peer, adopted) in self.leases.all_settled(adopted) {
+        for (peer, adopted) in self.leases.settled_exceptions(adopted) {
             // If the beat is lost, the peer lists the exceptions again.
             self.leases.forget_settled(peer, &adopted);
             out.order(BeatOrder::Settled { peer, adopted });

@@ -12,11 +12,11 @@ const DATA_PERCENT: u64 = 80;
 const MEASURED_MILLIS: u64 = 1_000;
 /// Burst size, as time at the steady rate. Queued data is sent on the next tick at the latest, and ticks are 50 ms
 /// apart.
-const AT_ONCE_MILLIS: u64 = 70;
-const AT_ONCE: Duration = Duration::from_millis(AT_ONCE_MILLIS);
+const BURST_MILLIS: u64 = 70;
+const AT_ONCE: Duration = Duration::from_millis(BURST_MILLIS);
 
 /// Burst size for copies that use the bandwidth left by writes.
-const COPIES_AT_ONCE: Duration = Duration::from_millis(50);
+const COPY_BURST: Duration = Duration::from_millis(50);
 /// Percentage of a network's capacity that is guaranteed to copies.
 const COPIES_PERCENT: u64 = 10;
 /// The guaranteed percentage for copies that clients wait for.
@@ -39,7 +39,7 @@ impl Budget {
     /// The budget of a network with this capacity in bytes per second.
     pub(super) const fn new(capacity: u64) -> Self {
         // A window may begin with a full burst, on top of the steady rate.
-        let per_second = ceiling(capacity) / (MEASURED_MILLIS + AT_ONCE_MILLIS) * MEASURED_MILLIS;
+        let per_second = ceiling(capacity) / (MEASURED_MILLIS + BURST_MILLIS) * MEASURED_MILLIS;
         Self { capacity, per_second, busy_until: Time::ZERO, copies_due: Time::ZERO }
     }
 
@@ -51,7 +51,7 @@ impl Budget {
     /// Whether this many bytes may be sent now; if so, they are charged. A message larger than the burst waits until
     /// all earlier ones would have been sent at the steady rate.
     pub(super) fn takes(&mut self, now: Time, bytes: usize) -> bool {
-        let until = self.busy_until.max(now) + time_for(bytes, self.per_second);
+        let until = self.busy_until.max(now) + transfer_time(bytes, self.per_second);
         let fits = bytes == 0 || self.busy_until <= now || until <= now + AT_ONCE;
         if fits && bytes > 0 {
             self.busy_until = until;
@@ -60,7 +60,7 @@ impl Budget {
     }
 
     /// Admits and charges a copy. `is_free`: no other data is queued.
-    pub(super) fn takes_copy(
+    pub(super) fn try_charge_copy(
         &mut self,
         now: Time,
         bytes: usize,
@@ -69,15 +69,15 @@ impl Budget {
         if bytes == 0 {
             return true;
         }
-        let until = self.busy_until.max(now) + time_for(bytes, self.per_second);
-        let is_left = is_free && (self.busy_until <= now || until <= now + COPIES_AT_ONCE);
+        let until = self.busy_until.max(now) + transfer_time(bytes, self.per_second);
+        let is_left = is_free && (self.busy_until <= now || until <= now + COPY_BURST);
         if !is_left && (now < self.copies_due || now + AT_ONCE < self.busy_until) {
             return false;
         }
         let percent = if is_awaited { AWAITED_COPIES_PERCENT } else { COPIES_PERCENT };
         // A copy may claim its share late, as nothing polls between ticks.
         let since = if is_left { now } else { self.copies_due.max(now - AT_ONCE) };
-        self.copies_due = since + time_for(bytes, self.capacity / 100 * percent);
+        self.copies_due = since + transfer_time(bytes, self.capacity / 100 * percent);
         self.busy_until = until;
         true
     }
@@ -88,7 +88,7 @@ const fn ceiling(capacity: u64) -> u64 {
 }
 
 /// The time needed to send `bytes` at a rate.
-fn time_for(bytes: usize, per_second: u64) -> Duration {
+fn transfer_time(bytes: usize, per_second: u64) -> Duration {
     let nanos = (bytes as u64).saturating_mul(1_000_000_000) / per_second.max(1);
     Duration::from_nanos(nanos)
 }
@@ -115,7 +115,7 @@ mod tests {
             let (mut budget, mut copies) = (Budget::new(125_000_000), 0);
             for tick in 0..20 {
                 let now = Time::from_millis(1_000 + 50 * tick);
-                while budget.takes_copy(now, COPY, (!has_writes, is_awaited)) {
+                while budget.try_charge_copy(now, COPY, (!has_writes, is_awaited)) {
                     copies += 1;
                 }
                 assert!(budget.takes(now, 4_096), "a write finds room at once");

@@ -16,10 +16,10 @@ use core::time::Duration;
 /// the capacity.
 const ROUND_TRIP_MILLIS: u32 = 4 * SLOW_ROUND_TRIP_MILLIS;
 /// Minimum interval between two pairs switching. By then the first one's traffic is measured on its new network.
-const BETWEEN: Duration = Duration::from_secs(3);
+const SWITCH_INTERVAL_MIN: Duration = Duration::from_secs(3);
 
 /// Whether a path is poor enough to leave. Any path rated lossy is.
-pub(super) fn is_much(poor: Option<PoorPath>) -> bool {
+pub(super) fn is_poor_enough_to_leave(poor: Option<PoorPath>) -> bool {
     poor.is_some_and(|poor| poor.round_trip_millis >= ROUND_TRIP_MILLIS || poor.lost_permille > 0)
 }
 
@@ -38,6 +38,6 @@ impl Overflow {
     ) -> bool {
         self.0 = is_better.then_some(self.0.unwrap_or(now));
         let has_lasted = self.0.is_some_and(|since| now.since(since) >= timing.overflow_after);
-        has_lasted && now.since(last) >= BETWEEN
+        has_lasted && now.since(last) >= SWITCH_INTERVAL_MIN
     }
 }

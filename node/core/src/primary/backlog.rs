@@ -41,18 +41,23 @@ impl Primary {
     pub(super) fn note_stuck(&mut self, durable: &ReplicaDurable, context: &Context<'_>) {
         let may_acknowledge = durable.config.may_acknowledge();
         self.is_cut_off =
-            may_acknowledge && self.is_in_use() && self.too_few_answer(durable, context);
+            may_acknowledge && self.is_in_use() && self.too_few_replicas_respond(durable, context);
         let is_stuck = self.is_cut_off || (!may_acknowledge && self.is_waited_for());
         self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(context.now));
     }
 
     /// Whether fewer in-sync replicas respond than a write needs. The control plane removes none of them whose node is
     /// alive, and has had time to find out whether it is.
-    pub(super) fn too_few_answer(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    pub(super) fn too_few_replicas_respond(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> bool {
         let (config, patience) = (&durable.config, context.timing.silence * 2);
         let is_lost = |follower: &&Follower| {
             let node = follower.replica.node;
-            follower.in_sync && context.peers.unresponsive(context.now, node, patience).is_some()
+            follower.in_sync
+                && context.peers.unresponsive_reason(context.now, node, patience).is_some()
         };
         let lost = self.followers.iter().filter(is_lost).count();
         config.in_sync.len() < usize::from(config.copies_min) + lost

@@ -3,7 +3,7 @@
 //! While too few replicas are in sync, writes wait for the learner, so this choice decides for how long:
 //! - the replica that left the in-sync set last has missed the least, and comes first;
 //! - while a single replica is left, the control plane allows only one former replica to be refilled at a time
-//!   (`refills_another`). So a learner that does not respond, or lacks far more than a replica that has returned, is
+//!   (`is_refilling_from_last_replica`). So a learner that does not respond, or lacks far more than a replica that has returned, is
 //!   abandoned for that one;
 //! - an abandoned replica ranks last the next time, even behind a new placement. Each such switch doubles the next
 //!   learner's timeout, so that disks that are merely slow succeed too;
@@ -28,15 +28,15 @@ use core::time::Duration;
 /// How long a learner may be silent before another replica is preferred. A disk that takes longer counts as hung.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The timeout stops doubling after this many switches, at five minutes.
-const GIVEN_UP_MAX: usize = 6;
+const TIMEOUT_DOUBLINGS_MAX: usize = 6;
 /// Timeout multiplier for a learner that is the only candidate of a chunk in need: a minute at first.
-const ALONE: u32 = 12;
+const SOLE_CANDIDATE_TIMEOUT_FACTOR: u32 = 12;
 /// A learner that lacks this many times as much as another replica is replaced by it.
-const FAR_MORE: u32 = 16;
+const REPLACE_LAG_FACTOR: u32 = 16;
 /// Number of copies that take about as long as replacing a learner: 64 MiB.
-const SOON_COPIED: u32 = 256;
+const REPLACEMENT_COST_COPIES: u32 = 256;
 /// A learner that has received this many full copies has much progress: 4 MiB.
-const MUCH: u32 = 16;
+const SIGNIFICANT_PROGRESS_COPIES: u32 = 16;
 /// Minimum wait for a learner with much progress.
 const AWAITED_MIN: Duration = Duration::from_secs(30);
 
@@ -48,7 +48,7 @@ impl GivenUpLearners {
     /// The same proposal may be made several times.
     pub(super) fn note(&mut self, replica: ReplicaId) {
         if self.0.last() != Some(&replica) {
-            if self.0.len() >= GIVEN_UP_MAX {
+            if self.0.len() >= TIMEOUT_DOUBLINGS_MAX {
                 self.0.remove(0);
             }
             self.0.push(replica);
@@ -77,7 +77,7 @@ impl GivenUpLearners {
 
 impl Primary {
     /// The returned stale replica that is the best to fill.
-    pub(super) fn best_of_returned(
+    pub(super) fn best_returned_replica(
         &self,
         config: &ChunkConfig,
         context: &Context<'_>,
@@ -89,7 +89,7 @@ impl Primary {
             // A connection can stay open although the process behind it is stopped.
             (urgent || !self.proposals.rests(*replica, context))
                 && context.peers.reachable(node)
-                && context.peers.unresponsive(context.now, node, silence).is_none()
+                && context.peers.unresponsive_reason(context.now, node, silence).is_none()
                 && context.peers.process(node).is_some_and(|p| p.has_store_of(*replica))
         });
         let best = back.min_by_key(|(replica, info)| {
@@ -106,7 +106,7 @@ impl Primary {
     }
 
     /// While writes wait: a learner that delays them longer than a returned replica would.
-    pub(super) fn learner_in_the_way(
+    pub(super) fn learner_delaying_writes(
         &self,
         config: &ChunkConfig,
         context: &Context<'_>,
@@ -114,22 +114,26 @@ impl Primary {
         if config.may_acknowledge() && !self.is_cut_off {
             return None;
         }
-        let other = self.best_of_returned(config, context)?;
+        let other = self.best_returned_replica(config, context)?;
         if context.is_short_of_space(other) {
             return None;
         }
         let patience = self.proposals.given_up.patience();
-        let lacks = self.known_to_lack(other);
-        let soon_copied = SOON_COPIED.saturating_mul(context.timing.copy_blocks);
+        let lacks = self.known_missing_blocks(other);
+        let soon_copied = REPLACEMENT_COST_COPIES.saturating_mul(context.timing.copy_blocks);
         let is_far_more = |left: u32| {
-            lacks.is_some_and(|lacks| left > soon_copied.max(lacks.saturating_mul(FAR_MORE)))
+            lacks.is_some_and(|lacks| {
+                left > soon_copied.max(lacks.saturating_mul(REPLACE_LAG_FACTOR))
+            })
         };
         // It is still a learner even if its fill has restarted or is backing off.
         let has_far_more = |follower: &Follower| {
             let left = follower.fill.as_deref().map(Fill::left);
             context.now.since(follower.since) >= patience
                 && context.waited_since(follower.since) >= PATIENCE
-                && left.or_else(|| self.known_to_lack(follower.replica)).is_some_and(is_far_more)
+                && left
+                    .or_else(|| self.known_missing_blocks(follower.replica))
+                    .is_some_and(is_far_more)
         };
         let in_the_way = |follower: &&Follower| {
             config.is_learner(follower.replica)
@@ -152,17 +156,18 @@ impl Primary {
         if !is_away || durable.proposal.is_some() || self.urgency(config).is_urgent() {
             return false;
         }
-        let back = self.best_of_returned(config, context);
+        let back = self.best_returned_replica(config, context);
         if config.in_sync.len() + config.learners.len() <= usize::from(config.copies_wanted)
             && back.is_some_and(|replica| self.is_worth_filling(replica, context))
         {
             return false;
         }
-        let left = follower.fill.as_deref().map(Fill::left).or_else(|| self.known_to_lack(replica));
+        let left =
+            follower.fill.as_deref().map(Fill::left).or_else(|| self.known_missing_blocks(replica));
         let has = left.map_or(0, |left| config.blocks.saturating_sub(left));
-        let away = context.peers.unheard_for(context.now, replica.node);
+        let away = context.peers.time_since_heard(context.now, replica.node);
         let filled = context.now.since(follower.since).saturating_sub(away);
-        has > MUCH.saturating_mul(context.timing.copy_blocks)
+        has > SIGNIFICANT_PROGRESS_COPIES.saturating_mul(context.timing.copy_blocks)
             && away < filled.max(AWAITED_MIN).min(context.timing.readopt_window)
     }
 
@@ -175,7 +180,9 @@ impl Primary {
     ) -> Option<ReplicaId> {
         let window = context.timing.readopt_window;
         let patience = match self.urgency(config).is_urgent() {
-            true => (self.proposals.given_up.patience() * ALONE).min(window),
+            true => {
+                (self.proposals.given_up.patience() * SOLE_CANDIDATE_TIMEOUT_FACTOR).min(window)
+            }
             false => window,
         };
         let is_silent = |f: &&Follower| !f.in_sync && f.silence.lasts_for(patience);

@@ -12,11 +12,11 @@ use ashlar_types::{BlockRange, Lsn};
 
 /// Longest trim that is overwritten with the current content although it is known to be committed: 256 MiB. Replicas of
 /// the previous release reject an opening that omits anything they do not know to be committed.
-const KNOWN_TRIM_MAX: u32 = 256 * IO_BLOCKS_MAX;
+const COMMITTED_TRIM_BLOCKS_MAX: u32 = 256 * IO_BLOCKS_MAX;
 
 /// Maximum ranges in an opening that includes such trims. Every follower returns all of them at the next opening, in
 /// one frame (`UNCOMMITTED_RANGES_MAX` fit), and a trim may be split around each.
-const WITH_KNOWN_MAX: usize = UNCOMMITTED_RANGES_MAX / 2;
+const RANGES_WITH_COMMITTED_TRIMS_MAX: usize = UNCOMMITTED_RANGES_MAX / 2;
 
 /// Whether a differing range is to be overwritten with holes.
 pub(super) const fn is_trim(range: BlockRange) -> bool {
@@ -34,12 +34,12 @@ pub(super) fn differing(
             false => short.push(range),
             true if lsn > committed => trims.push(range),
             // Identical on all replicas, as are later writes over it, which must be preserved.
-            true if range.count <= KNOWN_TRIM_MAX => known.push(range),
+            true if range.count <= COMMITTED_TRIM_BLOCKS_MAX => known.push(range),
             true => {}
         }
     }
     let mut all = pieces(short);
-    let mut room = WITH_KNOWN_MAX.saturating_sub(all.len());
+    let mut room = RANGES_WITH_COMMITTED_TRIMS_MAX.saturating_sub(all.len());
     for range in union(known) {
         let count = range.pieces(IO_BLOCKS_MAX).count();
         if count <= room {

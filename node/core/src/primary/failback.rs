@@ -24,7 +24,7 @@ pub(super) struct WayBack {
 
 impl Primary {
     /// Begins a failback: traffic to a node returns to the primary network while the other one still works.
-    pub(crate) fn on_way_back(
+    pub(crate) fn begin_failback(
         &mut self,
         (node, left): (NodeId, Network),
         durable: &mut ReplicaDurable,
@@ -38,7 +38,7 @@ impl Primary {
         let is_copying = follower.fill.as_deref().and_then(Fill::oldest_sent).is_some();
         if follower.acked < durable.last || is_copying {
             let (upto, asked) = (durable.last, context.now);
-            let question = self.ask_how_far_over(Some(left), at, durable, context);
+            let question = self.probe_follower_over(Some(left), at, durable, context);
             let follower = &mut self.followers[at];
             // Until the probe is answered, whatever the follower lacks is in flight.
             follower.trail.resent = question;
@@ -47,7 +47,7 @@ impl Primary {
     }
 
     /// The connection that the follower was draining was closed or replaced.
-    pub(crate) fn on_left_way_lost(
+    pub(crate) fn on_draining_link_lost(
         &mut self,
         (node, network): (NodeId, Network),
         durable: &ReplicaDurable,
@@ -57,12 +57,12 @@ impl Primary {
             f.replica.node == node && f.failback.is_some_and(|failback| failback.left == network)
         };
         if let Some(at) = self.followers.iter().position(is_lost) {
-            self.on_new_way(at, durable, context);
+            self.on_new_connection(at, durable, context);
         }
     }
 
     /// Resumes sending if the follower's reply to a probe shows that it has received everything.
-    pub(super) fn resume_after_way_back(
+    pub(super) fn resume_after_failback(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
@@ -81,7 +81,7 @@ impl Primary {
 
     /// Whether sending is still held for the failback. Retries the probe after a while: its reply travels on another
     /// connection.
-    pub(super) fn tick_way_back(
+    pub(super) fn tick_failback(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
@@ -89,15 +89,15 @@ impl Primary {
     ) -> bool {
         let follower = &self.followers[at];
         let Some(failback) = follower.failback else { return false };
-        if !context.peers.works_over(
+        if !context.peers.is_responsive_on(
             context.now,
             follower.replica.node,
             failback.left,
             context.timing,
         ) {
-            self.on_new_way(at, durable, context);
+            self.on_new_connection(at, durable, context);
         } else if context.now.since(failback.asked) > context.timing.stall {
-            self.ask_how_far_over(Some(failback.left), at, durable, context);
+            self.probe_follower_over(Some(failback.left), at, durable, context);
             self.followers[at].failback = Some(WayBack { asked: context.now, ..failback });
         }
         true

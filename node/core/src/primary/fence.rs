@@ -15,11 +15,7 @@ use ashlar_types::{ChunkConfig, Generation, SessionId};
 
 impl Primary {
     /// On adopting a configuration, rejects waiting requests of an earlier generation as fenced.
-    pub(super) fn end_former_attachment(
-        &mut self,
-        config: &ChunkConfig,
-        context: &mut Context<'_>,
-    ) {
+    pub(super) fn fence_old_generation(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
         if config.generation <= self.generation {
             return;
         }
@@ -32,7 +28,7 @@ impl Primary {
     }
 
     /// Rejects waiting requests of older sessions when a newer one appears. Writes that have a position keep it.
-    pub(crate) fn end_older_sessions(
+    pub(crate) fn reject_older_sessions(
         &mut self,
         newest: (Generation, SessionId),
         context: &mut Context<'_>,

@@ -28,7 +28,7 @@ mod pieces;
 mod tail;
 
 pub(crate) use lacks::MissedWrites;
-pub(super) use lacks::at_election;
+pub(super) use lacks::initial_missed_writes;
 
 use super::Primary;
 use super::follower::{Follower, Retry};
@@ -111,7 +111,7 @@ impl Fill {
     /// Whether the fill is blocked until the learner replies, given its acknowledged position.
     pub(super) fn waits_for_answer(&self, acked: Lsn, committed: Lsn) -> bool {
         self.copies.is_sent()
-            || self.copies.show_more_than(acked.max(committed))
+            || self.copies.holds_copy_newer_than(acked.max(committed))
             || (self.is_copied() && acked < committed.max(self.upto))
     }
 
@@ -121,8 +121,8 @@ impl Fill {
     }
 
     /// Records that the learner has received everything sent before `before`.
-    pub(super) fn note_read(&mut self, before: Time, now: Time) {
-        self.copies.note_read(before, now);
+    pub(super) fn note_received_before(&mut self, before: Time, now: Time) {
+        self.copies.note_received_before(before, now);
     }
 }
 
@@ -153,7 +153,7 @@ impl Primary {
     fn begin_fill(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
         let (follower, now) = (&self.followers[at], context.now);
         let replica = follower.replica;
-        let ready = self.repairs.let_fill(now)
+        let ready = self.repairs.allows_fill(now)
             && now >= follower.rests_until
             && !follower.silence.rests(now)
             && durable.proposal.is_none_or(|proposed| proposed.learner != replica)
@@ -163,16 +163,16 @@ impl Primary {
         let holds = process.filter(|process| ready && process.has_store_of(replica));
         let Some(learner_start) = holds.map(|process| process.start) else { return };
         if self.is_known(replica) && follower.history.is_none() {
-            return self.ask_what_it_has(at, durable, context);
+            return self.request_learner_history(at, durable, context);
         }
         let urgency = self.urgency(&durable.config);
         let (copy_blocks, fills_max) = (context.timing.copy_blocks, context.timing.fills_max);
-        let is_small = self.lacks_little(replica, durable.config.blocks, copy_blocks);
+        let is_small = self.is_small_fill(replica, durable.config.blocks, copy_blocks);
         // Check before cloning the pieces, as a fill may wait long for a permit.
         if !context.fills.has_place(urgency, is_small.then_some(0), fills_max) {
             return;
         }
-        let Some(missing) = self.missing_at(at, learner_start, durable, context) else { return };
+        let Some(missing) = self.plan_fill(at, learner_start, durable, context) else { return };
         let FillPlan { pieces: missing, mut copied, complete_to } = missing;
         self.followers[at].lost_copies |= copied.by != learner_start && !copied.pieces.is_empty();
         copied.by = learner_start;
@@ -202,7 +202,12 @@ impl Primary {
     }
 
     /// Requests a learner's history, and retries until it replies.
-    fn ask_what_it_has(&mut self, at: usize, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    fn request_learner_history(
+        &mut self,
+        at: usize,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         let follower = &mut self.followers[at];
         if follower.collect.is_due(context.now, context.timing.retry) {
             follower.asked_behind = context.gate.needed();
@@ -219,7 +224,7 @@ impl Primary {
             && self.awaits_learner(&self.followers[at], durable, context)
         {
             // Until it resumes it holds no permit, and no write waits or is retained for it.
-            return self.cut_off_fill(at, context);
+            return self.abort_fill(at, context);
         }
         let is_behind = self.is_too_far_behind(at, context);
         let urgency = self.urgency(&durable.config);
@@ -234,7 +239,7 @@ impl Primary {
                 follower.silence.rest(context.now);
             }
             follower.was_outrun |= is_behind;
-            return self.cut_off_fill(at, context);
+            return self.abort_fill(at, context);
         }
         let place = fill.place.with_urgency(urgency);
         context.fills.change(&mut fill.place, place);
@@ -246,7 +251,7 @@ impl Primary {
             let message = DataMessage::OpenLearner { config, base, learner_start };
             context.send(replica.node, message);
         }
-        self.copy_late_ones_again(at, durable, context);
+        self.retry_overdue_copies(at, durable, context);
     }
 
     /// Handles a new connection to the learner. If its process is new too, the fill restarts; otherwise messages in
@@ -258,7 +263,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let follower = &mut self.followers[at];
-        follower.silence.end_rest();
+        follower.silence.clear_backoff();
         let start = context.peers.process(follower.replica.node).map(|process| process.start);
         let proposed = durable.proposal.is_some_and(|p| p.learner == follower.replica);
         let lost = follower.fill.as_deref().is_some_and(|fill| Some(fill.learner_start) != start);
@@ -268,9 +273,9 @@ impl Primary {
             follower.collect = Retry::default();
         }
         if lost && !proposed {
-            self.cut_off_fill(at, context);
+            self.abort_fill(at, context);
         } else {
-            self.copy_sent_ones_again(at, durable, context);
+            self.retry_sent_copies(at, durable, context);
         }
     }
 
@@ -293,7 +298,7 @@ impl Primary {
         let Some(fill) = &mut self.followers[at].fill else { return };
         if fill.is_copied() {
             // Release the permit: the control plane may be slow to decide, or unreachable.
-            let place = fill.place.of_copied();
+            let place = fill.place.empty_permit();
             context.fills.change(&mut fill.place, place);
         }
         // Only one promotion is proposed at a time: meanwhile writes need not be throttled for the next one.

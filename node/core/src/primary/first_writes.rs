@@ -57,11 +57,11 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         self.first_writes.writes.push_back((durable.last, parts));
-        self.book_first_writes(durable, context);
+        self.account_first_writes(durable, context);
     }
 
     /// Updates the node's count from the acknowledgements and the current required replicas.
-    pub(super) fn book_first_writes(
+    pub(super) fn account_first_writes(
         &mut self,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
@@ -89,7 +89,7 @@ impl Primary {
     }
 
     /// Releases all charges when this replica stops being primary.
-    pub(super) fn end_first_writes(&mut self, context: &mut Context<'_>) {
+    pub(super) fn release_first_writes(&mut self, context: &mut Context<'_>) {
         for (store, parts) in core::mem::take(&mut self.first_writes).booked {
             context.allocations.leave(store, parts);
         }

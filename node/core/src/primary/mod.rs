@@ -43,7 +43,7 @@ mod write;
 pub use backlog::Backlog;
 pub(crate) use fill::MissedWrites;
 pub(crate) use resend::is_question;
-pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, ON_A_SHARED_LINK_MAX, ON_THE_WAY_MAX};
+pub(crate) use slow::{NETWORK_BYTES_PER_SECOND, SHARED_LINK_TRANSIT_MAX, TRANSIT_TIME_MAX};
 
 use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
@@ -171,12 +171,12 @@ impl Primary {
             copies: 0,
             questions: 0,
             base: Lsn::ZERO,
-            lacks: fill::at_election(durable, noted, context),
+            lacks: fill::initial_missed_writes(durable, noted, context),
             committed_told: Lsn::ZERO,
         };
         context.networks.forget_chunk(durable.config.chunk);
         context.openings.begin();
-        primary.match_followers(&durable.config, context);
+        primary.sync_followers_with_config(&durable.config, context);
         primary.begin_collecting(durable, context);
         primary
     }
@@ -195,11 +195,15 @@ impl Primary {
     }
 
     /// The configuration has changed and this replica is still its primary.
-    pub(crate) fn reconfigured(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
+    pub(crate) fn on_reconfigured(
+        &mut self,
+        durable: &mut ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         // Messages of the former epoch would be rejected. Followers report what they lack when probed.
         context.networks.forget_chunk(durable.config.chunk);
-        self.end_former_attachment(&durable.config, context);
-        self.match_followers(&durable.config, context);
+        self.fence_old_generation(&durable.config, context);
+        self.sync_followers_with_config(&durable.config, context);
         self.proposals.epoch_changed(context.now);
         // A learner that was just promoted does not know the committed position yet.
         self.committed_told = Lsn::ZERO;
@@ -208,7 +212,7 @@ impl Primary {
             let message = DataMessage::Adopt { config: config.clone() };
             context.mirror_eagerly(follower.replica.node, message);
         }
-        self.ask_after_change(durable, context);
+        self.probe_after_config_change(durable, context);
         for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
         {
             // The probe may have been rejected: retry it on the next tick.
@@ -227,7 +231,7 @@ impl Primary {
     }
 
     /// One follower for each other in-sync replica and learner of the configuration.
-    fn match_followers(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
+    fn sync_followers_with_config(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
         let wanted = |replica: ReplicaId| {
             replica != config.primary && (config.is_in_sync(replica) || config.is_learner(replica))
         };
@@ -236,7 +240,7 @@ impl Primary {
                 follower.end_fill(context);
             }
         }
-        self.remember_left(config, context);
+        self.track_stale_followers(config, context);
         self.followers.retain(|follower| wanted(follower.replica));
         for replica in config.in_sync.iter().chain(&config.learners).copied().filter(|r| wanted(*r))
         {
@@ -256,12 +260,12 @@ impl Primary {
 
     /// Steps down: all waiting clients are sent the new configuration.
     pub(crate) fn dismiss(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
-        self.leave_place(context);
+        self.release_opening_permit(context);
         if !self.is_serving() {
             context.openings.end();
         }
         context.networks.forget_chunk(config.chunk);
-        self.end_first_writes(context);
+        self.release_first_writes(context);
         self.waiting_bytes = 0;
         *context.in_flight_bytes -= core::mem::take(&mut self.in_flight_bytes);
         self.repairs = Repairs::default();
@@ -311,11 +315,11 @@ impl Primary {
                 }
             }
             DataMessage::Confirmed { term, round, .. } if term == self.term => {
-                if self.on_read_so_far(at, round, context.now) {
-                    self.resume_after_way_back(at, durable, context);
+                if self.on_probe_reply(at, round, context.now) {
+                    self.resume_after_failback(at, durable, context);
                 } else if self.reads.on_confirmed(from, round) {
                     self.finish_reads(durable, context);
-                    self.ask_confirmation(durable, context);
+                    self.request_confirmation(durable, context);
                 }
             }
             DataMessage::CopyAck { term, learner_start, number, .. } => {
@@ -374,7 +378,7 @@ impl Primary {
             PeerRefusal::OtherStart(_) => {
                 let proposed = durable.proposal.is_some_and(|p| p.learner == follower.replica);
                 if !proposed {
-                    self.cut_off_fill(at, context);
+                    self.abort_fill(at, context);
                 }
             }
             PeerRefusal::LowerEpoch(_) | PeerRefusal::LowerTerm(_) | PeerRefusal::NotAdopted(_) => {
@@ -399,10 +403,10 @@ impl Primary {
         if rests {
             // No client waits, and this affects all chunks that the two nodes share: defer it to the agenda
             // (`agenda.rs`).
-            self.followers[at].begin_new_way();
+            self.followers[at].reset_receive_state();
             self.followers[at].wants_resync = true;
         } else {
-            self.on_new_way(at, durable, context);
+            self.on_new_connection(at, durable, context);
         }
     }
 
@@ -414,7 +418,7 @@ impl Primary {
         self.tick_followers(durable, context);
         self.tick_opening(durable, context);
         self.reads.tick(context.now, context.timing.retry);
-        self.settle_reads(durable, context);
+        self.advance_reads(durable, context);
         self.announce_commit(durable, context);
         if self.is_serving() {
             self.continue_repairs(durable, context);
@@ -448,14 +452,14 @@ impl Primary {
                 Some(data) => {
                     let seen = self.newest_write_over(range);
                     self.reads.filled(number, data, seen);
-                    self.settle_reads(durable, context);
+                    self.advance_reads(durable, context);
                 }
                 None => self.on_unreadable(number, durable, context),
             },
             PrimaryRead::Parts => self.on_parts_surveyed(range, content.as_ref(), durable, context),
             PrimaryRead::Overwrite => match content {
                 Some(data) => self.overwrite(data, durable, context),
-                None => self.recall_overwrite(range, durable, context),
+                None => self.fetch_overwrite_from_secondary(range, durable, context),
             },
             PrimaryRead::Fill(learner, start, number) => {
                 self.on_fill_blocks((learner, start, number), content, durable, context);
@@ -489,7 +493,7 @@ impl Primary {
     /// Ends a batch of inputs: one confirmation round serves all its reads. A chunk with a client request skips the
     /// queue of openings.
     pub(crate) fn end_of_batch(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
-        self.tick_turn(durable, context);
-        self.settle_reads(durable, context);
+        self.tick_opening_queue(durable, context);
+        self.advance_reads(durable, context);
     }
 }

@@ -79,17 +79,17 @@ impl Primary {
             let (chunk, term) = (durable.config.chunk, self.term);
             self.opening_seq = context.persist(durable, Record::FollowTerm { chunk, term });
         }
-        self.ask_or_wait(durable, context);
+        self.collect_or_enqueue(durable, context);
         self.try_take_over(durable, context);
     }
 
-    pub(super) fn ask_history(
+    pub(super) fn request_history(
         &self,
         follower: &Follower,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        if self.owes_history(follower, durable) {
+        if self.is_history_outstanding(follower, durable) {
             let config = Box::new(durable.config.clone());
             let message = DataMessage::Collect { config, term: self.term };
             context.send(follower.replica.node, message);
@@ -151,7 +151,7 @@ impl Primary {
             context.out.push(NodeEffect::Alarm(Alarm::LacksCommitted { chunk, last, committed }));
             context.dirty.insert(chunk);
             self.phase = OpeningPhase::MissingCommitted;
-            self.leave_place(context);
+            self.release_opening_permit(context);
             return;
         }
         let source = histories
@@ -199,7 +199,7 @@ impl Primary {
     }
 
     /// Marks a requested range as done. Returns false if it was not requested.
-    pub(super) fn take_fetched(&mut self, range: BlockRange) -> bool {
+    pub(super) fn mark_fetched(&mut self, range: BlockRange) -> bool {
         let OpeningPhase::Fetching { left, asked, .. } = &mut self.phase else { return false };
         let first = left.len() - *asked;
         let at = left.iter().skip(first).position(|known| *known == range);
@@ -228,7 +228,7 @@ impl Primary {
             self.fetch_next(durable, context);
         } else if now.since(*asked_at) >= retry {
             *asked_at = now;
-            let number = self.ask_how_far_over(None, at, durable, context);
+            let number = self.probe_follower_over(None, at, durable, context);
             if let OpeningPhase::Fetching { question, .. } = &mut self.phase {
                 question.get_or_insert(number);
             }
@@ -243,14 +243,14 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         if matches!(self.phase, OpeningPhase::Overwriting { .. }) {
-            if self.recalled_overwrite(from, data.range) {
+            if self.accepts_recalled_overwrite(from, data.range) {
                 self.overwrite(data, durable, context);
             }
             return;
         }
         let is_source =
             matches!(self.phase, OpeningPhase::Fetching { source, .. } if source == from);
-        if !is_source || !self.take_fetched(data.range) {
+        if !is_source || !self.mark_fetched(data.range) {
             return;
         }
         self.opening_since = context.now;
@@ -276,7 +276,7 @@ impl Primary {
         let overwrite = ranges.clone();
         self.opening_seq =
             context.persist(durable, Record::OpenTerm { chunk, term, base, overwrite });
-        context.gate.note_own(chunk);
+        context.gate.note_own_write(chunk);
         (self.committed, self.base) = (base, base);
         for at in 0..self.followers.len() {
             let follower = &mut self.followers[at];
@@ -309,7 +309,7 @@ impl Primary {
         }
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         match &self.phase {
-            OpeningPhase::Collecting { .. } => self.ask_history(follower, durable, context),
+            OpeningPhase::Collecting { .. } => self.request_history(follower, durable, context),
             OpeningPhase::Overwriting { base, ranges, .. } => {
                 if self.is_required(follower.replica, durable) && follower.acked.term < term {
                     let (base, overwrite) = (*base, ranges.clone());
@@ -341,7 +341,7 @@ impl Primary {
     }
 
     /// Skips the next range to overwrite, leaving it unchanged.
-    pub(super) fn leave_next_overwrite(
+    pub(super) fn skip_next_overwrite(
         &mut self,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
@@ -380,7 +380,7 @@ impl Primary {
             return;
         }
         self.phase = OpeningPhase::Serving;
-        self.leave_place(context);
+        self.release_opening_permit(context);
         context.openings.end();
         context.openings.served = context.now;
         context.dirty.insert(durable.config.chunk);
@@ -390,14 +390,14 @@ impl Primary {
 
     /// Retries requests that have timed out.
     pub(super) fn tick_opening(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
-        self.tick_turn(durable, context);
+        self.tick_opening_queue(durable, context);
         let retry = context.timing.retry;
         let patience = if self.is_in_use() { retry } else { context.openings.patience(retry) };
         match &mut self.phase {
             OpeningPhase::Collecting { asked } => {
                 if asked.is_open() && asked.is_due(context.now, patience) {
                     for follower in self.followers.iter() {
-                        self.ask_history(follower, durable, context);
+                        self.request_history(follower, durable, context);
                     }
                 }
                 self.try_take_over(durable, context);

@@ -29,7 +29,7 @@ pub(super) struct ProposalBackoff(Option<Box<LastProposal>>);
 #[derive(Debug)]
 struct LastProposal {
     change: Change,
-    /// The chunk's [`Context::changes_about`] at that time.
+    /// The chunk's [`Context::change_counter`] at that time.
     known: u64,
     backoff: Backoff,
     /// It is not proposed again before this time.
@@ -38,7 +38,7 @@ struct LastProposal {
 
 impl LastProposal {
     /// Whether this is the same change, and nothing has happened since that may alter the outcome.
-    fn is_still(&self, change: &Change, known: u64) -> bool {
+    fn is_unchanged_retry(&self, change: &Change, known: u64) -> bool {
         self.known == known && is_same(&self.change, change)
     }
 }
@@ -57,20 +57,20 @@ fn is_same(one: &Change, other: &Change) -> bool {
 
 impl ProposalBackoff {
     /// Until when a change has to wait, if it was proposed before.
-    pub(super) fn waits_until(
+    pub(super) fn backoff_until(
         &self,
         change: &Change,
         config: &ChunkConfig,
         context: &Context<'_>,
     ) -> Option<Time> {
         let last = self.0.as_ref().filter(|last| context.now < last.until)?;
-        last.is_still(change, context.changes_about(config)).then_some(last.until)
+        last.is_unchanged_retry(change, context.change_counter(config)).then_some(last.until)
     }
 
     /// Records a proposal or its retry.
     pub(super) fn note(&mut self, change: &Change, config: &ChunkConfig, context: &Context<'_>) {
-        let (known, first) = (context.changes_about(config), context.timing.retry);
-        let before = self.0.take().filter(|last| last.is_still(change, known));
+        let (known, first) = (context.change_counter(config), context.timing.retry);
+        let before = self.0.take().filter(|last| last.is_unchanged_retry(change, known));
         let anew = Backoff::new(BackoffPolicy { first, max: WAIT_MAX });
         let mut backoff = before.map_or(anew, |last| last.backoff);
         let until = context.now + backoff.next_wait(rng(config, context)).max(first);

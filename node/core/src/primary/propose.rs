@@ -21,7 +21,7 @@ use super::proposal_backoff::{ProposalBackoff, rng};
 use super::search_backoff::SearchBackoff;
 use crate::context::Context;
 use crate::durable::ReplicaDurable;
-use crate::machine::QUIET_CHANGES_AT_ONCE;
+use crate::machine::IDLE_CHANGES_BURST;
 use crate::outbox::NodeEffect;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -95,7 +95,7 @@ impl ProposalTimers {
     /// Resets the search backoff when a node is reachable again and may have free space, or the zone allows searches
     /// again. A later epoch does not reset it: otherwise adding an unreachable learner would restart the search each
     /// time.
-    fn note_returned(&mut self, context: &Context<'_>) {
+    fn reset_search_backoff(&mut self, context: &Context<'_>) {
         let hopes = context.peers.new_ways() + context.searches.openings();
         if core::mem::replace(&mut self.hopes, hopes) != hopes {
             self.search.end(context.now);
@@ -124,7 +124,7 @@ impl ProposalTimers {
 
     /// Whether all missing replicas were removed for slowness. These are refilled after a backoff, unless their node
     /// has returned without them.
-    fn only_slow(&self, config: &ChunkConfig, context: &Context<'_>) -> bool {
+    fn all_missing_were_slow(&self, config: &ChunkConfig, context: &Context<'_>) -> bool {
         let resting = |replica: ReplicaId| {
             may_return(replica, context)
                 && self.slow.iter().any(|slow| {
@@ -144,7 +144,7 @@ impl Primary {
         self.note_degraded(durable, context.now);
         self.note_full_learners(context);
         self.note_silence(durable.config.chunk, context);
-        self.proposals.note_returned(context);
+        self.proposals.reset_search_backoff(context);
         if self.is_serving() && durable.proposal.is_none() {
             self.retry_promotions(durable, context);
         }
@@ -156,7 +156,7 @@ impl Primary {
         if context.now >= self.proposals.removals.next_at
             && let Some(change) = self.wanted_removal(durable, context)
         {
-            self.propose_in_time(change, durable, context);
+            self.propose_if_due(change, durable, context);
         }
         if !other_first {
             self.propose_other(durable, context);
@@ -166,21 +166,21 @@ impl Primary {
     /// Proposes a change other than a removal, if one is needed and due.
     fn propose_other(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if context.now >= self.proposals.others.next_at
-            && let Some(change) = self.wanted_otherwise(durable, context)
+            && let Some(change) = self.wanted_other_change(durable, context)
         {
-            self.propose_in_time(change, durable, context);
+            self.propose_if_due(change, durable, context);
         }
     }
 
     /// Proposes a change, unless it has to wait.
-    fn propose_in_time(
+    fn propose_if_due(
         &mut self,
         change: Change,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
         let (now, retry) = (context.now, context.timing.retry);
-        if let Some(until) = self.waits_until(&change, durable, context) {
+        if let Some(until) = self.backoff_until(&change, durable, context) {
             // The backoff may be reset before it ends.
             self.proposals.schedule_mut(&change).next_at = until.min(now + retry);
             return;
@@ -226,7 +226,7 @@ impl Primary {
     /// this replica to nothing: it remains primary until a later epoch is adopted, and every in-sync replica has the
     /// writes that it acknowledges meanwhile (docs/decisions/0003). It agrees only if it reaches all secondaries over
     /// either network. Otherwise writes would wait for it afterwards.
-    pub(crate) fn asked_to_follow(
+    pub(crate) fn on_handover_request(
         &mut self,
         epoch: Epoch,
         durable: &ReplicaDurable,
@@ -236,7 +236,7 @@ impl Primary {
         let reaches = |replica: ReplicaId| {
             let silence = context.timing.silence;
             context.peers.reachable(replica.node)
-                && context.peers.unresponsive(context.now, replica.node, silence).is_none()
+                && context.peers.unresponsive_reason(context.now, replica.node, silence).is_none()
         };
         let of_use = config.in_sync.len() > 1 && config.secondaries().all(reaches);
         if config.epoch == epoch && !of_use {
@@ -269,19 +269,19 @@ impl Primary {
     }
 
     /// The end of the backoff, for a change that was proposed in vain and blocks no client.
-    fn waits_until(
+    fn backoff_until(
         &self,
         change: &Change,
         durable: &ReplicaDurable,
         context: &Context<'_>,
     ) -> Option<Time> {
         let again = &self.proposals.schedule(change).again;
-        let until = again.waits_until(change, &durable.config, context)?;
-        (!self.may_be_waited_for(change, durable, context)).then_some(until)
+        let until = again.backoff_until(change, &durable.config, context)?;
+        (!self.may_block_client(change, durable, context)).then_some(until)
     }
 
     /// Whether a client may be blocked until a change is made.
-    fn may_be_waited_for(
+    fn may_block_client(
         &self,
         change: &Change,
         durable: &ReplicaDurable,
@@ -327,11 +327,15 @@ impl Primary {
             Some(Change::RemoveSecondary { replica, reason })
         };
         let lost = self.followers.iter().filter(in_sync).find_map(removal);
-        lost.or_else(|| self.wanted_for_slowness(durable, context))
+        lost.or_else(|| self.change_for_slow_replica(durable, context))
     }
 
     /// The most urgent of all other changes.
-    fn wanted_otherwise(&self, durable: &ReplicaDurable, context: &Context<'_>) -> Option<Change> {
+    fn wanted_other_change(
+        &self,
+        durable: &ReplicaDurable,
+        context: &Context<'_>,
+    ) -> Option<Change> {
         let config = &durable.config;
         let is_lost = |follower: &&Follower| {
             config.is_learner(follower.replica)
@@ -348,8 +352,8 @@ impl Primary {
             return None;
         }
         let given_up = self
-            .learner_without_room(context)
-            .or_else(|| self.learner_in_the_way(config, context))
+            .learner_out_of_space(context)
+            .or_else(|| self.learner_delaying_writes(config, context))
             .or_else(|| self.silent_learner(config, context));
         if let Some(replica) = given_up {
             return Some(Change::RemoveLearner { replica });
@@ -370,7 +374,7 @@ impl Primary {
         if !context.timing.prefers_former {
             return context.searches.may(now, urgency).then_some(Change::SeekLearner);
         }
-        let back = self.best_of_returned(config, context);
+        let back = self.best_returned_replica(config, context);
         let readopt = back.map(|replica| Change::ReadoptStale { replica });
         if back.is_some_and(|replica| self.is_worth_filling(replica, context)) {
             return readopt;
@@ -382,7 +386,7 @@ impl Primary {
         // A replica whose node has come back without it is not waited for (design.md section 7).
         let none_returns = !config.stale.iter().any(|(replica, _)| may_return(*replica, context));
         let wanted = urgency.is_urgent()
-            || (!self.proposals.only_slow(config, context) && (waited || none_returns));
+            || (!self.proposals.all_missing_were_slow(config, context) && (waited || none_returns));
         let may = || self.proposals.search.may(now) && context.searches.may(now, urgency);
         // A replica with a full store cannot be filled now, and an abandoned one was silent or slow: they are
         // re-adopted if no other placement is available.
@@ -395,8 +399,8 @@ fn awaits_restart(change: &Change, context: &Context<'_>) -> bool {
     let Change::RemoveSecondary { replica: ReplicaId { node, .. }, .. } = *change else {
         return false;
     };
-    context.shared.count_with(node) > QUIET_CHANGES_AT_ONCE as usize
-        && context.peers.unheard_for(context.now, node) < RESTART_AWAITED
+    context.shared.chunks_shared_with(node) > IDLE_CHANGES_BURST as usize
+        && context.peers.time_since_heard(context.now, node) < RESTART_AWAITED
 }
 
 /// Whether a replica's node is absent, or still has the replica's store.
@@ -417,5 +421,5 @@ pub(super) fn removal_reason(follower: &Follower, context: &Context<'_>) -> Opti
     if follower.says_gone || foreign {
         return Some(RemovalReason::ReportedGone);
     }
-    context.peers.unresponsive(context.now, node, context.timing.silence)
+    context.peers.unresponsive_reason(context.now, node, context.timing.silence)
 }

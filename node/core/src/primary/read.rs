@@ -87,7 +87,7 @@ impl Reads {
     }
 
     /// Issue time of the oldest pending store read. Reads that wait for a repair do not count.
-    pub(super) fn oldest_owed(&self) -> Option<Time> {
+    pub(super) fn oldest_pending_read(&self) -> Option<Time> {
         let owed = |op: &&ReadOp| op.content.is_none() && op.failed != ReadRepair::Now;
         self.ops.values().filter(owed).map(|op| op.since).min()
     }
@@ -208,17 +208,17 @@ impl Reads {
 
 impl Primary {
     /// Completes the reads that are ready. Begins a round if reads need a proof and no lease provides it.
-    pub(super) fn settle_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    pub(super) fn advance_reads(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         // Needed even without a lease: a round may have completed before the content arrived.
         self.finish_reads(durable, context);
-        if !self.is_leased(durable, context) {
-            self.ask_confirmation(durable, context);
+        if !self.has_all_read_leases(durable, context) {
+            self.request_confirmation(durable, context);
         }
     }
 
     /// Whether every other required replica currently promises that there is no other primary. True if there is none,
     /// as no other could be elected.
-    fn is_leased(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
+    fn has_all_read_leases(&self, durable: &ReplicaDurable, context: &Context<'_>) -> bool {
         let (chunk, epoch) = (durable.config.chunk, durable.config.epoch);
         self.followers.iter().filter(|follower| self.is_required(follower.replica, durable)).all(
             |follower| {
@@ -230,7 +230,11 @@ impl Primary {
     }
 
     /// Requests confirmation from all other required replicas, if reads need it and no round is open.
-    pub(super) fn ask_confirmation(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    pub(super) fn request_confirmation(
+        &mut self,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         if !self.reads.wants_round() {
             return;
         }
@@ -262,7 +266,7 @@ impl Primary {
             return;
         }
         let (committed, confirmed) = (self.committed, self.reads.confirmed);
-        let leased = self.is_leased(durable, context);
+        let leased = self.has_all_read_leases(durable, context);
         let proven = |op: &ReadOp| leased || op.round <= confirmed;
         let ready = |op: &ReadOp| proven(op) && op.seen <= committed && op.content.is_some();
         let done: Vec<u64> =

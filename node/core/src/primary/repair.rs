@@ -33,10 +33,10 @@ use core::time::Duration;
 const WAITING_MAX: usize = 64;
 
 /// Local retries for a block that no secondary has, one retry interval apart: 1 s in total by default.
-const LAST_LOOKS: u32 = 5;
+const LOCAL_RETRIES_MAX: u32 = 5;
 
 /// How long fills pause after a block was found lost, in multiples of `stall`: 5 s by default.
-const REST_STALLS: u32 = 10;
+const FILL_PAUSE_STALLS: u32 = 10;
 
 /// How long a block that was found lost gets only one attempt, in multiples of `stall`: 60 s by default. Otherwise a
 /// client that keeps reading it would block all writes.
@@ -121,14 +121,14 @@ impl Repairs {
     }
 
     /// Whether a learner may be filled from here.
-    pub(super) fn let_fill(&self, now: Time) -> bool {
+    pub(super) fn allows_fill(&self, now: Time) -> bool {
         self.rest() && now >= self.rest_until
     }
 }
 
 impl Primary {
     /// Queues a range for repair.
-    pub(super) fn want_repair(
+    pub(super) fn queue_repair(
         &mut self,
         range: BlockRange,
         whose: RepairCause,
@@ -221,7 +221,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         let chunk = durable.config.chunk;
-        self.repairs.rest_until = context.now + context.timing.stall * REST_STALLS;
+        self.repairs.rest_until = context.now + context.timing.stall * FILL_PAUSE_STALLS;
         self.repairs.lost.retain(|(known, _)| *known != range);
         self.repairs.lost.truncate(WAITING_MAX - 1);
         self.repairs.lost.push_front((range, context.now));
@@ -258,7 +258,7 @@ impl Primary {
                     && context.now.since(*since) < context.timing.stall * LOST_STALLS
             });
             let (left, wait) =
-                if known { (0, Duration::ZERO) } else { (LAST_LOOKS, context.timing.retry) };
+                if known { (0, Duration::ZERO) } else { (LOCAL_RETRIES_MAX, context.timing.retry) };
             repair.step = RepairStep::LastLooks { left, next: Some(context.now + wait) };
             self.look_again(durable, context);
             return;
@@ -303,12 +303,12 @@ impl Primary {
     ) {
         match &mut self.phase {
             OpeningPhase::Overwriting { .. } if self.repairs.opening.last() == Some(&from) => {
-                self.recall_overwrite(range, durable, context);
+                self.fetch_overwrite_from_secondary(range, durable, context);
                 return;
             }
             // Only that secondary has the write, so it cannot be committed. It may be dropped.
             OpeningPhase::Fetching { source, .. } if *source == from => {
-                if self.take_fetched(range) {
+                if self.mark_fetched(range) {
                     self.fetch_next(durable, context);
                     return;
                 }
@@ -327,7 +327,7 @@ impl Primary {
         }
         let named = |f: &Follower| f.replica.node == from && durable.config.is_in_sync(f.replica);
         if self.followers.iter().any(named) {
-            self.want_repair(range, RepairCause::Secondary, durable, context);
+            self.queue_repair(range, RepairCause::Secondary, durable, context);
         }
     }
 
@@ -363,7 +363,7 @@ impl Primary {
         context: &mut Context<'_>,
     ) {
         match self.reads.note_failed(number) {
-            Ok(range) => self.want_repair(range, RepairCause::Own, durable, context),
+            Ok(range) => self.queue_repair(range, RepairCause::Own, durable, context),
             Err(Some((range, (connection, id)))) => {
                 let refusal = Refusal::Unreadable(range);
                 context.reply(connection, DataMessage::Refused { id, refusal });
@@ -375,7 +375,7 @@ impl Primary {
 
     /// Asks the next secondary for a range to overwrite that is locally unreadable. Once all have failed, starts over
     /// after a delay.
-    pub(super) fn recall_overwrite(
+    pub(super) fn fetch_overwrite_from_secondary(
         &mut self,
         range: BlockRange,
         durable: &mut ReplicaDurable,
@@ -393,8 +393,8 @@ impl Primary {
         let Some(source) = next else {
             let is_alone = durable.config.in_sync.len() == 1 && durable.proposal.is_none();
             self.repairs.unread_looks += u32::from(is_alone);
-            if self.repairs.unread_looks > LAST_LOOKS {
-                self.leave_overwrite(range, durable, context);
+            if self.repairs.unread_looks > LOCAL_RETRIES_MAX {
+                self.skip_overwrite(range, durable, context);
             }
             return;
         };
@@ -407,20 +407,20 @@ impl Primary {
     /// Skips a range that the only in-sync replica cannot read. The overwrite is needed only for the other replicas,
     /// and those that return get the content through their fills. So the chunk is served, and these blocks are lost
     /// until then.
-    fn leave_overwrite(
+    fn skip_overwrite(
         &mut self,
         range: BlockRange,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
         (self.repairs.unread, self.repairs.unread_looks) = (false, 0);
-        self.note_for_others(range);
-        self.leave_next_overwrite(durable, context);
+        self.record_missed_write(range);
+        self.skip_next_overwrite(durable, context);
         self.advance_commit(durable, context);
     }
 
     /// Whether a secondary's content replaces a range that this replica cannot read during the opening.
-    pub(super) fn recalled_overwrite(&mut self, from: NodeId, range: BlockRange) -> bool {
+    pub(super) fn accepts_recalled_overwrite(&mut self, from: NodeId, range: BlockRange) -> bool {
         let asked = self.repairs.recalled.contains(&(from, range.first));
         if asked {
             self.repairs.recalled.retain(|(_, first)| *first != range.first);
@@ -436,7 +436,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.want_repair(range, RepairCause::Own, durable, context);
+        self.queue_repair(range, RepairCause::Own, durable, context);
     }
 
     /// Whether no write over the range was assigned after `at`, as far as can be told; `last` is the

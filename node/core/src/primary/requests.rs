@@ -22,7 +22,7 @@ pub(super) struct WaitingRequest {
 
 impl WaitingRequest {
     /// Why it cannot be executed under a configuration, if so.
-    fn objection(&self, config: &ChunkConfig) -> Option<Refusal> {
+    fn refusal_under(&self, config: &ChunkConfig) -> Option<Refusal> {
         let range = match &self.what {
             ClientRequest::Read(range) | ClientRequest::Survey(range) => *range,
             ClientRequest::Write(data) => data.range,
@@ -51,7 +51,7 @@ impl WaitingRequest {
     /// Rejects the request for lack of room. A client that is fenced, or has an old configuration, must get that error
     /// instead.
     fn turn_away(&self, config: &ChunkConfig, context: &mut Context<'_>) {
-        let refusal = self.objection(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
+        let refusal = self.refusal_under(config).unwrap_or(Refusal::NotReady(NotReady::QueueFull));
         context.reply(self.connection, DataMessage::Refused { id: self.id, refusal });
     }
 }
@@ -109,7 +109,7 @@ impl Primary {
         if first && self.may_begin(&request.what, durable, context) {
             self.begin(request, durable, context);
         } else if !self.is_out_of_space(&request.what, room)
-            && request.objection(&durable.config) != Some(Refusal::BadRequest)
+            && request.refusal_under(&durable.config) != Some(Refusal::BadRequest)
             && self.waiting.len() < context.timing.waiting_max
             && self.waiting_bytes + request.what.bytes() <= context.timing.chunk_bytes_max
         {
@@ -145,7 +145,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        if let Some(refusal) = request.objection(&durable.config) {
+        if let Some(refusal) = request.refusal_under(&durable.config) {
             context.reply(request.connection, DataMessage::Refused { id: request.id, refusal });
             return;
         }

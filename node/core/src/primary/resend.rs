@@ -21,10 +21,10 @@ use ashlar_types::{BlockRange, Lsn, Time};
 use core::time::Duration;
 
 /// Flags the numbers of probes, as reads use `Confirm` too.
-const QUESTION: u64 = 1 << 63;
+const PROBE_FLAG: u64 = 1 << 63;
 /// Whether the number of a `Confirm` belongs to a probe.
 pub(crate) const fn is_question(round: u64) -> bool {
-    round & QUESTION != 0
+    round & PROBE_FLAG != 0
 }
 
 /// Maximum outstanding probes per follower: half a minute's worth.
@@ -66,12 +66,12 @@ impl ReceiveProgress {
 
     /// The variant for long round trips: whether it has answered a probe sent at least `long` after it was known to
     /// have the write. An acknowledgement would have arrived before that reply.
-    pub(super) fn had_when_asked(&self, write: Lsn, long: Duration) -> bool {
+    pub(super) fn had_write_when_probed(&self, write: Lsn, long: Duration) -> bool {
         self.had(write, self.answered_asked - long)
     }
 
     /// Whether a probe sent at or before `before` is still unanswered.
-    pub(super) fn owes_answer_since(&self, before: Time) -> bool {
+    pub(super) fn has_unanswered_probe(&self, before: Time) -> bool {
         self.open.front().is_some_and(|question| question.asked <= before)
     }
 
@@ -83,7 +83,7 @@ impl ReceiveProgress {
 
 impl Follower {
     /// Resets the receive state: earlier messages imply nothing about those sent from now on.
-    pub(super) fn begin_new_way(&mut self) {
+    pub(super) fn reset_receive_state(&mut self) {
         self.resynced_at = None;
         self.trail.resent = 0;
         self.failback = None;
@@ -96,7 +96,7 @@ impl Primary {
         if self.followers[at].failback.is_some() {
             return;
         }
-        self.ask_how_far(at, durable, context);
+        self.probe_follower(at, durable, context);
         let follower = &mut self.followers[at];
         follower.asked_at = Some(context.now);
         if follower.acked.term == self.term && follower.acked < durable.last {
@@ -107,17 +107,17 @@ impl Primary {
         }
     }
 
-    fn ask_how_far(
+    fn probe_follower(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) -> u64 {
-        self.ask_how_far_over(None, at, durable, context)
+        self.probe_follower_over(None, at, durable, context)
     }
 
     /// Probes over the given network, or else the one that the pair uses.
-    pub(super) fn ask_how_far_over(
+    pub(super) fn probe_follower_over(
         &mut self,
         network: Option<Network>,
         at: usize,
@@ -135,18 +135,18 @@ impl Primary {
         let asked = context.now;
         follower.trail.open.push_back(ResendKey { number, upto, asked });
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
-        let message = DataMessage::Confirm { chunk, epoch, term, round: QUESTION | number };
+        let message = DataMessage::Confirm { chunk, epoch, term, round: PROBE_FLAG | number };
         context.mirror_eagerly_over(network, follower.replica.node, message);
         number
     }
 
     /// Handles the reply to a probe. Returns false if the number belongs to a read's round.
-    pub(super) fn on_read_so_far(&mut self, at: usize, round: u64, now: Time) -> bool {
+    pub(super) fn on_probe_reply(&mut self, at: usize, round: u64, now: Time) -> bool {
         if !is_question(round) {
             return false;
         }
         let follower = &mut self.followers[at];
-        let (trail, number) = (&mut follower.trail, round & !QUESTION);
+        let (trail, number) = (&mut follower.trail, round & !PROBE_FLAG);
         trail.answered = trail.answered.max(number);
         let mut newest = None;
         while let Some(question) = trail.open.pop_front_if(|open| open.number <= number) {
@@ -159,7 +159,7 @@ impl Primary {
             (trail.read, trail.read_round_trip) = (Some((upto, now)), now.since(asked));
         }
         if let Some(fill) = &mut follower.fill {
-            fill.note_read(asked, now);
+            fill.note_received_before(asked, now);
         }
         true
     }
@@ -183,7 +183,7 @@ impl Primary {
             let from = follower.acked.max(last);
             if self.after(from).next().is_some() {
                 self.send_writes(at, from, durable, context);
-                let number = self.ask_how_far(at, durable, context);
+                let number = self.probe_follower(at, durable, context);
                 let trail = &mut self.followers[at].trail;
                 // Lost writes were not waiting for its disk.
                 (trail.resent, trail.read) = (number, None);
@@ -220,10 +220,10 @@ impl Primary {
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        if self.waits_for_turn() {
+        if self.is_waiting_to_collect() {
             // The collect will carry everything that it needs.
             self.followers[at].wants_resync = false;
-            return self.line_up(durable, context);
+            return self.enqueue_opening(durable, context);
         }
         let follower = &mut self.followers[at];
         let early =
@@ -250,7 +250,11 @@ impl Primary {
     }
 
     /// Probes after a configuration change: messages in flight under the former one may be rejected.
-    pub(super) fn ask_after_change(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    pub(super) fn probe_after_config_change(
+        &mut self,
+        durable: &ReplicaDurable,
+        context: &mut Context<'_>,
+    ) {
         for at in 0..self.followers.len() {
             let owes = |f: &Follower| f.acked.term == self.term && f.acked < durable.last;
             if owes(&self.followers[at]) {
@@ -260,13 +264,13 @@ impl Primary {
     }
 
     /// Handles a new connection: messages sent on an earlier one may be lost.
-    pub(super) fn on_new_way(
+    pub(super) fn on_new_connection(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.followers[at].begin_new_way();
+        self.followers[at].reset_receive_state();
         self.resync(at, durable, context);
     }
 
@@ -282,7 +286,7 @@ impl Primary {
                 self.resync(at, durable, context);
                 continue;
             }
-            if self.tick_way_back(at, durable, context) {
+            if self.tick_failback(at, durable, context) {
                 continue;
             }
             let follower = &self.followers[at];

@@ -75,7 +75,7 @@ impl Silence {
     }
 
     /// Ends the backoff after a reconnect to the learner: its fill may begin at once.
-    pub(super) const fn end_rest(&mut self) {
+    pub(super) const fn clear_backoff(&mut self) {
         self.rests_until = Time::ZERO;
     }
 

@@ -34,12 +34,12 @@ use core::time::Duration;
 /// Assumed throughput of a slow network: a share of 200 Mbit/s.
 pub(crate) const NETWORK_BYTES_PER_SECOND: usize = 8 << 20;
 /// Maximum extra time for this node's data in flight.
-pub(crate) const ON_THE_WAY_MAX: Duration = Duration::from_secs(8);
+pub(crate) const TRANSIT_TIME_MAX: Duration = Duration::from_secs(8);
 /// Multiplier on the network time while other secondaries are busy too: the primaries of three nodes, and their
 /// clients, may share the link.
 const SHARED_TIMES_MAX: u32 = 4;
 /// Maximum extra time in total. After 30 s a client times out its requests and would resend them.
-pub(crate) const ON_A_SHARED_LINK_MAX: Duration = Duration::from_secs(24);
+pub(crate) const SHARED_LINK_TRANSIT_MAX: Duration = Duration::from_secs(24);
 
 /// A clock that runs only while several followers have writes outstanding. Ticks read and advance it, so it adds no
 /// cost to a write.
@@ -66,7 +66,7 @@ struct Lag {
 }
 
 fn owes_answer(follower: &Follower, context: &Context<'_>) -> bool {
-    follower.trail.owes_answer_since(context.now - context.timing.retry)
+    follower.trail.has_unanswered_probe(context.now - context.timing.retry)
 }
 
 /// Whether a follower's replies are queued behind its own bulk data.
@@ -79,11 +79,11 @@ fn is_backed_up(follower: &Follower, context: &Context<'_>) -> bool {
 /// With long round trips, the write may have arrived only just before that became known, and one lost packet delays the
 /// acknowledgement considerably. In that case the disk gets its full timeout from then on, and a later reply must have
 /// overtaken the acknowledgement.
-fn is_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
+fn is_lag_from_disk(follower: &Follower, lag: &Lag, context: &Context<'_>) -> bool {
     let (slow, trail) = (context.timing.slow, &follower.trail);
     lag.write.is_some_and(|write| {
         if is_backed_up(follower, context) || trail.read_round_trip > slow / 10 {
-            trail.had_when_asked(write, slow)
+            trail.had_write_when_probed(write, slow)
         } else {
             trail.had(write, context.now - slow / 4)
         }
@@ -102,7 +102,7 @@ impl Primary {
     }
 
     /// What to propose about the one replica that all others wait for, if there is one.
-    pub(super) fn wanted_for_slowness(
+    pub(super) fn change_for_slow_replica(
         &self,
         durable: &ReplicaDurable,
         context: &Context<'_>,
@@ -113,7 +113,7 @@ impl Primary {
         }
         let (replica, since) = self
             .slow_replica(durable, context)
-            .or_else(|| self.slow_for_others(durable, context))?;
+            .or_else(|| self.replica_on_slow_store(durable, context))?;
         let millis = u32::try_from(context.now.since(since).as_millis()).unwrap_or(u32::MAX);
         if replica == durable.replica {
             return Some(Change::StepDown { millis });
@@ -131,7 +131,7 @@ impl Primary {
         let Some(lag) = self.overdue(durable, context) else { return };
         let is_alone = !lag.own && lag.behind.len() == 1;
         let behind = self.followers.iter().filter(|f| lag.behind.contains(&f.replica));
-        let slow = behind.filter(|follower| is_alone || is_disk(follower, &lag, context));
+        let slow = behind.filter(|follower| is_alone || is_lag_from_disk(follower, &lag, context));
         let is_long = context.now.since(lag.since) >= context.timing.slow_read;
         let own = (lag.own && (lag.behind.is_empty() || is_long)).then_some(durable.replica);
         let slow = slow.map(|follower| follower.replica).chain(own);
@@ -142,7 +142,7 @@ impl Primary {
 
     /// The one replica whose store other chunks have found slow, and since when this chunk's writes have been queued
     /// behind theirs.
-    fn slow_for_others(
+    fn replica_on_slow_store(
         &self,
         durable: &ReplicaDurable,
         context: &Context<'_>,
@@ -181,34 +181,35 @@ impl Primary {
         let waited = context.now.since(since);
         // Time that is already excluded must not be credited twice.
         lag.shared = lag.shared.saturating_sub(since.since(lag.since));
-        if waited < lag.bound + self.time_on_the_way(&lag, context) {
+        if waited < lag.bound + self.transit_time(&lag, context) {
             return None;
         }
         Some(Lag { since, ..lag })
     }
 
     /// How long messages to and from the lagging followers may have been in transit.
-    fn time_on_the_way(&self, lag: &Lag, context: &Context<'_>) -> Duration {
+    fn transit_time(&self, lag: &Lag, context: &Context<'_>) -> Duration {
         let behind = self.followers.iter().filter(|f| !lag.own && lag.behind.contains(&f.replica));
         behind.map(|follower| self.time_of(follower, lag, context)).max().unwrap_or_default()
     }
 
     fn time_of(&self, follower: &Follower, lag: &Lag, context: &Context<'_>) -> Duration {
-        if is_disk(follower, lag, context) {
+        if is_lag_from_disk(follower, lag, context) {
             return Duration::ZERO;
         }
         if is_backed_up(follower, context) {
-            return ON_A_SHARED_LINK_MAX;
+            return SHARED_LINK_TRANSIT_MAX;
         }
-        let millis = lag.ahead.max(context.bytes_on_their_way()) * 1_000 / NETWORK_BYTES_PER_SECOND;
+        let millis =
+            lag.ahead.max(context.replication_bytes_in_flight()) * 1_000 / NETWORK_BYTES_PER_SECOND;
         let alone =
-            Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(ON_THE_WAY_MAX);
+            Duration::from_millis(u64::try_from(millis).unwrap_or(u64::MAX)).min(TRANSIT_TIME_MAX);
         let for_writes =
-            (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(ON_A_SHARED_LINK_MAX);
+            (alone + lag.shared).min(alone * SHARED_TIMES_MAX).min(SHARED_LINK_TRANSIT_MAX);
         // A pending disk read does not delay probes.
         let is_sending =
             owes_answer(follower, context) && self.waits_for_content(follower.replica.node);
-        if is_sending { for_writes.max(ON_THE_WAY_MAX) } else { for_writes }
+        if is_sending { for_writes.max(TRANSIT_TIME_MAX) } else { for_writes }
     }
 
     fn waits_for_content(&self, node: NodeId) -> bool {
@@ -226,7 +227,7 @@ impl Primary {
         let unwritten = self.opening_seq > context.gate.durable();
         match &self.phase {
             OpeningPhase::MissingCommitted => None,
-            OpeningPhase::Collecting { .. } if self.waits_for_turn() => None,
+            OpeningPhase::Collecting { .. } if self.is_waiting_to_collect() => None,
             OpeningPhase::Collecting { .. } => {
                 // No request is sent before the local record is durable.
                 lag(self.opening_since, slow + grant, unwritten, &|f| {
@@ -251,7 +252,7 @@ impl Primary {
                         Some(Lag { write: Some(lsn), ahead, shared, ..lag })
                     }
                     None => {
-                        let since = self.reads.oldest_owed()?;
+                        let since = self.reads.oldest_pending_read()?;
                         lag(since, context.timing.slow_read, true, &|_| false)
                     }
                 }

@@ -36,8 +36,8 @@ pub(super) enum SpaceCheck {
 impl Primary {
     pub(super) fn room(&self, durable: &ReplicaDurable, context: &Context<'_>) -> SpaceCheck {
         if self.is_short_of_space(durable, context) {
-            let is_stuck =
-                !durable.config.may_acknowledge() || self.too_few_answer(durable, context);
+            let is_stuck = !durable.config.may_acknowledge()
+                || self.too_few_replicas_respond(durable, context);
             if is_stuck { SpaceCheck::FullAndStuck } else { SpaceCheck::Full }
         } else if self.may_allocate(durable, context) {
             SpaceCheck::Free
@@ -86,7 +86,7 @@ impl Primary {
 
     /// A learner whose store has been full so long that a new placement is better. Until then space may be freed, and
     /// it may lack little.
-    pub(super) fn learner_without_room(&self, context: &Context<'_>) -> Option<ReplicaId> {
+    pub(super) fn learner_out_of_space(&self, context: &Context<'_>) -> Option<ReplicaId> {
         let patience = context.timing.readopt_window;
         let is_over = |since: Time| context.now.since(since) >= patience;
         let stays_full = |f: &&Follower| f.full_since.is_some_and(is_over);

@@ -25,7 +25,7 @@ impl Primary {
             && uncommitted < WRITES_IN_FLIGHT_PER_CHUNK_MAX as u64
             && self.in_flight.len() < 2 * context.timing.learner_lag_max
             && self.in_flight_bytes <= context.timing.chunk_bytes_max
-            && self.lets_learners_follow(context)
+            && self.are_learners_within_lag(context)
     }
 
     /// Gives a write the next position, journals it here and mirrors it.
@@ -51,12 +51,12 @@ impl Primary {
         }
         let record = Record::Write { chunk, lsn, committed, data: data.clone() };
         let seq = context.persist(durable, record);
-        context.gate.note_own(chunk);
-        self.note_for_others(data.range);
+        context.gate.note_own_write(chunk);
+        self.record_missed_write(data.range);
         self.parts.note(&data);
         self.in_flight_bytes += data.data.len();
         *context.in_flight_bytes += data.data.len();
-        let (since, ahead) = (context.now, context.bytes_on_their_way());
+        let (since, ahead) = (context.now, context.replication_bytes_in_flight());
         let shared_at = self.shared_clock.shows;
         self.in_flight.push_back(InFlight { lsn, data, reply, seq, since, ahead, shared_at });
     }
@@ -84,7 +84,7 @@ impl Primary {
                 return;
             };
             if fill.learner_start != start {
-                self.cut_off_fill(at, context);
+                self.abort_fill(at, context);
                 return;
             }
             // A learner that has not received the fill's opening may report its old position, or accept a write that
@@ -144,7 +144,7 @@ impl Primary {
         if reach.term == self.term && reach > self.committed {
             self.commit(reach);
         }
-        self.book_first_writes(durable, context);
+        self.account_first_writes(durable, context);
         self.acknowledge_committed(durable, context);
         self.drop_finished(context);
         self.try_serve(durable, context);

@@ -13,25 +13,25 @@ use ashlar_types::{BlockRange, ChunkConfig};
 
 impl Replica {
     /// Updates the records before a configuration is adopted.
-    pub(super) fn note_absent(&mut self, next: &ChunkConfig, context: &Context<'_>) {
+    pub(super) fn update_missed_writes(&mut self, next: &ChunkConfig, context: &Context<'_>) {
         let (config, me) = (&self.durable.config, self.durable.replica);
         let seen =
             next.epoch == config.epoch.next() && config.is_in_sync(me) && next.is_in_sync(me);
-        if !seen || self.durable.suspect || !self.durable.names_all_uncommitted() {
+        if !seen || self.durable.suspect || !self.durable.lists_all_uncommitted() {
             return self.absent.clear();
         }
         let may_return = |replica| next.is_learner(replica) || next.is_sound_stale(replica);
         self.absent.retain(|lacks| may_return(lacks.replica()));
         for replica in config.in_sync.iter().filter(|replica| next.is_sound_stale(**replica)) {
             let mut lacks =
-                MissedWrites::seen_by_secondary(*replica, self.durable.committed, context);
+                MissedWrites::started_by_secondary(*replica, self.durable.committed, context);
             self.durable.uncommitted.iter().for_each(|entry| lacks.note(entry.range));
             self.absent.push(lacks);
         }
     }
 
     /// Records a write from the primary as missed by the absent replicas.
-    pub(super) fn note_for_absent(&mut self, range: BlockRange) {
+    pub(super) fn record_write_for_absent(&mut self, range: BlockRange) {
         self.absent.iter_mut().for_each(|lacks| lacks.note(range));
     }
 }

@@ -42,7 +42,7 @@ impl InSyncHistory {
     }
 
     /// A fill is about to begin. Its record clears the list of uncommitted writes, so they are kept here.
-    pub(super) fn opens_fill(&mut self, durable: &ReplicaDurable) {
+    pub(super) fn save_before_fill(&mut self, durable: &ReplicaDurable) {
         let mut now_differ: Vec<_> = durable.uncommitted.iter().map(|entry| entry.range).collect();
         match self {
             Self::Unknown => {}

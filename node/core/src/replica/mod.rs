@@ -150,7 +150,7 @@ impl Replica {
         }
         let served = matches!(&self.role, ReplicaRole::Primary(primary) if primary.is_serving());
         self.asked = None;
-        self.note_absent(config, context);
+        self.update_missed_writes(config, context);
         context.persist_adoption(&mut self.durable, config.clone());
         self.in_sync_history.adopted(&self.durable);
         self.take_role(context);
@@ -188,7 +188,7 @@ impl Replica {
                 ReplicaRole::Primary(primary) if primary.term().elected == config.elected => {
                     // The primary tracks missed writes itself.
                     self.absent.clear();
-                    primary.reconfigured(&mut self.durable, context);
+                    primary.on_reconfigured(&mut self.durable, context);
                 }
                 ReplicaRole::Primary(_)
                 | ReplicaRole::Secondary(_)
@@ -223,7 +223,7 @@ impl Replica {
     }
 
     /// Whether ticks may have work for it. False for most replicas of a node: secondaries that owe no reply.
-    pub(crate) fn may_be_due(&self) -> bool {
+    pub(crate) fn may_have_tick_work(&self) -> bool {
         matches!(self.role, ReplicaRole::Primary(_)) || self.asked.is_some()
     }
 
@@ -237,8 +237,13 @@ impl Replica {
     }
 
     /// An order to stop granting is in force.
-    pub(crate) fn on_excepted(&mut self, number: u64, until: Time, context: &mut Context<'_>) {
-        self.lease_wait.in_force(number, until);
+    pub(crate) fn on_lease_exception(
+        &mut self,
+        number: u64,
+        until: Time,
+        context: &mut Context<'_>,
+    ) {
+        self.lease_wait.on_order_applied(number, until);
         self.after_lease_wait_changed(context);
     }
 

@@ -12,7 +12,7 @@
 
 use super::{Replica, ReplicaRole};
 use crate::context::{Context, ReadFor};
-use crate::copy_pace::{CAN_WAIT, HeldAck};
+use crate::copy_pace::{DEFERRABLE_FLAG, HeldAck};
 use crate::durable::ReplicaDurable;
 use crate::gate::Acknowledge;
 use crate::primary::is_question;
@@ -223,7 +223,7 @@ impl Replica {
             if !followed || self.durable.last < base || !self.covered_by(&overwrite, base) {
                 return Err(PeerRefusal::Gap(self.durable.last));
             }
-            overwrite.iter().for_each(|range| self.note_for_absent(*range));
+            overwrite.iter().for_each(|range| self.record_write_for_absent(*range));
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::OpenTerm { chunk, term, base, overwrite });
         }
@@ -273,7 +273,7 @@ impl Replica {
                 is_required: false,
             });
             let chunk = config.chunk;
-            self.in_sync_history.opens_fill(&self.durable);
+            self.in_sync_history.save_before_fill(&self.durable);
             context.persist(&mut self.durable, Record::OpenFill { chunk, base });
         }
         self.acknowledge_prefix(from, context);
@@ -306,7 +306,7 @@ impl Replica {
                 }
                 receiving.touched.note(data.range, lsn);
             }
-            self.note_for_absent(data.range);
+            self.record_write_for_absent(data.range);
             let chunk = self.durable.config.chunk;
             context.persist(&mut self.durable, Record::Write { chunk, lsn, committed, data });
         }
@@ -335,7 +335,7 @@ impl Replica {
 
     /// Resends the reply after a reconnect to the primary. A newly started primary sends requests before it is
     /// reachable, and would otherwise miss the reply until it retries.
-    pub(crate) fn answer_again(&mut self, context: &mut Context<'_>) {
+    pub(crate) fn resend_replies(&mut self, context: &mut Context<'_>) {
         if !matches!(self.role, ReplicaRole::Secondary(_)) {
             return;
         }
@@ -426,7 +426,7 @@ impl Replica {
         let (learner_start, number) = (copy.learner_start, copy.number);
         let message = DataMessage::CopyAck { chunk, term, learner_start, number };
         let ack = HeldAck { chunk, replica: self.durable.replica, to: from, message };
-        let taken = (copy.data.data.len(), number & CAN_WAIT != 0);
+        let taken = (copy.data.data.len(), number & DEFERRABLE_FLAG != 0);
         for ack in context.copy_pace.hold(context.now, ack, taken, context.timing) {
             context.send(ack.to, ack.message);
         }

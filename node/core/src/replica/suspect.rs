@@ -15,7 +15,7 @@ use ashlar_types::{ChunkConfig, NodeId, ReplicaId};
 
 impl Replica {
     /// Creates a replica that this store may have held and lost. It is suspect from the start.
-    pub(crate) fn created_suspect(mut durable: ReplicaDurable, context: &mut Context<'_>) -> Self {
+    pub(crate) fn new_suspect(mut durable: ReplicaDurable, context: &mut Context<'_>) -> Self {
         let chunk = durable.config.chunk;
         durable.suspect = true;
         let mut replica = Self::created(durable, context);
@@ -29,7 +29,7 @@ impl Replica {
     ///
     /// A crash may have preserved the adoption of that configuration but not the replica that it created. Then the
     /// former replica is still held, under a configuration that does not name it.
-    pub(crate) fn gives_way_to(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
+    pub(crate) fn is_superseded_by(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
         let held = &self.durable;
         let left_behind = *config == held.config && config.replicas().all(|r| r != held.replica);
         named.incarnation > held.replica.incarnation
@@ -39,7 +39,7 @@ impl Replica {
 
     /// Whether `config` is an old, delayed configuration that is irrelevant to the current replica: it names an earlier
     /// incarnation, or one that was added and removed without this node noticing.
-    pub(crate) fn outlives(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
+    pub(crate) fn is_newer_than_config(&self, named: ReplicaId, config: &ChunkConfig) -> bool {
         let held = &self.durable;
         let is_out = held.config.replicas().all(|replica| replica != held.replica);
         config.epoch < held.config.epoch && (named.incarnation < held.replica.incarnation || is_out)

@@ -58,18 +58,18 @@ impl SlotMap {
     }
 
     /// Sets the number of slots that writes with a position may need.
-    pub(crate) const fn keep_for_writes(&mut self, slots: u32) {
+    pub(crate) const fn reserve_for_writes(&mut self, slots: u32) {
         self.in_flight_max = slots;
     }
 
     /// Slots that the next checkpoint can allocate for content in memory.
-    pub(crate) fn takeable(&self) -> u32 {
+    pub(crate) fn allocatable_slots(&self) -> u32 {
         as_u32(self.free.len()).saturating_add(self.grown.saturating_sub(self.used()))
     }
 
     /// Of these, the ones that are not reserved.
     pub(crate) fn spare(&self) -> u32 {
-        self.takeable().saturating_sub(self.promised())
+        self.allocatable_slots().saturating_sub(self.promised())
     }
 
     /// Whether the file is too small for `more` slots in addition to the reserve.
@@ -79,7 +79,7 @@ impl SlotMap {
 
     /// Number of reserved slots that the file lacks. The content of that many parts is carried over.
     pub(crate) fn overfull(&self) -> u32 {
-        self.promised().saturating_sub(self.takeable())
+        self.promised().saturating_sub(self.allocatable_slots())
     }
 
     /// The parts that data in `range` of `chunk` touches and that have neither a slot nor a
@@ -119,7 +119,7 @@ impl SlotMap {
     }
 
     /// Allocates a free slot that no read is using.
-    pub(crate) fn take_cold(&mut self) -> Option<u32> {
+    pub(crate) fn take_reusable_slot(&mut self) -> Option<u32> {
         let cold = self.free.iter().find(|slot| !self.cooling.contains_key(slot)).copied();
         if let Some(slot) = cold {
             self.free.remove(&slot);

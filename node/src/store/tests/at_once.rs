@@ -6,7 +6,7 @@ use super::*;
 
 /// Writes the appended records inline. Returns whether no work remains for the journal thread.
 fn write(rig: &mut Rig) -> bool {
-    rig.parts.committer.write_at_once().unwrap()
+    rig.parts.committer.try_write_inline().unwrap()
 }
 
 #[test]
@@ -80,14 +80,14 @@ fn a_write_of_a_caller_that_has_failed_is_not_tried_again_by_the_journal_thread(
     let mut rig = Rig::open(&disk);
     rig.append([adopt(0, 1, 1), fill(0, 0, 1, 1)]).unwrap();
     disk.fail(ashlar_env::disk::mem::FaultOn::Sync, "journal", 0, 5);
-    let failure = rig.parts.committer.write_at_once().unwrap_err();
+    let failure = rig.parts.committer.try_write_inline().unwrap_err();
     assert_eq!(rig.step(), Err(failure));
     assert_eq!(rig.durable(), 0);
 }
 
 /// A store in memory with its threads, and its events.
 fn running(disk: &MemDisk) -> (OpenedStore, Receiver<StoreEvent>) {
-    disk.say_never_waits();
+    disk.report_never_waits();
     let (tx, events) = channel();
     let sink: Events = Arc::new(move |event| {
         if !matches!(event, StoreEvent::Space(_)) {

@@ -66,7 +66,7 @@ fn only_a_file_that_is_shorter_than_the_capacity_keeps_slots_for_the_writes_of_a
         let options = StoreOptions { capacity_bytes: capacity_slots << 20, ..PROMISED };
         let mut rig = Rig::try_open(&disk, &options).unwrap();
         disk.set_capacity(Some(u64::from(SLOTS + 5) << 20));
-        rig.parts.shared.lock().map.keep_for_writes(in_flight_max);
+        rig.parts.shared.lock().map.reserve_for_writes(in_flight_max);
         let mut used = 0;
         loop {
             match rig.append([slot(used, 1)]) {

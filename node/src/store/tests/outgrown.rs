@@ -7,7 +7,7 @@ use ashlar_env::disk::OpenHow;
 use ashlar_env::disk::mem::Survivors;
 use ashlar_types::{Lsn, Term};
 
-use super::super::format::{PAGE, StateEnd, VERSION, VERSION_USUAL};
+use super::super::format::{PAGE, StateEnd, VERSION, VERSION_DEFAULT};
 use super::stored::disk_of;
 use super::*;
 
@@ -76,7 +76,7 @@ fn room_is_taken_for_a_state_as_it_is_and_not_as_it_was_written_whole() {
     for first in (MANY..8 * MANY).step_by(40) {
         rig.append((first..first + 40).map(|n| adopt(n, 1, 1))).unwrap();
         rig.checkpoint().unwrap();
-        let bytes = rig.parts.committer.state().about_bytes() as u64;
+        let bytes = rig.parts.committer.state().estimated_bytes() as u64;
         assert!(rig.parts.applier.state_files.reserved >= 2 * bytes, "{first} replicas");
     }
 }
@@ -159,7 +159,7 @@ fn both_superblocks_are_of_the_usual_version_once_the_state_is_back_in_the_journ
     rig.outgrow_at(128 << 10);
     rig.checkpoint().unwrap();
     assert_eq!(state_end(&rig), None);
-    assert_eq!(versions(), [VERSION_USUAL; 2]);
+    assert_eq!(versions(), [VERSION_DEFAULT; 2]);
 }
 
 /// `stored/ended.zst` is a store that failed permanently under an earlier release: the state of its 314 replicas did

@@ -8,7 +8,7 @@
 //! compressed with zstd. Supported versions stay in this list, and every new one is added. Versions
 //! 4 and 5 are both written: 5 if the state of the replicas has outgrown the journal.
 
-use super::super::format::{Superblock, VERSION, VERSION_USUAL};
+use super::super::format::{Superblock, VERSION, VERSION_DEFAULT};
 use super::*;
 use ashlar_env::disk::{Disk, OpenHow};
 
@@ -106,7 +106,7 @@ fn stores_of_all_versions_are_read_and_written_on() {
         let mut rig = Rig::open(&disk);
         assert!(rig.parts.state.iter().eq(model.state.iter()), "version {number}, written on");
         assert_eq!(rig.blocks().unwrap(), model.blocks, "version {number}, written on");
-        assert_eq!(version(&disk), VERSION_USUAL);
+        assert_eq!(version(&disk), VERSION_DEFAULT);
     }
 }
 
@@ -115,7 +115,7 @@ fn stores_of_all_versions_are_read_and_written_on() {
 /// able to read what this one writes.
 #[test]
 fn todays_versions_are_kept() {
-    for number in [VERSION_USUAL, VERSION] {
+    for number in [VERSION_DEFAULT, VERSION] {
         let disk = MemDisk::new();
         let mut rig = Rig::open(&disk);
         if number == VERSION {

@@ -32,7 +32,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Latency of a slow link: long enough to inject a fault while much data is in flight.
 const SLOW: Duration = Duration::from_millis(50);
 /// Polling interval: one turn of all hosts.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The host that runs the story.
 pub(crate) const STORY: &str = "story";
@@ -163,7 +163,7 @@ impl Stage {
 
     async fn order(&self, order: Order) {
         self.0.orders.borrow_mut().push(order);
-        sleep(LOOK_EVERY).await;
+        sleep(CHECK_EVERY).await;
     }
 
     /// Silently partitions two hosts. Their messages are held until they are reconnected.
@@ -285,7 +285,7 @@ impl Stage {
                 if let Some(found) = look().await {
                     return found;
                 }
-                sleep(LOOK_EVERY).await;
+                sleep(CHECK_EVERY).await;
             }
         };
         timeout(PATIENCE, looked).await.unwrap_or_else(|_| panic!("never: {what}"))

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::device::DeviceInfo;
-use crate::export::nbd::{Clients, exports_of, one_client};
+use crate::export::nbd::{Clients, exports_of, serve_nbd_client};
 use ashlar_client_core::nbd_wire::{Export, Handshake};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -128,7 +128,7 @@ async fn a_client_that_comes_at_the_end_is_sent_away_and_not_told_that_it_may_on
     let mut greeting = BytesMut::new();
     let begun = (Handshake::new(exports, &mut greeting), BytesMut::new(), greeting);
     let stop = CancellationToken::new();
-    let served = one_client(device, Socket::Unix(socket), begun, &clients, stop).await;
+    let served = serve_nbd_client(device, Socket::Unix(socket), begun, &clients, stop).await;
     assert!(matches!(served, Err(ConnectionError::WrittenAsFile)), "{served:?}");
 }
 

@@ -20,7 +20,7 @@
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};
-use crate::copy_pace::{CAN_WAIT, CopyPriority};
+use crate::copy_pace::{CopyPriority, DEFERRABLE_FLAG};
 use crate::durable::ReplicaDurable;
 use crate::primary::Primary;
 use crate::primary::repair::RepairCause;
@@ -104,7 +104,7 @@ impl PendingCopies {
     }
 
     /// Whether a copy is held because it may contain writes later than `known`.
-    pub(super) fn show_more_than(&self, known: Lsn) -> bool {
+    pub(super) fn holds_copy_newer_than(&self, known: Lsn) -> bool {
         let shows_more = |copy: &PendingCopy| matches!(&copy.state, CopyState::Read { seen, .. } if *seen > known);
         self.under_way.values().any(shows_more)
     }
@@ -119,7 +119,7 @@ impl PendingCopies {
     }
 
     /// Records that the learner has received everything sent before `before`.
-    pub(super) fn note_read(&mut self, before: Time, now: Time) {
+    pub(super) fn note_received_before(&mut self, before: Time, now: Time) {
         for copy in self.under_way.values_mut() {
             if let CopyState::Sent { at, read: read @ None, .. } = &mut copy.state
                 && *at < before
@@ -224,26 +224,26 @@ impl Primary {
     }
 
     /// Retries the sent copies after the connection to a learner has changed.
-    pub(super) fn copy_sent_ones_again(
+    pub(super) fn retry_sent_copies(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.copy_again(at, true, durable, context);
+        self.retry_copies(at, true, durable, context);
     }
 
     /// Time has passed.
-    pub(super) fn copy_late_ones_again(
+    pub(super) fn retry_overdue_copies(
         &mut self,
         at: usize,
         durable: &ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.copy_again(at, false, durable, context);
+        self.retry_copies(at, false, durable, context);
     }
 
-    fn copy_again(
+    fn retry_copies(
         &mut self,
         at: usize,
         is_way_new: bool,
@@ -289,8 +289,8 @@ impl Primary {
             // Unreadable here: the fill continues after the repair.
             None => {
                 let range = copy.range;
-                self.cut_off_fill(at, context);
-                self.want_repair(range, RepairCause::Own, durable, context);
+                self.abort_fill(at, context);
+                self.queue_repair(range, RepairCause::Own, durable, context);
             }
         }
     }
@@ -353,13 +353,13 @@ impl Primary {
             let (priority, mark) = match (fill.place.is_urgent(), follower.was_outrun) {
                 (true, _) => (CopyPriority::Urgent, 0),
                 (false, true) => (CopyPriority::Outrun, 0),
-                (false, false) => (CopyPriority::CanWait, CAN_WAIT),
+                (false, false) => (CopyPriority::CanWait, DEFERRABLE_FLAG),
             };
             for (number, copy) in &mut fill.copies.under_way {
                 let CopyState::Read { data, seen } = &copy.state else { continue };
                 let is_ready = *seen <= known;
                 if !is_ready
-                    || !context.lets_copy(to, (chunk, fill.place), (data.data.len(), priority))
+                    || !context.try_admit_copy(to, (chunk, fill.place), (data.data.len(), priority))
                 {
                     continue;
                 }
@@ -390,7 +390,7 @@ impl Primary {
         else {
             return;
         };
-        if let Some(range) = fill.copies.acknowledge(number & !CAN_WAIT) {
+        if let Some(range) = fill.copies.acknowledge(number & !DEFERRABLE_FLAG) {
             fill.copied.pieces.note(range);
         }
         self.continue_filling(at, durable, context);

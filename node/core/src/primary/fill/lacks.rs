@@ -51,7 +51,7 @@ pub(super) struct FillPlan {
 
 /// The initial records of a new primary. Replicas that left in its election were in sync until then and have missed
 /// nothing, unless an earlier term of the same election has written. For the others it uses the records in `noted`.
-pub(in crate::primary) fn at_election(
+pub(in crate::primary) fn initial_missed_writes(
     durable: &ReplicaDurable,
     mut noted: Vec<MissedWrites>,
     context: &Context<'_>,
@@ -80,7 +80,7 @@ impl MissedWrites {
     }
 
     /// The record that a secondary starts for a replica that leaves.
-    pub(crate) fn seen_by_secondary(
+    pub(crate) fn started_by_secondary(
         replica: ReplicaId,
         complete_to: Lsn,
         context: &Context<'_>,
@@ -112,14 +112,14 @@ impl MissedWrites {
 
 impl Primary {
     /// Records a write as missed by the absent replicas.
-    pub(in crate::primary) fn note_for_others(&mut self, range: BlockRange) {
+    pub(in crate::primary) fn record_missed_write(&mut self, range: BlockRange) {
         for lacks in &mut self.lacks {
             lacks.note(range);
         }
     }
 
     /// Starts a record for each follower that was in sync and is stale under the new configuration.
-    pub(in crate::primary) fn remember_left(
+    pub(in crate::primary) fn track_stale_followers(
         &mut self,
         config: &ChunkConfig,
         context: &Context<'_>,
@@ -143,20 +143,20 @@ impl Primary {
     }
 
     /// How many blocks a replica that may return lacks, if that is certain without its history.
-    pub(in crate::primary) fn known_to_lack(&self, replica: ReplicaId) -> Option<u32> {
+    pub(in crate::primary) fn known_missing_blocks(&self, replica: ReplicaId) -> Option<u32> {
         let known = |lacks: &&MissedWrites| lacks.replica == replica && !lacks.by_secondary;
         Some(self.lacks.iter().find(known)?.pieces.blocks())
     }
 
     /// Whether a learner's fill is small, going by the local record.
-    pub(super) fn lacks_little(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> bool {
+    pub(super) fn is_small_fill(&self, learner: ReplicaId, blocks: u32, copy_blocks: u32) -> bool {
         let known = self.lacks.iter().find(|lacks| lacks.replica == learner);
         let is_short = blocks <= SMALL_COPIES_MAX * copy_blocks;
         known.map_or(is_short, |lacks| lacks.pieces.weight_within(SMALL_COPIES_MAX).is_some())
     }
 
     /// What a learner lacks, from its own history and the record here.
-    pub(super) fn missing_at(
+    pub(super) fn plan_fill(
         &mut self,
         at: usize,
         start: StartNumber,
@@ -185,7 +185,7 @@ impl Primary {
     }
 
     /// Aborts a fill, and records its progress for the next one.
-    pub(in crate::primary) fn cut_off_fill(&mut self, at: usize, context: &mut Context<'_>) {
+    pub(in crate::primary) fn abort_fill(&mut self, at: usize, context: &mut Context<'_>) {
         let follower = &mut self.followers[at];
         let (replica, acked) = (follower.replica, follower.acked);
         let Some(fill) = follower.end_fill(context) else { return };

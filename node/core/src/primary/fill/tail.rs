@@ -30,7 +30,7 @@ impl Fill {
 
 impl Primary {
     /// Committed writes that are retained for a learner.
-    fn kept_for(&self, at: usize) -> Range<usize> {
+    fn writes_retained_for(&self, at: usize) -> Range<usize> {
         let follower = &self.followers[at];
         let Some(fill) = &follower.fill else { return 0..0 };
         let upto = |lsn| self.in_flight.partition_point(|write| write.lsn <= lsn);
@@ -39,7 +39,7 @@ impl Primary {
 
     /// Whether the retained writes are so large that the learner may soon block new ones. They are summed only if the
     /// total in flight is that large.
-    fn keeps_too_much(&self, kept: Range<usize>, context: &Context<'_>) -> bool {
+    fn retains_too_much(&self, kept: Range<usize>, context: &Context<'_>) -> bool {
         let bytes_max = context.timing.chunk_bytes_max / 2;
         let bytes = |write: &InFlight| write.data.data.len();
         self.in_flight_bytes > bytes_max
@@ -48,18 +48,18 @@ impl Primary {
     }
 
     /// Whether every fully copied learner is within its allowed lag.
-    pub(in crate::primary) fn lets_learners_follow(&self, context: &Context<'_>) -> bool {
+    pub(in crate::primary) fn are_learners_within_lag(&self, context: &Context<'_>) -> bool {
         let ahead_max = |at: usize| self.followers[at].fill.as_deref()?.ahead_max(context);
-        let lets = |at| ahead_max(at).is_none_or(|max| self.kept_for(at).len() <= max);
+        let lets = |at| ahead_max(at).is_none_or(|max| self.writes_retained_for(at).len() <= max);
         (0..self.followers.len()).all(lets)
     }
 
     /// Whether a learner's fill should be aborted.
     pub(super) fn is_too_far_behind(&mut self, at: usize, context: &Context<'_>) -> bool {
-        let kept = self.kept_for(at);
+        let kept = self.writes_retained_for(at);
         // Half of both limits, so that a learner rarely blocks the writes themselves.
         let lagging =
-            kept.len() > context.timing.learner_lag_max || self.keeps_too_much(kept, context);
+            kept.len() > context.timing.learner_lag_max || self.retains_too_much(kept, context);
         let follower = &mut self.followers[at];
         let Some(fill) = &follower.fill else { return false };
         if let Some(since) = fill.tail_since {
