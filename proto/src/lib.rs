@@ -3,7 +3,7 @@
 //!
 //! [`v1`] is generated from `ashlar/v1/*.proto`, and [`convert`] checks it field by field.
 //! [`reason`] lists all typed errors of the API, [`token`] is the signed proof of an attachment,
-//! [`within`] adds deadlines to calls, and [`reach`] makes the connections for them.
+//! [`deadline`] adds deadlines to calls, and [`connector`] makes the connections for them.
 
 pub mod checksum;
 pub mod client;

@@ -262,9 +262,7 @@ impl World {
                 // A store that has failed since does not answer.
                 let known = self.nodes.get(&node).and_then(|node| node.store(store));
                 if known.is_some_and(|store| store.reads_wait(chunk)) {
-                    let again =
-                        SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey };
-                    self.schedule_in(NODE_TICK, again);
+                    self.schedule_in(NODE_TICK, event);
                 } else if self.lives(node, life)
                     && let Some(store) = known
                 {
