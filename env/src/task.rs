@@ -6,8 +6,9 @@
 //! of a sled store, because sled panics on damaged files instead of returning an error
 //! ([`exempt_from_abort`]).
 
-use std::future::Future;
-use std::pin::Pin;
+use std::future::{Future, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
@@ -91,8 +92,9 @@ where
 {
     #[allow(clippy::disallowed_methods, reason = "the only place that spawns tasks")]
     let handle = tokio::spawn(async move {
-        let _guard = AbortIfPanicking { name };
-        future.await
+        let mut future = pin!(future);
+        // Guards each poll, not the whole task: a panic elsewhere may drop the runtime, and this task with it.
+        poll_fn(|context| abort_if_panics(name, || future.as_mut().poll(context))).await
     });
     Task { name, handle, abort_on_drop: false }
 }
@@ -106,24 +108,15 @@ where
     F: FnOnce() -> T + Send + 'static,
     T: Send + 'static,
 {
-    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        let _guard = AbortIfPanicking { name: "thread" };
-        body()
+    std::thread::Builder::new().name(name.to_owned()).spawn(|| abort_if_panics("thread", body))
+}
+
+fn abort_if_panics<T>(name: &'static str, body: impl FnOnce() -> T) -> T {
+    // Unwind safety does not matter: nothing runs after a panic.
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| {
+        tracing::error!(task = name, "task panicked; aborting");
+        std::process::abort()
     })
-}
-
-/// Aborts the process if it is dropped during a panic.
-struct AbortIfPanicking {
-    name: &'static str,
-}
-
-impl Drop for AbortIfPanicking {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            tracing::error!(task = self.name, "task panicked; aborting");
-            std::process::abort();
-        }
-    }
 }
 
 /// Installs the panic hook: print the usual report, then abort. Call it first in `main`.
@@ -174,6 +167,34 @@ mod tests {
         let task = spawn_named("forever", std::future::pending::<()>());
         task.abort();
         assert_eq!(task.await, Err(Cancelled { name: "forever" }));
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "the caller's own panic")]
+    async fn a_panic_that_drops_the_runtime_does_not_abort_the_process() {
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        spawn_named("forever", async move {
+            started.send(()).unwrap();
+            std::future::pending::<()>().await;
+        });
+        has_started.await.unwrap();
+        panic!("the caller's own panic");
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_aborts_the_process() {
+        const IS_CHILD: &str = "ASHLAR_TEST_PANICS";
+        if std::env::var_os(IS_CHILD).is_some() {
+            let ended: Result<(), _> = spawn_named("panics", async { panic!("in a task") }).await;
+            assert!(ended.is_err());
+            return;
+        }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        child.arg("a_panic_in_a_task_aborts_the_process").env(IS_CHILD, "1");
+        // A core dump would be written to the working folder.
+        let folder = tempfile::tempdir().unwrap();
+        let status = child.current_dir(&folder).output().unwrap().status;
+        assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(libc::SIGABRT));
     }
 
     #[test]
