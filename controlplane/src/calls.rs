@@ -69,7 +69,7 @@ impl LocalCalls {
         loop {
             // Only changes from here on count.
             leadership.mark_unchanged();
-            let error = match self.carry_out(&request, until).await {
+            let error = match self.execute(&request, until).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => error,
             };

@@ -387,7 +387,7 @@ impl MemberLoop {
             self.member.handle_all(now, inputs.drain(..), &mut outputs)?;
             // Inputs that result from an output are handled in the next round.
             for output in outputs.drain(..) {
-                inputs.extend(self.carry_out(output));
+                inputs.extend(self.execute(output));
             }
             if !go_on {
                 return self.member.close();
@@ -431,7 +431,7 @@ impl MemberLoop {
         });
     }
 
-    fn carry_out(&mut self, output: MemberOutput) -> Option<MemberInput> {
+    fn execute(&mut self, output: MemberOutput) -> Option<MemberInput> {
         match output {
             MemberOutput::Raft { to, bytes } => self.peers.send(to, bytes.into()),
             MemberOutput::Answer { call, result } => {

@@ -227,7 +227,7 @@ impl World {
         self.now = at;
         self.events += 1;
         self.journal.event(at, &event);
-        self.carry_out(event);
+        self.execute(event);
         self.watch();
         self.play();
         if self.journal.logs_changes() {
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Executes an event, or keeps it if its process is paused.
-    pub(crate) fn carry_out(&mut self, event: SimEvent) {
+    pub(crate) fn execute(&mut self, event: SimEvent) {
         let host = event.host().or_else(|| self.caller_of(&event));
         if let Some(host) = host.filter(|host| self.is_paused(*host)) {
             self.keep_for(host, event);

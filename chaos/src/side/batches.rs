@@ -151,7 +151,7 @@ mod tests {
         for shape in [ONE_BLOCK, OVERLAPS, TRIMS] {
             let mut model = Model::new(shape, SeededRng::new(1));
             let mut batch: Vec<Io> = (0..shape.requests).map(|_| model.draw()).collect();
-            let carry_out = |batch: &[Io]| {
+            let execute = |batch: &[Io]| {
                 let mut volume = vec![0; model.bytes.len()];
                 for io in batch {
                     let (offset, data) = match io {
@@ -164,10 +164,10 @@ mod tests {
                 }
                 model.check(&volume)
             };
-            carry_out(&batch).unwrap();
+            execute(&batch).unwrap();
             // As if the first ones had been sent again.
             batch.rotate_left(8);
-            assert!(carry_out(&batch).is_err(), "{shape:?}");
+            assert!(execute(&batch).is_err(), "{shape:?}");
         }
     }
 }

@@ -21,7 +21,7 @@ fn member_probe_timeout(left: Duration) -> Duration {
 
 impl LocalCalls {
     /// Executes a request on the local member, if all other members support the resulting command.
-    pub(super) async fn carry_out(
+    pub(super) async fn execute(
         &self,
         request: &Request,
         until: Instant,

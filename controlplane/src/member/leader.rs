@@ -426,7 +426,7 @@ impl Member {
         lead.refuse(std::mem::take(&mut plan.refused), out);
         self.look_around(now);
         let settled = self.continue_settling(now, out);
-        self.carry_out(now, plan) || found || settled
+        self.execute(now, plan) || found || settled
     }
 
     /// Proposes elections first, in an entry of their own, and asks live primaries to become secondaries.
@@ -461,7 +461,7 @@ impl Member {
         true
     }
 
-    fn carry_out(&mut self, now: Now, plan: LeaderPlan) -> bool {
+    fn execute(&mut self, now: Now, plan: LeaderPlan) -> bool {
         let mut proposed = false;
         if !plan.changes.is_empty() {
             tracing::info!(changes = plan.changes.len(), "proposing configuration changes");

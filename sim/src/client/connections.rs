@@ -167,7 +167,7 @@ impl World {
         self.net.disconnect(wire_to(client, node).back(), false);
         let (life, volume) = (self.life(node), self.clients[client].volume);
         let connection = ConnectionId(there);
-        self.carry_out(SimEvent::ClientGone { node, life, connection, volume });
+        self.execute(SimEvent::ClientGone { node, life, connection, volume });
     }
 
     /// Ends all connections of a client.

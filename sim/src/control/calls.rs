@@ -24,7 +24,7 @@ impl World {
         let deadline = self.now + CALL_PATIENCE;
         let life = self.control.life(member);
         let event = ControlPlaneEvent::Call { call, member, life, request, deadline };
-        self.carry_out(SimEvent::Control(event));
+        self.execute(SimEvent::Control(event));
         call
     }
 

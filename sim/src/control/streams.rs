@@ -120,12 +120,12 @@ impl World {
     pub(super) fn end_session(&mut self, key: SessionKey, leader: Option<u64>) {
         let Some(session) = self.control.sessions.remove(&key) else { return };
         let NodeStream { member, member_life: life, .. } = session;
-        self.carry_out(SimEvent::Control(ControlPlaneEvent::Gone { session: key, member, life }));
+        self.execute(SimEvent::Control(ControlPlaneEvent::Gone { session: key, member, life }));
         if self.control.stream_of.get(&session.node) == Some(&key) {
             self.control.stream_of.remove(&session.node);
         }
         let (node, life) = (session.node, session.node_life);
-        self.carry_out(SimEvent::Control(ControlPlaneEvent::Lost { node, life }));
+        self.execute(SimEvent::Control(ControlPlaneEvent::Lost { node, life }));
         let next = self.control.next_for(session.node, session.member);
         let next = leader.unwrap_or(next);
         self.control.try_next.insert(session.node, next);

@@ -105,7 +105,7 @@ impl World {
             waiting.insert(0, tick);
         }
         for event in waiting {
-            self.carry_out(event);
+            self.execute(event);
         }
     }
 

@@ -53,7 +53,7 @@ impl Server {
                     while let Some(submission) = submissions.recv().await {
                         let mut done = vec![];
                         for command in submission.commands {
-                            let result = memory.carry_out(command.io);
+                            let result = memory.execute(command.io);
                             done.push(Completion { tag: command.tag, result });
                         }
                         submission.sink.complete(&mut done);
@@ -109,7 +109,7 @@ struct Memory {
 }
 
 impl Memory {
-    fn carry_out(&mut self, io: Io) -> Result<Content, IoError> {
+    fn execute(&mut self, io: Io) -> Result<Content, IoError> {
         match io {
             Io::Flush => {}
             Io::Read { offset, len } => return self.read(offset, len),

@@ -87,7 +87,7 @@ fn mount(device: BlockDevice, passing: &Path, folder: &Path) -> anyhow::Result<(
 fn answer(mut submissions: mpsc::Receiver<Submission>, mut cache: WriteCache) -> io::Result<()> {
     while let Some(Submission { commands, sink }) = submissions.blocking_recv() {
         let complete = |Command { tag, io }| {
-            let result = carry_out(io, &mut cache).map_err(|_of_host| IoError::Damaged);
+            let result = execute(io, &mut cache).map_err(|_of_host| IoError::Damaged);
             Completion { tag, result }
         };
         sink.complete(&mut commands.into_iter().map(complete).collect());
@@ -95,7 +95,7 @@ fn answer(mut submissions: mpsc::Receiver<Submission>, mut cache: WriteCache) ->
     cache.flush()
 }
 
-fn carry_out(io: Io, cache: &mut WriteCache) -> io::Result<Content> {
+fn execute(io: Io, cache: &mut WriteCache) -> io::Result<Content> {
     let mut pieces = Vec::new();
     match io {
         Io::Read { offset, len } => {

@@ -249,7 +249,7 @@ impl ModelZone {
             if !which(&pending) {
                 self.pending.push(pending);
             } else if self.rng.chance(50) {
-                self.carry_out(&pending);
+                self.execute(&pending);
                 self.answer(
                     pending.node,
                     pending.session,
@@ -259,7 +259,7 @@ impl ModelZone {
         }
     }
 
-    fn carry_out(&mut self, pending: &PendingWrite) {
+    fn execute(&mut self, pending: &PendingWrite) {
         let first = first_cell(pending.chunk, pending.data.range);
         for (cell, tag) in (first..).zip(tags(&pending.data)) {
             self.store[cell] = tag;
@@ -278,7 +278,7 @@ impl ModelZone {
         while !due.is_empty() {
             let pick = self.rng.below(due.len() as u64) as usize;
             let pending = due.remove(pick);
-            self.carry_out(&pending);
+            self.execute(&pending);
             self.answer(pending.node, pending.session, DataMessage::WriteDone { id: pending.id });
         }
     }

@@ -260,11 +260,11 @@ fn a_move_that_is_under_way_counts_as_done() {
         fill(&mut zone, 1, 32 * MIB, Some(&nodes));
     }
     join(&mut zone, record(5));
-    assert_eq!(spares(&zone.carry_out()), 1);
+    assert_eq!(spares(&zone.execute()), 1);
     // Nothing is copied yet, and both nodes could take part in one more.
     for _ in 0..20 {
         zone.run(900);
-        assert_eq!(spares(&zone.carry_out()), 0, "{:?}", levels(&zone));
+        assert_eq!(spares(&zone.execute()), 0, "{:?}", levels(&zone));
     }
 }
 
@@ -300,7 +300,7 @@ fn another_leader_goes_on_with_what_is_under_way() {
 #[test]
 fn looks_are_paced_and_rest_longer_after_one_that_finds_nothing() {
     let mut zone = with_fifth();
-    zone.carry_out();
+    zone.execute();
     assert_eq!(zone.plan().balance, None, "not twice in one moment");
     // The only empty node is drained, so it takes no part in balancing.
     let mut zone = Zone::of([in_rack(1, "x"), in_rack(2, "y"), in_rack(3, "z")]);

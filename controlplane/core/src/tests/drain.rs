@@ -106,7 +106,7 @@ pub(super) fn round(zone: &mut Zone) -> LeaderPlan {
     all_report(zone);
     nodes_act(zone);
     zone.state.draining().for_each(|record| counts_are_right(zone, record.node));
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     zone.seen.note_moves(zone.now, plan.moves, zone.search);
     zone.apply(ZoneAction::Forget { replicas: plan.erased.clone() }).answer.unwrap();
     zone.run(300);
@@ -173,7 +173,7 @@ fn the_last_home_of_a_copy_that_is_missing_is_not_drained() {
     let change = Change::RemoveSecondary { replica: lost, reason: RemovalReason::ReportedGone };
     zone.report(0, lost, ReplicaState::Suspect);
     zone.propose(0, change);
-    zone.carry_out();
+    zone.execute();
     // As a new incarnation, which is dropped when its fill fails.
     zone.change(0, ChangeKind::ReadoptStale { proposer, replica: lost }).unwrap();
     let anew = zone.config(0).learners[0];
@@ -213,7 +213,7 @@ fn one_leaves_only_when_the_others_have_said_that_they_are_in_sync() {
     mark(&mut zone, 1, false).unwrap();
     round(&mut zone);
     nodes_act(&mut zone);
-    zone.carry_out();
+    zone.execute();
     let spare = |zone: &Zone| {
         let mut configs = zone.state.configs();
         configs.find(|c| c.in_sync.len() == 4 && c.primary.node != NodeId(1)).cloned()
@@ -246,7 +246,7 @@ fn a_primary_leaves_by_agreement_only() {
             let durable = filled(&zone.config(index));
             zone.propose(index, Change::PromoteLearner { replica: learner, durable });
         }
-        let plan = zone.carry_out();
+        let plan = zone.execute();
         zone.seen.note_moves(zone.now, plan.moves, zone.search);
         zone.run(300);
     }
@@ -254,7 +254,7 @@ fn a_primary_leaves_by_agreement_only() {
     assert_eq!(zone.config(index).primary.node, NodeId(1), "it has not agreed");
     assert!(zone.ask() > 0);
     zone.propose(index, Change::Follow);
-    zone.carry_out();
+    zone.execute();
     let config = zone.config(index);
     assert_ne!(config.primary.node, NodeId(1));
     assert!(config.in_sync.iter().any(|replica| replica.node == NodeId(1)), "it stays in sync");
@@ -300,7 +300,7 @@ fn a_drain_that_leaves_too_few_or_finds_no_room_is_refused_by_name() {
     let gone = config.secondaries().next().unwrap();
     let reason = RemovalReason::Refused;
     zone.propose(0, Change::RemoveSecondary { replica: gone, reason });
-    zone.carry_out();
+    zone.execute();
     let other = config.secondaries().nth(1).unwrap().node;
     let Err(DrainRefusal::BelowMinimum { node, chunk: of, in_sync, .. }) = check(&zone, other.0)
     else {
@@ -326,16 +326,16 @@ fn moves_begin_at_a_bounded_pace_and_not_in_a_large_interruption() {
     zone.search = SearchBudget::of_urgent(1);
     assert_eq!(spares(&zone.plan()), 0);
     zone.search = SearchBudget::of_all(1);
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     assert_eq!((spares(&plan), plan.moves), (1, 1));
     zone.seen.note_moves(zone.now, plan.moves, zone.search);
     zone.run(900);
     assert_eq!(spares(&zone.plan()), 0, "one a second");
     zone.run(100);
-    assert_eq!(spares(&zone.carry_out()), 1);
+    assert_eq!(spares(&zone.execute()), 1);
     zone.search = SearchBudget::FULL;
     for _ in 0..10 {
-        zone.carry_out();
+        zone.execute();
     }
     let mut busy: alloc::collections::BTreeMap<NodeId, usize> = Default::default();
     for config in zone.state.configs_with_surplus() {
@@ -377,7 +377,7 @@ fn copies_that_are_missing_come_first_and_a_drained_node_takes_none_back() {
     let drained = config.secondaries().nth(1).unwrap();
     let outsider = (1..=4).find(|n| config.replicas().all(|r| r.node.0 != *n)).unwrap();
     zone.propose(0, Change::RemoveSecondary { replica: away, reason: RemovalReason::Refused });
-    zone.carry_out();
+    zone.execute();
     mark(&mut zone, drained.node.0, false).unwrap();
     let plan = zone.plan();
     assert!(plan.changes.iter().all(|change| change.chunk != chunk(0)), "{plan:?}");
@@ -397,7 +397,7 @@ fn copies_that_are_missing_come_first_and_a_drained_node_takes_none_back() {
     assert_eq!(change.kind, ChangeKind::AddLearnerOn { proposer, place });
     // Even without a proposal, the absent replica is not awaited.
     zone.seen.forget_proposals(&[chunk(0)]);
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     assert_eq!(spares(&plan), plan.moves);
     assert!(zone.config(0).epoch > before && zone.config(0).learners.len() == 1);
 }

@@ -41,7 +41,7 @@ fn a_lost_node_and_the_writes_that_wait_for_it_are_told_once_and_so_is_their_end
     assert!(events[0].1.starts_with("writes to v wait: the primary on"), "{events:?}");
     assert!(look(&mut zone, &mut told, false).is_empty());
 
-    zone.carry_out();
+    zone.execute();
     let events = look(&mut zone, &mut told, false);
     assert_eq!(kinds(&events), [EventKind::WritesGoOn, EventKind::ReplicasMissing]);
     zone.beating.insert(lost.0);

@@ -37,7 +37,7 @@ fn a_node_without_its_primary_network_loses_its_primaries_and_can_be_filled_agai
         assert_eq!(zone.elections().is_empty(), heard_by_control);
         assert_eq!(zone.ask() > 0, heard_by_control);
         zone.run(300);
-        let plan = zone.carry_out();
+        let plan = zone.execute();
         let evidence = RemovalEvidence::Unreachable {};
         assert!(plan.changes.iter().any(|change| {
             change.chunk == chunk(index)
@@ -46,7 +46,7 @@ fn a_node_without_its_primary_network_loses_its_primaries_and_can_be_filled_agai
         assert!(zone.config(index).is_stale(old.primary));
         // It follows over the replication network, but gets no new replicas meanwhile.
         zone.propose(index, Change::ReadoptStale { replica: old.primary });
-        zone.carry_out();
+        zone.execute();
         assert_eq!(zone.config(index).learners.len(), 1);
     }
 }
@@ -184,7 +184,7 @@ fn a_living_primary_whose_copy_is_needed_is_replaced_only_if_it_agrees_to_follow
     zone.propose(0, Change::Follow);
     assert!(is_due(&zone));
     let before = zone.config(0);
-    zone.carry_out();
+    zone.execute();
     let after = zone.config(0);
     assert!(after.primary != before.primary && after.is_in_sync(before.primary));
     assert_eq!((after.in_sync, after.stale), (before.in_sync, before.stale));

@@ -79,17 +79,17 @@ fn a_search_waits_for_the_end_of_a_large_interruption_unless_one_copy_is_left() 
     let replica = zone.config(0).secondaries().next().unwrap();
     let reason = RemovalReason::Silent { millis: 1_000 };
     zone.propose(0, Change::RemoveSecondary { replica, reason });
-    zone.carry_out();
+    zone.execute();
     zone.propose(0, Change::SeekLearner);
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     assert!(plan.refused[0].1.contains("large interruption"), "{plan:?}");
     let replica = zone.config(0).secondaries().next().unwrap();
     zone.stop(replica.node.0);
     zone.probe(replica.node.0, [ProbeResult::Refused; 2]);
     zone.propose(0, Change::RemoveSecondary { replica, reason });
-    zone.carry_out();
+    zone.execute();
     zone.propose(0, Change::SeekLearner);
-    zone.carry_out();
+    zone.execute();
     assert_eq!(zone.config(0).learners.len(), 1);
 }
 
@@ -106,6 +106,6 @@ fn a_search_does_not_wait_while_the_last_two_in_sync_do_not_reach_each_other() {
     zone.down.extend([(one, other, SILENT), (other, one, SILENT)]);
     zone.run(300);
     zone.propose(0, Change::SeekLearner);
-    zone.carry_out();
+    zone.execute();
     assert_eq!(zone.config(0).learners.len(), 1);
 }

@@ -209,7 +209,7 @@ fn leaves_as_slow(nodes: u32, slow: impl FnOnce(&ChunkConfig, NodeId) -> Vec<Nod
     zone.seen.note_slow(zone.now, &slow(&config, replica.node));
     let reason = RemovalReason::Slow { millis: 1_500 };
     zone.propose(0, Change::RemoveSecondary { replica, reason });
-    zone.carry_out();
+    zone.execute();
     zone.config(0).is_stale(replica)
 }
 

@@ -430,7 +430,7 @@ fn chunks_of_a_new_volume_that_serve_are_looked_at_again_only_when_all_may() {
         zone.report(index, primary, state);
     };
     (0..999).for_each(|index| say(&mut zone, index, ReplicaState::Serving));
-    assert_eq!(zone.carry_out().ready, []);
+    assert_eq!(zone.execute().ready, []);
     let cost = looks(|| assert_eq!(planned(&zone).ready, []));
     assert!(cost < 10, "{cost}");
     // A chunk that was serving stops serving.

@@ -370,7 +370,7 @@ impl Zone {
     }
 
     /// Commits the plan.
-    pub(super) fn carry_out(&mut self) -> LeaderPlan {
+    pub(super) fn execute(&mut self) -> LeaderPlan {
         let plan = self.plan();
         for outcome in self.apply(ZoneAction::Change { changes: plan.changes.clone() }).outcomes {
             outcome.result.unwrap();

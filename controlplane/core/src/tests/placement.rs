@@ -339,7 +339,7 @@ fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_th
     zone.seen.on_connected(zone.now, NodeId(5));
     zone.beating.insert(5);
     zone.run(900);
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     let [ChunkChange { kind: ChangeKind::AddSpare { place }, .. }] = &plan.changes[..] else {
         panic!("{plan:?}")
     };
@@ -350,7 +350,7 @@ fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_th
     for replica in zone.config(0).in_sync {
         zone.report(0, replica, ReplicaState::Following);
     }
-    zone.carry_out();
+    zone.execute();
     let after = zone.config(0);
     assert_eq!(racks_of(&zone, &after).len(), 3, "{after:?}");
     assert_eq!(after.primary, before.primary);

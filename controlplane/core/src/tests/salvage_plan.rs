@@ -262,7 +262,7 @@ fn the_last_copies_are_not_all_overwritten_at_once() {
     // in sync.
     for (replica, filled) in others.iter().zip([1, 0]) {
         zone.propose(0, Change::ReadoptStale { replica: *replica });
-        let plan = zone.carry_out();
+        let plan = zone.execute();
         assert_eq!(plan.changes.len(), filled, "{plan:?}");
     }
     // Now the primary's disk fails permanently.

@@ -47,7 +47,7 @@ fn search(zone: &mut Zone) -> usize {
     let short: Vec<u32> =
         zone.state.degraded_configs().map(|config| config.chunk.index.0).collect();
     short.into_iter().for_each(|index| zone.propose(index, Change::SeekLearner));
-    let plan = zone.carry_out();
+    let plan = zone.execute();
     plan.changes
         .iter()
         .filter(|change| matches!(change.kind, ChangeKind::AddLearnerOn { .. }))
@@ -100,7 +100,7 @@ fn three_of_ten_nodes_that_are_lost_at_once_leave_nothing_stuck_however_early_so
     for index in singles(&zone) {
         for _ in 0..2 {
             zone.propose(index, Change::SeekLearner);
-            zone.carry_out();
+            zone.execute();
         }
     }
     assert_eq!(singles(&zone), [] as [u32; 0]);

@@ -93,12 +93,12 @@ fn a_store_that_fails_loses_its_replicas_and_its_node_holds_them_on_the_other_on
     assert!(zone.state.is_store_gone(lost));
     assert!(others.iter().all(|replica| !zone.state.is_store_gone(*replica)));
     // Its chunks elect new primaries although the process is up; the other store is unaffected.
-    zone.carry_out();
+    zone.execute();
     assert_ne!(zone.config(0).primary, lost);
     let still = |replica: &ReplicaId| zone.state.configs().any(|c| c.is_in_sync(*replica));
     assert!(others.iter().all(still));
     // Its replicas may return; the node may replace them on its remaining store.
-    zone.carry_out();
+    zone.execute();
     assert!(zone.config(0).is_stale(lost));
     let (proposer, node) = (zone.config(0).primary, lost.node);
     let place = StoreLocation { node, store: lost.store };

@@ -89,7 +89,7 @@ where
     let mut ended = false;
     while !ended {
         kernel::set_elapsed(sim.elapsed());
-        stage.carry_out(&mut sim);
+        stage.execute(&mut sim);
         ended = sim.step().unwrap_or_else(|error| panic!("a host has ended: {error}"));
     }
     let unexpected = log::unexpected(&stage.expected());

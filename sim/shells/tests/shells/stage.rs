@@ -131,7 +131,7 @@ impl Stage {
     }
 
     /// Applies the story's pending orders between two turns.
-    pub(crate) fn carry_out(&self, sim: &mut turmoil::Sim<'_>) {
+    pub(crate) fn execute(&self, sim: &mut turmoil::Sim<'_>) {
         for order in self.0.orders.take() {
             match order {
                 Order::Kill(host) => {
