@@ -99,7 +99,7 @@ pub(crate) fn run(options: &ChaosOptions) -> anyhow::Result<ExitCode> {
         runs.extend(scenarios.iter().map(|scenario| (backend, scenario)));
     }
     if let Some(time) = options.time {
-        keep_runs_of_the_day(&mut runs, time, generated::days()?);
+        begin_elsewhere(&mut runs, time, generated::days()?);
     }
     let mut table = ChaosTable { host: host::describe(&std::env::temp_dir()), rows: Vec::new() };
     let ended = run_each(&ashlar, &runs, options.time, &mut table);
@@ -137,13 +137,11 @@ fn backends(named: &[RegionKind]) -> anyhow::Result<Vec<RegionKind>> {
     Ok(found)
 }
 
-/// Keeps the runs that fit into the time, continuing where the previous day ended. The others must not cause a build
-/// of the last release.
-fn keep_runs_of_the_day<T>(runs: &mut Vec<T>, time: Duration, day: u64) {
+/// Where not all fits into the time, each day begins behind what fitted the day before.
+fn begin_elsewhere<T>(runs: &mut [T], time: Duration, day: u64) {
     let at_once = (time.as_secs() / SECONDS_PER_RUN).max(1);
     let first = (day * at_once).checked_rem(runs.len() as u64).unwrap_or(0);
     runs.rotate_left(usize::try_from(first).unwrap_or(0));
-    runs.truncate(usize::try_from(at_once).unwrap_or(usize::MAX));
 }
 
 /// Runs the scenarios in order, reusing a region for consecutive runs on the same kind.
@@ -230,12 +228,12 @@ mod tests {
     #[test]
     fn in_a_few_days_every_scenario_has_its_turn() {
         let time = Duration::from_secs(3 * SECONDS_PER_RUN);
-        let runs_of = |day| {
+        let first = |day| {
             let mut runs: Vec<u32> = (0..10).collect();
-            keep_runs_of_the_day(&mut runs, time, day);
-            runs
+            begin_elsewhere(&mut runs, time, day);
+            runs[0]
         };
-        assert_eq!([20, 21, 22, 23].map(runs_of), [[0, 1, 2], [3, 4, 5], [6, 7, 8], [9, 0, 1]]);
-        keep_runs_of_the_day::<u32>(&mut Vec::new(), time, 20);
+        assert_eq!([20, 21, 22, 23].map(first), [0, 3, 6, 9]);
+        begin_elsewhere::<u32>(&mut [], time, 20);
     }
 }
