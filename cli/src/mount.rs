@@ -173,7 +173,7 @@ impl CreatedByMount {
     ) -> Failure {
         self.remove_folder(&arguments.folder);
         let has_begun = arguments.mkfs.is_some()
-            && error.is_some_and(|error| !matches!(error, MountError::NotEmpty { .. }));
+            && error.is_some_and(|error| !matches!(error, MountError::HasContent { .. }));
         if !self.attachment || has_begun {
             return failure;
         }
@@ -212,7 +212,7 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 /// Adds the next step to the error of a failed mount.
 fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
     let next = match error {
-        MountError::NotEmpty { .. } => {
+        MountError::HasContent { .. } => {
             "rerun with --overwrite, if the volume's content may be erased".to_owned()
         }
         MountError::Foreign(_) | MountError::ForeignPartition { .. } => format!(
@@ -376,7 +376,8 @@ fn from_mount(what: &str, error: &MountError) -> Failure {
     let kind = match error {
         MountError::NotMounted(_) => FailureKind::NotFound,
         MountError::NoTurn(_) => FailureKind::Timeout,
-        MountError::NotEmpty { .. }
+        MountError::HasContent { .. }
+        | MountError::NotEmpty(_)
         | MountError::NotShared { .. }
         | MountError::MountedElsewhere(_)
         | MountError::UsedByNbd { .. }

@@ -35,7 +35,9 @@ pub use namespace::isolate;
 pub(crate) use namespace::{open_outside, outside};
 pub use partition::Partition;
 pub(crate) use unmount::flush_in_subprocess;
-pub use unmount::{Unmounted, abandon, flush, release, umount, unmount, unmount_by_force};
+pub use unmount::{
+    Unmounted, abandon, flush, release, try_flush, umount, unmount, unmount_by_force,
+};
 pub(crate) use users::name_of_process;
 pub use users::users_of;
 
@@ -78,7 +80,7 @@ pub fn possible() -> Result<(), MountError> {
     Ok(())
 }
 
-/// Mounts a volume's file at `dir`. With `make`, that file system is created first, unless it exists.
+/// Mounts a volume's file at `dir`. With `mkfs`, that file system is created first, unless it exists.
 ///
 /// If the volume is mounted in another mount namespace, both share one file system: a volume has one loop device on
 /// a host, and the kernel has one file system for a device.
@@ -88,13 +90,18 @@ pub fn possible() -> Result<(), MountError> {
 pub fn mount(
     file: &Path,
     dir: &Path,
-    make: Option<Make>,
+    mkfs: Option<FileSystem>,
     read_only: bool,
 ) -> Result<Mounted, MountError> {
-    mount_within(TURN_WITHIN, file, dir, make, read_only)
+    mount_within(TURN_WITHIN, file, dir, mkfs.map(Make::from), read_only).map_err(|error| {
+        match error {
+            MountError::HasContent { what, .. } => MountError::NotEmpty(what),
+            error => error,
+        }
+    })
 }
 
-/// [`mount`] with a limit on the wait for another mount of the same volume.
+/// [`mount`] with options for formatting, and a limit on the wait for another mount of the same volume.
 ///
 /// # Errors
 /// What failed; nothing is left behind.

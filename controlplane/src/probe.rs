@@ -46,7 +46,7 @@ pub(crate) async fn run(
 }
 
 async fn connect(reach: &dyn Connector, address: &str) -> ProbeResult {
-    match tokio::time::timeout(PROBE_WITHIN, reach.probe_port(address)).await {
+    match tokio::time::timeout(PROBE_WITHIN, reach.knock(address)).await {
         Ok(Ok(())) => ProbeResult::Connected,
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => ProbeResult::Refused,
         Ok(Err(_)) | Err(_) => ProbeResult::NoAnswer,

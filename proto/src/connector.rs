@@ -23,7 +23,7 @@ pub trait Connector: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     /// The error of the network or the other host. There is no time-out.
-    async fn probe_port(&self, address: &str) -> io::Result<()>;
+    async fn knock(&self, address: &str) -> io::Result<()>;
 }
 
 /// Real TCP connections.
@@ -40,7 +40,7 @@ impl Connector for TcpConnector {
         endpoint.connect().await
     }
 
-    async fn probe_port(&self, address: &str) -> io::Result<()> {
+    async fn knock(&self, address: &str) -> io::Result<()> {
         TcpStream::connect(address).await.map(drop)
     }
 }

@@ -15,6 +15,12 @@ pub mod mask;
 pub mod reason;
 pub mod token;
 
+/// The released names of [`connector`], which the client library's API includes.
+#[doc(hidden)]
+pub mod reach {
+    pub use crate::connector::{Connector as Reach, TcpConnector as Tcp};
+}
+
 /// Messages, clients and servers generated from `ashlar/v1/*.proto` by `proto/generator`; documented there.
 pub mod v1 {
     #![allow(

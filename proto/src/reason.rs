@@ -171,6 +171,13 @@ impl Reason {
         matches!(self.code(), Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded)
     }
 
+    /// The released name of [`Self::is_permanent_node_refusal`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn refuses_node_for_good(self) -> bool {
+        self.is_permanent_node_refusal()
+    }
+
     /// Whether a node whose registration is refused for this reason must stop trying.
     #[must_use]
     pub const fn is_permanent_node_refusal(self) -> bool {

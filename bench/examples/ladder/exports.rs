@@ -24,9 +24,8 @@ pub(crate) fn nbd(load: WriteLoad, folder: &Path) -> anyhow::Result<Cost> {
     runtime()?.block_on(async {
         let ((device, written), stop) = (device(), CancellationToken::new());
         let (listener, stopped) = (nbd::Listener::unix(&folder.join("nbd.sock"))?, stop.clone());
-        let server = spawn_named("nbd", async move {
-            nbd::serve_on(device, listener, &nbd::Clients::default(), stopped).await
-        });
+        let server =
+            spawn_named("nbd", async move { nbd::serve_on(device, listener, stopped).await });
         let target = ["--ioengine=nbd", "--uri=nbd+unix:///?socket=nbd.sock"];
         let cost = fio("nbd", load, (folder, &target), &written).await;
         stop.cancel();

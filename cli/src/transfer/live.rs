@@ -177,7 +177,7 @@ impl LiveExport {
     /// Syncs mounted file systems, so that the export includes their cached writes.
     fn write_out(&self) {
         if let Some(file) = &self.status.fuse_file
-            && let Err(error) = mount::flush(file)
+            && let Err(error) = mount::try_flush(file)
         {
             failure::warn(&format!("the export may lack the latest writes: {error}"));
         }

@@ -54,13 +54,13 @@ impl NbdListeners {
             let address = async {
                 match address {
                     Some(listener) => {
-                        nbd::serve_on(device.clone(), listener, &clients, stop.clone()).await
+                        nbd::serve_counted(device.clone(), listener, &clients, stop.clone()).await
                     }
                     None => Ok(()),
                 }
             };
-            let file = nbd::serve_on(device.clone(), file, &clients, stop.clone());
-            let given = nbd::serve_given(device.clone(), given, &clients, stop.clone());
+            let file = nbd::serve_counted(device.clone(), file, &clients, stop.clone());
+            let given = nbd::serve_handed_over(device.clone(), given, &clients, stop.clone());
             tokio::try_join!(file, given, address).map(drop)
         })
     }

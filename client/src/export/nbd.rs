@@ -62,14 +62,36 @@ enum ConnectionError {
 /// # Errors
 /// As [`Listener::unix`] and [`serve_on`].
 pub async fn serve(device: BlockDevice, socket: &Path, stop: CancellationToken) -> io::Result<()> {
-    serve_on(device, Listener::unix(socket)?, &Clients::default(), stop).await
+    serve_on(device, Listener::unix(socket)?, stop).await
 }
 
-/// Serves and counts NBD clients until `stop` is cancelled; then closes the listener.
+/// Serves NBD clients until `stop` is cancelled; then closes the listener.
 ///
 /// # Errors
 /// When a socket file cannot be removed.
 pub async fn serve_on(
+    device: BlockDevice,
+    listener: Listener,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    serve_counted(device, listener, &Clients::default(), stop).await
+}
+
+/// The released form of [`serve_handed_over`], which counts no clients.
+#[doc(hidden)]
+pub async fn serve_given(
+    device: BlockDevice,
+    listener: Listener,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    serve_handed_over(device, listener, &Clients::default(), stop).await
+}
+
+/// [`serve_on`] that registers each client in `clients`.
+///
+/// # Errors
+/// When a socket file cannot be removed.
+pub async fn serve_counted(
     device: BlockDevice,
     listener: Listener,
     clients: &Clients,
@@ -93,7 +115,7 @@ pub async fn serve_on(
 ///
 /// # Errors
 /// When a socket file cannot be removed.
-pub async fn serve_given(
+pub async fn serve_handed_over(
     device: BlockDevice,
     listener: Listener,
     clients: &Clients,

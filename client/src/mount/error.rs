@@ -73,12 +73,15 @@ pub enum MountError {
     NotSeen(String),
     /// `--mkfs` on a volume that has other content.
     #[error("the volume is not empty: {what} at byte {at}; it was not formatted")]
-    NotEmpty {
+    HasContent {
         /// The content, as far as it is known.
         what: &'static str,
         /// Its first byte, or the place of its magic number.
         at: u64,
     },
+    /// [`Self::HasContent`] as [`super::mount`] reports it.
+    #[error("the volume is not empty: {0}; it was not formatted")]
+    NotEmpty(&'static str),
     /// With `--overwrite`: another program wrote to the volume after it was wiped.
     #[error(
         "another program wrote to the volume (byte {at}) while it was being formatted: its former content is \

@@ -38,9 +38,9 @@ pub(super) fn decide(
         }
         (DeviceContent::Mountable(kind), None) => Ok((kind, None)),
         (DeviceContent::Mountable(kind), Some(_)) => {
-            Err(MountError::NotEmpty { what: kind.name(), at: kind.mark().0 as u64 })
+            Err(MountError::HasContent { what: kind.name(), at: kind.mark().0 as u64 })
         }
-        (DeviceContent::Other { what, at }, Some(_)) => Err(MountError::NotEmpty { what, at }),
+        (DeviceContent::Other { what, at }, Some(_)) => Err(MountError::HasContent { what, at }),
         (DeviceContent::Other { what, .. }, None) => Err(MountError::Foreign(what)),
         (DeviceContent::Nothing, None) => Err(MountError::Empty),
     }
@@ -76,7 +76,7 @@ pub(super) fn format(
     clients::wait_none(file)?;
     filesystem::wipe(device.as_ref()).map_err(|cause| device.not_written(cause))?;
     write(file, turn, device, kind, image.as_ref()).map_err(|error| match error {
-        MountError::NotEmpty { at, .. } => MountError::Wiped { at },
+        MountError::HasContent { at, .. } => MountError::Wiped { at },
         error => error,
     })
 }
@@ -113,7 +113,7 @@ fn refuse_content(file: &Path, ours: Option<&Image>) -> Result<(), MountError> {
     };
     match foreign {
         None => Ok(()),
-        Some(at) => Err(MountError::NotEmpty {
+        Some(at) => Err(MountError::HasContent {
             what: "data of an unknown kind, or of an interrupted format",
             at,
         }),

@@ -103,7 +103,7 @@ impl Image {
             let found = read_up_to(&there, data, ours.len()).map_err(not_seen)?;
             if let Some(foreign) = first_other(&found, &ours) {
                 let what = "data that another program has just written";
-                return Err(MountError::NotEmpty { what, at: data + foreign });
+                return Err(MountError::HasContent { what, at: data + foreign });
             }
             for (index, block) in ours.chunks(BLOCK_BYTES).enumerate() {
                 let place = data + (index * BLOCK_BYTES) as u64;

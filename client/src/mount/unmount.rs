@@ -102,11 +102,18 @@ impl Unmounted {
 ///
 /// # Errors
 /// The first write that failed.
-pub fn flush(file: &Path) -> Result<(), MountError> {
+pub fn try_flush(file: &Path) -> Result<(), MountError> {
     flush_by(file, filesystem::sync)
 }
 
-/// [`flush`] for a process that must be able to end even if the volume is stuck.
+/// [`try_flush`] that only logs a failure.
+pub fn flush(file: &Path) {
+    if let Err(error) = try_flush(file) {
+        tracing::warn!(%error, "mounted file systems are not synced");
+    }
+}
+
+/// [`try_flush`] for a process that must be able to end even if the volume is stuck.
 pub(crate) fn flush_in_subprocess(file: &Path) -> Result<(), MountError> {
     flush_by(file, filesystem::syncfs_in_subprocess)
 }

@@ -4,5 +4,6 @@ mod demo;
 mod fuse;
 mod mount;
 mod nbd;
+mod released_api;
 mod support;
 mod volume;

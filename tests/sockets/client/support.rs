@@ -66,9 +66,9 @@ impl Server {
                 let clients = Clients::default();
                 let served = async {
                     tokio::try_join!(
-                        nbd::serve_on(exported.clone(), file, &clients, stopped.clone()),
-                        nbd::serve_given(exported.clone(), given, &clients, stopped.clone()),
-                        nbd::serve_on(exported.clone(), address, &clients, stopped.clone()),
+                        nbd::serve_counted(exported.clone(), file, &clients, stopped.clone()),
+                        nbd::serve_handed_over(exported.clone(), given, &clients, stopped.clone()),
+                        nbd::serve_counted(exported.clone(), address, &clients, stopped.clone()),
                     )
                 };
                 tokio::select! {

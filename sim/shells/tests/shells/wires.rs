@@ -95,7 +95,7 @@ impl Connector for Wires {
         endpoint.connect_with_connector(self.connector()).await
     }
 
-    async fn probe_port(&self, address: &str) -> io::Result<()> {
+    async fn knock(&self, address: &str) -> io::Result<()> {
         TcpStream::connect(address).await.map(drop)
     }
 }

@@ -11,7 +11,7 @@ fn what_a_device_has_read_before_the_volume_was_written_otherwise_is_forgotten()
     let used = device_over(&stage.file());
     std::os::unix::fs::FileExt::read_exact_at(&used, &mut vec![0; 1 << 20], 0).unwrap();
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
-    mount::mount(&stage.file(), &stage.path("mnt"), None, false).unwrap();
+    mount_volume(&stage.file(), &stage.path("mnt"), None, false).unwrap();
 }
 
 #[test]
@@ -38,12 +38,12 @@ fn a_volume_that_nobody_serves_for_the_moment_keeps_no_other_from_being_mounted(
     }
     let (stage, mut silent) = (Stage::new(16 << 20), Stage::new(16 << 20));
     let make = Some(FileSystem::Ext4.into());
-    mount::mount(&silent.file(), &silent.path("mnt"), make, false).unwrap();
+    mount_volume(&silent.file(), &silent.path("mnt"), make, false).unwrap();
     // Keep the connection open, as the holder does while the daemon is down.
     let served = silent.fuse.take().unwrap();
     let kept = served.connection().unwrap();
     assert!(served.rest(std::time::Duration::from_secs(10)));
-    let mounted = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
+    let mounted = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
     let kept = fuse::Connection { is_all_answered: true, ..kept };
     let again = fuse::take_over(silent.server.device.clone(), &silent.path("fuse"), kept);
     silent.fuse = Some(again.unwrap());
@@ -55,7 +55,7 @@ fn be_silent() {
     let stages: Vec<_> = (0..5).map(|_| Stage::new(16 << 20)).collect();
     for stage in &stages {
         let make = Some(FileSystem::Ext4.into());
-        mount::mount(&stage.file(), &stage.path("mnt"), make, false).unwrap();
+        mount_volume(&stage.file(), &stage.path("mnt"), make, false).unwrap();
     }
     let rest = |mut stage: Stage| {
         let served = stage.fuse.take().unwrap();
@@ -103,7 +103,7 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
     // A busy host may delay one of them; an unresponsive volume would delay all.
     let looks: Vec<_> = (0..3).map(look).collect();
     let make = Some(FileSystem::Ext4.into());
-    let mounted = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
+    let mounted = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
     other.stdin.take().unwrap().write_all(b"\n").unwrap();
     assert_eq!(says.map(Result::unwrap).filter(|line| line.contains("FAILED")).count(), 0);
     assert!(other.wait().unwrap().success());
@@ -121,7 +121,7 @@ fn what_is_written_in_another_mount_namespace_is_written_out_too() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     let mut other = Command::new("unshare");
     let script = "echo; read _; echo somebody >\"$0/f\"; echo; read _";
     other.args(["--mount", "--propagation", "private", "sh", "-c", script]).arg(&dir);
@@ -132,7 +132,7 @@ fn what_is_written_in_another_mount_namespace_is_written_out_too() {
     mount::unmount(&dir).unwrap();
     goes_on.write_all(b"\n").unwrap();
     says.next().unwrap().unwrap();
-    mount::flush(&file).unwrap();
+    mount::try_flush(&file).unwrap();
     let written = std::fs::read(&file).unwrap();
     drop(goes_on);
     other.wait().unwrap();
@@ -147,17 +147,17 @@ fn two_devices_over_a_volume_are_no_choice() {
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
     let users = [device_over(&file), device_over(&file)];
-    let refused = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
+    let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
     drop(users);
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
 }
 
 /// Unmounts a volume whose device is still open, and mounts another once it is closed. The second gets the lowest free
 /// device number, which is that of the first.
 fn hand_over_a_device(from: &Stage, to: &Stage) {
     let (from_dir, to_dir) = (from.path("mnt"), to.path("mnt"));
-    let device = mount::mount(&from.file(), &from_dir, None, false).unwrap().device;
+    let device = mount_volume(&from.file(), &from_dir, None, false).unwrap().device;
     let looks = std::fs::File::open(&device).unwrap();
     std::thread::scope(|threads| {
         let unmounted = threads.spawn(|| mount::unmount(&from_dir));
@@ -166,7 +166,7 @@ fn hand_over_a_device(from: &Stage, to: &Stage) {
             std::thread::yield_now();
         }
         drop(looks);
-        mount::mount(&to.file(), &to_dir, None, false).unwrap();
+        mount_volume(&to.file(), &to_dir, None, false).unwrap();
         unmounted.join().unwrap().unwrap();
     });
     std::fs::write(to_dir.join("f"), b"x").unwrap();
@@ -181,7 +181,7 @@ fn a_device_that_another_volume_has_taken_meanwhile_is_left_alone() {
     }
     let (stage, other) = (Stage::new(16 << 20), Stage::new(16 << 20));
     for stage in [&stage, &other] {
-        mount::mount(&stage.file(), &stage.path("mnt"), Some(FileSystem::Ext4.into()), false)
+        mount_volume(&stage.file(), &stage.path("mnt"), Some(FileSystem::Ext4.into()), false)
             .unwrap();
         mount::unmount(&stage.path("mnt")).unwrap();
     }
@@ -199,6 +199,6 @@ fn a_loop_device_that_a_container_lacks_is_named() {
         return;
     }
     let stage = Stage::new(16 << 20);
-    let refused = mount::mount(&stage.file(), &stage.path("mnt"), None, false).unwrap_err();
+    let refused = mount_volume(&stage.file(), &stage.path("mnt"), None, false).unwrap_err();
     assert!(refused.to_string().contains(": /dev/loop"), "{refused}");
 }

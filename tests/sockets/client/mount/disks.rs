@@ -21,11 +21,11 @@ fn a_file_system_with_blocks_smaller_than_those_of_a_volume_is_mounted() {
     let stage = Stage::new(32 << 20);
     let dir = stage.path("mnt");
     put_file_system(&stage, 0, 32 << 20);
-    mount::mount(&stage.file(), &dir, None, false).unwrap();
+    mount_volume(&stage.file(), &dir, None, false).unwrap();
     fill(&dir);
     mount::unmount(&dir).unwrap();
     run(Command::new("fsck.ext4").args(["-f", "-n"]).arg(stage.file()));
-    mount::mount(&stage.file(), &dir, None, true).unwrap();
+    mount_volume(&stage.file(), &dir, None, true).unwrap();
     compare(&dir);
 }
 
@@ -53,7 +53,7 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
         volume.write_all_at(&table(start, sectors), 0).unwrap();
     };
     put_table(63, 32 << 11);
-    let refused = mount::mount(&file, &dir, None, false).unwrap_err();
+    let refused = mount_volume(&file, &dir, None, false).unwrap_err();
     assert!(refused.to_string().contains("(1: 32 MiB, Linux)"), "{refused}");
     let within = std::time::Duration::from_secs(10);
     let refused = mount::mount_partition(within, &file, &dir, 2, false).unwrap_err();
@@ -84,7 +84,7 @@ fn a_copy_of_an_xfs_is_mounted_beside_its_original() {
     let original = Stage::new(size);
     let copy = Stage::new(size);
     let dirs = [original.path("mnt"), copy.path("mnt")];
-    mount::mount(&original.file(), &dirs[0], Some(FileSystem::Xfs.into()), false).unwrap();
+    mount_volume(&original.file(), &dirs[0], Some(FileSystem::Xfs.into()), false).unwrap();
     fill(&dirs[0]);
     mount::unmount(&dirs[0]).unwrap();
     let from = std::fs::File::open(original.file()).unwrap();
@@ -97,8 +97,8 @@ fn a_copy_of_an_xfs_is_mounted_beside_its_original() {
         }
     }
     drop((from, to));
-    mount::mount(&original.file(), &dirs[0], None, false).unwrap();
-    mount::mount(&copy.file(), &dirs[1], None, false).unwrap();
+    mount_volume(&original.file(), &dirs[0], None, false).unwrap();
+    mount_volume(&copy.file(), &dirs[1], None, false).unwrap();
     std::fs::remove_dir_all(dirs[0].join("d1")).unwrap();
     compare(&dirs[1]);
 }

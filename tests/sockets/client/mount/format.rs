@@ -14,12 +14,12 @@ fn content_that_nobody_knows_is_not_formatted() {
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, at).unwrap();
     };
     write(b"x");
-    let refused = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
-    assert!(matches!(refused, Err(MountError::NotEmpty { at: found, .. }) if found == at));
-    let overwrite = mount::Make { file_system: FileSystem::Ext4, overwrite: true };
-    mount::mount(&file, &dir, Some(overwrite), false).unwrap();
+    let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
+    assert!(matches!(refused, Err(MountError::HasContent { at: found, .. }) if found == at));
+    let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
+    mount_volume(&file, &dir, Some(overwrite), false).unwrap();
     mount::unmount(&dir).unwrap();
-    mount::mount(&file, &dir, None, true).unwrap();
+    mount_volume(&file, &dir, None, true).unwrap();
     mount::unmount(&dir).unwrap();
 }
 
@@ -32,8 +32,8 @@ fn content_that_a_device_has_in_memory_alone_is_not_formatted() {
     let (used, at) = (device_over(&stage.file()), 9 << 20);
     std::os::unix::fs::FileExt::write_all_at(&used, b"x", at).unwrap();
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
-    assert!(matches!(refused, Err(MountError::NotEmpty { at: found, .. }) if found == at));
+    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    assert!(matches!(refused, Err(MountError::HasContent { at: found, .. }) if found == at));
 }
 
 #[test]
@@ -43,7 +43,7 @@ fn a_read_only_mount_prepares_no_file_system() {
     }
     let stage = Stage::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount::mount(&stage.file(), &stage.path("mnt"), make, true);
+    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, true);
     assert!(matches!(refused, Err(MountError::ReadOnlyFormat(_))), "{refused:?}");
     assert!(!stage.path("format").exists());
 }
@@ -77,13 +77,13 @@ fn format_beside_a_writer(at: u64, times: usize) -> MountError {
     make_beside_a_writer(FileSystem::Ext4.into(), at, times)
 }
 
-fn make_beside_a_writer(make: mount::Make, at: u64, times: usize) -> MountError {
+fn make_beside_a_writer(make: Make, at: u64, times: usize) -> MountError {
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
     let written = file.clone();
     let write = move || write_at(&written, b"late", at);
     daemon_that_overlooks(stage.server.dir.path(), times, write);
-    let failed = mount::mount(&file, &dir, Some(make), false);
+    let failed = mount_volume(&file, &dir, Some(make), false);
     let mut found = [0; 4];
     let opened = std::fs::File::open(&file).unwrap();
     std::os::unix::fs::FileExt::read_exact_at(&opened, &mut found, at).unwrap();
@@ -119,15 +119,15 @@ fn what_was_written_after_the_search_for_content_is_not_overwritten() {
     }
     // The location of the group descriptors.
     let failed = format_beside_a_writer(4096, usize::MAX);
-    assert!(matches!(failed, MountError::NotEmpty { at: 4096, .. }), "{failed:?}");
+    assert!(matches!(failed, MountError::HasContent { at: 4096, .. }), "{failed:?}");
     // A location that a new file system leaves unused.
     let free = 13 << 20;
     let failed = format_beside_a_writer(free, 1);
-    assert!(matches!(failed, MountError::NotEmpty { at, .. } if at == free), "{failed:?}");
+    assert!(matches!(failed, MountError::HasContent { at, .. } if at == free), "{failed:?}");
     // The write happens while the image is being copied.
     let failed = format_beside_a_writer(free, 2);
-    assert!(matches!(failed, MountError::NotEmpty { at, .. } if at == free), "{failed:?}");
-    let overwrite = mount::Make { file_system: FileSystem::Ext4, overwrite: true };
+    assert!(matches!(failed, MountError::HasContent { at, .. } if at == free), "{failed:?}");
+    let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
     let failed = make_beside_a_writer(overwrite, free, 1);
     assert!(matches!(failed, MountError::Wiped { at } if at == free), "{failed:?}");
 }
@@ -139,7 +139,7 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
     }
     let stage = Stage::new(64 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    let make = || mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
+    let make = || mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     // Leave the finished image, with half of it copied to the volume.
     let image = stage.server.dir.path().join("format");
     std::fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
@@ -154,14 +154,14 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
     write_at(&file, b"somebody's", foreign);
     let refused = make();
     assert!(
-        matches!(refused, Err(MountError::NotEmpty { at, .. }) if at == foreign),
+        matches!(refused, Err(MountError::HasContent { at, .. }) if at == foreign),
         "{refused:?}"
     );
     write_at(&file, &[0; 10], foreign);
-    assert!(matches!(mount::mount(&file, &dir, None, false), Err(MountError::Empty)));
+    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountError::Empty)));
     let set_len = |len| std::fs::File::options().write(true).open(&image).unwrap().set_len(len);
     set_len(65 << 20).unwrap();
-    assert!(matches!(make(), Err(MountError::NotEmpty { .. })), "it is for another size");
+    assert!(matches!(make(), Err(MountError::HasContent { .. })), "it is for another size");
     set_len(64 << 20).unwrap();
     make().unwrap();
     assert!(!image.exists(), "it is of no use any more");
@@ -178,12 +178,12 @@ fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     assert!(!stage.path("format.new").exists());
     mount::unmount(&dir).unwrap();
     drop(stage);
     let failed = format_beside_a_writer(2 << 20, 1);
-    assert!(matches!(failed, MountError::NotEmpty { .. }), "{failed:?}");
+    assert!(matches!(failed, MountError::HasContent { .. }), "{failed:?}");
 }
 
 #[test]
@@ -197,6 +197,6 @@ fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
     }
     let stage = Stage::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
+    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
     assert!(matches!(refused, Err(MountError::NoRoom { free_mib: 0..=4, .. })), "{refused:?}");
 }

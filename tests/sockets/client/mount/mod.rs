@@ -7,14 +7,24 @@ mod writers;
 
 use super::support::{Server, have, noise, output, run, unmount};
 use crate::apart::{has_passed, in_turn_to_mount, test_name};
+use crate::wait::PATIENCE;
 use ashlar_client::device::{self, BlockDevice, Completion, Io, IoError, Submission};
 use ashlar_client::export::fuse;
-use ashlar_client::mount::{self, FileSystem, MountError};
+use ashlar_client::mount::{self, FileSystem, Make, MountError, Mounted};
 use std::io::{BufRead, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+fn mount_volume(
+    file: &Path,
+    dir: &Path,
+    make: Option<Make>,
+    read_only: bool,
+) -> Result<Mounted, MountError> {
+    mount::mount_within(PATIENCE, file, dir, make, read_only)
+}
 
 /// Whether to run the test here: the host meets its requirements, and this is the test's own process.
 fn may_mount() -> bool {
@@ -55,8 +65,8 @@ impl Drop for Stage {
 fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     let stage = Stage::new(size);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    assert!(matches!(mount::mount(&file, &dir, None, false), Err(MountError::Empty)));
-    let mounted = mount::mount(&file, &dir, Some(kind.into()), false).unwrap();
+    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountError::Empty)));
+    let mounted = mount_volume(&file, &dir, Some(kind.into()), false).unwrap();
     assert_eq!((mounted.file_system, mount::find(&dir)), (kind, Some(mounted.clone())));
     let loop_name = mounted.device.file_name().unwrap().to_string_lossy().into_owned();
     let sys = |name: &str| {
@@ -64,7 +74,7 @@ fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     };
     assert_eq!((sys("loop/dio"), sys("queue/logical_block_size")), ("1".into(), "4096".into()));
     assert_eq!(sys("queue/discard_max_bytes"), "67108864", "trims are short");
-    let again = mount::mount(&file, &dir, None, false);
+    let again = mount_volume(&file, &dir, None, false);
     assert!(matches!(again, Err(MountError::Mounted(..))));
 
     fill(&dir);
@@ -75,12 +85,12 @@ fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     assert_eq!(mount::unmount(&dir).unwrap().file, file);
     assert!(matches!(mount::unmount(&dir), Err(MountError::NotMounted(_))));
     let other = if kind == FileSystem::Ext4 { FileSystem::Xfs } else { FileSystem::Ext4 };
-    let other = mount::mount(&file, &dir, Some(other.into()), false);
-    assert!(matches!(other, Err(MountError::NotEmpty { .. })));
+    let other = mount::mount(&file, &dir, Some(other), false);
+    assert!(matches!(other, Err(MountError::NotEmpty(_))));
 
     run(Command::new(check[0]).args(&check[1..]).arg(&file));
     // The file system exists, so it is not formatted again.
-    mount::mount(&file, &dir, Some(kind.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(kind.into()), false).unwrap();
     compare(&dir);
     std::fs::remove_dir_all(dir.join("d1")).unwrap();
     let trimmed = output(Command::new("fstrim").arg("-v").arg(&dir));
@@ -132,7 +142,7 @@ fn what_a_dead_daemon_leaves_can_be_unmounted() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    let mounted = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), b"x").unwrap();
     nix::mount::umount2(&stage.path("fuse"), nix::mount::MntFlags::MNT_DETACH).unwrap();
     assert!(!file.exists());
@@ -158,7 +168,7 @@ fn a_mount_whose_file_the_kernel_has_forgotten_can_be_unmounted() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    let mounted = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     // As with a file system that has been dead for an hour: the kernel no longer caches the name.
     stage.fuse.as_ref().unwrap().connection().map(|kept| forget_name(&kept.kernel)).unwrap();
     let device = mounted.device.file_name().unwrap().to_string_lossy().into_owned();
@@ -203,20 +213,20 @@ fn a_read_only_mount_says_that_a_journal_waits() {
     }
     let (stage, other) = (Stage::new(16 << 20), Stage::new(16 << 20));
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    let mounted = mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     assert!(!mounted.skips_journal);
     std::fs::write(dir.join("f"), b"x").unwrap();
     std::fs::File::open(dir.join("f")).unwrap().sync_all().unwrap();
     // The state after a power failure.
     write_at(&other.file(), &std::fs::read(&file).unwrap(), 0);
     let (file, dir) = (other.file(), other.path("mnt"));
-    assert!(mount::mount(&file, &dir, None, true).unwrap().skips_journal);
+    assert!(mount_volume(&file, &dir, None, true).unwrap().skips_journal);
     assert!(mount::find(&dir).unwrap().skips_journal);
     mount::unmount(&dir).unwrap();
-    assert!(!mount::mount(&file, &dir, None, false).unwrap().skips_journal);
+    assert!(!mount_volume(&file, &dir, None, false).unwrap().skips_journal);
     assert_eq!(std::fs::read(dir.join("f")).unwrap(), b"x");
     mount::unmount(&dir).unwrap();
-    assert!(!mount::mount(&file, &dir, None, true).unwrap().skips_journal);
+    assert!(!mount_volume(&file, &dir, None, true).unwrap().skips_journal);
 }
 
 #[test]
@@ -240,14 +250,14 @@ fn a_volume_is_mounted_once_at_a_time() {
     let stage = Stage::new(16 << 20);
     let (file, dir, other) = (stage.file(), stage.path("mnt"), stage.path("an other"));
     std::fs::create_dir(&other).unwrap();
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     for read_only in [false, true] {
-        let second = mount::mount(&file, &other, None, read_only);
+        let second = mount_volume(&file, &other, None, read_only);
         let Err(MountError::Mounted(_, place)) = second else { panic!("{second:?}") };
         assert_eq!(place, dir);
     }
     mount::unmount(&dir).unwrap();
-    mount::mount(&file, &other, None, false).unwrap();
+    mount_volume(&file, &other, None, false).unwrap();
     assert_eq!(mount::mounts_of(&file), [other]);
     mount::release(&file).unwrap();
     assert!(mount::mounts_of(&file).is_empty());
@@ -261,7 +271,7 @@ fn a_volume_that_is_bound_to_another_folder_too_is_unmounted_folder_by_folder() 
     let stage = Stage::new(16 << 20);
     let (file, dir, other) = (stage.file(), stage.path("mnt"), stage.path("other"));
     std::fs::create_dir(&other).unwrap();
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     let bind = nix::mount::MsFlags::MS_BIND;
     nix::mount::mount(Some(&dir), &other, None::<&str>, bind, None::<&str>).unwrap();
     mount::unmount(&dir).unwrap();
@@ -276,10 +286,10 @@ fn a_read_only_mount_refuses_writes() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), b"").unwrap();
     mount::unmount(&dir).unwrap();
-    mount::mount(&file, &dir, None, true).unwrap();
+    mount_volume(&file, &dir, None, true).unwrap();
     assert_eq!(std::fs::read(dir.join("f")).unwrap(), b"");
     let refused = std::fs::write(dir.join("g"), b"x").unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
@@ -291,11 +301,11 @@ fn what_is_missing_is_named() {
     let dir = tempfile::tempdir().unwrap();
     if have(&["root"]) {
         let absent = dir.path().join("absent");
-        let refused = mount::mount(&absent, dir.path(), None, false);
+        let refused = mount_volume(&absent, dir.path(), None, false);
         assert!(matches!(refused, Err(MountError::File { .. })));
         let file = dir.path().join("file");
         std::fs::write(&file, b"").unwrap();
-        let refused = mount::mount(&file, &absent, None, false);
+        let refused = mount_volume(&file, &absent, None, false);
         assert!(matches!(refused, Err(MountError::Folder { .. })));
     }
     assert!(matches!(mount::unmount(dir.path()), Err(MountError::NotMounted(_))));

@@ -9,7 +9,7 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     }
     let stage = Stage::new(16 << 20);
     let (file, dir) = (stage.file(), stage.path("mnt"));
-    let mount = || mount::mount(&file, &dir, Some(FileSystem::Ext4.into()), false);
+    let mount = || mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     let writer = std::fs::File::options().write(true).open(&file).unwrap();
     let refused = mount();
     assert!(matches!(refused, Err(MountError::UsedAsFile(_))), "{refused:?}");
@@ -50,7 +50,7 @@ fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
         daemon_with_a_writer(&folder);
     });
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount::mount(&stage.file(), &stage.path("mnt"), make, false);
+    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
     next.join().unwrap();
     assert!(matches!(refused, Err(MountError::UsedByNbd { count: 1, .. })), "{refused:?}");
 }
@@ -63,7 +63,7 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
     let stage = Stage::new(16 << 20);
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
     daemon_with_a_writer(stage.server.dir.path());
-    let mount = || mount::mount(&stage.file(), &stage.path("mnt"), None, true);
+    let mount = || mount_volume(&stage.file(), &stage.path("mnt"), None, true);
     // It would replay a pending journal, which writes.
     let used = device_over(&stage.file());
     let refused = mount();
@@ -107,7 +107,7 @@ fn an_unmount_whose_last_writes_fail_says_so() {
     let mut stage = Stage::new(16 << 20);
     let fails = failing(&mut stage);
     let dir = stage.path("mnt");
-    mount::mount(&stage.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    mount_volume(&stage.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), vec![7; 1 << 20]).unwrap();
     fails.store(true, Ordering::Relaxed);
     let said = mount::unmount(&dir);
@@ -123,7 +123,7 @@ fn a_dead_mount_that_programs_use_is_taken_off_by_force() {
     let mut stage = Stage::new(16 << 20);
     let dir = stage.path("mnt");
     let make = Some(FileSystem::Ext4.into());
-    let device = mount::mount(&stage.file(), &dir, make, false).unwrap().device;
+    let device = mount_volume(&stage.file(), &dir, make, false).unwrap().device;
     let used = std::fs::File::create(dir.join("f")).unwrap();
     // The state after a daemon and its holder have both died.
     let flags = nix::mount::MntFlags::MNT_FORCE | nix::mount::MntFlags::MNT_DETACH;

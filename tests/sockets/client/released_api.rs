@@ -1,0 +1,137 @@
+//! A program written against the client library of commit 69206d0. The check is that it still compiles.
+//!
+//! Never adapt this file to a change of the library: keep the old name or signature, hidden if need be.
+#![allow(dead_code, unused_imports, reason = "compiled, never run")]
+
+use ashlar_client::control::{Attached, ControlError, ControlPlane, VolumeMap};
+use ashlar_client::daemon::{
+    self, DaemonConfig, DaemonError, DaemonStatus, Ended, FORCED_WITHIN, HeldBy, StateError, Waits,
+    kill_silent, offers,
+};
+use ashlar_client::device::{
+    BlockDevice, ChannelSink, Command, Completion, Content, DeviceInfo, Io, IoError, Piece,
+    SUBMISSIONS_MAX, Sink, Submission,
+};
+use ashlar_client::export::fuse::{self, Connection, FILE_NAME, FuseFile, SOURCE_PREFIX};
+use ashlar_client::export::nbd::{self, Export, Listener, Offer, serve_front};
+use ashlar_client::holder::{self, HolderCommand, HolderStatus, hurry, let_go};
+use ashlar_client::mount::{self, FileSystem, MountError, Mounted};
+use ashlar_client::volume::{ATTACH_WITHIN, client_token};
+use ashlar_client::{Attachment, Volume, VolumeOptions, VolumeStatus, WaitPolicy, Whereabouts};
+use ashlar_proto::reach::{Reach, Tcp};
+use ashlar_types::{Generation, Geometry, SessionId, VolumeId};
+use bytes::Bytes;
+use std::error::Error;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+
+type Ran = Result<(), Box<dyn Error>>;
+
+async fn control(endpoints: &[String], within: Duration) -> Ran {
+    let reach: Arc<dyn Reach> = Arc::new(Tcp);
+    reach.knock("127.0.0.1:1").await?;
+    let _: ControlPlane = ControlPlane::over(reach, endpoints)?;
+    let mut control = ControlPlane::new(endpoints)?;
+    let _: bool = control.learn(&control.members());
+    let Attached { map, token } =
+        control.attach("v", "c", &client_token(), false, None, within).await?;
+    let _: Attached = control.attach_reader("v", "c", within).await?;
+    let _: Attached = control.map("v", &token, within).await?;
+    let _: Vec<String> = control.ask_members(map.volume.zone, within).await?;
+    let _: u64 = control.size(map.volume, within).await?;
+    let detached: Result<(), ControlError> = control.detach("v", map.generation, "t", within).await;
+    let _: Option<bool> =
+        detached.unwrap_err().reason().map(|reason| reason.refuses_node_for_good());
+    let attachment = Attachment { map, token, first_session: SessionId(1) };
+    Volume::open(control, attachment, &VolumeOptions::default()).give_up().await;
+    Ok(())
+}
+
+async fn volume(endpoints: &[String], within: Duration) -> Ran {
+    let policy = Some(WaitPolicy::EioAfter(within));
+    let options = VolumeOptions {
+        client_name: String::new(),
+        force: false,
+        read_only: false,
+        reader: false,
+        policy,
+    };
+    let volume = Volume::attach(endpoints, "v", options.clone()).await?;
+    let _: (VolumeId, Geometry, Generation) = (volume.id(), volume.geometry(), volume.generation());
+    let Whereabouts { configs: _, addresses: _, token: _, members: _ } =
+        **volume.whereabouts().borrow();
+    let content: Content = volume.read_content(0, 1).await?;
+    let _: (usize, bool, Option<&Piece>) =
+        (content.len(), content.is_empty(), content.pieces.first());
+    volume.write(0, content.into_bytes()).await?;
+    let _: Bytes = volume.read(0, 1).await?;
+    volume.discard(0, 1).await?;
+    volume.write_zeroes(0, 1).await?;
+    let _: Result<(), i32> = volume.flush().await.map_err(IoError::errno);
+    let _: VolumeStatus = volume.status().await;
+    let _: bool = volume.close(within).await;
+    Ok(Volume::attach(endpoints, "v", options).await?.detach(within).await?)
+}
+
+#[derive(Debug)]
+struct OwnSink;
+
+impl Sink for OwnSink {
+    fn complete(&self, completions: &mut Vec<Completion>) {
+        completions.retain(|Completion { tag: _, result: _ }| false);
+    }
+}
+
+async fn device(volume: &Volume, io: Io) -> Ran {
+    match io {
+        Io::Read { offset: _, len: _ } | Io::Survey { offset: _, len: _ } | Io::Flush => {}
+        Io::Write { offset: _, data: _ } | Io::Zero { offset: _, len: _ } => {}
+    }
+    let BlockDevice { info: _, size: _, queue } = volume.device();
+    let (sink, _) = ChannelSink::new(SUBMISSIONS_MAX);
+    Ok(queue.send(Submission { commands: vec![Command { tag: 0, io }], sink }).await?)
+}
+
+async fn exports(device: BlockDevice, path: &Path, stop: CancellationToken) -> Ran {
+    nbd::serve(device.clone(), path, stop.clone()).await?;
+    nbd::serve_on(device.clone(), Listener::unix(path)?, stop.clone()).await?;
+    nbd::serve_given(device.clone(), Listener::unix(path)?, stop).await?;
+    let file: FuseFile = fuse::mount(device.clone(), path)?;
+    let connection: Connection = file.connection()?;
+    let _: (&Path, [bool; 3]) =
+        (file.dir(), [file.resends(), file.is_over(), connection.is_alive()]);
+    let _: bool = file.rest(Duration::ZERO);
+    if let Err((file, _)) = fuse::take_over(device, path, connection)?.unmount() {
+        file.end_abandoned();
+    }
+    Ok(())
+}
+
+async fn daemons(config: DaemonConfig, dir: &Path, stop: CancellationToken) -> Ran {
+    daemon::run(config, stop, |_: &DaemonStatus| {}).await?;
+    let _: DaemonStatus = daemon::status(dir)?;
+    daemon::stop(dir, true)?;
+    let _: Ended = daemon::stop_by_force(dir)?;
+    daemon::detach_kept(dir, &[], FORCED_WITHIN).await?;
+    let _: Vec<(PathBuf, String, String)> = daemon::list(dir);
+    let _: Option<PathBuf> = daemon::find(dir, "v");
+    let _: Option<HolderStatus> = holder::status(dir)?;
+    Ok(holder::run(std::os::unix::net::UnixListener::bind(dir)?, async {}).await?)
+}
+
+fn mounts(file: &Path, dir: &Path) -> Ran {
+    mount::possible()?;
+    if let Err(MountError::NotEmpty(what)) = mount::mount(file, dir, Some(FileSystem::Ext4), false)
+    {
+        return Err(what.into());
+    }
+    let _: Option<Mounted> = mount::find(dir);
+    let _: [Vec<PathBuf>; 2] = [mount::mounts_of(file), mount::abandon(file)];
+    let _: Vec<(PathBuf, io::Result<()>)> = mount::grown(file);
+    let () = mount::flush(file);
+    let _: PathBuf = mount::umount(dir)?;
+    Ok(mount::release(file)?)
+}
