@@ -6,9 +6,9 @@
 //! of a sled store, because sled panics on damaged files instead of returning an error
 //! ([`exempt_from_abort`]).
 
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
@@ -91,12 +91,32 @@ where
     F::Output: Send + 'static,
 {
     #[allow(clippy::disallowed_methods, reason = "the only place that spawns tasks")]
-    let handle = tokio::spawn(async move {
-        let mut future = pin!(future);
-        // Guards each poll, not the whole task: a panic elsewhere may drop the runtime, and this task with it.
-        poll_fn(|context| abort_if_panics(name, || future.as_mut().poll(context))).await
-    });
+    let handle = tokio::spawn(GuardedFuture { name, future: Some(Box::pin(future)) });
     Task { name, handle, abort_on_drop: false }
+}
+
+/// Aborts the process if its future panics when polled or dropped. A panic elsewhere may drop the runtime, and this
+/// future with it: that must not abort.
+struct GuardedFuture<F> {
+    name: &'static str,
+    /// `None` only while it is being dropped.
+    future: Option<Pin<Box<F>>>,
+}
+
+impl<F: Future> Future for GuardedFuture<F> {
+    type Output = F::Output;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
+        let name = self.name;
+        let Some(future) = &mut self.future else { unreachable!("polled while being dropped") };
+        abort_if_panics(name, || future.as_mut().poll(cx))
+    }
+}
+
+impl<F> Drop for GuardedFuture<F> {
+    fn drop(&mut self) {
+        abort_if_panics(self.name, || self.future = None);
+    }
 }
 
 /// Starts an operating-system thread under `name` (15 bytes are visible in `ps`).
@@ -181,20 +201,44 @@ mod tests {
         panic!("the caller's own panic");
     }
 
-    #[tokio::test]
-    async fn a_panic_in_a_task_aborts_the_process() {
+    /// Runs `body` in a process of its own, which must abort.
+    async fn assert_aborts(body: impl Future<Output = ()>) {
         const IS_CHILD: &str = "ASHLAR_TEST_PANICS";
         if std::env::var_os(IS_CHILD).is_some() {
-            let ended: Result<(), _> = spawn_named("panics", async { panic!("in a task") }).await;
-            assert!(ended.is_err());
-            return;
+            return body.await;
         }
         let mut child = std::process::Command::new(std::env::current_exe().unwrap());
-        child.arg("a_panic_in_a_task_aborts_the_process").env(IS_CHILD, "1");
+        child.args(["--exact", std::thread::current().name().unwrap()]).env(IS_CHILD, "1");
         // A core dump would be written to the working folder.
         let folder = tempfile::tempdir().unwrap();
         let status = child.current_dir(&folder).output().unwrap().status;
         assert_eq!(std::os::unix::process::ExitStatusExt::signal(&status), Some(libc::SIGABRT));
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_a_task_aborts_the_process() {
+        assert_aborts(async {
+            let ended: Result<(), _> = spawn_named("panics", async { panic!("in a task") }).await;
+            assert!(ended.is_err());
+        })
+        .await;
+    }
+
+    #[tokio::test]
+    async fn a_panic_in_the_destructor_of_a_cancelled_task_aborts_the_process() {
+        struct PanicsOnDrop;
+        impl Drop for PanicsOnDrop {
+            fn drop(&mut self) {
+                panic!("in a destructor");
+            }
+        }
+        assert_aborts(async {
+            let owned = PanicsOnDrop;
+            let task = spawn_named("cancelled", async move { drop(owned) });
+            task.abort();
+            assert!(task.await.is_err());
+        })
+        .await;
     }
 
     #[test]
