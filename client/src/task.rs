@@ -195,6 +195,11 @@ impl VolumeTask {
                 break;
             }
         }
+        // A submitter may have reserved a place in the queue without filling it yet. Its requests fail with the others.
+        running.task.queue.close();
+        while let Some(submission) = running.task.queue.recv().await {
+            running.requests.accept(submission);
+        }
     }
 
     /// Closes the queue, and fails the requests in it.

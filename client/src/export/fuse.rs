@@ -124,6 +124,7 @@ pub fn take_over(device: BlockDevice, dir: &Path, connection: Connection) -> io:
         Err(error) => return Err(error),
     }
     FuseFile::serve(kernel, NegotiatedFeatures { resends }, (device, Durability::WhenWritten), dir)
+        .inspect(|file| file.open.mark_shared())
 }
 
 /// Unmounts a folder that is not in use. It is no error if nothing is mounted there.
@@ -168,12 +169,14 @@ impl FuseFile {
         self.terms.resends
     }
 
-    /// Another descriptor of the connection, for the holder.
+    /// Another descriptor of the connection, for the holder. From now on, requests that fail because the device is
+    /// closed are left for the next server.
     ///
     /// # Errors
     /// No more descriptors.
     pub fn connection(&self) -> io::Result<Connection> {
         let kernel = self.open.kernel.0.try_clone()?;
+        self.open.mark_shared();
         Ok(Connection { kernel, resends: self.terms.resends, is_all_answered: false })
     }
 

@@ -86,6 +86,21 @@ fn silent(size_bytes: u64) -> (BlockDevice, mpsc::Receiver<Submission>) {
 
 #[test]
 fn what_one_server_of_a_file_did_not_answer_the_next_is_asked() {
+    hand_over_a_write(ClosedWhen::AfterTheServerStops);
+}
+
+#[test]
+fn a_write_is_left_to_the_next_server_when_the_volume_is_dropped_first() {
+    hand_over_a_write(ClosedWhen::BeforeTheServerStops);
+}
+
+#[derive(PartialEq)]
+enum ClosedWhen {
+    BeforeTheServerStops,
+    AfterTheServerStops,
+}
+
+fn hand_over_a_write(when: ClosedWhen) {
     if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;
     }
@@ -110,10 +125,16 @@ fn what_one_server_of_a_file_did_not_answer_the_next_is_asked() {
     });
     let lost = submissions.blocking_recv().unwrap();
     let connection = mounted.connection().unwrap();
-    assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
-    // Fail them, as a volume does when it is closed with requests in progress.
+    // Fail it, as a volume does when it is closed with requests in progress.
     let closed = |command: &Command| Completion { tag: command.tag, result: Err(IoError::Closed) };
-    lost.sink.complete(&mut lost.commands.iter().map(closed).collect());
+    let close = || lost.sink.complete(&mut lost.commands.iter().map(closed).collect());
+    if when == ClosedWhen::BeforeTheServerStops {
+        close();
+    }
+    assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
+    if when == ClosedWhen::AfterTheServerStops {
+        close();
+    }
     let early = outcome.recv_timeout(Duration::from_millis(50));
     assert_eq!(early, Err(RecvTimeoutError::Timeout), "nobody serves");
 

@@ -3,6 +3,8 @@
 
 use super::demo::{Demo, ERROR_AFTER_MIN};
 use super::support::noise;
+use crate::apart::in_own_process;
+use crate::wait::{PATIENCE, is_quick};
 use ashlar_client::daemon::{self, DaemonConfig, DaemonError, VolumeCopy};
 use ashlar_client::device::{ChannelSink, Command, Completion, Io, IoError, Submission};
 use ashlar_client::{Volume, VolumeOptions, VolumeStatus, WaitPolicy};
@@ -212,11 +214,15 @@ async fn of_one_batch_of_many_large_trims_each_waits_for_its_turn() {
 
 /// Submits two writes through the device, and returns the receiver of their completions.
 fn submit_two_writes(volume: &Volume) -> mpsc::Receiver<Vec<Completion>> {
-    let (sink, done) = ChannelSink::new(2);
-    let write = |tag| Command { tag, io: Io::Write { offset: 0, data: vec![1; 4096].into() } };
-    let submission = Submission { commands: vec![write(0), write(1)], sink };
+    let (submission, done) = two_writes();
     volume.device().queue.try_send(submission).unwrap();
     done
+}
+
+fn two_writes() -> (Submission, mpsc::Receiver<Vec<Completion>>) {
+    let (sink, done) = ChannelSink::new(2);
+    let write = |tag| Command { tag, io: Io::Write { offset: 0, data: vec![1; 4096].into() } };
+    (Submission { commands: vec![write(0), write(1)], sink }, done)
 }
 
 async fn assert_both_fail_as_closed(mut done: mpsc::Receiver<Vec<Completion>>) {
@@ -247,6 +253,20 @@ async fn queued_requests_fail_when_a_volume_is_dropped_before_its_task_has_run()
     let done = submit_two_writes(&volume);
     drop(volume);
     assert_both_fail_as_closed(done).await;
+}
+
+#[tokio::test]
+async fn requests_that_race_with_a_close_fail() {
+    let zone = Demo::start(SIZE).await;
+    let volume = attach(&zone).await;
+    let (queue, (submission, done)) = (volume.device().queue, two_writes());
+    let place = queue.reserve().await.unwrap();
+    let submit_late = async {
+        queue.closed().await;
+        place.send(submission);
+    };
+    assert!(tokio::join!(volume.close(PATIENCE), submit_late).0);
+    tokio::time::timeout(PATIENCE, assert_both_fail_as_closed(done)).await.unwrap();
 }
 
 fn daemon_config(zone: &Demo, dir: &Path) -> DaemonConfig {

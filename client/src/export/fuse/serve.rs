@@ -25,6 +25,8 @@ pub(super) struct FuseSession {
     changed: Condvar,
     /// No more replies are sent.
     silent: AtomicBool,
+    /// Another process may have the connection too, and serve it after this one.
+    is_shared: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -62,7 +64,12 @@ impl FuseSession {
             table: Mutex::default(),
             changed: Condvar::new(),
             silent: AtomicBool::new(false),
+            is_shared: AtomicBool::new(false),
         }
+    }
+
+    pub(super) fn mark_shared(&self) {
+        self.is_shared.store(true, Ordering::Release);
     }
 
     /// Stops all replies: the kernel will send the pending requests to another process.
@@ -155,6 +162,13 @@ impl Sink for FuseSession {
     fn complete(&self, completions: &mut Vec<Completion>) {
         for completion in completions.drain(..) {
             let Some(waiting) = self.find(completion.tag) else { continue };
+            // The volume was dropped, or its task has panicked. An error would reach the mounted file system, although
+            // the next server can still do the request.
+            if matches!(completion.result, Err(IoError::Closed))
+                && self.is_shared.load(Ordering::Acquire)
+            {
+                self.stop_replying();
+            }
             self.answer(waiting, completion.result);
             self.remove(completion.tag);
         }
