@@ -2,11 +2,12 @@
 
 use crate::wait::{awaited, until};
 use crate::zone::Zone;
-use crate::zone::scripted_control::ControlPlane;
+use crate::zone::scripted_control::ScriptedControlPlane;
 use ashlar_proto::v1;
 use ashlar_types::{ChunkConfig, NodeId, StaleInfo};
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
+use tonic::Code::{Cancelled, DeadlineExceeded, Unavailable};
 
 const NODES: u32 = 3;
 
@@ -59,7 +60,14 @@ impl Demo {
             client_token: "demo".into(),
             ..Default::default()
         };
-        zone.volumes(1).create_volume(request).await.unwrap();
+        // The token makes it safe to repeat after a timeout on a loaded host.
+        let create = async || match zone.volumes(1).create_volume(request.clone()).await {
+            Err(status) if [Cancelled, DeadlineExceeded, Unavailable].contains(&status.code()) => {
+                None
+            }
+            created => Some(created.unwrap()),
+        };
+        awaited("the volume to be created", create).await;
         zone.available("demo").await;
         Self { nobody: zone.new_address(), zone }
     }
@@ -95,7 +103,7 @@ impl Demo {
         let chunks = self.map().await.chunks;
         let configs: Vec<ChunkConfig> = chunks.iter().map(|c| c.try_into().unwrap()).collect();
         self.stop_member(1).await;
-        self.control = Some(ControlPlane::in_place_of(&self.address(1)));
+        self.control = Some(ScriptedControlPlane::in_place_of(&self.address(1)));
         for node in 1..=NODES {
             until("a heartbeat", || self.control().heartbeat(NodeId(node)));
         }

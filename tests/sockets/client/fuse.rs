@@ -1,6 +1,6 @@
 //! The FUSE file as programs see it, and a file system on it through a loop device.
 
-use super::support::{Server, have, noise, run, unmount};
+use super::support::{MemoryServer, have, noise, run, unmount};
 use crate::apart::in_turn_to_mount;
 use ashlar_client::device::{BlockDevice, Command, Completion, DeviceInfo, IoError, Submission};
 use ashlar_client::export::fuse;
@@ -18,7 +18,7 @@ fn the_file_reads_writes_and_gives_space_back_like_a_disk() {
     if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;
     }
-    let server = Server::start(64 << 20, false);
+    let server = MemoryServer::start(64 << 20, false);
     let dir = server.dir.path().join("fuse");
     std::fs::create_dir(&dir).unwrap();
     let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
@@ -56,7 +56,7 @@ fn fio_verifies_the_file_with_direct_io_at_depth_32() {
     if !(have(&["root", "/dev/fuse", "fio"]) && in_turn_to_mount()) {
         return;
     }
-    let server = Server::start(16 << 20, false);
+    let server = MemoryServer::start(16 << 20, false);
     let dir = server.dir.path().join("fuse");
     std::fs::create_dir(&dir).unwrap();
     let mounted = fuse::mount(server.device.clone(), &dir).unwrap();
@@ -104,7 +104,7 @@ fn hand_over_a_write(when: ClosedWhen) {
     if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;
     }
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let dir = server.dir.path().join("fuse");
     std::fs::create_dir(&dir).unwrap();
     let (device, mut submissions) = silent(1 << 20);
@@ -149,7 +149,7 @@ fn a_read_only_device_is_a_read_only_file() {
     if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;
     }
-    let server = Server::start(1 << 20, true);
+    let server = MemoryServer::start(1 << 20, true);
     let dir = server.dir.path().join("fuse");
     std::fs::create_dir(&dir).unwrap();
     let mounted = fuse::mount(server.device.clone(), &dir).unwrap();

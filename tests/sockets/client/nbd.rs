@@ -1,7 +1,7 @@
 //! The NBD export as real clients see it: nbdinfo, nbdcopy, nbdkit, qemu-img, qemu-io, fio, nbdfuse; many volumes at
 //! one address; and how it handles clients that send garbage.
 
-use super::support::{Server, have, noise, output, run, wait_for};
+use super::support::{MemoryServer, have, noise, output, run, wait_for};
 use crate::apart::in_turn_to_mount;
 use ashlar_client::export::nbd::{Export, Listener, Offer, serve_front};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ fn nbdinfo_sees_size_name_and_abilities() {
     if !have(&["nbdinfo"]) {
         return;
     }
-    let server = Server::start(64 << 20, false);
+    let server = MemoryServer::start(64 << 20, false);
     let info = run(Command::new("nbdinfo").arg("--json").arg(server.uri()));
     for expected in [
         "\"export-name\": \"demo\"",
@@ -49,7 +49,7 @@ fn nbdcopy_brings_back_what_it_took_with_many_connections() {
     if !have(&["nbdcopy"]) {
         return;
     }
-    let server = Server::start(32 << 20, false);
+    let server = MemoryServer::start(32 << 20, false);
     let (from, to) = (server.dir.path().join("from"), server.dir.path().join("to"));
     let mut content = noise(1, 32 << 20);
     content[5 << 20..9 << 20].fill(0);
@@ -64,7 +64,7 @@ fn qemu_converts_compares_and_patterns_hold_at_any_alignment() {
     if !have(&["qemu-img", "qemu-io"]) {
         return;
     }
-    let server = Server::start(32 << 20, false);
+    let server = MemoryServer::start(32 << 20, false);
     let image = server.dir.path().join("image");
     std::fs::write(&image, noise(2, 32 << 20)).unwrap();
     let uri = server.uri();
@@ -96,8 +96,8 @@ fn qemu_converts_compares_and_patterns_hold_at_any_alignment() {
 }
 
 /// 16 MiB with data in the first 64 KiB and in one block at 1 MiB, and how `nbdinfo` shows that.
-fn sparse() -> (Server, Value) {
-    let server = Server::start(16 << 20, false);
+fn sparse() -> (MemoryServer, Value) {
+    let server = MemoryServer::start(16 << 20, false);
     let write = ["-c", "write -P 1 0 64k", "-c", "write -P 2 1M 4k"];
     run(Command::new("qemu-io").args(["-f", "raw"]).args(write).arg(server.uri()));
     let extents =
@@ -155,7 +155,7 @@ fn the_same_is_served_over_tcp_and_never_by_mistake_to_the_world() {
     if !have(&["nbdinfo", "qemu-io"]) {
         return;
     }
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let uri = format!("nbd://{}/demo", server.address);
     let write = ["-f", "raw", "-c", "write -P 5 0 1M"];
     run(Command::new("qemu-io").args(write).arg(&uri));
@@ -169,7 +169,7 @@ fn the_same_is_served_over_tcp_and_never_by_mistake_to_the_world() {
 }
 
 /// One address for several servers, in a thread of its own.
-fn front(servers: &[&Server]) -> (SocketAddr, Sender<()>) {
+fn front(servers: &[&MemoryServer]) -> (SocketAddr, Sender<()>) {
     let offers: Vec<Offer> = servers
         .iter()
         .map(|server| {
@@ -203,7 +203,7 @@ fn one_address_serves_many_volumes_by_name_and_id() {
         return;
     }
     let (one, mut two) =
-        (Server::named("one", 1 << 20, false), Server::named("two", 2 << 20, true));
+        (MemoryServer::named("one", 1 << 20, false), MemoryServer::named("two", 2 << 20, true));
     let (address, _end) = front(&[&one, &two]);
     let at = |name: &str| format!("nbd://{address}/{name}");
     for listed in [
@@ -234,7 +234,7 @@ fn a_client_outlives_the_front_that_it_came_by() {
     if !have(&["nbdkit", "qemu-io"]) {
         return;
     }
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let (address, end) = front(&[&server]);
     let mut child = Command::new("qemu-io")
         .args(["-f", "raw"])
@@ -267,7 +267,7 @@ fn fio_verifies_random_writes_at_depth_32() {
     if !have(&["fio"]) {
         return;
     }
-    let server = Server::start(16 << 20, false);
+    let server = MemoryServer::start(16 << 20, false);
     run(Command::new("fio").args([
         "--name=verify",
         "--ioengine=nbd",
@@ -288,7 +288,7 @@ fn nbdfuse_presents_the_export_as_a_file() {
     if !(have(&["nbdfuse", "root", "/dev/fuse"]) && in_turn_to_mount()) {
         return;
     }
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let file = server.dir.path().join("file");
     std::fs::write(&file, b"").unwrap();
     let mut child = Command::new("nbdfuse").arg(&file).arg(server.uri()).spawn().unwrap();
@@ -310,7 +310,7 @@ fn a_read_only_export_refuses_writes() {
     if !have(&["nbdinfo", "qemu-io"]) {
         return;
     }
-    let server = Server::start(1 << 20, true);
+    let server = MemoryServer::start(1 << 20, true);
     let info = run(Command::new("nbdinfo").arg("--json").arg(server.uri()));
     assert!(info.contains("\"is_read_only\": true"));
     let write = ["-f", "raw", "-c", "write 0 4096"];
@@ -319,7 +319,7 @@ fn a_read_only_export_refuses_writes() {
 
 #[test]
 fn garbage_and_huge_lengths_close_only_their_own_connection() {
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let mut option = b"\0\0\0\x03IHAVEOPT\0\0\0\x07\xff\xff\xff\xff".to_vec();
     option.resize(4096, 0);
     for garbage in [b"GET / HTTP/1.1\r\n\r\n".to_vec(), noise(3, 65_536), option] {
@@ -347,7 +347,7 @@ fn garbage_and_huge_lengths_close_only_their_own_connection() {
 
 #[test]
 fn a_client_beyond_64_is_turned_away_until_another_one_leaves() {
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     let connected = || {
         let mut client = UnixStream::connect(server.socket()).unwrap();
         client.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x04demo").ok()?;
@@ -363,7 +363,8 @@ fn a_client_beyond_64_is_turned_away_until_another_one_leaves() {
 
 #[test]
 fn at_one_address_for_many_volumes_each_has_64_clients() {
-    let (full, other) = (Server::start(1 << 20, false), Server::named("else", 1 << 20, false));
+    let (full, other) =
+        (MemoryServer::start(1 << 20, false), MemoryServer::named("else", 1 << 20, false));
     let (address, _end) = front(&[&full, &other]);
     let connected = |name: &[u8]| {
         let mut client = TcpStream::connect(address).unwrap();
@@ -392,7 +393,7 @@ fn a_client_that_leaves_in_the_middle_harms_nobody() {
     if !have(&["nbdinfo"]) {
         return;
     }
-    let server = Server::start(1 << 20, false);
+    let server = MemoryServer::start(1 << 20, false);
     for cut in [3, 20, 40, 60, 70, 100] {
         let mut stream = UnixStream::connect(server.socket()).unwrap();
         let mut start = b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\x04demo".to_vec();

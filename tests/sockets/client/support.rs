@@ -21,7 +21,7 @@ const BLOCK: u64 = 4096;
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// A server on its own thread: an in-memory device and its exports.
-pub(crate) struct Server {
+pub(crate) struct MemoryServer {
     pub(crate) device: BlockDevice,
     pub(crate) dir: tempfile::TempDir,
     /// The address it listens on in addition to its socket file.
@@ -31,7 +31,7 @@ pub(crate) struct Server {
     _watchdog: Watchdog,
 }
 
-impl Server {
+impl MemoryServer {
     pub(crate) fn start(size_bytes: u64, read_only: bool) -> Self {
         Self::named("demo", size_bytes, read_only)
     }
@@ -97,7 +97,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for MemoryServer {
     fn drop(&mut self) {
         self.stop();
     }

@@ -1,5 +1,8 @@
 //! The library and the attach daemon against a zone in this process: real sockets, killed nodes,
 //! no control plane, restarts.
+//!
+//! A daemon locks the memory of its whole process, so its tests run in processes of their own. Tests of copies use
+//! scripted nodes, because a copy is aborted if real syncs hold a write up for seconds.
 
 use super::demo::{Demo, ERROR_AFTER_MIN};
 use super::support::noise;
@@ -66,13 +69,18 @@ async fn what_is_written_is_read_at_any_alignment_and_trimmed_ranges_are_zero() 
     let end = 1_000_001 + (3 << 20);
     assert_eq!(read[2 << 20..end], content[(2 << 20) - 1_000_001..]);
     assert_eq!(volume.read(SIZE, 1).await, Err(IoError::OutOfRange));
-    volume.detach(Duration::from_secs(5)).await.unwrap();
+    volume.detach(PATIENCE).await.unwrap();
     let generation = zone.generation().await;
     assert_eq!(generation, 2, "attach and detach each raise it");
 }
 
 #[tokio::test]
-async fn io_goes_on_after_a_killed_primary_with_and_without_a_control_plane() {
+async fn io_goes_on_after_a_lost_primary_without_a_control_plane() {
+    // A second after the election at most.
+    is_quick(Duration::from_secs(2), pause_after_a_lost_primary).await;
+}
+
+async fn pause_after_a_lost_primary() -> Duration {
     let mut zone = Demo::start(SIZE).await;
     let volume = attach(&zone).await;
     let block = |seed| Bytes::from(noise(seed, 4096));
@@ -88,14 +96,14 @@ async fn io_goes_on_after_a_killed_primary_with_and_without_a_control_plane() {
     };
     let ((written, ()), pause) = timed(async { tokio::join!(blocked, elected) }).await;
     written.unwrap();
-    assert!(pause < Duration::from_secs(2), "a second after the election at most: {pause:?}");
     assert_eq!(volume.read(0, 4096).await.unwrap(), block(100));
     for at in 1..64 {
         assert_eq!(volume.read(at * 131_072, 4096).await.unwrap(), block(at));
     }
     let status = volume.status().await;
     assert_eq!((status.requests, status.fenced), (0, None));
-    assert!(volume.close(Duration::from_secs(30)).await);
+    assert!(volume.close(PATIENCE).await);
+    pause
 }
 
 #[tokio::test]
@@ -310,6 +318,9 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 
 #[tokio::test]
 async fn a_daemon_resumes_its_attachment_without_a_control_plane() {
+    if !in_own_process() {
+        return;
+    }
     let mut zone = Demo::on_scripted_nodes(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
@@ -348,6 +359,9 @@ async fn a_daemon_resumes_its_attachment_without_a_control_plane() {
 
 #[tokio::test]
 async fn a_daemon_that_starts_while_a_command_looks_at_its_folder_is_not_refused() {
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
@@ -366,6 +380,9 @@ async fn a_daemon_that_starts_while_a_command_looks_at_its_folder_is_not_refused
 
 #[tokio::test]
 async fn a_reader_s_daemon_starts_without_a_control_plane_and_has_nothing_to_give_back() {
+    if !in_own_process() {
+        return;
+    }
     let mut zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let (own, other) = (root.path().join("own"), root.path().join("other"));
@@ -406,6 +423,9 @@ async fn a_reader_s_daemon_starts_without_a_control_plane_and_has_nothing_to_giv
 
 #[tokio::test]
 async fn detach_gives_the_attachment_back_and_a_new_one_begins() {
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
@@ -452,6 +472,9 @@ async fn detach_gives_the_attachment_back_and_a_new_one_begins() {
 #[tokio::test]
 async fn a_daemon_that_ends_answers_requests_in_flight_with_success_or_not_at_all() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
@@ -508,6 +531,9 @@ async fn stuck(zone: &Demo) -> Stuck {
 #[tokio::test]
 async fn a_stuck_volume_says_what_waits_and_by_force_it_is_fenced_before_it_is_done() {
     use tokio::io::AsyncReadExt;
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let Stuck { _root, dir, mut writer, task, _stop } = stuck(&zone).await;
     let asked = dir.clone();
@@ -543,6 +569,9 @@ async fn asked_to_detach(dir: &Path) -> String {
 
 #[tokio::test]
 async fn while_a_detach_waits_for_the_volume_others_are_answered_and_it_can_be_forced() {
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let Stuck { _root, dir, writer: _writer, task, _stop } = stuck(&zone).await;
     // The daemon takes up one of them, which waits, and says so to the other.
@@ -564,6 +593,9 @@ async fn while_a_detach_waits_for_the_volume_others_are_answered_and_it_can_be_f
 
 #[tokio::test]
 async fn a_forced_end_without_a_control_plane_says_that_the_attachment_stands() {
+    if !in_own_process() {
+        return;
+    }
     let mut zone = Demo::start(SIZE).await;
     let Stuck { _root, dir, writer: _writer, task, _stop } = stuck(&zone).await;
     zone.stop_member(1).await;
@@ -578,6 +610,9 @@ async fn a_forced_end_without_a_control_plane_says_that_the_attachment_stands() 
 
 #[tokio::test]
 async fn an_unknown_volume_and_a_folder_of_another_volume_are_refused() {
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
@@ -595,6 +630,9 @@ async fn an_unknown_volume_and_a_folder_of_another_volume_are_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_control_socket_answers_garbage_with_an_error() {
     use std::io::{Read, Write};
+    if !in_own_process() {
+        return;
+    }
     let zone = Demo::start(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().to_owned();
@@ -629,6 +667,9 @@ async fn wait_stored(zone: &Demo, blocks: usize) {
 #[tokio::test]
 async fn zeroes_of_an_nbd_client_that_is_gone_undo_no_later_write() {
     use tokio::io::AsyncWriteExt;
+    if !in_own_process() {
+        return;
+    }
     let size: u32 = 64 << 20;
     let zone = Demo::on_scripted_nodes(size.into()).await;
     let root = tempfile::tempdir().unwrap();
@@ -665,7 +706,10 @@ fn all_of(mut copy: VolumeCopy) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_copy_shows_the_moment_of_its_beginning_and_writes_go_on() {
-    let zone = Demo::start(SIZE).await;
+    if !in_own_process() {
+        return;
+    }
+    let zone = Demo::on_scripted_nodes(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
     let (stop, task) = start_daemon(daemon_config(&zone, &dir)).await;
@@ -718,7 +762,10 @@ fn cut_off(mut copy: VolumeCopy) -> String {
 #[tokio::test]
 async fn a_command_that_takes_nothing_loses_its_copy_and_no_write_is_lost() {
     const REGIONS: u64 = 80;
-    let zone = Demo::start(REGIONS << 20).await;
+    if !in_own_process() {
+        return;
+    }
+    let zone = Demo::on_scripted_nodes(REGIONS << 20).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
     let (stop, task) = start_daemon(daemon_config(&zone, &dir)).await;
@@ -746,7 +793,10 @@ async fn a_command_that_takes_nothing_loses_its_copy_and_no_write_is_lost() {
 async fn a_detach_ends_a_copy_before_it_judges_whether_the_volume_is_stuck() {
     use tokio::io::AsyncWriteExt;
     const REGIONS: u64 = 80;
-    let zone = Demo::start(REGIONS << 20).await;
+    if !in_own_process() {
+        return;
+    }
+    let zone = Demo::on_scripted_nodes(REGIONS << 20).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
     let (_stop, task) = start_daemon(daemon_config(&zone, &dir)).await;
@@ -771,7 +821,10 @@ async fn a_detach_ends_a_copy_before_it_judges_whether_the_volume_is_stuck() {
 
 #[tokio::test]
 async fn a_detach_that_is_refused_ends_no_copy() {
-    let zone = Demo::start(SIZE).await;
+    if !in_own_process() {
+        return;
+    }
+    let zone = Demo::on_scripted_nodes(SIZE).await;
     let root = tempfile::tempdir().unwrap();
     let dir = root.path().join("demo");
     let (stop, task) = start_daemon(daemon_config(&zone, &dir)).await;

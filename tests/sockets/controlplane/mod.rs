@@ -280,8 +280,8 @@ async fn primaries_after_a_death() -> Duration {
     let mut zone = Zone::start(3, 4).await;
     zone.volumes(1).create_volume(create("v", "t")).await.unwrap();
     zone.available("v").await;
-    let started = Instant::now();
     zone.stop_node(1);
+    let started = Instant::now();
     zone.until("it is dead and others took over", |status| {
         let is_dead = |node: &v1::Node| node.state() == v1::NodeState::Dead && node.primaries == 0;
         status.nodes.iter().any(|node| node.id == 1 && is_dead(node))

@@ -1,7 +1,7 @@
 //! Individual replicas as a comparing client sees them: a bit flip in one replica shows up there and in no other.
 
 use crate::wait::until;
-use crate::zone::scripted_client::{Client, filled, zone_signs};
+use crate::zone::scripted_client::{ScriptedClient, filled, zone_signs};
 use crate::zone::{Zone, chunk};
 use ashlar_proto::frame::Frame;
 use ashlar_proto::token::{Grant, Rights};
@@ -19,21 +19,21 @@ const SLOT_BYTES: u64 = 1 << 20;
 const SESSION: SessionId = SessionId(1);
 
 /// A client that compares replicas.
-fn reader(zone: &Zone, node: u32) -> Client {
+fn reader(zone: &Zone, node: u32) -> ScriptedClient {
     // By then the node knows the zone's key.
     drop(zone.client(node));
     let (volume, generation) = (chunk(0).volume, Generation::READER);
     let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
     let token = zone_signs().sign(&grant);
-    let role = HelloRole::Client { volume, generation, session: SESSION, token };
-    let mut client = Client::connect(zone.config(node).primary_address);
+    let role = HelloRole::ScriptedClient { volume, generation, session: SESSION, token };
+    let mut client = ScriptedClient::connect(zone.config(node).primary_address);
     let reply = client.greet(&Hello { version: INSPECT_PROTOCOL_VERSION, zone: volume.zone, role });
     assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");
     client
 }
 
 /// A node's content of a range, once the node knows that all of it is committed.
-fn inspect(client: &mut Client, range: BlockRange) -> Result<BlockData, Refusal> {
+fn inspect(client: &mut ScriptedClient, range: BlockRange) -> Result<BlockData, Refusal> {
     let (generation, session) = (Generation::READER, SESSION);
     let stamp = Stamp { chunk: chunk(0), epoch: Epoch(1), generation, session };
     until("a replica at rest", || {

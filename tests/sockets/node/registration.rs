@@ -2,8 +2,8 @@
 
 use crate::wait::until;
 use crate::zone::address::free_address;
-use crate::zone::scripted_client::{Client, filled};
-use crate::zone::scripted_control::ControlPlane;
+use crate::zone::scripted_client::{ScriptedClient, filled};
+use crate::zone::scripted_control::ScriptedControlPlane;
 use crate::zone::{Node, Zone, lone_config};
 use ashlar_node::NodeError;
 use ashlar_proto::reason::{ApiError, Reason};
@@ -13,8 +13,8 @@ use std::time::Duration;
 
 #[test]
 fn a_node_follows_a_member_that_points_at_the_leader() {
-    let leader = ControlPlane::start();
-    let follower = ControlPlane::follower_of(&leader);
+    let leader = ScriptedControlPlane::start();
+    let follower = ScriptedControlPlane::follower_of(&leader);
     let folder = tempfile::tempdir().unwrap();
     // The leader is not in the node's list: the node can only reach it by a redirect.
     let mut node = Node::start(lone_config(folder.path(), &[follower.address()]));
@@ -30,8 +30,8 @@ fn a_node_follows_a_member_that_points_at_the_leader() {
 fn a_node_finds_the_member_that_answers_and_a_control_plane_that_comes_back() {
     let folder = tempfile::tempdir().unwrap();
     let gone = free_address();
-    let first = ControlPlane::start();
-    let second = ControlPlane::start();
+    let first = ScriptedControlPlane::start();
+    let second = ScriptedControlPlane::start();
     let members = [gone, first.address(), second.address()];
     let mut node = Node::start(lone_config(folder.path(), &members));
     until("a registration", || {
@@ -47,7 +47,7 @@ fn a_node_finds_the_member_that_answers_and_a_control_plane_that_comes_back() {
 #[test]
 fn a_leader_that_was_replaced_is_not_listened_to() {
     let folder = tempfile::tempdir().unwrap();
-    let (one, two) = (ControlPlane::start(), ControlPlane::start());
+    let (one, two) = (ScriptedControlPlane::start(), ScriptedControlPlane::start());
     one.speak_for(5);
     two.speak_for(5);
     let members = [one.address(), two.address()];
@@ -66,7 +66,7 @@ fn a_leader_that_was_replaced_is_not_listened_to() {
 
 #[test]
 fn a_node_whose_number_is_taken_ends_and_says_so() {
-    let control = ControlPlane::start();
+    let control = ScriptedControlPlane::start();
     control.refuse(ApiError::new(Reason::NodeIdTaken, "node-1 is bound to another store"));
     let folder = tempfile::tempdir().unwrap();
     let mut node = Node::start(lone_config(folder.path(), &[control.address()]));
@@ -79,7 +79,7 @@ fn a_node_whose_number_is_taken_ends_and_says_so() {
 #[test]
 fn a_node_whose_original_runs_elsewhere_ends_although_it_serves() {
     let folder = tempfile::tempdir().unwrap();
-    let (one, two) = (ControlPlane::start(), ControlPlane::start());
+    let (one, two) = (ScriptedControlPlane::start(), ScriptedControlPlane::start());
     let mut node = Node::start(lone_config(folder.path(), &[one.address(), two.address()]));
     until("a heartbeat", || one.heartbeat(NodeId(1)).or_else(|| two.heartbeat(NodeId(1))));
     let (leader, next) = if one.heartbeat(NodeId(1)).is_some() { (one, two) } else { (two, one) };
@@ -93,7 +93,7 @@ fn a_node_whose_original_runs_elsewhere_ends_although_it_serves() {
 #[test]
 fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_again() {
     let folder = tempfile::tempdir().unwrap();
-    let (one, two) = (ControlPlane::start(), ControlPlane::start());
+    let (one, two) = (ScriptedControlPlane::start(), ScriptedControlPlane::start());
     let settings = lone_config(folder.path(), &[one.address(), two.address()]);
     let mut node = Node::start(settings.clone());
     let known = until("a registration", || {
@@ -119,7 +119,7 @@ fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_agai
     assert_eq!(next.calls(), asked);
     // With an empty folder it has a new store.
     std::fs::remove_dir_all(&settings.stores[0]).unwrap();
-    let control = ControlPlane::start();
+    let control = ScriptedControlPlane::start();
     let settings = lone_config(folder.path(), &[control.address()]);
     let mut node = Node::start(settings);
     let anew = until("a registration", || control.registration(NodeId(1)));
@@ -129,7 +129,7 @@ fn a_node_whose_store_is_revoked_ends_although_it_serves_and_never_opens_it_agai
 
 #[test]
 fn an_address_in_use_and_a_foreign_store_are_refused_by_name() {
-    let control = ControlPlane::start();
+    let control = ScriptedControlPlane::start();
     let folder = tempfile::tempdir().unwrap();
     let settings = lone_config(folder.path(), &[control.address()]);
     let holder = std::net::TcpListener::bind(settings.replication_address).unwrap();
@@ -160,7 +160,7 @@ fn alone_in_sync() -> (Zone, ChunkConfig) {
 
 /// Restarts node 1 under a control plane that accepts its call but does not answer; a connected client requests the
 /// byte.
-fn reader_before_the_first_word(zone: &Zone, config: &ChunkConfig) -> Client {
+fn reader_before_the_first_word(zone: &Zone, config: &ChunkConfig) -> ScriptedClient {
     let asked = zone.control().calls();
     zone.control().be_silent(true);
     zone.start_node(1);

@@ -138,7 +138,7 @@ fn a_node_goes_on_without_a_store_that_fails_and_hurts_no_replica_of_the_other()
 fn what_a_store_is_not_is_refused_by_name_and_a_broken_disk_is_gone_without() {
     let folder = tempfile::tempdir().unwrap();
     let (one, two) = (folder.path().join("one"), folder.path().join("two"));
-    let control = crate::zone::scripted_control::ControlPlane::start();
+    let control = crate::zone::scripted_control::ScriptedControlPlane::start();
     let config = |stores: &[&PathBuf]| {
         let config = lone_config(folder.path(), &[control.address()]);
         config.with_stores(stores.iter().map(|store| (*store).clone()).collect()).unwrap()

@@ -2,7 +2,7 @@
 
 use crate::apart::in_own_process;
 use crate::wait::until;
-use crate::zone::scripted_client::{Client, as_client, as_node, filled, hello, zone_signs};
+use crate::zone::scripted_client::{ScriptedClient, as_client, as_node, filled, hello, zone_signs};
 use crate::zone::{Zone, chunk};
 use ashlar_proto::frame::Frame;
 use ashlar_proto::token::{Grant, Rights, TokenSigner};
@@ -50,11 +50,11 @@ fn garbage_closes_the_connection_and_the_next_client_is_served() {
         for address in ports(&zone) {
             for bytes in [&junk[..], &four_gigabytes()[..]] {
                 // Both before and after a hello.
-                let mut client = Client::connect(address);
+                let mut client = ScriptedClient::connect(address);
                 // The node may close before it has read everything.
                 client.stream.write_all(bytes).ok();
                 assert_eq!(client.receive(), None, "round {round}");
-                let mut client = Client::connect(address);
+                let mut client = ScriptedClient::connect(address);
                 let network = if address == zone.config(1).primary_address {
                     Network::Primary
                 } else {
@@ -78,7 +78,7 @@ fn garbage_closes_the_connection_and_the_next_client_is_served() {
 fn a_hello_is_refused_by_the_name_of_what_is_wrong() {
     let zone = Zone::under_script(1);
     let [primary, replication] = ports(&zone);
-    let refused = |address, hello| match Client::connect(address).greet(&hello) {
+    let refused = |address, hello| match ScriptedClient::connect(address).greet(&hello) {
         HelloReply::Refused(refusal) => refusal,
         HelloReply::Welcome { .. } => panic!("let in"),
     };
@@ -105,7 +105,7 @@ fn a_hello_is_refused_by_the_name_of_what_is_wrong() {
     };
     let (other, own) = (as_node(9, Network::Replication), as_node(1, Network::Primary));
     for absurd in [other, own, with_stores(0), with_stores(65)] {
-        let mut peer = Client::connect(primary);
+        let mut peer = ScriptedClient::connect(primary);
         peer.send(&Frame::Hello(hello(absurd)));
         assert_eq!(peer.receive(), None);
     }
@@ -117,9 +117,11 @@ fn a_client_is_admitted_by_the_token_of_its_attachment_alone() {
     drop(zone.client(1));
     let address = zone.config(1).primary_address;
     let refused = |token: Vec<u8>| {
-        let HelloRole::Client { volume, generation, session, .. } = as_client(1) else { panic!() };
-        let role = HelloRole::Client { volume, generation, session, token };
-        match Client::connect(address).greet(&hello(role)) {
+        let HelloRole::ScriptedClient { volume, generation, session, .. } = as_client(1) else {
+            panic!()
+        };
+        let role = HelloRole::ScriptedClient { volume, generation, session, token };
+        match ScriptedClient::connect(address).greet(&hello(role)) {
             HelloReply::Refused(HelloRefusal::Token(refusal)) => Some(refusal),
             HelloReply::Refused(other) => panic!("{other}"),
             HelloReply::Welcome { .. } => None,
@@ -150,8 +152,8 @@ fn an_attachment_may_ask_for_its_own_volume_and_no_more_than_its_token_says() {
         let (generation, session) = (Generation(1), SessionId(1));
         let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
         let token = zone_signs().sign(&grant);
-        let mut client = Client::connect(primary);
-        let role = HelloRole::Client { volume, generation, session, token };
+        let mut client = ScriptedClient::connect(primary);
+        let role = HelloRole::ScriptedClient { volume, generation, session, token };
         let reply = client.greet(&hello(role));
         assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");
         client
@@ -269,9 +271,9 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
     setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
     let zone = Zone::under_script(1);
     let [primary, replication] = ports(&zone);
-    let mut open = vec![Client::open(primary)];
+    let mut open = vec![ScriptedClient::open(primary)];
     let refusal = loop {
-        let mut client = Client::connect(primary);
+        let mut client = ScriptedClient::connect(primary);
         match client.greet(&hello(as_client(1))) {
             HelloReply::Welcome { .. } => open.push(client),
             HelloReply::Refused(refusal) => break refusal,
@@ -279,11 +281,12 @@ fn connections_beyond_their_number_are_refused_by_name_until_others_end() {
         assert!(open.len() <= 1_024, "more connections than a node has room for");
     };
     assert_eq!((open.len(), refusal), (1_024, HelloRefusal::Full));
-    let other = Client::connect(replication).greet(&hello(as_node(9, Network::Replication)));
+    let other =
+        ScriptedClient::connect(replication).greet(&hello(as_node(9, Network::Replication)));
     assert!(matches!(other, HelloReply::Welcome { .. }), "it has its own places: {other:?}");
     drop(open);
     until("a place", || {
-        let reply = Client::connect(primary).greet(&hello(as_client(1)));
+        let reply = ScriptedClient::connect(primary).greet(&hello(as_client(1)));
         matches!(reply, HelloReply::Welcome { .. }).then_some(())
     });
 }

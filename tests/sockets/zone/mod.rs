@@ -17,8 +17,8 @@ use crate::wait::{PATIENCE, Watchdog, within};
 use address::free_address;
 use ashlar_controlplane::{MemberTiming, ServerError};
 use ashlar_node::NodeSettings;
-use scripted_control::ControlPlane;
-use scripted_node::Script;
+use scripted_control::ScriptedControlPlane;
+use scripted_node::NodeScript;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use tokio::runtime::Runtime;
@@ -38,11 +38,11 @@ pub(crate) struct Zone {
     addresses: BTreeMap<u64, String>,
     members: BTreeMap<u64, (CancellationToken, JoinHandle<Result<(), ServerError>>)>,
     /// Replaces the members.
-    pub(crate) control: Option<ControlPlane>,
+    pub(crate) control: Option<ScriptedControlPlane>,
     settings: BTreeMap<u32, NodeSettings>,
     nodes: Mutex<BTreeMap<u32, Node>>,
     /// Set if the nodes are scripted.
-    script: Option<Arc<Script>>,
+    script: Option<Arc<NodeScript>>,
     /// The members' runtime, so that they keep running while the test's thread blocks.
     runtime: Option<Runtime>,
     folder: tempfile::TempDir,
@@ -130,17 +130,17 @@ impl Zone {
     /// The same with extra lines in the nodes' configurations; `{node}` in them is the node's number.
     pub(crate) fn under_script_with(count: u32, more: &str) -> Self {
         let mut zone = Self::prepare(nodes::SCRIPTED_ZONE, 0);
-        let control = zone.control.insert(ControlPlane::start()).address();
+        let control = zone.control.insert(ScriptedControlPlane::start()).address();
         zone.add_nodes(count, &[control], nodes::SCRIPTED_CAPACITY_BYTES, more);
         (1..=count).for_each(|node| drop(zone.registration(node)));
         zone
     }
 
-    pub(crate) fn control(&self) -> &ControlPlane {
+    pub(crate) fn control(&self) -> &ScriptedControlPlane {
         self.control.as_ref().expect("a scripted control plane")
     }
 
-    pub(crate) fn script(&self) -> &Script {
+    pub(crate) fn script(&self) -> &NodeScript {
         self.script.as_ref().expect("scripted nodes")
     }
 

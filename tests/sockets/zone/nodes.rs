@@ -2,7 +2,7 @@
 
 use super::Zone;
 use super::address::free_address;
-use super::scripted_client::Client;
+use super::scripted_client::ScriptedClient;
 use super::scripted_node;
 use crate::wait::{PATIENCE, until, within};
 use ashlar_node::{NodeError, NodeSettings, run_until};
@@ -191,7 +191,7 @@ impl Zone {
         });
     }
 
-    pub(crate) fn client(&self, node: u32) -> Client {
-        Client::open(self.settings[&node].primary_address)
+    pub(crate) fn client(&self, node: u32) -> ScriptedClient {
+        ScriptedClient::open(self.settings[&node].primary_address)
     }
 }

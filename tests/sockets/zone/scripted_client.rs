@@ -16,7 +16,7 @@ use bytes::BytesMut;
 use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-pub(crate) struct Client {
+pub(crate) struct ScriptedClient {
     pub(crate) stream: TcpStream,
     input: BytesMut,
     last: u64,
@@ -35,7 +35,7 @@ pub(crate) fn zone_signs() -> TokenSigner {
 pub(crate) fn as_client(session: u64) -> HelloRole {
     let (volume, generation, session) = (chunk(0).volume, Generation(1), SessionId(session));
     let grant = Grant { volume, generation, rights: Rights::ReadWrite, expires: u64::MAX };
-    HelloRole::Client { volume, generation, session, token: zone_signs().sign(&grant) }
+    HelloRole::ScriptedClient { volume, generation, session, token: zone_signs().sign(&grant) }
 }
 
 pub(crate) fn as_node(node: u32, network: Network) -> HelloRole {
@@ -59,7 +59,7 @@ pub(crate) fn filled(first: u32, count: u32, byte: u8) -> BlockData {
     }
 }
 
-impl Client {
+impl ScriptedClient {
     pub(crate) fn open(address: SocketAddr) -> Self {
         until("the node to know the zone's key", || {
             let mut client = Self::connect(address);

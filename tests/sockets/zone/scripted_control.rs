@@ -129,7 +129,7 @@ impl NodeService for Service {
 }
 
 /// Runs until dropped.
-pub(crate) struct ControlPlane {
+pub(crate) struct ScriptedControlPlane {
     state: Arc<Mutex<State>>,
     address: SocketAddr,
     stop: Option<tokio::sync::oneshot::Sender<()>>,
@@ -137,14 +137,14 @@ pub(crate) struct ControlPlane {
     _watchdog: Watchdog,
 }
 
-impl Drop for ControlPlane {
+impl Drop for ScriptedControlPlane {
     fn drop(&mut self) {
         drop(self.stop.take());
         self.thread.take().map(std::thread::JoinHandle::join);
     }
 }
 
-impl ControlPlane {
+impl ScriptedControlPlane {
     pub(crate) fn start() -> Self {
         Self::serve(&free_address(), State::default())
     }

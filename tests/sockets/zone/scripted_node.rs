@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 /// State shared by the scripted nodes of a zone.
 #[derive(Default)]
-pub(crate) struct Script {
+pub(crate) struct NodeScript {
     hush: AtomicBool,
     pub(crate) heard: Mutex<Heard>,
 }
@@ -36,7 +36,7 @@ pub(crate) struct Heard {
     pub(crate) sessions: Vec<u64>,
 }
 
-impl Script {
+impl NodeScript {
     /// Nodes keep sending heartbeats but report nothing, until this is switched off.
     pub(crate) fn hush(&self, hush: bool) {
         self.hush.store(hush, Ordering::SeqCst);
@@ -44,7 +44,7 @@ impl Script {
 }
 
 /// Runs a node until `shutdown`.
-pub(super) fn run_until(settings: &NodeSettings, script: &Arc<Script>, shutdown: impl Future) {
+pub(super) fn run_until(settings: &NodeSettings, script: &Arc<NodeScript>, shutdown: impl Future) {
     let node = settings.node;
     let registration = v1::Registration {
         version: ashlar_types::message::cluster::CLUSTER_PROTOCOL_VERSION,
@@ -74,7 +74,7 @@ pub(super) fn run_until(settings: &NodeSettings, script: &Arc<Script>, shutdown:
     });
 }
 
-async fn serve(node: NodeId, script: Arc<Script>, mut stream: TcpStream) {
+async fn serve(node: NodeId, script: Arc<NodeScript>, mut stream: TcpStream) {
     stream.set_nodelay(true).ok();
     let mut input = BytesMut::new();
     let mut queue = FrameQueue::default();
@@ -83,7 +83,7 @@ async fn serve(node: NodeId, script: Arc<Script>, mut stream: TcpStream) {
         while let Some(frame) = next_frame(&mut input).unwrap() {
             match frame {
                 Frame::Hello(hello) => {
-                    if let HelloRole::Client { session, .. } = hello.role {
+                    if let HelloRole::ScriptedClient { session, .. } = hello.role {
                         script.heard.lock().unwrap().sessions.push(session.0);
                     }
                     let welcome = HelloReply::Welcome {

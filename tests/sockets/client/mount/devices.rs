@@ -7,11 +7,11 @@ fn what_a_device_has_read_before_the_volume_was_written_otherwise_is_forgotten()
     if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let used = device_over(&stage.file());
+    let fixture = MountFixture::new(16 << 20);
+    let used = device_over(&fixture.file());
     std::os::unix::fs::FileExt::read_exact_at(&used, &mut vec![0; 1 << 20], 0).unwrap();
-    run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
-    mount_volume(&stage.file(), &stage.path("mnt"), None, false).unwrap();
+    run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(fixture.file()));
+    mount_volume(&fixture.file(), &fixture.path("mnt"), None, false).unwrap();
 }
 
 #[test]
@@ -36,14 +36,14 @@ fn a_volume_that_nobody_serves_for_the_moment_keeps_no_other_from_being_mounted(
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let (stage, mut silent) = (Stage::new(16 << 20), Stage::new(16 << 20));
+    let (fixture, mut silent) = (MountFixture::new(16 << 20), MountFixture::new(16 << 20));
     let make = Some(FileSystem::Ext4.into());
     mount_volume(&silent.file(), &silent.path("mnt"), make, false).unwrap();
     // Keep the connection open, as the holder does while the daemon is down.
     let served = silent.fuse.take().unwrap();
     let kept = served.connection().unwrap();
     assert!(served.rest(std::time::Duration::from_secs(10)));
-    let mounted = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    let mounted = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     let kept = fuse::Connection { is_all_answered: true, ..kept };
     let again = fuse::take_over(silent.server.device.clone(), &silent.path("fuse"), kept);
     silent.fuse = Some(again.unwrap());
@@ -52,28 +52,28 @@ fn a_volume_that_nobody_serves_for_the_moment_keeps_no_other_from_being_mounted(
 
 /// Keeps unserved volumes mounted until the parent sends a message.
 fn be_silent() {
-    let stages: Vec<_> = (0..5).map(|_| Stage::new(16 << 20)).collect();
-    for stage in &stages {
+    let stages: Vec<_> = (0..5).map(|_| MountFixture::new(16 << 20)).collect();
+    for fixture in &stages {
         let make = Some(FileSystem::Ext4.into());
-        mount_volume(&stage.file(), &stage.path("mnt"), make, false).unwrap();
+        mount_volume(&fixture.file(), &fixture.path("mnt"), make, false).unwrap();
     }
-    let rest = |mut stage: Stage| {
-        let served = stage.fuse.take().unwrap();
+    let rest = |mut fixture: MountFixture| {
+        let served = fixture.fuse.take().unwrap();
         let kept = served.connection().unwrap();
         assert!(served.rest(std::time::Duration::from_secs(10)));
         // Invalidate the kernel's cache of the file, as happens after an hour.
         nix::unistd::write(&kept.kernel, &ashlar_client_core::fuse_wire::grown()).unwrap();
-        (stage, kept)
+        (fixture, kept)
     };
     let silent: Vec<_> = stages.into_iter().map(rest).collect();
     // Even if the parent has died: unresponsive volumes would block this process forever.
     writeln!(std::io::stdout(), "\nsilent").ok();
     std::io::stdin().read_line(&mut String::new()).ok();
-    let go_on = |(mut stage, kept): (Stage, fuse::Connection)| {
+    let go_on = |(mut fixture, kept): (MountFixture, fuse::Connection)| {
         let kept = fuse::Connection { is_all_answered: true, ..kept };
-        let again = fuse::take_over(stage.server.device.clone(), &stage.path("fuse"), kept);
-        stage.fuse = Some(again.unwrap());
-        stage
+        let again = fuse::take_over(fixture.server.device.clone(), &fixture.path("fuse"), kept);
+        fixture.fuse = Some(again.unwrap());
+        fixture
     };
     drop(silent.into_iter().map(go_on).collect::<Vec<_>>());
 }
@@ -87,7 +87,7 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
     if std::env::var_os(IS_SILENT).is_some() {
         return be_silent();
     }
-    let stage = Stage::new(16 << 20);
+    let fixture = MountFixture::new(16 << 20);
     let mut other = Command::new("unshare");
     other.args(["--mount", "--propagation", "private"]).arg(std::env::current_exe().unwrap());
     other.args(["--exact", &test_name(), "--nocapture"]).env(IS_SILENT, "1");
@@ -97,13 +97,13 @@ fn silent_volumes_of_another_mount_namespace_hold_up_neither_a_mount_nor_a_statu
 
     let look = |_| {
         let began = std::time::Instant::now();
-        let mounts = mount::mounts_of(&stage.file());
+        let mounts = mount::mounts_of(&fixture.file());
         (began.elapsed(), mounts)
     };
     // A busy host may delay one of them; an unresponsive volume would delay all.
     let looks: Vec<_> = (0..3).map(look).collect();
     let make = Some(FileSystem::Ext4.into());
-    let mounted = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    let mounted = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     other.stdin.take().unwrap().write_all(b"\n").unwrap();
     assert_eq!(says.map(Result::unwrap).filter(|line| line.contains("FAILED")).count(), 0);
     assert!(other.wait().unwrap().success());
@@ -119,8 +119,8 @@ fn what_is_written_in_another_mount_namespace_is_written_out_too() {
     if !(may_mount() && have(&["mkfs.ext4", "unshare"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     let mut other = Command::new("unshare");
     let script = "echo; read _; echo somebody >\"$0/f\"; echo; read _";
@@ -144,8 +144,8 @@ fn two_devices_over_a_volume_are_no_choice() {
     if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let users = [device_over(&file), device_over(&file)];
     let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
@@ -155,7 +155,7 @@ fn two_devices_over_a_volume_are_no_choice() {
 
 /// Unmounts a volume whose device is still open, and mounts another once it is closed. The second gets the lowest free
 /// device number, which is that of the first.
-fn hand_over_a_device(from: &Stage, to: &Stage) {
+fn hand_over_a_device(from: &MountFixture, to: &MountFixture) {
     let (from_dir, to_dir) = (from.path("mnt"), to.path("mnt"));
     let device = mount_volume(&from.file(), &from_dir, None, false).unwrap().device;
     let looks = std::fs::File::open(&device).unwrap();
@@ -179,15 +179,15 @@ fn a_device_that_another_volume_has_taken_meanwhile_is_left_alone() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let (stage, other) = (Stage::new(16 << 20), Stage::new(16 << 20));
-    for stage in [&stage, &other] {
-        mount_volume(&stage.file(), &stage.path("mnt"), Some(FileSystem::Ext4.into()), false)
+    let (fixture, other) = (MountFixture::new(16 << 20), MountFixture::new(16 << 20));
+    for fixture in [&fixture, &other] {
+        mount_volume(&fixture.file(), &fixture.path("mnt"), Some(FileSystem::Ext4.into()), false)
             .unwrap();
-        mount::unmount(&stage.path("mnt")).unwrap();
+        mount::unmount(&fixture.path("mnt")).unwrap();
     }
     let times = if std::env::var_os("ASHLAR_NIGHTLY").is_some() { 50 } else { 3 };
     for _ in 0..times {
-        hand_over_a_device(&stage, &other);
+        hand_over_a_device(&fixture, &other);
     }
 }
 
@@ -198,7 +198,7 @@ fn a_loop_device_that_a_container_lacks_is_named() {
     if !(may_mount() && have(&["unshare"])) || runs_unshared(few) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let refused = mount_volume(&stage.file(), &stage.path("mnt"), None, false).unwrap_err();
+    let fixture = MountFixture::new(16 << 20);
+    let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), None, false).unwrap_err();
     assert!(refused.to_string().contains(": /dev/loop"), "{refused}");
 }

@@ -4,11 +4,11 @@ use super::*;
 use std::os::unix::fs::FileExt;
 
 /// Writes a file system with 1 KiB blocks at this offset of the volume.
-fn put_file_system(stage: &Stage, at: u64, size_bytes: u64) {
-    let image = stage.path("image");
+fn put_file_system(fixture: &MountFixture, at: u64, size_bytes: u64) {
+    let image = fixture.path("image");
     std::fs::File::create(&image).unwrap().set_len(size_bytes).unwrap();
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "1024"]).arg(&image));
-    let volume = std::fs::File::options().write(true).open(stage.file()).unwrap();
+    let volume = std::fs::File::options().write(true).open(fixture.file()).unwrap();
     volume.write_all_at(&std::fs::read(&image).unwrap(), at).unwrap();
     volume.sync_all().unwrap();
 }
@@ -18,14 +18,14 @@ fn a_file_system_with_blocks_smaller_than_those_of_a_volume_is_mounted() {
     if !(may_mount() && have(&["mkfs.ext4", "fsck.ext4"])) {
         return;
     }
-    let stage = Stage::new(32 << 20);
-    let dir = stage.path("mnt");
-    put_file_system(&stage, 0, 32 << 20);
-    mount_volume(&stage.file(), &dir, None, false).unwrap();
+    let fixture = MountFixture::new(32 << 20);
+    let dir = fixture.path("mnt");
+    put_file_system(&fixture, 0, 32 << 20);
+    mount_volume(&fixture.file(), &dir, None, false).unwrap();
     fill(&dir);
     mount::unmount(&dir).unwrap();
-    run(Command::new("fsck.ext4").args(["-f", "-n"]).arg(stage.file()));
-    mount_volume(&stage.file(), &dir, None, true).unwrap();
+    run(Command::new("fsck.ext4").args(["-f", "-n"]).arg(fixture.file()));
+    mount_volume(&fixture.file(), &dir, None, true).unwrap();
     compare(&dir);
 }
 
@@ -44,10 +44,10 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(48 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(48 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     // The offset that old partitioning tools use, which is not aligned to the volume's blocks.
-    put_file_system(&stage, 63 * 512, 32 << 20);
+    put_file_system(&fixture, 63 * 512, 32 << 20);
     let put_table = |start, sectors| {
         let volume = std::fs::File::options().write(true).open(&file).unwrap();
         volume.write_all_at(&table(start, sectors), 0).unwrap();
@@ -81,8 +81,8 @@ fn a_copy_of_an_xfs_is_mounted_beside_its_original() {
     }
     const PIECE: usize = 1 << 20;
     let size = 320 << 20;
-    let original = Stage::new(size);
-    let copy = Stage::new(size);
+    let original = MountFixture::new(size);
+    let copy = MountFixture::new(size);
     let dirs = [original.path("mnt"), copy.path("mnt")];
     mount_volume(&original.file(), &dirs[0], Some(FileSystem::Xfs.into()), false).unwrap();
     fill(&dirs[0]);

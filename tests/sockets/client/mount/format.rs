@@ -7,8 +7,8 @@ fn content_that_nobody_knows_is_not_formatted() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir, at) = (stage.file(), stage.path("mnt"), (9 << 20) + 5);
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir, at) = (fixture.file(), fixture.path("mnt"), (9 << 20) + 5);
     let write = |bytes: &[u8]| {
         let file = std::fs::File::options().write(true).open(&file).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, bytes, at).unwrap();
@@ -28,11 +28,11 @@ fn content_that_a_device_has_in_memory_alone_is_not_formatted() {
     if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (used, at) = (device_over(&stage.file()), 9 << 20);
+    let fixture = MountFixture::new(16 << 20);
+    let (used, at) = (device_over(&fixture.file()), 9 << 20);
     std::os::unix::fs::FileExt::write_all_at(&used, b"x", at).unwrap();
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     assert!(matches!(refused, Err(MountError::HasContent { at: found, .. }) if found == at));
 }
 
@@ -41,11 +41,11 @@ fn a_read_only_mount_prepares_no_file_system() {
     if !may_mount() {
         return;
     }
-    let stage = Stage::new(16 << 20);
+    let fixture = MountFixture::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, true);
+    let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, true);
     assert!(matches!(refused, Err(MountError::ReadOnlyFormat(_))), "{refused:?}");
-    assert!(!stage.path("format").exists());
+    assert!(!fixture.path("format").exists());
 }
 
 /// Mocks an attach daemon that searches for content and finds none, but writes something before it replies. After
@@ -78,17 +78,17 @@ fn format_beside_a_writer(at: u64, times: usize) -> MountError {
 }
 
 fn make_beside_a_writer(make: Make, at: u64, times: usize) -> MountError {
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let written = file.clone();
     let write = move || write_at(&written, b"late", at);
-    daemon_that_overlooks(stage.server.dir.path(), times, write);
+    daemon_that_overlooks(fixture.server.dir.path(), times, write);
     let failed = mount_volume(&file, &dir, Some(make), false);
     let mut found = [0; 4];
     let opened = std::fs::File::open(&file).unwrap();
     std::os::unix::fs::FileExt::read_exact_at(&opened, &mut found, at).unwrap();
     assert_eq!(&found, b"late", "{failed:?}");
-    assert!(!stage.path("format.new").exists(), "it takes room on the host");
+    assert!(!fixture.path("format.new").exists(), "it takes room on the host");
     failed.unwrap_err()
 }
 
@@ -137,11 +137,11 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(64 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(64 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let make = || mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     // Leave the finished image, with half of it copied to the volume.
-    let image = stage.server.dir.path().join("format");
+    let image = fixture.server.dir.path().join("format");
     std::fs::File::create(&image).unwrap().set_len(64 << 20).unwrap();
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(&image));
     let made = std::fs::read(&image).unwrap();
@@ -176,12 +176,12 @@ fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
     if !(may_mount() && have(&["mkfs.ext4", "unshare"])) || runs_unshared(few) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
-    assert!(!stage.path("format.new").exists());
+    assert!(!fixture.path("format.new").exists());
     mount::unmount(&dir).unwrap();
-    drop(stage);
+    drop(fixture);
     let failed = format_beside_a_writer(2 << 20, 1);
     assert!(matches!(failed, MountError::HasContent { .. }), "{failed:?}");
 }
@@ -195,8 +195,8 @@ fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
     if !(may_mount() && have(&["mkfs.ext4", "unshare"])) || runs_unshared(small) {
         return;
     }
-    let stage = Stage::new(16 << 20);
+    let fixture = MountFixture::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     assert!(matches!(refused, Err(MountError::NoRoom { free_mib: 0..=4, .. })), "{refused:?}");
 }

@@ -5,7 +5,7 @@ mod disks;
 mod format;
 mod writers;
 
-use super::support::{Server, have, noise, output, run, unmount};
+use super::support::{MemoryServer, have, noise, output, run, unmount};
 use crate::apart::{has_passed, in_turn_to_mount, test_name};
 use crate::wait::PATIENCE;
 use ashlar_client::device::{self, BlockDevice, Completion, Io, IoError, Submission};
@@ -31,14 +31,14 @@ fn may_mount() -> bool {
     have(&["root", "/dev/fuse", "/dev/loop-control"]) && in_turn_to_mount()
 }
 
-struct Stage {
-    server: Server,
+struct MountFixture {
+    server: MemoryServer,
     fuse: Option<fuse::FuseFile>,
 }
 
-impl Stage {
+impl MountFixture {
     fn new(size: u64) -> Self {
-        let server = Server::start(size, false);
+        let server = MemoryServer::start(size, false);
         for name in ["fuse", "mnt"] {
             std::fs::create_dir(server.dir.path().join(name)).unwrap();
         }
@@ -55,7 +55,7 @@ impl Stage {
     }
 }
 
-impl Drop for Stage {
+impl Drop for MountFixture {
     fn drop(&mut self) {
         mount::release(&self.file()).unwrap();
         unmount(self.fuse.take().unwrap());
@@ -63,8 +63,8 @@ impl Drop for Stage {
 }
 
 fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
-    let stage = Stage::new(size);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(size);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountError::Empty)));
     let mounted = mount_volume(&file, &dir, Some(kind.into()), false).unwrap();
     assert_eq!((mounted.file_system, mount::find(&dir)), (kind, Some(mounted.clone())));
@@ -140,11 +140,11 @@ fn what_a_dead_daemon_leaves_can_be_unmounted() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), b"x").unwrap();
-    nix::mount::umount2(&stage.path("fuse"), nix::mount::MntFlags::MNT_DETACH).unwrap();
+    nix::mount::umount2(&fixture.path("fuse"), nix::mount::MntFlags::MNT_DETACH).unwrap();
     assert!(!file.exists());
     assert_eq!(mount::find(&dir).unwrap().device, mounted.device);
     mount::unmount(&dir).unwrap();
@@ -166,11 +166,11 @@ fn a_mount_whose_file_the_kernel_has_forgotten_can_be_unmounted() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     // As with a file system that has been dead for an hour: the kernel no longer caches the name.
-    stage.fuse.as_ref().unwrap().connection().map(|kept| forget_name(&kept.kernel)).unwrap();
+    fixture.fuse.as_ref().unwrap().connection().map(|kept| forget_name(&kept.kernel)).unwrap();
     let device = mounted.device.file_name().unwrap().to_string_lossy().into_owned();
     let behind = std::fs::read_to_string(format!("/sys/block/{device}/loop/backing_file")).unwrap();
     assert!(behind.ends_with(" (deleted)\n"), "{behind}");
@@ -211,8 +211,8 @@ fn a_read_only_mount_says_that_a_journal_waits() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let (stage, other) = (Stage::new(16 << 20), Stage::new(16 << 20));
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let (fixture, other) = (MountFixture::new(16 << 20), MountFixture::new(16 << 20));
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     assert!(!mounted.skips_journal);
     std::fs::write(dir.join("f"), b"x").unwrap();
@@ -234,11 +234,11 @@ fn another_mount_of_the_volume_is_not_waited_for_without_limit() {
     if !may_mount() {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let turn = std::fs::File::open(stage.file()).unwrap();
+    let fixture = MountFixture::new(16 << 20);
+    let turn = std::fs::File::open(fixture.file()).unwrap();
     turn.lock().unwrap();
     let within = std::time::Duration::from_millis(100);
-    let refused = mount::mount_within(within, &stage.file(), &stage.path("mnt"), None, false);
+    let refused = mount::mount_within(within, &fixture.file(), &fixture.path("mnt"), None, false);
     assert!(matches!(refused, Err(MountError::NoTurn(_))), "{refused:?}");
 }
 
@@ -247,8 +247,8 @@ fn a_volume_is_mounted_once_at_a_time() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir, other) = (stage.file(), stage.path("mnt"), stage.path("an other"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir, other) = (fixture.file(), fixture.path("mnt"), fixture.path("an other"));
     std::fs::create_dir(&other).unwrap();
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     for read_only in [false, true] {
@@ -268,8 +268,8 @@ fn a_volume_that_is_bound_to_another_folder_too_is_unmounted_folder_by_folder() 
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir, other) = (stage.file(), stage.path("mnt"), stage.path("other"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir, other) = (fixture.file(), fixture.path("mnt"), fixture.path("other"));
     std::fs::create_dir(&other).unwrap();
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     let bind = nix::mount::MsFlags::MS_BIND;
@@ -284,8 +284,8 @@ fn a_read_only_mount_refuses_writes() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), b"").unwrap();
     mount::unmount(&dir).unwrap();

@@ -7,8 +7,8 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let (file, dir) = (stage.file(), stage.path("mnt"));
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let mount = || mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     let writer = std::fs::File::options().write(true).open(&file).unwrap();
     let refused = mount();
@@ -40,9 +40,9 @@ fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    let ending = std::os::unix::net::UnixListener::bind(stage.path("control.sock")).unwrap();
-    let folder = stage.server.dir.path().to_owned();
+    let fixture = MountFixture::new(16 << 20);
+    let ending = std::os::unix::net::UnixListener::bind(fixture.path("control.sock")).unwrap();
+    let folder = fixture.server.dir.path().to_owned();
     let next = std::thread::spawn(move || {
         // It exits on request and leaves its socket behind.
         drop(ending.accept().unwrap());
@@ -50,7 +50,7 @@ fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
         daemon_with_a_writer(&folder);
     });
     let make = Some(FileSystem::Ext4.into());
-    let refused = mount_volume(&stage.file(), &stage.path("mnt"), make, false);
+    let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     next.join().unwrap();
     assert!(matches!(refused, Err(MountError::UsedByNbd { count: 1, .. })), "{refused:?}");
 }
@@ -60,12 +60,12 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
     if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
         return;
     }
-    let stage = Stage::new(16 << 20);
-    run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(stage.file()));
-    daemon_with_a_writer(stage.server.dir.path());
-    let mount = || mount_volume(&stage.file(), &stage.path("mnt"), None, true);
+    let fixture = MountFixture::new(16 << 20);
+    run(Command::new("mkfs.ext4").args(["-q", "-F", "-b", "4096"]).arg(fixture.file()));
+    daemon_with_a_writer(fixture.server.dir.path());
+    let mount = || mount_volume(&fixture.file(), &fixture.path("mnt"), None, true);
     // It would replay a pending journal, which writes.
-    let used = device_over(&stage.file());
+    let used = device_over(&fixture.file());
     let refused = mount();
     assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
     drop(used);
@@ -73,10 +73,10 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
 }
 
 /// Makes a volume's file reject writes once this is set.
-fn failing(stage: &mut Stage) -> Arc<AtomicBool> {
+fn failing(fixture: &mut MountFixture) -> Arc<AtomicBool> {
     let (queue, mut submissions) = tokio::sync::mpsc::channel::<Submission>(64);
     let fails = Arc::new(AtomicBool::new(false));
-    let (behind, is_failing) = (stage.server.device.clone(), fails.clone());
+    let (behind, is_failing) = (fixture.server.device.clone(), fails.clone());
     std::thread::spawn(move || {
         while let Some(submission) = submissions.blocking_recv() {
             let writes = |command: &device::Command| {
@@ -93,9 +93,9 @@ fn failing(stage: &mut Stage) -> Arc<AtomicBool> {
             }
         }
     });
-    unmount(stage.fuse.take().unwrap());
-    let device = BlockDevice { queue, ..stage.server.device.clone() };
-    stage.fuse = Some(fuse::mount(device, &stage.path("fuse")).unwrap());
+    unmount(fixture.fuse.take().unwrap());
+    let device = BlockDevice { queue, ..fixture.server.device.clone() };
+    fixture.fuse = Some(fuse::mount(device, &fixture.path("fuse")).unwrap());
     fails
 }
 
@@ -104,10 +104,10 @@ fn an_unmount_whose_last_writes_fail_says_so() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let mut stage = Stage::new(16 << 20);
-    let fails = failing(&mut stage);
-    let dir = stage.path("mnt");
-    mount_volume(&stage.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
+    let mut fixture = MountFixture::new(16 << 20);
+    let fails = failing(&mut fixture);
+    let dir = fixture.path("mnt");
+    mount_volume(&fixture.file(), &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     std::fs::write(dir.join("f"), vec![7; 1 << 20]).unwrap();
     fails.store(true, Ordering::Relaxed);
     let said = mount::unmount(&dir);
@@ -120,19 +120,19 @@ fn a_dead_mount_that_programs_use_is_taken_off_by_force() {
     if !(may_mount() && have(&["mkfs.ext4"])) {
         return;
     }
-    let mut stage = Stage::new(16 << 20);
-    let dir = stage.path("mnt");
+    let mut fixture = MountFixture::new(16 << 20);
+    let dir = fixture.path("mnt");
     let make = Some(FileSystem::Ext4.into());
-    let device = mount_volume(&stage.file(), &dir, make, false).unwrap().device;
+    let device = mount_volume(&fixture.file(), &dir, make, false).unwrap().device;
     let used = std::fs::File::create(dir.join("f")).unwrap();
     // The state after a daemon and its holder have both died.
     let flags = nix::mount::MntFlags::MNT_FORCE | nix::mount::MntFlags::MNT_DETACH;
-    nix::mount::umount2(&stage.path("fuse"), flags).unwrap();
+    nix::mount::umount2(&fixture.path("fuse"), flags).unwrap();
     assert!(mount::unmount(&dir).is_err());
     assert_eq!(mount::find(&dir).map(|mounted| mounted.device), Some(device.clone()));
     assert_eq!(mount::unmount_by_force(&dir).unwrap().held, Some(device));
     assert_eq!(mount::find(&dir), None);
     drop(used);
-    let fuse = fuse::mount(stage.server.device.clone(), &stage.path("fuse")).unwrap();
-    stage.fuse.replace(fuse).unwrap().end_abandoned();
+    let fuse = fuse::mount(fixture.server.device.clone(), &fixture.path("fuse")).unwrap();
+    fixture.fuse.replace(fuse).unwrap().end_abandoned();
 }
