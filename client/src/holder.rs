@@ -155,7 +155,7 @@ impl Holder {
                 },
                 said = of_daemon(&mut self.daemon) => self.on_daemon(said).await,
                 () = ended(&mut self.started) => {
-                    self.on_not_started();
+                    self.on_daemon_exit();
                     true
                 }
                 () = tokio::time::sleep_until(look), if !is_served => self.on_waiting(),
@@ -288,7 +288,7 @@ impl Holder {
     }
 
     /// The daemon that was started here has ended. If it had taken over, its connection has closed too.
-    fn on_not_started(&mut self) {
+    fn on_daemon_exit(&mut self) {
         if self.daemon.is_none() && self.start_at.is_none() {
             self.plan_start();
         }
@@ -436,7 +436,7 @@ mod tests {
             let daemon = tokio::task::spawn_blocking(move || {
                 let taken = HolderConnection::take(&place, vec!["/nowhere/next".to_owned()]);
                 let (link, _, _) = taken.unwrap().unwrap();
-                if is_refused { link.decline() } else { link.rested() }
+                if is_refused { link.decline() } else { link.report_drained() }
             });
             tokio::select! {
                 () = holder.keep(&listener) => panic!("the connection is still there"),

@@ -195,11 +195,7 @@ impl VolumeTask {
                 break;
             }
         }
-        // A submitter may have reserved a place in the queue without filling it yet. Its requests fail with the others.
-        running.task.queue.close();
-        while let Some(submission) = running.task.queue.recv().await {
-            running.requests.accept(submission);
-        }
+        running.close_queue().await;
     }
 
     /// Closes the queue, and fails the requests in it.
@@ -220,6 +216,14 @@ impl Drop for VolumeTask {
 }
 
 impl Running {
+    /// A submitter may have reserved a place in the queue without filling it yet. Its requests must fail too.
+    async fn close_queue(&mut self) {
+        self.task.queue.close();
+        while let Some(submission) = self.task.queue.recv().await {
+            self.requests.accept(submission);
+        }
+    }
+
     /// Breaks if the task is to end at once.
     fn on_ask(&mut self, ask: Option<TaskRequest>) -> ControlFlow<()> {
         match ask {

@@ -89,10 +89,10 @@ fn measure(nodes: u32, racks: u32) -> anyhow::Result<String> {
     let (least_peers, most_peers) = bounds(state.nodes().map(|n| state.peers_of(n.node) as u64));
     let (emptiest, fullest) =
         bounds(state.nodes().map(|n| state.allocated_on(n.node, n.first_store()) / CHUNK_BYTES));
-    let (homes, each, chunks, search) = death(&state, &seen, NodeId(nodes / 2))?;
+    let (hosts, each, chunks, search) = death(&state, &seen, NodeId(nodes / 2))?;
     Ok(format!(
         "{nodes:4} nodes, {racks} racks: 1,024 chunks in {:.1} ms (longest {:.1}); peers {least_peers} to \
-         {most_peers}; chunks {emptiest} to {fullest}; {chunks} of a dead node to {homes} others, {each} at \
+         {most_peers}; chunks {emptiest} to {fullest}; {chunks} of a dead node to {hosts} others, {each} at \
          most, {:.0} us each",
         total.as_secs_f64() * 1e3 / VOLUMES as f64,
         longest.as_secs_f64() * 1e3,
@@ -115,16 +115,16 @@ fn death(
     verdicts.insert(dead, Verdict::Dead { cause: "measured".into() });
     let begun = Instant::now();
     let mut space = ZoneSpace::of(state, seen, &verdicts);
-    let mut homes: Vec<NodeId> = Vec::new();
+    let mut hosts: Vec<NodeId> = Vec::new();
     for config in state.configs_of_node(dead) {
         let holders: Vec<NodeId> = config.replicas().map(|replica| replica.node).collect();
         let apart = holders.iter().copied().filter(|node| *node != dead).collect();
         let wanted = WantedReplica { bytes: CHUNK_BYTES, not: holders.clone(), holders, apart };
-        homes.push(space.claim_any_place(&wanted).context("a home")?.node);
+        hosts.push(space.claim_any_place(&wanted).context("a home")?.node);
     }
-    let took = begun.elapsed() / u32::try_from(homes.len().max(1))?;
-    let distinct: BTreeSet<NodeId> = homes.iter().copied().collect();
-    let count = |node: &NodeId| homes.iter().filter(|home| *home == node).count();
+    let took = begun.elapsed() / u32::try_from(hosts.len().max(1))?;
+    let distinct: BTreeSet<NodeId> = hosts.iter().copied().collect();
+    let count = |node: &NodeId| hosts.iter().filter(|host| *host == node).count();
     let most = distinct.iter().map(count).max().unwrap_or(0);
-    Ok((distinct.len(), most, homes.len(), took))
+    Ok((distinct.len(), most, hosts.len(), took))
 }

@@ -311,7 +311,7 @@ pub(crate) fn start(
 fn wake(events: mpsc::WeakSender<MemberEvent>, notice: Arc<Notice>) -> impl Fn() {
     move || {
         // If its queue is full, the member collects the output on its next tick at the latest.
-        notice.give(|| {
+        notice.notify(|| {
             events.upgrade().is_some_and(|queue| queue.try_send(MemberEvent::Raft).is_ok())
         });
     }

@@ -15,7 +15,7 @@ impl Notice {
     }
 
     /// Sends a wake-up through `send`, unless one is pending. If `send` fails, the next call retries.
-    pub(crate) fn give(&self, send: impl FnOnce() -> bool) {
+    pub(crate) fn notify(&self, send: impl FnOnce() -> bool) {
         // Set the flag before sending: afterwards, the member may consume the wake-up at any time.
         if !self.waits.swap(true, Ordering::SeqCst) && !send() {
             self.waits.store(false, Ordering::SeqCst);

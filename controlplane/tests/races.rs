@@ -91,7 +91,7 @@ fn no_notice_is_lost() {
         move || {
             for number in 1..=NEWS {
                 news.store(number, Ordering::SeqCst);
-                notice.give(|| sender.send(()).is_ok());
+                notice.notify(|| sender.send(()).is_ok());
             }
         }
     });

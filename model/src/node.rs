@@ -59,7 +59,7 @@ pub(crate) struct Receiving {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Role {
-    Out,
+    Stale,
     Secondary(Option<Receiving>),
     Primary(Box<Primary>),
 }
@@ -84,7 +84,7 @@ impl Node {
     pub(crate) fn primary(&self) -> Option<&Primary> {
         match &self.role {
             Role::Primary(primary) => Some(primary),
-            Role::Out | Role::Secondary(_) => None,
+            Role::Stale | Role::Secondary(_) => None,
         }
     }
 
@@ -96,7 +96,7 @@ impl Node {
             stable: durable,
             dirty: false,
             held: Vec::new(),
-            role: Role::Out,
+            role: Role::Stale,
             leases: Leases::NONE,
         }
     }
@@ -168,7 +168,7 @@ impl NodeStep<'_> {
 
     /// Calls `act` if this node is the primary.
     pub(crate) fn with_primary(&mut self, act: impl FnOnce(&mut Primary, &mut Self)) {
-        match std::mem::replace(&mut self.node.role, Role::Out) {
+        match std::mem::replace(&mut self.node.role, Role::Stale) {
             Role::Primary(mut primary) => {
                 act(&mut primary, self);
                 self.node.role = Role::Primary(primary);
@@ -221,7 +221,7 @@ impl NodeStep<'_> {
                 self.node.role = Role::Secondary(None);
             }
         } else {
-            self.node.role = Role::Out;
+            self.node.role = Role::Stale;
         }
     }
 
@@ -258,6 +258,6 @@ impl NodeStep<'_> {
             let erased = if keep { durable.config.epoch } else { 0 };
             *durable = Durable { erased, ..Durable::default() };
         });
-        self.node.role = Role::Out;
+        self.node.role = Role::Stale;
     }
 }

@@ -150,7 +150,7 @@ impl NodeStep<'_> {
     fn acknowledge_prefix(&mut self, to: NodeId) {
         let base = match &self.node.role {
             Role::Secondary(Some(receiving)) => receiving.base,
-            Role::Secondary(None) | Role::Out | Role::Primary(_) => Lsn::ZERO,
+            Role::Secondary(None) | Role::Stale | Role::Primary(_) => Lsn::ZERO,
         };
         let (lsn, start) = (self.node.now.last, self.node.start);
         self.send(to, Body::MirrorAck { lsn, start, base });

@@ -207,7 +207,7 @@ impl StoreBench {
                     ticket: asked,
                     chunk,
                     range: BlockRange::new(block, 1),
-                    survey: false,
+                    status_only: false,
                 });
                 begun.push_back(now);
             }

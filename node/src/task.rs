@@ -302,9 +302,14 @@ impl<S: Storage + 'static> NodeLoop<S> {
                         queue.records.push((seq, record));
                     }
                 }
-                NodeEffect::Read { store, ticket, chunk, range, survey } => {
+                NodeEffect::Read { store, ticket, chunk, range, status_only } => {
                     if let Some(queue) = Self::queue(&mut self.stores, store) {
-                        queue.reads.push(ReadRequest { ticket: ticket.0, chunk, range, survey });
+                        queue.reads.push(ReadRequest {
+                            ticket: ticket.0,
+                            chunk,
+                            range,
+                            status_only,
+                        });
                     }
                 }
                 NodeEffect::Control(up) => self.control.say(up),

@@ -185,8 +185,12 @@ fn config() -> shuttle::Config {
 fn found(disk: &MemDisk, block: u32) -> Option<u8> {
     let (opened, ear) = open(disk);
     let range = BlockRange::new(block, 1);
-    let asked =
-        opened.store.read(vec![ReadRequest { ticket: 9, chunk: chunk(), range, survey: false }]);
+    let asked = opened.store.read(vec![ReadRequest {
+        ticket: 9,
+        chunk: chunk(),
+        range,
+        status_only: false,
+    }]);
     if let Some(done) = asked.into_iter().next() {
         return first_byte(done.result);
     }
@@ -216,7 +220,7 @@ fn reads_and_checkpoints(made: &MemDisk) {
                 let block = place(u32::try_from(3 * number + ticket % 2).unwrap());
                 let (chunk, range) = (chunk(), BlockRange::new(block, 1));
                 let byte = match store
-                    .read(vec![ReadRequest { ticket, chunk, range, survey: false }])
+                    .read(vec![ReadRequest { ticket, chunk, range, status_only: false }])
                     .pop()
                 {
                     Some(done) => first_byte(done.result),
@@ -253,7 +257,7 @@ fn the_end_finishes_what_was_handed_over(made: &MemDisk) {
     let (opened, ear) = open(&disk);
     let requests = (1..4).map(|ticket| {
         let range = BlockRange::new(0, 1);
-        ReadRequest { ticket, chunk: chunk(), range, survey: false }
+        ReadRequest { ticket, chunk: chunk(), range, status_only: false }
     });
     let at_once = opened.store.read(requests.collect()).len();
     let mut records: Vec<_> =

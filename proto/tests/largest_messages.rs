@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "a test fails by panicking")]
 
 use ashlar_proto::frame::{Frame, FrameQueue, next_frame, push_message};
-use ashlar_types::limit::{IO_BLOCKS_MAX, SURVEY_BLOCKS_MAX, UNCOMMITTED_RANGES_MAX};
+use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX, UNCOMMITTED_RANGES_MAX};
 use ashlar_types::message::data::{DataMessage, History, Uncommitted};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkId, ChunkIndex, Epoch, Lsn, RequestId, StartNumber,
@@ -44,9 +44,9 @@ fn the_largest_messages_are_frames() {
     arrives(&DataMessage::Collected { chunk, epoch, term, history });
     let whole = BlockData::holes(BlockRange::new(0, 1 << 24));
     arrives(&DataMessage::Mirror { chunk, epoch, lsn, committed: lsn, data: whole });
-    let written = (0..SURVEY_BLOCKS_MAX / 2).map(|nth| BlockRange::new(nth * 2, 1)).collect();
-    let range = BlockRange::new(0, SURVEY_BLOCKS_MAX);
-    arrives(&DataMessage::Surveyed { id: RequestId(1), range, written });
+    let written = (0..BLOCK_STATUS_BLOCKS_MAX / 2).map(|nth| BlockRange::new(nth * 2, 1)).collect();
+    let range = BlockRange::new(0, BLOCK_STATUS_BLOCKS_MAX);
+    arrives(&DataMessage::BlockStatusReply { id: RequestId(1), range, written });
     let block = vec![7; BLOCK_SIZE];
     let data = Bytes::from(block.repeat(IO_BLOCKS_MAX as usize));
     let sums = Sums::Full(vec![crc32c::crc32c(&block); IO_BLOCKS_MAX as usize]);

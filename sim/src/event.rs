@@ -52,7 +52,7 @@ pub(crate) enum SimEvent {
         ticket: ReadTicket,
         chunk: ChunkId,
         range: BlockRange,
-        survey: bool,
+        status_only: bool,
     },
     /// The answer to a slow read. `asked` has the chunk and the term in which it was asked for.
     ReadLate {

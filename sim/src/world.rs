@@ -56,7 +56,7 @@ pub(crate) const NODE_TICK: Duration = Duration::from_millis(50);
 const LATE_READ_MAX: Duration = Duration::from_secs(6);
 
 /// Keeps which blocks have data, without the data.
-fn surveyed(content: &BlockData) -> BlockData {
+fn block_status_of(content: &BlockData) -> BlockData {
     let mark = |(_, there): (u32, Option<_>)| there.map(|_| 0);
     let sums = Sums::Mixed(content.iter().map(mark).collect());
     BlockData { range: content.range, sums, data: Bytes::new() }
@@ -258,7 +258,7 @@ impl World {
                 self.arrive(wire, connection, message);
             }
             SimEvent::Synced { node, life, store, seq } => self.synced((node, life), store, seq),
-            SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey } => {
+            SimEvent::BlocksRead { node, life, store, ticket, chunk, range, status_only } => {
                 // A store that has failed since does not answer.
                 let known = self.nodes.get(&node).and_then(|node| node.store(store));
                 if known.is_some_and(|store| store.reads_wait(chunk)) {
@@ -266,7 +266,7 @@ impl World {
                 } else if self.lives(node, life)
                     && let Some(store) = known
                 {
-                    let read = self.read_blocks(store, chunk, range, survey);
+                    let read = self.read_blocks(store, chunk, range, status_only);
                     if let Err(fault) = read {
                         self.read_failed(node, chunk, range, fault);
                     }
@@ -317,10 +317,10 @@ impl World {
         store: &SimStore,
         chunk: ChunkId,
         range: BlockRange,
-        survey: bool,
+        status_only: bool,
     ) -> Result<BlockData, ReadFault> {
         match self.bug {
-            _ if survey => Ok(surveyed(&store.live.read(chunk, range))),
+            _ if status_only => Ok(block_status_of(&store.live.read(chunk, range))),
             InjectedBug::NoChecksums => Ok(store.read_unchecked(chunk, range)),
             InjectedBug::MixVolumes => store.read(self.now, store.live.namesake(chunk), range),
             _ => store.read(self.now, chunk, range),
@@ -450,15 +450,22 @@ impl World {
                     }
                     self.persist(id, store, seq, record);
                 }
-                node::NodeEffect::Read { store, ticket, chunk, range, survey } => {
+                node::NodeEffect::Read { store, ticket, chunk, range, status_only } => {
                     if self.reads_late(id, store, ticket, (chunk, range)) {
                         continue;
                     }
                     let wait = self.draw(Duration::from_micros(400));
                     let at = self.disk_done(id, store, self.now + wait);
                     let node = id;
-                    let read =
-                        SimEvent::BlocksRead { node, life, store, ticket, chunk, range, survey };
+                    let read = SimEvent::BlocksRead {
+                        node,
+                        life,
+                        store,
+                        ticket,
+                        chunk,
+                        range,
+                        status_only,
+                    };
                     self.schedule(at, read);
                 }
                 node::NodeEffect::Control(message) => self.send_to_control_plane(id, message),

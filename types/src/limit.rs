@@ -1,4 +1,4 @@
-//! Every limit in one place; how they relate is checked at compile time.
+//! Limits that several crates share; how they relate is checked at compile time.
 //!
 //! Sizes in blocks are of [`crate::BLOCK_SIZE`] bytes.
 
@@ -26,9 +26,9 @@ pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 pub const IO_BLOCKS_MAX: u32 = 256;
 /// A store allocates space in units of this many blocks (1 MiB), when the first of them is written.
 pub const ROOM_BLOCKS: u32 = 256;
-/// Most blocks of one `Survey` request (16 MiB): the store looks up each of them while other
+/// Most blocks of one `BlockStatus` request (16 MiB): the store looks up each of them while other
 /// requests wait.
-pub const SURVEY_BLOCKS_MAX: u32 = 4_096;
+pub const BLOCK_STATUS_BLOCKS_MAX: u32 = 4_096;
 /// Most blocks of one `Inspect` request: the scrub's read size, so that it delays a client's read no more than the
 /// scrub does.
 pub const INSPECT_BLOCKS_MAX: u32 = 64;

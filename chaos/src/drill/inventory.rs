@@ -73,23 +73,23 @@ impl VolumeInventory {
         rules: &Rules,
         away: usize,
     ) -> Result<Self, String> {
-        let mut survey = Self::default();
+        let mut inventory = Self::default();
         for volume in &status.volumes {
             let Some(chunks) = known.get(volume.id.as_str()) else {
                 if rules.nodes.is_empty() {
-                    survey.apart.insert(volume.id.clone());
+                    inventory.apart.insert(volume.id.clone());
                 } else {
-                    survey.unknown += 1;
+                    inventory.unknown += 1;
                 }
                 continue;
             };
             check_copies(volume, chunks, rules, away)?;
             let chunks_there = chunks.iter().filter(|chunk| copies_there(chunk, rules) > 0).count();
             if chunks_there == 0 {
-                survey.apart.insert(volume.id.clone());
+                inventory.apart.insert(volume.id.clone());
             }
             if rules.watched.contains(&volume.id) {
-                survey.watched.push(WatchedVolume {
+                inventory.watched.push(WatchedVolume {
                     name: name_of(volume).to_owned(),
                     chunks: chunks.len(),
                     chunks_there,
@@ -98,12 +98,12 @@ impl VolumeInventory {
                         .filter(|chunk| rules.nodes.contains(&chunk.primary))
                         .count(),
                 });
-                survey.places.push(places(volume, chunks, rules));
+                inventory.places.push(places(volume, chunks, rules));
             } else if chunks_there > 0 {
-                survey.others_there += 1;
+                inventory.others_there += 1;
             }
         }
-        Ok(survey)
+        Ok(inventory)
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
     }
 
     /// A zone whose volume `demo` has chunks of 64 KiB on all nodes, and `db` a single one.
-    fn survey(db: NodesByRole, rules: &Rules, away: usize) -> Result<VolumeInventory, String> {
+    fn inventory(db: NodesByRole, rules: &Rules, away: usize) -> Result<VolumeInventory, String> {
         let mut zone = zone();
         let geometry = v1::Geometry { size_bytes: 5 << 16, chunk_bytes: 1 << 16 };
         zone.volumes[0].geometry = Some(geometry);
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn volumes_with_copies_on_the_nodes_of_the_drill_are_told_from_others() {
-        let found = survey(chunk(2, &[3, 4], 2), &rules(), 1).unwrap();
+        let found = inventory(chunk(2, &[3, 4], 2), &rules(), 1).unwrap();
         let demo = WatchedVolume {
             name: "demo".to_owned(),
             chunks: 5,
@@ -179,18 +179,18 @@ mod tests {
         assert_eq!(found.places[0].offsets, [2 << 16, 3 << 16, 0]);
         assert_eq!(found.apart, BTreeSet::from(["vol-a-2".to_owned()]));
         assert_eq!((found.others_there, found.unknown), (0, 1));
-        let found = survey(chunk(2, &[1, 4], 2), &rules(), 1).unwrap();
+        let found = inventory(chunk(2, &[1, 4], 2), &rules(), 1).unwrap();
         assert_eq!((found.others_there, found.apart.len()), (1, 0));
     }
 
     #[test]
     fn a_scenario_that_would_stop_writes_is_refused_with_the_volume() {
-        let single = survey(chunk(1, &[], 1), &rules(), 1).unwrap_err();
+        let single = inventory(chunk(1, &[], 1), &rules(), 1).unwrap_err();
         let text = "would leave 0 of the 1 replicas that writes to volume db need (chunk 0)";
         assert_eq!(single, text);
         let two = Rules { nodes: BTreeSet::from([1, 2]), ..rules() };
-        assert!(survey(chunk(3, &[4], 1), &two, 1).is_ok(), "one after the other");
-        let both = survey(chunk(3, &[4], 1), &two, 2).unwrap_err();
+        assert!(inventory(chunk(3, &[4], 1), &two, 1).is_ok(), "one after the other");
+        let both = inventory(chunk(3, &[4], 1), &two, 2).unwrap_err();
         assert!(both.contains("1 of the 2 replicas") && both.contains("demo"), "{both}");
     }
 
@@ -200,7 +200,7 @@ mod tests {
         let zone = zone();
         assert_eq!(to_look_at(&zone, &members), ["vol-a-1"]);
         assert_eq!(to_look_at(&zone, &rules()).len(), 3);
-        let found = survey(chunk(1, &[], 1), &members, 0).unwrap();
+        let found = inventory(chunk(1, &[], 1), &members, 0).unwrap();
         assert_eq!((found.apart.len(), found.unknown), (3, 0));
     }
 }

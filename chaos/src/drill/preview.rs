@@ -108,7 +108,7 @@ pub async fn preview(
     };
     let known = api.holders_of_each(to_look_at(&status, &rules)).await?;
     let away = scope.away_at_once(scenario, is_node);
-    let survey = VolumeInventory::new(&status, &known, &rules, away).map_err(too_much)?;
+    let inventory = VolumeInventory::new(&status, &known, &rules, away).map_err(too_much)?;
     Ok(Preview {
         scenario: scenario.name.clone(),
         about: scenario.about.clone(),
@@ -116,14 +116,14 @@ pub async fn preview(
         zone,
         may_strike: scope.names(),
         faults: planned(scenario, &scope),
-        volumes: survey.watched,
-        other_volumes: survey.others_there,
-        unknown_volumes: survey.unknown,
+        volumes: inventory.watched,
+        other_volumes: inventory.others_there,
+        unknown_volumes: inventory.unknown,
         seconds_max: rules.lasts_max.as_secs_f64(),
         stall_max_seconds: rules.stall_max.as_secs_f64(),
         scope,
-        rules: Rules { apart: survey.apart, ..rules },
-        places: survey.places,
+        rules: Rules { apart: inventory.apart, ..rules },
+        places: inventory.places,
     })
 }
 

@@ -31,7 +31,9 @@ pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> R
             Err(Failure::new(FailureKind::Error, "delete the clocks of the last run")
                 .because(error))
         }
-        _ if wanted => cluster.processes().try_for_each(|process| give(layout, &process).map(drop)),
+        _ if wanted => {
+            cluster.processes().try_for_each(|process| provide(layout, &process).map(drop))
+        }
         _ => Ok(()),
     }
 }
@@ -40,7 +42,7 @@ pub(super) fn prepare(layout: &Layout, cluster: &ClusterSpec, wanted: bool) -> R
 ///
 /// # Errors
 /// If this host lacks a prerequisite, or a file cannot be written.
-pub(super) fn give(layout: &Layout, process: &str) -> Result<ClockControl, Failure> {
+pub(super) fn provide(layout: &Layout, process: &str) -> Result<ClockControl, Failure> {
     let what = "set up per-process clocks";
     if let Some(missing) = ClockControl::missing() {
         return Err(Failure::new(FailureKind::Usage, what)

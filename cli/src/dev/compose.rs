@@ -128,7 +128,7 @@ impl ComposeArgs {
                 network("primary", "ASHLAR_PRIMARY", "10.71"),
                 network("replication", "ASHLAR_REPLICATION", "10.72"),
             ]);
-            lines.extend(self.equipment.give(layout, &service)?);
+            lines.extend(self.equipment.provide(layout, &service)?);
         }
         Ok(lines.join("\n"))
     }

@@ -39,10 +39,10 @@ impl ContainerOptions {
     ///
     /// # Errors
     /// If this host cannot provide it.
-    pub(super) fn give(&self, layout: &Layout, service: &str) -> Result<Vec<String>, Failure> {
+    pub(super) fn provide(&self, layout: &Layout, service: &str) -> Result<Vec<String>, Failure> {
         let (mut lines, mut mounts) = (Vec::new(), Vec::new());
         if self.clocks {
-            let clock = clocks::give(layout, service)?;
+            let clock = clocks::provide(layout, service)?;
             for (name, value) in clock.environment() {
                 // `docker/entry.sh` preloads it only into the member or node.
                 let name = if name == "LD_PRELOAD" { "ASHLAR_PRELOAD" } else { name };

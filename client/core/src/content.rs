@@ -17,7 +17,7 @@ pub struct Content {
 pub struct Piece {
     /// Bytes.
     pub len: u32,
-    /// The bytes; `None` reads as zero. Empty in the answer to a survey.
+    /// The bytes; `None` reads as zero. Empty in the answer to a status query.
     pub data: Option<Bytes>,
 }
 
@@ -69,7 +69,7 @@ impl Content {
     }
 
     /// Data and holes within the bytes `skip..skip + len`, given the runs of blocks that have data.
-    pub(crate) fn of_survey(runs: &[(u32, u32)], skip: usize, len: usize) -> Self {
+    pub(crate) fn of_block_status(runs: &[(u32, u32)], skip: usize, len: usize) -> Self {
         let mut content = Self::default();
         let (mut at, end) = (skip, skip + len);
         let mut push = |to: usize, data: Option<Bytes>| {

@@ -62,7 +62,7 @@ pub enum Io {
         /// Bytes, not zero.
         len: u32,
     },
-    /// Report which blocks have data. Returns pieces like a read, but without the bytes.
+    /// Block status: which blocks have data. Returns pieces like a read, but without the bytes.
     Survey {
         /// First byte.
         offset: u64,

@@ -43,7 +43,7 @@ pub(crate) enum OpKind {
         skip: usize,
         len: usize,
     },
-    Survey {
+    BlockStatus {
         /// Runs of blocks with data: block offset from the start of the request, and block count.
         runs: Vec<(u32, u32)>,
         skip: usize,
@@ -83,9 +83,9 @@ impl Op {
                 pieces.sort_unstable_by_key(|piece| piece.skipped_blocks);
                 Content::of_read(pieces, skip, len)
             }
-            OpKind::Survey { mut runs, skip, len } => {
+            OpKind::BlockStatus { mut runs, skip, len } => {
                 runs.sort_unstable();
-                Content::of_survey(&runs, skip, len)
+                Content::of_block_status(&runs, skip, len)
             }
             OpKind::Write => Content::default(),
         })
@@ -111,7 +111,7 @@ pub(crate) struct RequestPart {
 #[derive(Debug)]
 pub(crate) enum PartContent {
     Read,
-    Survey,
+    BlockStatus,
     Write(BlockData),
     /// The bytes to write, until the partially covered blocks have been read. It then becomes a [`Self::Write`].
     Unaligned(Box<UnalignedWrite>),
@@ -149,14 +149,14 @@ pub(crate) enum PartState {
 
 impl RequestPart {
     pub(crate) const fn is_write(&self) -> bool {
-        !matches!(self.content, PartContent::Read | PartContent::Survey)
+        !matches!(self.content, PartContent::Read | PartContent::BlockStatus)
     }
 
     /// Payload size of its next send.
     pub(crate) fn content_bytes(&self) -> usize {
         match &self.content {
             PartContent::Write(data) => data.data.len(),
-            PartContent::Read | PartContent::Survey | PartContent::Unaligned(_) => 0,
+            PartContent::Read | PartContent::BlockStatus | PartContent::Unaligned(_) => 0,
         }
     }
 

@@ -119,7 +119,7 @@ impl PointInTimeCopy {
             let is_met =
                 range.is_none_or(|range| opened.iter().any(|other| ranges_overlap(range, *other)));
             // `self.held` contains the earlier requests that still wait.
-            if is_met && !self.judge(&held.request) {
+            if is_met && !self.evaluate(&held.request) {
                 opened.extend(range.filter(|range| !is_range_within(*range, copied)));
                 released.push_back((held.op, held.request));
                 continue;
@@ -132,7 +132,7 @@ impl PointInTimeCopy {
     }
 
     /// [`Self::must_wait`] for a held request.
-    fn judge(&mut self, request: &Io) -> bool {
+    fn evaluate(&mut self, request: &Io) -> bool {
         #[cfg(test)]
         {
             self.judged += 1;

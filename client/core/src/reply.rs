@@ -38,7 +38,7 @@ impl PartReply {
             (Self::Content(data), PartContent::Unaligned(write)) => {
                 Some(data.range) == write.unread() && data.check().is_ok()
             }
-            (Self::Runs(range, written), PartContent::Survey) => {
+            (Self::Runs(range, written), PartContent::BlockStatus) => {
                 let ordered = written.windows(2).all(|pair| match pair {
                     [one, next] => one.end() < next.first,
                     _ => true,
@@ -135,7 +135,7 @@ impl VolumeCore {
                     self.on_done(now, slot, PartReply::Content(data), out);
                 }
             }
-            DataMessage::Surveyed { id: request, range, written } => {
+            DataMessage::BlockStatusReply { id: request, range, written } => {
                 if let Some(slot) = self.answered(id, session, request) {
                     self.on_done(now, slot, PartReply::Runs(range, written), out);
                 }
@@ -150,7 +150,7 @@ impl VolumeCore {
             }
             // No node sends any of these to this client.
             DataMessage::Read { .. }
-            | DataMessage::Survey { .. }
+            | DataMessage::BlockStatus { .. }
             | DataMessage::Inspect { .. }
             | DataMessage::Inspected { .. }
             | DataMessage::Write { .. }
@@ -216,7 +216,7 @@ impl VolumeCore {
                 self.merge(slot, &data);
                 return self.resend_part(now, slot, out);
             }
-            (OpKind::Survey { runs, .. }, PartReply::Runs(range, written)) => {
+            (OpKind::BlockStatus { runs, .. }, PartReply::Runs(range, written)) => {
                 let from_start = |run: BlockRange| {
                     (skipped_blocks.saturating_add(run.first - range.first), run.count)
                 };

@@ -269,8 +269,8 @@ impl VolumeCore {
             self.request_next += 1;
             let message = match &part.content {
                 PartContent::Read => DataMessage::Read { id: request, stamp, range: part.range },
-                PartContent::Survey => {
-                    DataMessage::Survey { id: request, stamp, range: part.range }
+                PartContent::BlockStatus => {
+                    DataMessage::BlockStatus { id: request, stamp, range: part.range }
                 }
                 PartContent::Write(data) => {
                     DataMessage::Write { id: request, stamp, data: data.clone() }

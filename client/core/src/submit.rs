@@ -8,7 +8,7 @@ use crate::unaligned::UnalignedWrite;
 use crate::volume::{Checksum, VolumeCore};
 use alloc::vec::Vec;
 use ashlar_types::backoff::Backoff;
-use ashlar_types::limit::{CHUNK_BYTES_MIN, IO_BLOCKS_MAX, IO_BYTES_MAX, SURVEY_BLOCKS_MAX};
+use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, CHUNK_BYTES_MIN, IO_BLOCKS_MAX, IO_BYTES_MAX};
 use ashlar_types::{
     BLOCK_SIZE, BlockData, BlockRange, ChunkIndex, Geometry, GeometryError, Sums, Time,
 };
@@ -128,9 +128,9 @@ impl VolumeCore {
             }
             Io::Survey { offset, len } => {
                 let TouchedBlocks { first, count, skip } = touched(offset, u64::from(len))?;
-                let parts = positions(geometry, first, count, SURVEY_BLOCKS_MAX)?;
-                let kind = OpKind::Survey { runs: Vec::new(), skip, len: len as usize };
-                (kind, parts.into_iter().map(|at| (at, PartContent::Survey)).collect())
+                let parts = positions(geometry, first, count, BLOCK_STATUS_BLOCKS_MAX)?;
+                let kind = OpKind::BlockStatus { runs: Vec::new(), skip, len: len as usize };
+                (kind, parts.into_iter().map(|at| (at, PartContent::BlockStatus)).collect())
             }
             Io::Write { offset, data } => {
                 (OpKind::Write, write_parts(geometry, self.checksum, offset, data)?)

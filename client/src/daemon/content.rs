@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Range of one query for holes.
-const SURVEY_BYTES: u64 = 1 << 30;
+const BLOCK_STATUS_BYTES: u64 = 1 << 30;
 /// Largest read.
 const READ_BYTES: u64 = 1 << 20;
 /// Time limit of the search per request.
@@ -36,17 +36,17 @@ pub(super) async fn look(device: &BlockDevice, from: u64) -> Result<SearchResult
         if Instant::now() >= until {
             return Ok(SearchResult { zero_until: at, found: false, over: false });
         }
-        let len = shorter(device.size_bytes() - at, SURVEY_BYTES);
+        let len = shorter(device.size_bytes() - at, BLOCK_STATUS_BYTES);
         // Only the first run: reading one with data may take long.
-        let surveyed = device.ask(Io::Survey { offset: at, len }).await?;
+        let status = device.ask(Io::Survey { offset: at, len }).await?;
         let is_hole = |piece: &&Piece| piece.data.is_none();
         let hole: u64 =
-            surveyed.pieces.iter().take_while(is_hole).map(|piece| u64::from(piece.len)).sum();
+            status.pieces.iter().take_while(is_hole).map(|piece| u64::from(piece.len)).sum();
         at += hole;
         if hole > 0 {
             continue;
         }
-        let run = surveyed.pieces.first().map_or(len, |piece| piece.len);
+        let run = status.pieces.first().map_or(len, |piece| piece.len);
         let len = shorter(u64::from(run), READ_BYTES);
         let content = device.ask(Io::Read { offset: at, len }).await?.into_bytes();
         if let Some(first) = content.iter().position(|byte| *byte != 0) {

@@ -170,7 +170,7 @@ impl Daemon {
             "the volume's file is in use; programs that use it wait for the next attach daemon (`ashlar attach`)"
         );
         // The connection stays open until the folder is unlocked: the holder starts the next daemon when it closes.
-        if is_all_answered && let Err(error) = link.rested() {
+        if is_all_answered && let Err(error) = link.report_drained() {
             tracing::warn!(%error, "the holder does not answer");
         }
     }

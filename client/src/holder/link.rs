@@ -95,14 +95,14 @@ impl HolderConnection {
     }
 
     /// Tells the holder that this daemon is ending and has answered all requests.
-    pub(crate) fn rested(&self) -> io::Result<()> {
+    pub(crate) fn report_drained(&self) -> io::Result<()> {
         ask(&self.stream, &HolderRequest::Rested).map(drop)
     }
 
     /// Gives the connection back, because this daemon cannot serve it. It has taken no request.
     pub(crate) fn decline(&self) -> io::Result<()> {
         // Holders of earlier releases support only `Rested`, and close the socket on `Declined`.
-        self.rested()?;
+        self.report_drained()?;
         match ask(&self.stream, &HolderRequest::Declined) {
             Err(error) if !is_gone(&error) => Err(error),
             Ok(_) | Err(_) => Ok(()),

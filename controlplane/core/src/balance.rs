@@ -235,7 +235,7 @@ struct BalanceRound {
 
 impl BalanceRound {
     /// Candidate targets for a replica from a node, best first.
-    fn homes(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
+    fn hosts(&self, from: NodeId, bytes: u64) -> Vec<NodeId> {
         let emptiest = self.nodes.iter().min_by_key(|node| self.expected.ppm(**node));
         let is_worth = |to: &NodeId| self.expected.is_better(from, *to, bytes);
         if self.straight {
@@ -330,7 +330,7 @@ impl ProposalJudge<'_> {
         let has_time = |node| busy.get(&node).copied().unwrap_or(0) < MOVES_PER_NODE_MAX;
         let primary = config.primary.node;
         let wanted = moves::wanted(config, self.state, self.seen);
-        for to in look.homes(from, wanted.bytes) {
+        for to in look.hosts(from, wanted.bytes) {
             look.tries += 1;
             if wanted.not.contains(&to) {
                 continue;

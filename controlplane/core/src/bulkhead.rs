@@ -54,7 +54,7 @@ pub struct BulkheadLimits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BulkheadInput {
     /// Requests admission of a call.
-    Ask {
+    Acquire {
         /// Its number.
         call: BulkheadCallId,
         /// When its caller stops waiting.
@@ -166,7 +166,9 @@ impl Bulkhead {
         out: &mut Vec<BulkheadEffect>,
     ) {
         match input {
-            BulkheadInput::Ask { call, deadline } => self.on_ask(now, rng, call, deadline, out),
+            BulkheadInput::Acquire { call, deadline } => {
+                self.on_acquire(now, rng, call, deadline, out)
+            }
             BulkheadInput::Ended { call, outcome } => {
                 if self.running.remove(&call).is_some() {
                     self.on_outcome(now, rng, outcome, out);
@@ -206,7 +208,7 @@ impl Bulkhead {
         }
     }
 
-    fn on_ask(
+    fn on_acquire(
         &mut self,
         now: Time,
         rng: u64,

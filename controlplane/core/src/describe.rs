@@ -94,7 +94,7 @@ pub fn health(
     if in_sync < usize::from(config.copies_min) {
         return ChunkHealth::Stuck(too_few_in_sync_reason(config, verdicts));
     }
-    if seen.says_unfit(config.chunk, primary, config.epoch) {
+    if seen.reports_unusable(config.chunk, primary, config.epoch) {
         return ChunkHealth::Stuck(lost_primary(config, state, seen, usable));
     }
     let short: Vec<NodeId> = config
@@ -191,7 +191,7 @@ fn lost_primary(
 ) -> StuckReason {
     let whole: Vec<NodeId> = config
         .secondaries()
-        .filter(|replica| !seen.says_unfit(config.chunk, *replica, config.epoch))
+        .filter(|replica| !seen.reports_unusable(config.chunk, *replica, config.epoch))
         .filter(|replica| !state.is_store_gone(*replica))
         .map(|replica| replica.node)
         .collect();
@@ -201,7 +201,7 @@ fn lost_primary(
         return StuckReason {
             cause: format!("{cause}, and so have those of all others in sync"),
             blocked_on: config.in_sync.iter().map(|replica| replica.node).collect(),
-            next_action: "no replica is known to be whole: an operator decides about what is left"
+            next_action: "no replica is known to be whole: see `ashlar volume salvage --dry-run`"
                 .into(),
         };
     }
@@ -279,7 +279,7 @@ fn stuck_chunks_in(
     add(state.blocked());
     let is_unfit = |chunk: ChunkId| {
         let config = state.config(chunk);
-        config.is_some_and(|config| seen.says_unfit(chunk, config.primary, config.epoch))
+        config.is_some_and(|config| seen.reports_unusable(chunk, config.primary, config.epoch))
     };
     let in_doubt = seen.primaries_in_doubt(range);
     let in_doubt = in_doubt.filter(|(c, says)| *says == ReplicaState::Opening || is_unfit(*c));

@@ -182,9 +182,9 @@ fn needs(node: NodeId, state: &ZoneState) -> (ExpectedMoves, u64) {
     let mut needed = bytes + others.map(|other| state.promised_on(other)).sum::<u64>();
     // Every other chunk has exactly its wanted number of replicas, and needs a new place for each that leaves.
     for config in state.configs_with_wrong_count() {
-        let (homes, bytes) = (placements_needed(config, node, state), state.bytes_of(config.chunk));
-        needed += bytes * homes as u64;
-        if homes == 0 && config.replicas().any(|replica| replica.node == node) {
+        let (hosts, bytes) = (placements_needed(config, node, state), state.bytes_of(config.chunk));
+        needed += bytes * hosts as u64;
+        if hosts == 0 && config.replicas().any(|replica| replica.node == node) {
             expected.copies = expected.copies.saturating_sub(1);
             expected.bytes = expected.bytes.saturating_sub(bytes);
         }

@@ -144,7 +144,7 @@ pub(crate) fn successor(
         let verdict = verdicts.get(&replica.node);
         (verdict.is_some_and(Verdict::is_usable) || last_resort(replica.node))
             && !state.is_store_gone(*replica)
-            && !seen.says_unfit(config.chunk, *replica, config.epoch)
+            && !seen.reports_unusable(config.chunk, *replica, config.epoch)
     };
     let secondaries = config.secondaries().filter(fit);
     secondaries.min_by_key(|r| {
@@ -285,7 +285,7 @@ impl<'a> Primaries<'a> {
     /// Replaces a primary that can no longer serve.
     fn replace(&self, config: &ChunkConfig, verdict: &Verdict) -> Option<ElectionStep> {
         let (now, state, seen) = (self.now, self.state, self.seen);
-        if seen.says_unfit(config.chunk, config.primary, config.epoch) {
+        if seen.reports_unusable(config.chunk, config.primary, config.epoch) {
             return Some(ElectionStep::Elect(RemovalEvidence::ReportedGone {}));
         }
         if state.is_store_gone(config.primary) {
@@ -347,7 +347,7 @@ impl<'a> Primaries<'a> {
 /// complete its writes.
 fn is_alone(now: Time, config: &ChunkConfig, seen: &Observations) -> bool {
     let primary = config.primary.node;
-    if !seen.may_judge(now)
+    if !seen.is_grace_period_over(now)
         || !seen.node(primary).is_some_and(|view| view.reaches_no_peer(SILENT_TIEBREAK_MILLIS))
     {
         return false;

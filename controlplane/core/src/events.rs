@@ -104,7 +104,7 @@ impl EventDetector {
             let text = format!("member-{} leads the control plane now", look.member);
             events.push(ZoneEvent::of_zone(EventKind::Leader, text));
         }
-        if look.seen.may_judge(look.now) {
+        if look.seen.is_grace_period_over(look.now) {
             self.detect_interruption_events(look, &mut events);
             self.detect_node_events(look, &mut events);
             self.detect_write_events(look, &mut events);

@@ -156,7 +156,7 @@ pub fn lost_nodes(
     seen: &Observations,
     verdicts: &Verdicts,
 ) -> Option<BTreeSet<NodeId>> {
-    if !seen.may_judge(now) {
+    if !seen.is_grace_period_over(now) {
         return None;
     }
     let ballot = Ballot::new(now, state, seen);

@@ -36,7 +36,9 @@ pub struct PoorNetwork {
 #[must_use]
 pub fn poor_networks(now: Time, state: &ZoneState, seen: &Observations) -> Vec<PoorNetwork> {
     // A new leader does not have reports of all paths yet, and would blame the first node that reports poor ones.
-    if state.nodes().any(|record| seen.is_awaited(now, record.node)) || !seen.may_judge(now) {
+    if state.nodes().any(|record| seen.is_awaited(now, record.node))
+        || !seen.is_grace_period_over(now)
+    {
         return Vec::new();
     }
     let named = |network| Paths::over(network, now, state, seen).blame(network);

@@ -215,7 +215,7 @@ impl Observations {
     /// while only urgent searches may.
     #[must_use]
     pub fn moves_allowed(&self, now: Time, budget: SearchBudget) -> usize {
-        if budget.only_urgent || now < self.move_at || !self.may_judge(now) {
+        if budget.only_urgent || now < self.move_at || !self.is_grace_period_over(now) {
             return 0;
         }
         usize::try_from(budget.per_second.div_ceil(10)).unwrap_or(1)
@@ -263,7 +263,7 @@ impl Observations {
     /// Whether a balancing scan may run now.
     #[must_use]
     pub fn may_balance(&self, now: Time) -> bool {
-        now >= self.balance_at && self.may_judge(now)
+        now >= self.balance_at && self.is_grace_period_over(now)
     }
 
     /// Number of fruitless balancing scans: the next one starts further on.
@@ -337,9 +337,9 @@ impl Observations {
         &self.tally
     }
 
-    /// Whether it has listened for long enough to judge silence.
+    /// Whether this leader has listened long enough to take a node's silence as a failure.
     #[must_use]
-    pub fn may_judge(&self, now: Time) -> bool {
+    pub fn is_grace_period_over(&self, now: Time) -> bool {
         now.since(self.listening_since) >= LEADER_GRACE_PERIOD
     }
 
@@ -636,9 +636,9 @@ impl Observations {
         self.reports.get(chunk, replica)
     }
 
-    /// Whether a replica reports, at the chunk's current epoch, that it is stale or gone.
+    /// Whether a replica reports that it is stale at this epoch, suspect or gone.
     #[must_use]
-    pub fn says_unfit(&self, chunk: ChunkId, replica: ReplicaId, epoch: Epoch) -> bool {
+    pub fn reports_unusable(&self, chunk: ChunkId, replica: ReplicaId, epoch: Epoch) -> bool {
         self.report(chunk, replica).is_some_and(|report| match report.state {
             // Regardless of its epoch: only a new incarnation can replace it.
             ReplicaState::Gone | ReplicaState::Suspect => true,

@@ -157,7 +157,7 @@ impl NodeSpace {
 pub struct ZoneSpace<'a> {
     state: &'a ZoneState,
     /// All nodes of the zone, in order; those that are not usable without stores.
-    homes: Vec<NodeSpace>,
+    hosts: Vec<NodeSpace>,
     unusable: Vec<RejectedNode>,
     peers_max: usize,
     /// Pending placements that are not in `sharing` yet.
@@ -169,7 +169,7 @@ impl<'a> ZoneSpace<'a> {
     /// The space that this leader knows of.
     #[must_use]
     pub fn of(state: &'a ZoneState, seen: &'a Observations, verdicts: &Verdicts) -> Self {
-        let (mut homes, mut unusable) = (Vec::new(), Vec::new());
+        let (mut hosts, mut unusable) = (Vec::new(), Vec::new());
         let mut racks: BTreeMap<&str, usize> = BTreeMap::new();
         for (number, record) in state.nodes().enumerate() {
             let rack = match record.rack.as_str() {
@@ -179,7 +179,7 @@ impl<'a> ZoneSpace<'a> {
             let node = record.node;
             let (replicas, replicas_max) = (state.replicas_on(node), usize::MAX);
             let (stores, is_quarantined) = (Vec::new(), state.lacking().holding_back(node) > 0);
-            let mut home = NodeSpace {
+            let mut host = NodeSpace {
                 node,
                 rack,
                 stores,
@@ -190,14 +190,14 @@ impl<'a> ZoneSpace<'a> {
             };
             match unusable_reason(node, state, seen, verdicts) {
                 Some(why) => unusable.push(RejectedNode { node, why }),
-                None => home.stores = free_space_by_store(node, state, seen),
+                None => host.stores = free_space_by_store(node, state, seen),
             }
-            home.update_best_store();
-            homes.push(home);
+            host.update_best_store();
+            hosts.push(host);
         }
         let placing = seen.placing().collect();
         let peers_max = PEERS_PER_NODE_MAX;
-        let mut space = Self { state, homes, unusable, peers_max, placing, sharing: None };
+        let mut space = Self { state, hosts, unusable, peers_max, placing, sharing: None };
         for one in seen.placing() {
             one.places.iter().for_each(|place| space.claim(*place, one.bytes));
         }
@@ -213,7 +213,7 @@ impl<'a> ZoneSpace<'a> {
     /// The same with a limit on replicas per node.
     #[must_use]
     pub fn with_replicas_max(mut self, replicas_max: usize) -> Self {
-        self.homes.iter_mut().for_each(|home| home.replicas_max = replicas_max);
+        self.hosts.iter_mut().for_each(|host| host.replicas_max = replicas_max);
         self
     }
 
@@ -222,7 +222,7 @@ impl<'a> ZoneSpace<'a> {
         if let Some(sharing) = self.sharing.take() {
             return sharing;
         }
-        let nodes = self.homes.iter().map(|home| home.node).collect();
+        let nodes = self.hosts.iter().map(|host| host.node).collect();
         let mut sharing = Sharing::of(self.state, nodes, self.peers_max);
         for one in core::mem::take(&mut self.placing) {
             let nodes = one.places.iter().map(|place| place.node);
@@ -234,28 +234,28 @@ impl<'a> ZoneSpace<'a> {
     }
 
     fn position(&self, node: NodeId) -> Option<usize> {
-        self.homes.binary_search_by_key(&node, |home| home.node).ok()
+        self.hosts.binary_search_by_key(&node, |host| host.node).ok()
     }
 
     fn claim(&mut self, place: StoreLocation, bytes: u64) {
         let at = self.position(place.node);
-        if let Some(home) = at.and_then(|at| self.homes.get_mut(at)) {
-            home.claim(place.store, bytes);
+        if let Some(host) = at.and_then(|at| self.hosts.get_mut(at)) {
+            host.claim(place.store, bytes);
         }
     }
 
     /// Why a present store cannot hold this many more bytes.
     fn short_of(&self, place: StoreLocation, bytes: u64) -> Option<RejectedNode> {
-        let home = self.homes.get(self.position(place.node)?)?;
-        let left = home.stores.iter().find(|room| room.store == place.store)?.left();
-        let why = || home.no_space_message(left, bytes, "last");
+        let host = self.hosts.get(self.position(place.node)?)?;
+        let left = host.stores.iter().find(|room| room.store == place.store)?.left();
+        let why = || host.no_space_message(left, bytes, "last");
         (left < bytes).then(|| RejectedNode { node: place.node, why: why() })
     }
 
     /// Whether there is a place for one more replica on none of `not`.
     #[must_use]
     pub fn fits(&self, bytes: u64, not: &[NodeId]) -> bool {
-        self.homes.iter().any(|home| home.fits(bytes) && !not.contains(&home.node))
+        self.hosts.iter().any(|host| host.fits(bytes) && !not.contains(&host.node))
     }
 
     /// Whether replicas totalling `bytes`, none larger than `largest`, are sure to fit on nodes outside `not`, in any
@@ -268,11 +268,11 @@ impl<'a> ZoneSpace<'a> {
         others: usize,
         not: NodeId,
     ) -> bool {
-        let takes = |home: &NodeSpace| -> u64 {
-            home.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
+        let takes = |host: &NodeSpace| -> u64 {
+            host.stores.iter().map(|room| room.left().saturating_sub(largest)).sum()
         };
-        let homes = self.homes.iter().filter(|home| home.node != not);
-        let mut rooms: Vec<u64> = homes.map(takes).collect();
+        let hosts = self.hosts.iter().filter(|host| host.node != not);
+        let mut rooms: Vec<u64> = hosts.map(takes).collect();
         rooms.sort_unstable();
         rooms.iter().rev().skip(others).sum::<u64>() >= bytes
     }
@@ -304,7 +304,7 @@ impl<'a> ZoneSpace<'a> {
     fn beside(&self, wanted: &WantedReplica, sharing: &mut Sharing) -> ChunkChoice {
         let circle = chunk_nodes_of(sharing, self.state, wanted.holders.iter().copied());
         let apart = wanted.apart.iter().filter_map(|node| self.position(*node));
-        let racks = apart.filter_map(|at| self.homes.get(at)).map(|home| home.rack).collect();
+        let racks = apart.filter_map(|at| self.hosts.get(at)).map(|host| host.rack).collect();
         ChunkChoice { circle, racks, ..ChunkChoice::default() }
     }
 
@@ -316,7 +316,7 @@ impl<'a> ZoneSpace<'a> {
         sharing: &Sharing,
         chosen: &ChunkChoice,
     ) -> Option<(PlacementRule, usize)> {
-        let skip = |at: usize| self.homes.get(at).is_none_or(|h| wanted.not.contains(&h.node));
+        let skip = |at: usize| self.hosts.get(at).is_none_or(|h| wanted.not.contains(&h.node));
         rules.iter().find_map(|rule| {
             self.next(sharing, chosen, *rule, wanted.bytes, &skip).map(|at| (*rule, at))
         })
@@ -329,7 +329,7 @@ impl<'a> ZoneSpace<'a> {
         wanted: &WantedReplica,
     ) -> Option<StoreLocation> {
         let at = self.position(node)?;
-        let (store, _) = self.homes.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
+        let (store, _) = self.hosts.get(at)?.best.filter(|(_, free)| *free >= wanted.bytes)?;
         let mut sharing = self.sharing();
         let mut circle = chunk_nodes_of(&mut sharing, self.state, wanted.holders.iter().copied());
         let keeps = |bound: &Bound| *bound != Bound::None && sharing.allows(*bound, &circle, at);
@@ -347,7 +347,7 @@ impl<'a> ZoneSpace<'a> {
     /// Claims a place on a node that already holds the chunk.
     pub fn claim_on_holder(&mut self, node: NodeId, bytes: u64) -> Option<StoreLocation> {
         let at = self.position(node)?;
-        let (store, _) = self.homes.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
+        let (store, _) = self.hosts.get(at)?.best.filter(|(_, free)| *free >= bytes)?;
         let place = StoreLocation { node, store };
         self.claim(place, bytes);
         Some(place)
@@ -362,14 +362,14 @@ impl<'a> ZoneSpace<'a> {
         bytes: u64,
         skip: &impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        let may = |(at, home): &(usize, &NodeSpace)| {
-            !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *home)).is_none()
+        let may = |(at, host): &(usize, &NodeSpace)| {
+            !skip(*at) && obstacle(sharing, chosen, rule, bytes, (*at, *host)).is_none()
         };
-        let key = |(at, home): &(usize, &NodeSpace)| {
-            let room = home.best.map_or(0, |(_, free)| free / bytes.max(1));
-            (!home.is_quarantined, room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
+        let key = |(at, host): &(usize, &NodeSpace)| {
+            let room = host.best.map_or(0, |(_, free)| free / bytes.max(1));
+            (!host.is_quarantined, room, Reverse(sharing.shared(&chosen.circle, *at)), Reverse(*at))
         };
-        self.homes.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
+        self.hosts.iter().enumerate().filter(may).max_by_key(key).map(|(at, _)| at)
     }
 
     /// Adds a node to what is chosen for a chunk.
@@ -379,12 +379,12 @@ impl<'a> ZoneSpace<'a> {
         at: usize,
         sharing: &mut Sharing,
     ) -> Option<StoreLocation> {
-        let home = self.homes.get(at)?;
-        let (store, _) = home.best?;
-        let place = StoreLocation { node: home.node, store };
-        chosen.homes.push(at);
+        let host = self.hosts.get(at)?;
+        let (store, _) = host.best?;
+        let place = StoreLocation { node: host.node, store };
+        chosen.hosts.push(at);
         chosen.places.push(place);
-        chosen.racks.push(home.rack);
+        chosen.racks.push(host.rack);
         sharing.widen(&mut chosen.circle, at, self.state);
         Some(place)
     }
@@ -397,10 +397,10 @@ impl<'a> ZoneSpace<'a> {
         (bytes, copies): (u64, usize),
         sharing: &mut Sharing,
     ) -> bool {
-        if chosen.homes.len() >= copies {
+        if chosen.hosts.len() >= copies {
             return true;
         }
-        let mut tried = chosen.homes.clone();
+        let mut tried = chosen.hosts.clone();
         for _ in 0..TRIES_MAX {
             let skip = |at: usize| tried.contains(&at);
             let Some(at) = self.next(sharing, chosen, rule, bytes, &skip) else { return false };
@@ -419,16 +419,16 @@ impl<'a> ZoneSpace<'a> {
     #[must_use]
     pub fn rejected(&self, bytes: u64, not: &[NodeId]) -> Vec<RejectedNode> {
         let mut rejected = self.unusable.clone();
-        for home in &self.homes {
-            let (node, Some((_, free))) = (home.node, home.best) else { continue };
+        for host in &self.hosts {
+            let (node, Some((_, free))) = (host.node, host.best) else { continue };
             if not.contains(&node) {
                 rejected.push(RejectedNode {
                     node,
                     why: "holds a replica of the chunk, or its primary does not reach it".into(),
                 });
-            } else if !home.fits(bytes) {
+            } else if !host.fits(bytes) {
                 rejected
-                    .push(RejectedNode { node, why: home.no_space_message(free, bytes, "next") });
+                    .push(RejectedNode { node, why: host.no_space_message(free, bytes, "next") });
             }
         }
         rejected.sort_unstable_by_key(|rejected| rejected.node);
@@ -469,11 +469,11 @@ fn obstacle(
     chosen: &ChunkChoice,
     (apart, bound): PlacementRule,
     bytes: u64,
-    (at, home): (usize, &NodeSpace),
+    (at, host): (usize, &NodeSpace),
 ) -> Option<PlacementObstacle> {
-    if !home.fits(bytes) {
+    if !host.fits(bytes) {
         Some(PlacementObstacle::Room)
-    } else if apart && chosen.racks.contains(&home.rack) {
+    } else if apart && chosen.racks.contains(&host.rack) {
         Some(PlacementObstacle::Rack)
     } else if !sharing.allows(bound, &chosen.circle, at) {
         Some(PlacementObstacle::Sharing)
@@ -485,7 +485,7 @@ fn obstacle(
 /// What is chosen for one chunk so far.
 #[derive(Clone, Debug, Default)]
 struct ChunkChoice {
-    homes: Vec<usize>,
+    hosts: Vec<usize>,
     places: Vec<StoreLocation>,
     racks: Vec<usize>,
     circle: ChunkNodes,
@@ -556,11 +556,11 @@ impl Relaxations {
     fn of(space: &ZoneSpace<'_>, bytes: u64, copies: usize) -> Self {
         // With fewer racks than replicas they cannot be kept apart, which need not be tried node by node.
         let mut racks: Vec<usize> =
-            space.homes.iter().filter(|home| home.fits(bytes)).map(|home| home.rack).collect();
+            space.hosts.iter().filter(|host| host.fits(bytes)).map(|host| host.rack).collect();
         racks.sort_unstable();
         racks.dedup();
         let rule = if racks.len() < copies { Bound::ALL.len() } else { 0 };
-        Self { bytes, copies, rule, barren: vec![false; space.homes.len()] }
+        Self { bytes, copies, rule, barren: vec![false; space.hosts.len()] }
     }
 
     fn chunk(&mut self, space: &ZoneSpace<'_>, sharing: &mut Sharing) -> Option<ChunkChoice> {
@@ -662,7 +662,7 @@ fn place_chunks(
         if bytes != run.bytes {
             run = Relaxations::of(&space, bytes, copies);
         }
-        let found = space.homes.iter().filter(|home| home.fits(bytes)).take(copies).count();
+        let found = space.hosts.iter().filter(|host| host.fits(bytes)).take(copies).count();
         let chosen = if found == copies { run.chunk(&space, &mut sharing) } else { None };
         let Some(ChunkChoice { mut places, circle, .. }) = chosen else {
             return Err(NoPlacement {

@@ -87,11 +87,11 @@ pub fn plan(
     let mut planner =
         ProposalJudge { now, state, seen, verdicts, search, peers_per_node_max, space, worse };
     // A node that would contradict an accusation may not have connected to this leader yet.
-    let may_judge = seen.may_judge(now);
-    let is_due = |proposal: &Proposal| may_judge || !is_accusation(&proposal.change);
+    let is_grace_period_over = seen.is_grace_period_over(now);
+    let is_due = |proposal: &Proposal| is_grace_period_over || !is_accusation(&proposal.change);
     for proposal in seen.proposals(CHANGES_PER_COMMAND_MAX, is_due) {
         plan.looks += 1;
-        planner.judge(proposal, &mut plan);
+        planner.evaluate(proposal, &mut plan);
     }
     moves::release(state, seen, verdicts, &mut plan);
     planner.begin_moves(&mut plan);
@@ -238,7 +238,7 @@ impl<'a> ProposalJudge<'a> {
         })
     }
 
-    fn judge(&mut self, proposal: &Proposal, plan: &mut LeaderPlan) {
+    fn evaluate(&mut self, proposal: &Proposal, plan: &mut LeaderPlan) {
         let Some(config) = self.state.config(proposal.chunk) else {
             plan.judged.push(proposal.chunk);
             return;
@@ -307,23 +307,22 @@ impl<'a> ProposalJudge<'a> {
                 self.check_can_follow(replica.node)?;
                 if self.is_refilling_from_last_replica(config) {
                     return Err(
-                        "one replica is in sync, and one that was is being filled again: what is left of \
-                         the others is kept until then"
+                        "only one replica is in sync; other stale replicas are kept until the current refill completes"
                             .into(),
                     );
                 }
                 // A drained node does not get a replica back if there is space for it elsewhere.
                 if self.state.is_draining(replica.node)
-                    && let Ok(elsewhere) = self.seek(config, proposer)
+                    && let Ok(elsewhere) = self.search_for_space(config, proposer)
                 {
                     return Ok(elsewhere);
                 }
                 Ok(ChangeKind::ReadoptStale { proposer, replica: *replica })
             }
-            Change::StepDown { .. } => self.succeed(config),
+            Change::StepDown { .. } => self.replace_primary(config),
             // Agreements are stored separately, and used by elections.
             Change::Follow => Err("no successor".into()),
-            Change::SeekLearner => self.seek(config, proposer),
+            Change::SeekLearner => self.search_for_space(config, proposer),
             Change::RemoveLearner { replica } => {
                 Ok(ChangeKind::RemoveLearner { proposer, replica: *replica })
             }
@@ -347,7 +346,7 @@ impl<'a> ProposalJudge<'a> {
     }
 
     /// A primary asks to be replaced, which is granted as long as enough replicas remain without it.
-    fn succeed(&self, config: &ChunkConfig) -> Result<ChangeKind, String> {
+    fn replace_primary(&self, config: &ChunkConfig) -> Result<ChangeKind, String> {
         let remaining = config.in_sync.len().saturating_sub(1);
         if remaining < usize::from(config.copies_min) {
             let needed = config.copies_min;
@@ -381,7 +380,7 @@ impl<'a> ProposalJudge<'a> {
         if !config.is_in_sync(replica) || replica == config.primary {
             return Err("the replica is not an in-sync secondary".into());
         }
-        if self.seen.says_unfit(config.chunk, replica, config.epoch) {
+        if self.seen.reports_unusable(config.chunk, replica, config.epoch) {
             return removed(RemovalEvidence::ReportedGone {});
         }
         if self.state.is_store_gone(replica) {
@@ -410,11 +409,12 @@ impl<'a> ProposalJudge<'a> {
         }
         match reason {
             RemovalReason::Silent { millis } if millis >= REPLACE_PRIMARY_AFTER_MILLIS => {
-                self.succeed(config)
+                self.replace_primary(config)
             }
-            _for_now => {
-                Err(format!("peers see {} fail rather than {}", proposer.node, replica.node))
-            }
+            _for_now => Err(format!(
+                "more peers report {} unreachable than {}",
+                proposer.node, replica.node
+            )),
         }
     }
 
@@ -441,7 +441,11 @@ impl<'a> ProposalJudge<'a> {
         is_worse
     }
 
-    fn seek(&mut self, config: &ChunkConfig, proposer: ReplicaId) -> Result<ChangeKind, String> {
+    fn search_for_space(
+        &mut self,
+        config: &ChunkConfig,
+        proposer: ReplicaId,
+    ) -> Result<ChangeKind, String> {
         let filled = config.in_sync.len() + config.learners.len();
         if filled >= usize::from(config.copies_wanted) {
             return Err(format!("{filled} replicas are in sync or being filled already"));

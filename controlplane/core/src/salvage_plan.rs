@@ -255,11 +255,12 @@ impl SalvagePlanner<'_> {
     }
 
     fn step(&self, config: &ChunkConfig) -> SalvageStep {
-        let says_unfit = |r: &&ReplicaId| self.seen.says_unfit(config.chunk, **r, config.epoch);
+        let reports_unusable =
+            |r: &&ReplicaId| self.seen.reports_unusable(config.chunk, **r, config.epoch);
         let may_serve = |replica: &&ReplicaId| {
             !(self.is_fenced(**replica)
                 || self.state.is_store_gone(**replica)
-                || says_unfit(replica))
+                || reports_unusable(replica))
         };
         let left: Vec<ReplicaId> = config.in_sync.iter().filter(may_serve).copied().collect();
         let not_dead = left.iter().filter(|replica| !self.is_dead(replica.node));
@@ -278,7 +279,8 @@ impl SalvagePlanner<'_> {
             match by_rule.or_else(|| self.unfit(config.chunk, primary)) {
                 Some(why) => unfit.push((primary, why)),
                 None => {
-                    let confirmed = config.in_sync.iter().filter(says_unfit).copied().collect();
+                    let confirmed =
+                        config.in_sync.iter().filter(reports_unusable).copied().collect();
                     return SalvageStep::TakesOver { primary, complete_to, confirmed };
                 }
             }

@@ -194,7 +194,7 @@ impl PrimaryBalancer {
     ) -> PrimaryCounts {
         let mut partners = PrimaryCounts::new();
         // A leader that has not listened long enough knows no node's health.
-        if !seen.may_judge(now) {
+        if !seen.is_grace_period_over(now) {
             return partners;
         }
         self.rests.retain(|node, _| state.node(*node).is_some());

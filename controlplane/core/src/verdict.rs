@@ -115,7 +115,7 @@ pub type Verdicts = BTreeMap<NodeId, Verdict>;
 #[must_use]
 pub fn evaluate_nodes(now: Time, state: &ZoneState, seen: &Observations) -> Verdicts {
     let ballot = Ballot::new(now, state, seen);
-    state.nodes().map(|record| (record.node, judge(now, record.node, &ballot, seen))).collect()
+    state.nodes().map(|record| (record.node, evaluate(now, record.node, &ballot, seen))).collect()
 }
 
 /// Whether heartbeats, or anything else, arrive over an open stream.
@@ -191,10 +191,10 @@ fn is_hidden(votes: Votes, fresh: bool) -> bool {
     votes.hidden >= ACCUSERS_MIN && votes.hidden + against > votes.served + votes.unheard + for_it
 }
 
-fn judge(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> Verdict {
+fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -> Verdict {
     let votes = ballot.about(node);
     let fresh = is_fresh(now, node, seen);
-    if !seen.may_judge(now) {
+    if !seen.is_grace_period_over(now) {
         let cause = "the leader has not listened for long enough to judge".into();
         return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
     }

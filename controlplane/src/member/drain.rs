@@ -58,7 +58,7 @@ impl Member {
 
     fn check_drain(&self, now: Now, node: NodeId) -> Result<ExpectedMoves, ApiError> {
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        if !lead.seen.may_judge(now.time) {
+        if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
         // Two concurrent drains might count on the same free space.
@@ -92,8 +92,8 @@ impl Member {
             let mut settling = self.soon_eligible_nodes(now, lead, &verdicts);
             let config = self.state.config(*chunk);
             let has_replica =
-                |home: NodeId| config.is_some_and(|c| c.replicas().any(|r| r.node == home));
-            settling.retain(|home| *home != node && !has_replica(*home));
+                |host: NodeId| config.is_some_and(|c| c.replicas().any(|r| r.node == host));
+            settling.retain(|host| *host != node && !has_replica(*host));
             if settling.is_empty() {
                 errors::not_drained(&refusal)
             } else {

@@ -36,7 +36,7 @@ impl Member {
         };
         let from = begin(&request.page_token, only)?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        if !lead.seen.may_judge(now.time) {
+        if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
         let budget = self.remirror_budget(now);

@@ -50,7 +50,7 @@ impl Member {
         }
         let volume = self.find(&request.volume)?;
         let Some(lead) = &self.lead else { return Err(self.not_leader()) };
-        if !lead.seen.may_judge(now.time) {
+        if !lead.seen.is_grace_period_over(now.time) {
             return Err(api_error::just_elected());
         }
         let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);

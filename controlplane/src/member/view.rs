@@ -143,7 +143,7 @@ impl<'a> View<'a> {
         volume: &VolumeRecord,
         made: &AttachmentRecord,
     ) -> Option<v1::AttachmentWaits> {
-        let seen = self.seen.filter(|seen| seen.may_judge(self.now.time))?;
+        let seen = self.seen.filter(|seen| seen.is_grace_period_over(self.now.time))?;
         let stuck = describe::attach_stuck(volume, self.state, seen)?;
         Some(v1::AttachmentWaits {
             cause: stuck.cause,

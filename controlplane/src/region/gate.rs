@@ -54,7 +54,7 @@ impl ZoneGate {
             let call = BulkheadCallId(inner.next);
             inner.next += 1;
             inner.asking.insert(call, sender);
-            inner.handle(BulkheadInput::Ask { call, deadline });
+            inner.handle(BulkheadInput::Acquire { call, deadline });
             call
         };
         let pass = Permit { gate: self.clone(), call };

@@ -12,7 +12,7 @@ use crate::openings::Openings;
 use crate::outbox::{Endpoint, NodeEffect, NodeOutbox, ReadTicket};
 use crate::peers::Peers;
 use crate::record::{JournalSeq, Record};
-use crate::search::Searches;
+use crate::search_limiter::SearchLimiter;
 use crate::shared::SharedChunks;
 use crate::stores::Stores;
 use crate::timing::NodeTiming;
@@ -43,15 +43,15 @@ pub(crate) enum PrimaryRead {
     /// A client's read, by its number.
     Client(u64),
     /// A client's query for which blocks have data; numbered together with its reads.
-    Survey(u64),
-    /// A survey of which parts have content, for waiting writes that may need space.
+    BlockStatus(u64),
+    /// A query of which parts have content, for waiting writes that may need space.
     Parts,
     /// The next overwrite of an opening.
     Overwrite,
     /// A piece of a fill: learner, its process and number of the copy.
     Fill(ReplicaId, StartNumber, u64),
-    /// A survey of which blocks in a long piece of a fill have data.
-    FillSurvey(ReplicaId, StartNumber, u64),
+    /// A query of which blocks in a long piece of a fill have data.
+    FillBlockStatus(ReplicaId, StartNumber, u64),
     /// A range that is being repaired, by the number of the repair.
     Repair(u64),
 }
@@ -126,7 +126,7 @@ pub(crate) struct NodeContext<'a> {
     pub(crate) allocations: &'a mut Allocations,
     pub(crate) in_flight_bytes: &'a mut usize,
     pub(crate) networks: &'a mut NetworkLimiter,
-    pub(crate) searches: &'a mut Searches,
+    pub(crate) searches: &'a mut SearchLimiter,
     pub(crate) quiet_changes: &'a mut Pace,
     pub(crate) agenda: &'a mut TickSchedule,
     /// Changes whenever the control-plane leader or the route to it changes.
@@ -202,7 +202,7 @@ pub(crate) struct Context<'a> {
     /// This store is low on free space.
     pub(crate) short_of_space: bool,
     /// Rate limit for searches.
-    pub(crate) searches: &'a mut Searches,
+    pub(crate) searches: &'a mut SearchLimiter,
     /// Rate limit for proposals that block no client.
     pub(crate) quiet_changes: &'a mut Pace,
     /// Changes whenever the control-plane leader or the route to it changes.
@@ -298,12 +298,12 @@ impl Context<'_> {
 
     /// Sends without waiting for the journal. Allowed only for messages that promise nothing about this node's disk:
     /// mirrors (the primary waits for its own journal separately), queries, refusals.
-    pub(crate) fn mirror_eagerly(&mut self, to: NodeId, message: DataMessage) {
-        self.mirror_eagerly_over(None, to, message);
+    pub(crate) fn send_ungated(&mut self, to: NodeId, message: DataMessage) {
+        self.send_ungated_over(None, to, message);
     }
 
     /// Sends without waiting for the journal, over the given network if there is one.
-    pub(crate) fn mirror_eagerly_over(
+    pub(crate) fn send_ungated_over(
         &mut self,
         network: Option<Network>,
         to: NodeId,
@@ -347,14 +347,14 @@ impl Context<'_> {
         let ticket = self.tickets.last;
         let store = self.store;
         self.tickets.open.insert(ticket, (store, chunk, range, purpose));
-        let survey = matches!(
+        let status_only = matches!(
             purpose,
             ReadFor::Primary(
                 _,
-                PrimaryRead::Survey(_) | PrimaryRead::FillSurvey(..) | PrimaryRead::Parts
+                PrimaryRead::BlockStatus(_) | PrimaryRead::FillBlockStatus(..) | PrimaryRead::Parts
             )
         );
-        self.out.push(NodeEffect::Read { store, ticket, chunk, range, survey });
+        self.out.push(NodeEffect::Read { store, ticket, chunk, range, status_only });
     }
 
     /// Answers a client.

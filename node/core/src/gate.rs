@@ -1,8 +1,8 @@
 //! Persist before send, by construction: a message that depends on a journal record is held here until the record is
 //! durable.
 //!
-//! The gate numbers the records, and holds each effect until the last record numbered before it is durable. The only
-//! bypass is [`crate::context::Context::mirror_eagerly`].
+//! The gate numbers the records, and holds each effect until the last record numbered before it is durable. Two
+//! things bypass it: [`crate::context::Context::send_ungated`], and replies to clients, which wait for the commit.
 //!
 //! A hung store blocks all effects while its peers keep retrying. So the number of held effects is bounded by the
 //! records, not by the retries: an acknowledgement replaces an earlier one that depends on the same record, and

@@ -38,7 +38,7 @@ mod ranges;
 mod relay;
 mod replica;
 mod scrub;
-mod search;
+mod search_limiter;
 mod search_times;
 mod shared;
 mod stores;

@@ -22,7 +22,7 @@ use crate::primary::Backlog;
 use crate::record::JournalSeq;
 use crate::relay::{Uplink, send_replica_reports};
 use crate::replica::{Replica, ReplicaRole, Replicas};
-use crate::search::Searches;
+use crate::search_limiter::SearchLimiter;
 use crate::shared::{SharedChunks, peers_of};
 use crate::stores::Stores;
 use crate::timing::NodeTiming;
@@ -78,7 +78,7 @@ pub struct DataCore {
     /// Bytes of content in flight, or kept for learners, of all chunks that this node is primary of.
     in_flight_bytes: usize,
     networks: NetworkLimiter,
-    searches: Searches,
+    searches: SearchLimiter,
     /// Bytes of copies that local replicas have received since startup.
     copied_bytes: u64,
     /// Rate limit for proposals that block no client.
@@ -128,7 +128,7 @@ impl DataCore {
             allocations: Allocations::default(),
             in_flight_bytes: 0,
             networks: NetworkLimiter::new(&timing),
-            searches: Searches::default(),
+            searches: SearchLimiter::default(),
             copied_bytes: 0,
             quiet_changes: Pace::new(IDLE_CHANGES_PER_SECOND, IDLE_CHANGES_BURST),
             sessions: BTreeMap::new(),

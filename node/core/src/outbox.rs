@@ -55,7 +55,7 @@ pub enum NodeEffect {
         /// The blocks.
         range: BlockRange,
         /// Report only which blocks have data, without the data.
-        survey: bool,
+        status_only: bool,
     },
     /// Send a message to the control plane; drop it if that is unreachable.
     Control(ControlUp),

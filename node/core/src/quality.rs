@@ -96,7 +96,7 @@ impl Quality {
         }
         let (sent, resent) = (sent.wrapping_sub(before.0), resent.wrapping_sub(before.1));
         self.windows.push_back(Window { usual_millis, sent, resent });
-        self.poor = self.judge(now);
+        self.poor = self.evaluate(now);
         self.poor.map(|poor| PoorPath {
             round_trip_millis: poor.round_trip_millis,
             lost_permille: poor.lost_permille,
@@ -104,7 +104,7 @@ impl Quality {
         })
     }
 
-    fn judge(&self, now: Time) -> Option<PathProblem> {
+    fn evaluate(&self, now: Time) -> Option<PathProblem> {
         let new =
             PathProblem { since: now - NOTICED_AFTER, round_trip_millis: 0, lost_permille: 0 };
         let known = self.poor.unwrap_or(new);

@@ -87,7 +87,7 @@ fn copied(scene: Scene) -> u32 {
             write_ahead(&mut source);
         }
         sent.extend(step(&mut source, peers, scene.source_is_busy));
-        // If the survey fails, every block is read.
+        // If the status query fails, every block is read.
         for (ticket, _) in
             source.reads.extract_if(.., |(_, range)| range.count > 1).collect::<Vec<_>>()
         {

@@ -511,7 +511,7 @@ fn small_fills_are_bounded_by_what_they_copy() {
     let (mut most, mut copied) = (0, 0);
     for _ in 0..200 {
         (0..256).for_each(|index| opened(&mut hands, index));
-        // The surveys find data everywhere.
+        // The status queries find data everywhere.
         for (ticket, range) in std::mem::take(&mut hands.reads) {
             let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
             let content = Some(BlockData { range, sums, data: Bytes::new() });

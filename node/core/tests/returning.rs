@@ -183,7 +183,7 @@ fn three_of_four_copied(hands: &mut Hands) -> Lsn {
     hands.sync();
     let base = hands.core.durable(chunk()).unwrap().last;
     hands.ack_of(3, base, Some(base));
-    // The survey finds data everywhere.
+    // The status query finds data everywhere.
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });
@@ -339,7 +339,7 @@ fn much_to_copy() -> Hands {
     adopts(&mut hands, large(alone(3, vec![])));
     adopts(&mut hands, large(alone(4, vec![replica(3)])));
     copied(&mut hands, history(Lsn::opening(term(1, 1)), &[]));
-    // The survey finds data everywhere.
+    // The status query finds data everywhere.
     for (ticket, range) in std::mem::take(&mut hands.reads) {
         let sums = Sums::Mixed(range.blocks().map(|_| Some(0)).collect());
         let content = Some(BlockData { range, sums, data: Bytes::new() });

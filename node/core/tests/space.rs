@@ -89,8 +89,8 @@ fn refused(sent: &[(NodeId, DataMessage)]) -> Vec<u64> {
     sent.iter().filter_map(id).collect()
 }
 
-/// The store answers the one survey that is open: only this block has content.
-fn surveyed(hands: &mut Hands, written: u32) -> Vec<(NodeId, DataMessage)> {
+/// The store answers the one status query that is open: only this block has content.
+fn status_answered(hands: &mut Hands, written: u32) -> Vec<(NodeId, DataMessage)> {
     let (ticket, range) = hands.reads.pop().unwrap();
     assert_eq!(hands.reads, []);
     let sums = Sums::Mixed(range.blocks().map(|at| (at == written).then_some(0)).collect());
@@ -113,7 +113,7 @@ fn writes_over_what_has_content_go_on_and_those_that_need_room_are_refused() {
     }
     hands.tick_after(Duration::from_millis(50));
     hands.tick_after(Duration::from_millis(50));
-    let sent = surveyed(&mut hands, 9);
+    let sent = status_answered(&mut hands, 9);
     assert_eq!((mirrored(&sent), refused(&sent)), (vec![1], vec![1, 3]));
     assert_eq!(mirrored(&hands.client_says(write(4, 1, block(8, 1)))), [2], "known from then on");
     assert_eq!(refused(&hands.client_says(write(5, 1, block(300, 1)))), [5]);
@@ -126,7 +126,7 @@ fn a_part_needs_room_again_once_it_is_trimmed() {
     let mut hands = with_full_secondary();
     hands.client_says(write(1, 1, block(7, 1)));
     hands.tick_after(Duration::from_millis(50));
-    assert_eq!(mirrored(&surveyed(&mut hands, 9)), [1]);
+    assert_eq!(mirrored(&status_answered(&mut hands, 9)), [1]);
     hands.client_says(trim(2, 7));
     assert_eq!(
         hands.client_says(write(3, 1, block(8, 1))),
@@ -134,7 +134,7 @@ fn a_part_needs_room_again_once_it_is_trimmed() {
         "that may have been its last block"
     );
     hands.tick_after(Duration::from_millis(50));
-    assert_eq!(mirrored(&surveyed(&mut hands, 9)), [3]);
+    assert_eq!(mirrored(&status_answered(&mut hands, 9)), [3]);
     hands.client_says(write(4, 1, BlockData::holes(BlockRange::new(0, 256))));
     assert_eq!(refused(&hands.client_says(write(5, 1, block(8, 1)))), [5]);
 }
@@ -145,9 +145,9 @@ fn a_survey_says_nothing_of_a_part_that_was_trimmed_since_it_was_asked_for() {
     hands.client_says(write(1, 1, block(7, 1)));
     hands.tick_after(Duration::from_millis(50));
     hands.client_says(trim(2, 9));
-    assert_eq!(surveyed(&mut hands, 9), []);
+    assert_eq!(status_answered(&mut hands, 9), []);
     hands.tick_after(Duration::from_millis(50));
-    assert_eq!(refused(&surveyed(&mut hands, 300)), [1]);
+    assert_eq!(refused(&status_answered(&mut hands, 300)), [1]);
 }
 
 #[test]

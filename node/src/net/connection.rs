@@ -133,7 +133,7 @@ pub(crate) fn request_bytes(message: &DataMessage) -> Option<usize> {
         }
         DataMessage::Write { data, .. } => data.data.len(),
         // The answer lists at most one run for every second block.
-        DataMessage::Survey { range, .. } => (range.count as usize).saturating_mul(4),
+        DataMessage::BlockStatus { range, .. } => (range.count as usize).saturating_mul(4),
         DataMessage::FindConfig { .. } => 0,
         _not_a_request => return None,
     };

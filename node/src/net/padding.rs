@@ -16,7 +16,11 @@ const RUN_BYTES: u32 = 8;
 pub(super) fn padding(segment_bytes: u32) -> Option<DataMessage> {
     let range = BlockRange { first: 0, count: 1 };
     let runs = (segment_bytes <= JUMBO_BYTES).then(|| segment_bytes.div_ceil(RUN_BYTES))?;
-    Some(DataMessage::Surveyed { id: RequestId(0), range, written: vec![range; runs as usize] })
+    Some(DataMessage::BlockStatusReply {
+        id: RequestId(0),
+        range,
+        written: vec![range; runs as usize],
+    })
 }
 
 #[cfg(test)]

@@ -363,7 +363,7 @@ impl Client {
         let ClientAttachment { volume, generation, session, rights } = self.attachment;
         match message {
             DataMessage::Read { stamp, .. }
-            | DataMessage::Survey { stamp, .. }
+            | DataMessage::BlockStatus { stamp, .. }
             | DataMessage::Inspect { stamp, .. }
             | DataMessage::Write { stamp, .. } => {
                 let reads = !matches!(message, DataMessage::Write { .. });
@@ -406,7 +406,7 @@ impl Client {
 fn request_id(message: &DataMessage) -> Option<RequestId> {
     match message {
         DataMessage::Read { id, .. }
-        | DataMessage::Survey { id, .. }
+        | DataMessage::BlockStatus { id, .. }
         | DataMessage::Inspect { id, .. }
         | DataMessage::Write { id, .. }
         | DataMessage::FindConfig { id, .. } => Some(*id),
@@ -417,7 +417,7 @@ fn request_id(message: &DataMessage) -> Option<RequestId> {
 fn answered_id(message: &DataMessage) -> Option<RequestId> {
     match message {
         DataMessage::ReadDone { id, .. }
-        | DataMessage::Surveyed { id, .. }
+        | DataMessage::BlockStatusReply { id, .. }
         | DataMessage::Inspected { id, .. }
         | DataMessage::WriteDone { id }
         | DataMessage::ConfigIs { id, .. }

@@ -207,7 +207,7 @@ pub struct ReadRequest {
     pub range: BlockRange,
     /// Only asks which blocks have data: the result has no bytes, and its checksums are
     /// meaningless.
-    pub survey: bool,
+    pub status_only: bool,
 }
 
 /// The result of a read.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use ashlar_env::disk::{IoBuf, IoEngine, IoOp, RecycledBuf};
 use ashlar_node_core::LogLine;
-use ashlar_types::limit::SURVEY_BLOCKS_MAX;
+use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, Sums};
 use bytes::Bytes;
 
@@ -117,14 +117,16 @@ pub(super) fn finish(job: &mut ReadJob, read: &mut impl Iterator<Item = IoOp>) -
 /// Which blocks of the range have data; needs no disk access. If the request is longer than usual,
 /// the answer covers either the leading holes or the usual length, and the caller continues from
 /// there.
-pub(crate) fn survey(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) -> BlockData {
+pub(crate) fn block_status(range: BlockRange, pieces: &[(BlockRange, ReadSection)]) -> BlockData {
     let has_data = |piece: &ReadSection| !piece.is_hole();
     let first = pieces.iter().take_while(|(_, piece)| !has_data(piece));
     let hole = first.map(|(part, _)| part.count).sum();
-    if hole == range.count || (range.count > SURVEY_BLOCKS_MAX && hole >= SURVEY_BLOCKS_MAX) {
+    if hole == range.count
+        || (range.count > BLOCK_STATUS_BLOCKS_MAX && hole >= BLOCK_STATUS_BLOCKS_MAX)
+    {
         return BlockData::holes(BlockRange::new(range.first, hole));
     }
-    let range = BlockRange::new(range.first, range.count.min(SURVEY_BLOCKS_MAX));
+    let range = BlockRange::new(range.first, range.count.min(BLOCK_STATUS_BLOCKS_MAX));
     let mark = |(part, piece): &(BlockRange, ReadSection)| {
         std::iter::repeat_n(has_data(piece).then_some(0), as_usize(u64::from(part.count)))
     };
@@ -193,13 +195,16 @@ mod tests {
             (BlockRange::new(first, 1), ReadSection::Memory(BlockContent::Data { sums, bytes }))
         };
         let all = BlockRange::new(0, 100_000);
-        assert_eq!(survey(all, &[hole(0, 60_000), hole(60_000, 40_000)]), BlockData::holes(all));
-        let told = survey(all, &[hole(0, 60_000), data(60_000), hole(60_001, 39_999)]);
+        assert_eq!(
+            block_status(all, &[hole(0, 60_000), hole(60_000, 40_000)]),
+            BlockData::holes(all)
+        );
+        let told = block_status(all, &[hole(0, 60_000), data(60_000), hole(60_001, 39_999)]);
         assert_eq!(told, BlockData::holes(BlockRange::new(0, 60_000)));
-        let near = survey(all, &[hole(0, 9), data(9), hole(10, 99_990)]);
-        assert_eq!(near.range, BlockRange::new(0, SURVEY_BLOCKS_MAX));
+        let near = block_status(all, &[hole(0, 9), data(9), hole(10, 99_990)]);
+        assert_eq!(near.range, BlockRange::new(0, BLOCK_STATUS_BLOCKS_MAX));
         assert_eq!(near.written(), [BlockRange::new(9, 1)]);
         let usual = BlockRange::new(0, 10);
-        assert_eq!(survey(usual, &[hole(0, 9), data(9)]).range, usual);
+        assert_eq!(block_status(usual, &[hole(0, 9), data(9)]).range, usual);
     }
 }

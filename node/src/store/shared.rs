@@ -7,7 +7,7 @@ use std::time::Duration;
 use ashlar_env::disk::DiskFile;
 use ashlar_node_core::durable::DurableState;
 use ashlar_node_core::record::{JournalSeq, Record};
-use ashlar_types::limit::SURVEY_BLOCKS_MAX;
+use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::{BLOCK_SIZE, BlockData, BlockRange, ChunkId, ReplicaId};
 
 use super::carry::carried_max;
@@ -338,16 +338,16 @@ impl StoreShared {
     /// Resolves a read: its content, if all of it is in memory, or otherwise a job for the disk.
     pub(crate) fn begin_read(state: &mut LockedState, request: ReadRequest) -> ResolvedRead {
         let mut pieces = Vec::new();
-        if request.survey {
-            // A long survey ends at the first data, because others are waiting for the lock.
-            for range in request.range.pieces(SURVEY_BLOCKS_MAX) {
+        if request.status_only {
+            // A long status query ends at the first data, because others are waiting for the lock.
+            for range in request.range.pieces(BLOCK_STATUS_BLOCKS_MAX) {
                 let known = pieces.len();
                 state.locate(request.chunk, range, &mut pieces);
                 if pieces.iter().skip(known).any(|(_, piece)| !piece.is_hole()) {
                     break;
                 }
             }
-            return ResolvedRead::Memory(super::reader::survey(request.range, &pieces));
+            return ResolvedRead::Memory(super::reader::block_status(request.range, &pieces));
         }
         state.locate(request.chunk, request.range, &mut pieces);
         if pieces.iter().any(|(_, piece)| matches!(piece, ReadSection::Disk { .. })) {

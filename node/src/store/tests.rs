@@ -243,12 +243,12 @@ impl Rig {
 
     fn read(&mut self, n: u32, first: u32, count: u32) -> Result<BlockData, ReadError> {
         let range = BlockRange::new(first, count);
-        let request = ReadRequest { ticket: 5, chunk: chunk(n), range, survey: false };
-        let survey = ReadRequest { survey: true, ..request };
-        let ResolvedRead::Memory(surveyed) =
-            StoreShared::begin_read(&mut self.parts.shared.lock(), survey)
+        let request = ReadRequest { ticket: 5, chunk: chunk(n), range, status_only: false };
+        let status_only = ReadRequest { status_only: true, ..request };
+        let ResolvedRead::Memory(status) =
+            StoreShared::begin_read(&mut self.parts.shared.lock(), status_only)
         else {
-            panic!("a survey needs the disk")
+            panic!("a status query needs the disk")
         };
         let resolved = StoreShared::begin_read(&mut self.parts.shared.lock(), request);
         let data = match resolved {
@@ -257,7 +257,7 @@ impl Rig {
         };
         assert_eq!(data.range, range);
         assert_eq!(data.check(), Ok(()));
-        assert_eq!(surveyed.written(), data.written(), "the survey matches the read");
+        assert_eq!(status.written(), data.written(), "the status query matches the read");
         Ok(data)
     }
 

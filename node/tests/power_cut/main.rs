@@ -397,7 +397,7 @@ fn find_in_store(folder: &Path, acknowledged: u64) -> Result<(), String> {
     let mut all = Vec::new();
     for block in 0..u32::try_from(BLOCKS).unwrap() {
         let range = BlockRange::new(block, 1);
-        let request = ReadRequest { ticket: 1, chunk: chunk(), range, survey: false };
+        let request = ReadRequest { ticket: 1, chunk: chunk(), range, status_only: false };
         let mut done = opened.store.read(vec![request]);
         while done.is_empty() {
             if let StoreEvent::Read(read) = events.recv_timeout(PATIENCE).unwrap() {

@@ -20,8 +20,8 @@ const READ_DONE: u8 = 19;
 const WRITE_DONE: u8 = 20;
 const CONFIG_IS: u8 = 21;
 const REFUSED: u8 = 22;
-const SURVEY: u8 = 23;
-const SURVEYED: u8 = 24;
+const BLOCK_STATUS: u8 = 23;
+const BLOCK_STATUS_REPLY: u8 = 24;
 const INSPECT: u8 = 25;
 const INSPECTED: u8 = 26;
 const BEAT: u8 = 32;
@@ -64,8 +64,8 @@ pub(super) const fn message_kind_and_data(message: &DataMessage) -> (u8, Option<
         DataMessage::WriteDone { .. } => (WRITE_DONE, None),
         DataMessage::ConfigIs { .. } => (CONFIG_IS, None),
         DataMessage::Refused { .. } => (REFUSED, None),
-        DataMessage::Survey { .. } => (SURVEY, None),
-        DataMessage::Surveyed { .. } => (SURVEYED, None),
+        DataMessage::BlockStatus { .. } => (BLOCK_STATUS, None),
+        DataMessage::BlockStatusReply { .. } => (BLOCK_STATUS_REPLY, None),
         DataMessage::Inspect { .. } => (INSPECT, None),
         DataMessage::Inspected { data, .. } => (INSPECTED, Some(&data.data)),
         DataMessage::Beat { .. } => (BEAT, None),
@@ -133,9 +133,9 @@ fn put_hello(hello: &Hello, out: &mut BytesMut) {
 pub(super) fn put_message_body(message: &DataMessage, out: &mut BytesMut) {
     match message {
         DataMessage::Read { id, stamp, range }
-        | DataMessage::Survey { id, stamp, range }
+        | DataMessage::BlockStatus { id, stamp, range }
         | DataMessage::Inspect { id, stamp, range } => put!(out, id, stamp, range),
-        DataMessage::Surveyed { id, range, written } => put!(out, id, range, written),
+        DataMessage::BlockStatusReply { id, range, written } => put!(out, id, range, written),
         DataMessage::Inspected { id, at, data } => put!(out, id, at; data),
         DataMessage::Write { id, stamp, data } => put!(out, id, stamp; data),
         DataMessage::FindConfig { id, chunk } => put!(out, id, chunk),
@@ -306,12 +306,12 @@ fn get_client_message(kind: u8, body: &mut Reader<'_>) -> Result<DataMessage, Fr
         WRITE_DONE => DataMessage::WriteDone { id: Wire::get(body)? },
         CONFIG_IS => DataMessage::ConfigIs { id: Wire::get(body)?, config: Wire::get(body)? },
         REFUSED => DataMessage::Refused { id: Wire::get(body)?, refusal: Wire::get(body)? },
-        SURVEY => DataMessage::Survey {
+        BLOCK_STATUS => DataMessage::BlockStatus {
             id: Wire::get(body)?,
             stamp: Wire::get(body)?,
             range: Wire::get(body)?,
         },
-        SURVEYED => DataMessage::Surveyed {
+        BLOCK_STATUS_REPLY => DataMessage::BlockStatusReply {
             id: Wire::get(body)?,
             range: Wire::get(body)?,
             written: Wire::get(body)?,

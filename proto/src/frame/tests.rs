@@ -47,8 +47,8 @@ fn some_frames() -> Vec<Frame> {
             },
         }),
         Frame::Message(DataMessage::Write { id: RequestId(1), stamp, data: content_of(2) }),
-        Frame::Message(DataMessage::Survey { id: RequestId(2), stamp, range }),
-        Frame::Message(DataMessage::Surveyed {
+        Frame::Message(DataMessage::BlockStatus { id: RequestId(2), stamp, range }),
+        Frame::Message(DataMessage::BlockStatusReply {
             id: RequestId(2),
             range,
             written: vec![BlockRange::new(3, 1), BlockRange::new(7, 90)],

@@ -22,7 +22,7 @@ const RESTART: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 struct MisplacedDisk {
     store: SimStore,
-    home: NodeId,
+    host: NodeId,
     /// Start number of its node's last process that used it.
     start: StartNumber,
     into: NodeId,
@@ -54,10 +54,10 @@ impl World {
         self.end_node(into, ProcessExit::Stopped);
         let chunk = self.control.configs().next().map(|config| config.chunk);
         let id = StoreId(self.fault_rng.next_u128());
-        let Some(home) = self.nodes.get_mut(&from) else { return };
-        let (at, start) = (home.struck(chunk), home.identity.start);
-        let store = home.exchange_disk(at, SimStore::new(id));
-        let disk = store.map(|store| MisplacedDisk { store, home: from, start, into });
+        let Some(host) = self.nodes.get_mut(&from) else { return };
+        let (at, start) = (host.struck(chunk), host.identity.start);
+        let store = host.exchange_disk(at, SimStore::new(id));
+        let disk = store.map(|store| MisplacedDisk { store, host: from, start, into });
         self.misplaced.disks.extend(disk);
         self.schedule_in(RESTART, SimEvent::Start { node: from });
         self.schedule_in(Duration::ZERO, SimEvent::Start { node: into });
@@ -69,9 +69,9 @@ impl World {
         let Some(disk) = self.misplaced.disks.iter().find(|disk| disk.into == node) else {
             return false;
         };
-        let (home, store) = (disk.home, disk.store.id);
+        let (host, store) = (disk.host, disk.store.id);
         self.tally.note("starts refused with another node's disk");
-        let text = format!("ERROR the store {store} belongs to {home}, not to {node}");
+        let text = format!("ERROR the store {store} belongs to {host}, not to {node}");
         self.logged(SimHost::Node(node), &text);
         self.schedule_in(RESTART, SimEvent::Start { node });
         true
@@ -85,15 +85,15 @@ impl World {
                 self.misplaced.disks.push(disk);
                 continue;
             }
-            let MisplacedDisk { store, home, start, .. } = disk;
-            self.end_node(home, ProcessExit::Stopped);
-            if let Some(home) = self.nodes.get_mut(&home) {
-                home.stores.push(store);
+            let MisplacedDisk { store, host, start, .. } = disk;
+            self.end_node(host, ProcessExit::Stopped);
+            if let Some(host) = self.nodes.get_mut(&host) {
+                host.stores.push(store);
                 // Higher than the start numbers that any of its stores has seen.
-                home.identity.start = home.identity.start.max(start);
+                host.identity.start = host.identity.start.max(start);
             }
             self.tally.note("disks back where they belong");
-            self.schedule_in(RESTART, SimEvent::Start { node: home });
+            self.schedule_in(RESTART, SimEvent::Start { node: host });
             self.schedule_in(Duration::ZERO, SimEvent::Start { node });
         }
     }

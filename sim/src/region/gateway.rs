@@ -207,7 +207,7 @@ impl SimRegion {
         if let Some(part) = self.parts.get_mut(&part) {
             part.gate = Some((key, id));
         }
-        self.feed_bulkhead(key, BulkheadInput::Ask { call: id, deadline: until });
+        self.feed_bulkhead(key, BulkheadInput::Acquire { call: id, deadline: until });
     }
 
     fn gate(&mut self, key: GateKey) -> Option<&mut SimBulkhead> {

@@ -1,7 +1,12 @@
 //! A program written against the client library of commit 69206d0. The check is that it still compiles.
 //!
 //! Never adapt this file to a change of the library: keep the old name or signature, hidden if need be.
-#![allow(dead_code, unused_imports, reason = "compiled, never run")]
+#![allow(
+    dead_code,
+    unused_imports,
+    clippy::let_underscore_must_use,
+    reason = "compiled, never run"
+)]
 
 use ashlar_client::control::{Attached, ControlError, ControlPlane, VolumeMap};
 use ashlar_client::daemon::{

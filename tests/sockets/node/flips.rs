@@ -108,7 +108,7 @@ fn read_offline(folder: &Path, node: u32) -> (bool, BTreeMap<u32, u8>) {
     for first in (0..BLOCKS).step_by(64) {
         let range = BlockRange::new(first, 64);
         let mut done =
-            store.read(vec![ReadRequest { ticket: 1, chunk: chunk(0), range, survey: false }]);
+            store.read(vec![ReadRequest { ticket: 1, chunk: chunk(0), range, status_only: false }]);
         while done.is_empty() {
             if let StoreEvent::Read(read) = events.recv_timeout(PATIENCE).unwrap() {
                 done = read;

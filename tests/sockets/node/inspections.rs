@@ -25,7 +25,7 @@ fn reader(zone: &Zone, node: u32) -> ScriptedClient {
     let (volume, generation) = (chunk(0).volume, Generation::READER);
     let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
     let token = zone_signs().sign(&grant);
-    let role = HelloRole::ScriptedClient { volume, generation, session: SESSION, token };
+    let role = HelloRole::Client { volume, generation, session: SESSION, token };
     let mut client = ScriptedClient::connect(zone.config(node).primary_address);
     let reply = client.greet(&Hello { version: INSPECT_PROTOCOL_VERSION, zone: volume.zone, role });
     assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");

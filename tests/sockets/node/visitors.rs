@@ -117,10 +117,8 @@ fn a_client_is_admitted_by_the_token_of_its_attachment_alone() {
     drop(zone.client(1));
     let address = zone.config(1).primary_address;
     let refused = |token: Vec<u8>| {
-        let HelloRole::ScriptedClient { volume, generation, session, .. } = as_client(1) else {
-            panic!()
-        };
-        let role = HelloRole::ScriptedClient { volume, generation, session, token };
+        let HelloRole::Client { volume, generation, session, .. } = as_client(1) else { panic!() };
+        let role = HelloRole::Client { volume, generation, session, token };
         match ScriptedClient::connect(address).greet(&hello(role)) {
             HelloReply::Refused(HelloRefusal::Token(refusal)) => Some(refusal),
             HelloReply::Refused(other) => panic!("{other}"),
@@ -153,7 +151,7 @@ fn an_attachment_may_ask_for_its_own_volume_and_no_more_than_its_token_says() {
         let grant = Grant { volume, generation, rights: Rights::Read, expires: u64::MAX };
         let token = zone_signs().sign(&grant);
         let mut client = ScriptedClient::connect(primary);
-        let role = HelloRole::ScriptedClient { volume, generation, session, token };
+        let role = HelloRole::Client { volume, generation, session, token };
         let reply = client.greet(&hello(role));
         assert!(matches!(reply, HelloReply::Welcome { .. }), "{reply:?}");
         client

@@ -35,7 +35,7 @@ pub(crate) fn zone_signs() -> TokenSigner {
 pub(crate) fn as_client(session: u64) -> HelloRole {
     let (volume, generation, session) = (chunk(0).volume, Generation(1), SessionId(session));
     let grant = Grant { volume, generation, rights: Rights::ReadWrite, expires: u64::MAX };
-    HelloRole::ScriptedClient { volume, generation, session, token: zone_signs().sign(&grant) }
+    HelloRole::Client { volume, generation, session, token: zone_signs().sign(&grant) }
 }
 
 pub(crate) fn as_node(node: u32, network: Network) -> HelloRole {

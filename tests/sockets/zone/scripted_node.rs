@@ -83,7 +83,7 @@ async fn serve(node: NodeId, script: Arc<NodeScript>, mut stream: TcpStream) {
         while let Some(frame) = next_frame(&mut input).unwrap() {
             match frame {
                 Frame::Hello(hello) => {
-                    if let HelloRole::ScriptedClient { session, .. } = hello.role {
+                    if let HelloRole::Client { session, .. } = hello.role {
                         script.heard.lock().unwrap().sessions.push(session.0);
                     }
                     let welcome = HelloReply::Welcome {

@@ -3,7 +3,7 @@
 //! | message | from | to | answered by |
 //! |---|---|---|---|
 //! | `Read`, `Write`, `FindConfig` | client | primary (or any replica) | `ReadDone`, `WriteDone`, `ConfigIs`, `Refused` |
-//! | `Survey` | client | primary | `Surveyed`, `Refused` |
+//! | `BlockStatus` | client | primary | `Queried`, `Refused` |
 //! | `Inspect` | reader | replica in sync | `Inspected`, `Refused` |
 //! | `Beat` | node | node | `BeatReply` |
 //! | `Adopt` | primary | replica | nothing, or `PeerRefused` |
@@ -237,16 +237,16 @@ pub enum DataMessage {
         data: BlockData,
     },
     /// A client asks which blocks have data, which costs much less than reading them.
-    Survey {
+    BlockStatus {
         /// Number of the request.
         id: RequestId,
         /// Checked by the primary before it serves the request.
         stamp: Stamp,
-        /// At most [`crate::limit::SURVEY_BLOCKS_MAX`] blocks.
+        /// At most [`crate::limit::BLOCK_STATUS_BLOCKS_MAX`] blocks.
         range: BlockRange,
     },
     /// Which blocks had data when the request was served.
-    Surveyed {
+    BlockStatusReply {
         /// Number of the request.
         id: RequestId,
         /// The range asked for.
@@ -681,8 +681,8 @@ impl DataMessage {
             | Self::Compare { chunk, .. }
             | Self::PeerRefused { chunk, .. } => Some(*chunk),
             Self::Read { .. }
-            | Self::Survey { .. }
-            | Self::Surveyed { .. }
+            | Self::BlockStatus { .. }
+            | Self::BlockStatusReply { .. }
             | Self::Inspect { .. }
             | Self::Inspected { .. }
             | Self::Write { .. }

@@ -249,7 +249,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
     Mutant {
         rule: "an urgent chunk searches while the others wait",
-        changes: &[("node/core/src/search.rs", "match «urgency» {", "Urgency::Usual")],
+        changes: &[("node/core/src/search_limiter.rs", "match «urgency» {", "Urgency::Usual")],
         noticed_by: &[NODE, MutantCheck::Scenario("large-interruption")],
     },
     Mutant {

@@ -345,7 +345,7 @@ fn holes_stay_holes_up_to_the_user() {
     let (all, block) = (2 * BLOCKS * 4096, 4096);
     let wanted = [(block, false), (block, true), (all - 2 * block, false)];
     assert_eq!(ask(2, Io::Read { offset: 0, len: all }), wanted);
-    // A survey returns the same pieces as a read, without the bytes.
+    // A status query returns the same pieces as a read, without the bytes.
     assert_eq!(ask(3, Io::Survey { offset: 0, len: all }), wanted);
     assert_eq!(ask(4, Io::Survey { offset: 5_000, len: 100 }), [(100, true)]);
     let cut = [(96, false), (4_096, true), (8, false)];

@@ -314,12 +314,12 @@ impl ModelZone {
                 };
                 self.answer(node, session, answer);
             }
-            DataMessage::Survey { id, stamp, range } => {
+            DataMessage::BlockStatus { id, stamp, range } => {
                 let answer = match self.refuse(node, stamp) {
                     Some(refusal) => DataMessage::Refused { id, refusal },
                     None => {
                         let written = self.content(stamp, range).written();
-                        DataMessage::Surveyed { id, range, written }
+                        DataMessage::BlockStatusReply { id, range, written }
                     }
                 };
                 self.answer(node, session, answer);

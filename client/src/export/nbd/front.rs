@@ -64,7 +64,8 @@ async fn greet(
             HandshakeStep::HandOver(id, greeted) => {
                 let chosen = offers.iter().find(|offer| offer.export.id == id);
                 let Some(Offer { export, daemon }) = chosen else { return Ok(()) };
-                let Err(error) = handover::give(client, greeted, &mut input, daemon).await else {
+                let Err(error) = handover::send_client(client, greeted, &mut input, daemon).await
+                else {
                     return Ok(());
                 };
                 tracing::warn!(volume = %export.name, %error, "the volume's daemon does not accept clients");

@@ -33,7 +33,7 @@ struct HandoverHead {
 }
 
 /// Hands a client over to the daemon that listens at this path.
-pub(super) async fn give(
+pub(super) async fn send_client(
     client: &Socket,
     greeted: NegotiatedOptions,
     input: &mut BytesMut,

@@ -37,7 +37,7 @@ impl World {
     fn ask(&mut self, millis: u64, call: u64, deadline: u64) -> Vec<BulkheadEffect> {
         self.handle(
             millis,
-            BulkheadInput::Ask { call: BulkheadCallId(call), deadline: at(deadline) },
+            BulkheadInput::Acquire { call: BulkheadCallId(call), deadline: at(deadline) },
         )
     }
 

@@ -74,39 +74,39 @@ pub fn explain_chunk(
     let beside = space.beside(&wanted, &mut sharing);
     let found = space.choose(&wanted, &RULES, &sharing, &beside);
     let rule = found.map_or(LAST_RULE, |(rule, _)| rule);
-    let best = found.and_then(|(_, at)| space.homes.get(at)).map(|home| home.node);
+    let best = found.and_then(|(_, at)| space.hosts.get(at)).map(|host| host.node);
     let erasing = moves::holders(config, state);
-    let explain = |(at, home): (usize, &NodeSpace)| {
-        let node = home.node;
+    let explain = |(at, host): (usize, &NodeSpace)| {
+        let node = host.node;
         let unusable = space.unusable_reason(node);
         if let Some(role) = role(config, node) {
             let away = unusable.map(|why| format!("; the node is unusable: {why}"));
-            return home
+            return host
                 .explained(NodeOutcome::Holds, format!("{role}{}", away.unwrap_or_default()));
         }
         if let Some(why) = unusable {
-            return home.explained(NodeOutcome::Refused, why.into());
+            return host.explained(NodeOutcome::Refused, why.into());
         }
         if erasing.contains(&node) {
             let why = "it still has to erase an older replica of the chunk";
-            return home.explained(NodeOutcome::Refused, why.into());
+            return host.explained(NodeOutcome::Refused, why.into());
         }
         if wanted.not.contains(&node) {
             let why = format!("the primary on {} does not reach it", config.primary.node);
-            return home.explained(NodeOutcome::Refused, why);
+            return host.explained(NodeOutcome::Refused, why);
         }
-        if let Some(obstacle) = obstacle(&sharing, &beside, rule, wanted.bytes, (at, home)) {
-            return home.explained(NodeOutcome::Refused, home.words(obstacle, wanted.bytes));
+        if let Some(obstacle) = obstacle(&sharing, &beside, rule, wanted.bytes, (at, host)) {
+            return host.explained(NodeOutcome::Refused, host.words(obstacle, wanted.bytes));
         }
         match best {
-            Some(best) if best != node && home.is_quarantined => {
-                home.explained(NodeOutcome::Possible, QUARANTINED.into())
+            Some(best) if best != node && host.is_quarantined => {
+                host.explained(NodeOutcome::Possible, QUARANTINED.into())
             }
-            Some(best) if best != node => home.explained(NodeOutcome::Possible, preferred(best)),
-            _itself => home.explained(NodeOutcome::Chosen, relaxed_rule_text(rule).into()),
+            Some(best) if best != node => host.explained(NodeOutcome::Possible, preferred(best)),
+            _itself => host.explained(NodeOutcome::Chosen, relaxed_rule_text(rule).into()),
         }
     };
-    let nodes: Vec<NodeExplanation> = space.homes.iter().enumerate().map(explain).collect();
+    let nodes: Vec<NodeExplanation> = space.hosts.iter().enumerate().map(explain).collect();
     let problem = if best.is_none() { "no node can take another replica of the chunk" } else { "" };
     Explanation { bytes: wanted.bytes, nodes, problem: problem.into() }
 }
@@ -127,27 +127,27 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
     let first = run.chunk(&space, &mut sharing);
     let rule = RULES.get(run.rule).copied().filter(|_| first.is_some()).unwrap_or(LAST_RULE);
     let first = first.unwrap_or_default();
-    let explain = |(at, home): (usize, &NodeSpace)| {
-        if let Some(copies) = taken.get(&home.node) {
+    let explain = |(at, host): (usize, &NodeSpace)| {
+        if let Some(copies) = taken.get(&host.node) {
             let why = format!("it gets a replica of {copies} of {} chunks", geometry.chunk_count());
-            return NodeExplanation { copies: *copies, ..home.explained(NodeOutcome::Chosen, why) };
+            return NodeExplanation { copies: *copies, ..host.explained(NodeOutcome::Chosen, why) };
         }
-        if let Some(why) = space.unusable_reason(home.node) {
-            return home.explained(NodeOutcome::Refused, why.into());
+        if let Some(why) = space.unusable_reason(host.node) {
+            return host.explained(NodeOutcome::Refused, why.into());
         }
-        if let Some(obstacle) = obstacle(&sharing, &first, rule, bytes, (at, home)) {
-            return home.explained(NodeOutcome::Refused, home.words(obstacle, bytes));
+        if let Some(obstacle) = obstacle(&sharing, &first, rule, bytes, (at, host)) {
+            return host.explained(NodeOutcome::Refused, host.words(obstacle, bytes));
         }
-        let why = if problem.is_empty() && home.is_quarantined {
+        let why = if problem.is_empty() && host.is_quarantined {
             QUARANTINED
         } else if problem.is_empty() {
             "it could take replicas; the chosen ones have more room, or share fewer chunks"
         } else {
             "it could take replicas, but too few others can"
         };
-        home.explained(NodeOutcome::Possible, why.into())
+        host.explained(NodeOutcome::Possible, why.into())
     };
-    let nodes = space.homes.iter().enumerate().map(explain).collect();
+    let nodes = space.hosts.iter().enumerate().map(explain).collect();
     Explanation { bytes, nodes, problem }
 }
 

@@ -30,33 +30,33 @@ impl ZoneSpace<'_> {
     /// The space available to new and growing volumes. At most `percent` of the capacity is reserved.
     #[must_use]
     pub fn without_headroom(mut self, percent: u8) -> Self {
-        let capacity: u64 = self.homes.iter().map(NodeSpace::capacity).sum();
+        let capacity: u64 = self.hosts.iter().map(NodeSpace::capacity).sum();
         let kept = self.needed_by_lost_replicas().min(share(capacity, percent.into(), 100));
-        for home in &mut self.homes {
-            for room in &mut home.stores {
+        for host in &mut self.hosts {
+            for room in &mut host.stores {
                 room.headroom = share(room.capacity, kept, capacity);
             }
-            home.update_best_store();
+            host.update_best_store();
         }
         self
     }
 
     /// Makes the headroom available again.
     fn with_headroom(mut self) -> Self {
-        for home in &mut self.homes {
-            home.stores.iter_mut().for_each(|room| room.headroom = 0);
-            home.update_best_store();
+        for host in &mut self.hosts {
+            host.stores.iter_mut().for_each(|room| room.headroom = 0);
+            host.update_best_store();
         }
         self
     }
 
     fn needed_by_lost_replicas(&self) -> u64 {
         let (mut nodes, mut largest, mut away) = (0, 0, 0);
-        for home in &self.homes {
+        for host in &self.hosts {
             // Unusable nodes have no stores here.
             let promised =
-                if home.stores.is_empty() { self.state.promised_on(home.node) } else { 0 };
-            let capacity = home.capacity();
+                if host.stores.is_empty() { self.state.promised_on(host.node) } else { 0 };
+            let capacity = host.capacity();
             nodes += usize::from(capacity > 0 || promised > 0);
             largest = capacity.max(largest);
             away += promised;
@@ -67,8 +67,8 @@ impl ZoneSpace<'_> {
     /// Free bytes of a node that are kept for lost replicas.
     #[must_use]
     pub fn headroom_on(&self, node: NodeId) -> u64 {
-        let home = self.position(node).and_then(|at| self.homes.get(at));
-        home.map_or(0, NodeSpace::headroom)
+        let host = self.position(node).and_then(|at| self.hosts.get(at));
+        host.map_or(0, NodeSpace::headroom)
     }
 }
 
@@ -95,7 +95,7 @@ pub(super) fn place<'a>(
     space: ZoneSpace<'a>,
     find: impl Fn(ZoneSpace<'a>) -> Result<Placement, NoPlacement>,
 ) -> Result<Placement, NoPlacement> {
-    let headroom_bytes: u64 = space.homes.iter().map(NodeSpace::headroom).sum();
+    let headroom_bytes: u64 = space.hosts.iter().map(NodeSpace::headroom).sum();
     let all = (headroom_bytes > 0).then(|| space.clone().with_headroom());
     let giving_back = space.giving_back();
     let soon = (!giving_back.is_empty()).then(|| space.clone().after_reclaim());

@@ -10,18 +10,18 @@ impl ZoneSpace<'_> {
     /// Nodes that have yet to free space.
     #[must_use]
     pub fn giving_back(&self) -> Vec<NodeId> {
-        let gives_back = |home: &&NodeSpace| home.stores.iter().any(|room| room.returning > 0);
-        self.homes.iter().filter(gives_back).map(|home| home.node).collect()
+        let gives_back = |host: &&NodeSpace| host.stores.iter().any(|room| room.returning > 0);
+        self.hosts.iter().filter(gives_back).map(|host| host.node).collect()
     }
 
     /// The same space once they have.
     #[must_use]
     pub fn after_reclaim(mut self) -> Self {
-        for home in &mut self.homes {
-            for room in &mut home.stores {
+        for host in &mut self.hosts {
+            for room in &mut host.stores {
                 room.free += core::mem::take(&mut room.returning);
             }
-            home.update_best_store();
+            host.update_best_store();
         }
         self
     }

@@ -17,17 +17,17 @@ impl ZoneSpace<'_> {
     /// Whether a replica of this size would take space reserved for more urgent ones.
     #[must_use]
     pub fn is_reserved(&self, bytes: u64) -> bool {
-        let homes = || self.homes.iter().filter(|home| !home.stores.is_empty());
+        let hosts = || self.hosts.iter().filter(|host| !host.stores.is_empty());
         let whole = |free: u64| free - free.checked_rem(bytes).unwrap_or(0);
-        let rooms = homes().flat_map(|home| &home.stores);
+        let rooms = hosts().flat_map(|host| &host.stores);
         let room = rooms.fold(0, |sum: u64, room| sum.saturating_add(whole(room.left())));
         let (urgent, others) = self.state.lacking().bytes();
         let others = others.saturating_sub(bytes);
-        let for_next_loss = match homes().count() as u64 {
+        let for_next_loss = match hosts().count() as u64 {
             0..=3 => 0,
             nodes => (others / (nodes - 1) * 3).min(others / 2),
         };
-        let most = homes().map(NodeSpace::capacity).sum::<u64>() / RESERVED_ONE_IN;
+        let most = hosts().map(NodeSpace::capacity).sum::<u64>() / RESERVED_ONE_IN;
         room.saturating_sub(bytes) < urgent.saturating_add(for_next_loss).min(most)
     }
 }

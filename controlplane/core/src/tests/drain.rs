@@ -20,10 +20,10 @@ fn check(zone: &Zone, node: u32) -> Result<drain::ExpectedMoves, DrainRefusal> {
     let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
     let (state, node) = (&zone.state, NodeId(node));
     let space = ZoneSpace::of(state, &zone.seen, &verdicts);
-    let homes = drain::check_replicas_placeable(node, state, space.clone());
+    let hosts = drain::check_replicas_placeable(node, state, space.clone());
     let found = drain::check(node, state, space);
     // The fast path agrees with checking each replica.
-    assert!(homes.is_ok() || found.is_err(), "{homes:?}");
+    assert!(hosts.is_ok() || found.is_err(), "{hosts:?}");
     if let Ok(expected) = found {
         let stays = |replica: &ReplicaId| replica.node != node && !state.is_draining(replica.node);
         let moves = |config: &&ChunkConfig| {

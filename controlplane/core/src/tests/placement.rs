@@ -188,16 +188,16 @@ fn after_a_death_new_homes_are_spread_over_the_peers_and_the_bound_holds() {
     let dead = NodeId(50);
     let of_dead: Vec<ChunkConfig> = zone.state.configs_of_node(dead).cloned().collect();
     assert!(of_dead.len() > 100);
-    let mut homes: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let mut hosts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for config in &of_dead {
         let place = replace(&mut zone, config, dead);
-        *homes.entry(place.node).or_default() += 1;
+        *hosts.entry(place.node).or_default() += 1;
     }
     assert!(most_peers(&zone) <= PEERS_PER_NODE_MAX, "{}", most_peers(&zone));
     assert!(zone.state.configs().all(|config| racks_of(&zone, config).len() == 3));
-    let most = homes.values().max().unwrap();
-    assert!(homes.len() >= 8, "{homes:?}");
-    assert!(*most <= of_dead.len() * 2 / homes.len() + 1, "{homes:?}");
+    let most = hosts.values().max().unwrap();
+    assert!(hosts.len() >= 8, "{hosts:?}");
+    assert!(*most <= of_dead.len() * 2 / hosts.len() + 1, "{hosts:?}");
 }
 
 /// A chunk loses the replica of a dead node, and another is filled in its place.

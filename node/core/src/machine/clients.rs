@@ -19,7 +19,7 @@ impl DataCore {
         let reply = |message| NodeEffect::Send { to: Endpoint::Client(connection), message };
         let (id, stamp) = match &message {
             DataMessage::Read { id, stamp, .. }
-            | DataMessage::Survey { id, stamp, .. }
+            | DataMessage::BlockStatus { id, stamp, .. }
             | DataMessage::Write { id, stamp, .. } => (*id, *stamp),
             DataMessage::FindConfig { id, chunk } => {
                 let answer = match self.config(*chunk) {

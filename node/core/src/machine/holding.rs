@@ -214,9 +214,9 @@ impl DataCore {
         now: Time,
         chunk: ChunkId,
         out: &mut NodeOutbox,
-        last_words: impl FnOnce(&mut Replica, &mut Context<'_>),
+        before_drop: impl FnOnce(&mut Replica, &mut Context<'_>),
     ) {
-        self.with_replica(now, chunk, out, last_words);
+        self.with_replica(now, chunk, out, before_drop);
         let Some(ended) = self.replicas.remove(&chunk) else {
             unreachable!("{chunk}: no replica to drop")
         };

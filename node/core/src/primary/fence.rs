@@ -14,7 +14,7 @@ use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{ChunkConfig, Generation, SessionId};
 
 impl Primary {
-    /// On adopting a configuration, rejects waiting requests of an earlier generation as fenced.
+    /// On adopting a newer generation, answers in-flight and withheld writes with `WrongGeneration`.
     pub(super) fn fence_old_generation(&mut self, config: &ChunkConfig, context: &mut Context<'_>) {
         if config.generation <= self.generation {
             return;

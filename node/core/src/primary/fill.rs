@@ -40,7 +40,7 @@ use crate::urgency::FillPlace;
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec;
-use ashlar_types::limit::SURVEY_BLOCKS_MAX;
+use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::cluster::{Change, ControlUp, Proposal};
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockRange, Epoch, Lsn, StartNumber, Time};
@@ -71,13 +71,13 @@ pub(super) struct Fill {
     opening: Retry,
     /// Since when nothing is left to copy and no other learner's promotion is pending.
     tail_since: Option<Time>,
-    /// Not yet read or surveyed.
+    /// Not yet read or queried.
     missing: Pieces,
     /// What the learner has acknowledged, in this fill and in the aborted ones that it resumes.
     copied: CopiedRanges,
-    /// Size of the next survey in blocks. It grows while only holes are found.
-    survey_blocks: u32,
-    /// Surveyed, and not read yet.
+    /// Size of the next status query in blocks. It grows while only holes are found.
+    block_status_blocks: u32,
+    /// Queried, and not read yet.
     known_data: VecDeque<BlockRange>,
     copies: PendingCopies,
 }
@@ -87,7 +87,7 @@ impl Fill {
         self.place
     }
 
-    /// Blocks still to be read or surveyed.
+    /// Blocks still to be read or queried.
     pub(super) fn left(&self) -> u32 {
         let known = self.known_data.iter().map(|range| range.count).sum();
         self.missing.blocks().saturating_add(known)
@@ -195,7 +195,7 @@ impl Primary {
             tail_since: None,
             missing,
             copied,
-            survey_blocks: SURVEY_BLOCKS_MAX,
+            block_status_blocks: BLOCK_STATUS_BLOCKS_MAX,
             known_data: VecDeque::new(),
             copies: PendingCopies::new(context.timing),
         }));

@@ -210,7 +210,7 @@ impl Primary {
         let config = Box::new(durable.config.clone());
         for follower in self.followers.iter() {
             let message = DataMessage::Adopt { config: config.clone() };
-            context.mirror_eagerly(follower.replica.node, message);
+            context.send_ungated(follower.replica.node, message);
         }
         self.probe_after_config_change(durable, context);
         for failback in self.followers.iter_mut().filter_map(|follower| follower.failback.as_mut())
@@ -448,7 +448,7 @@ impl Primary {
             return;
         }
         match wanted {
-            PrimaryRead::Client(number) | PrimaryRead::Survey(number) => match content {
+            PrimaryRead::Client(number) | PrimaryRead::BlockStatus(number) => match content {
                 Some(data) => {
                     let seen = self.newest_write_over(range);
                     self.reads.filled(number, data, seen);
@@ -456,7 +456,7 @@ impl Primary {
                 }
                 None => self.on_unreadable(number, durable, context),
             },
-            PrimaryRead::Parts => self.on_parts_surveyed(range, content.as_ref(), durable, context),
+            PrimaryRead::Parts => self.on_part_status(range, content.as_ref(), durable, context),
             PrimaryRead::Overwrite => match content {
                 Some(data) => self.overwrite(data, durable, context),
                 None => self.fetch_overwrite_from_secondary(range, durable, context),
@@ -464,8 +464,8 @@ impl Primary {
             PrimaryRead::Fill(learner, start, number) => {
                 self.on_fill_blocks((learner, start, number), content, durable, context);
             }
-            PrimaryRead::FillSurvey(learner, start, number) => {
-                self.on_fill_surveyed((learner, start, number), content, durable, context);
+            PrimaryRead::FillBlockStatus(learner, start, number) => {
+                self.on_fill_block_status((learner, start, number), content, durable, context);
             }
             PrimaryRead::Repair(number) => self.on_repair_blocks(number, content, durable, context),
         }

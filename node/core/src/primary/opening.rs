@@ -193,7 +193,7 @@ impl Primary {
         let more = FETCHES_MAX.min(left.len()) - *asked;
         for range in left.iter().rev().skip(*asked).take(more) {
             let message = DataMessage::Fetch { chunk, epoch, term, range: *range };
-            context.mirror_eagerly(*source, message);
+            context.send_ungated(*source, message);
         }
         *asked += more;
     }

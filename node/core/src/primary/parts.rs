@@ -1,20 +1,20 @@
 //! The primary's cache of which parts of its chunk have content, and hence a slot on every in-sync replica.
 //!
 //! Every write to the chunk updates it, so its entries stay valid for the whole term. Unknown parts are looked up by
-//! surveying the store.
+//! querying the store.
 
 use alloc::collections::BTreeMap;
-use ashlar_types::limit::{ROOM_BLOCKS, SURVEY_BLOCKS_MAX};
+use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, ROOM_BLOCKS};
 use ashlar_types::{BlockData, BlockRange, Sums};
 use core::ops::Range;
 
 /// One bit for each part of a group.
 type PartMask = u16;
 
-/// Parts of one survey.
+/// Parts of one status query.
 const GROUP_PARTS: u32 = PartMask::BITS;
 
-const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == SURVEY_BLOCKS_MAX);
+const _: () = assert!(GROUP_PARTS * ROOM_BLOCKS == BLOCK_STATUS_BLOCKS_MAX);
 
 /// A part's allocation state, by increasing risk that a write to it needs a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,8 +28,8 @@ pub(super) enum PartAllocation {
 struct Group {
     allocated: PartMask,
     empty: PartMask,
-    /// While a survey is in flight: the parts that have not changed since it was issued.
-    surveyed: Option<PartMask>,
+    /// While a status query is in flight: the parts that have not changed since it was issued.
+    queried: Option<PartMask>,
 }
 
 impl Group {
@@ -38,7 +38,7 @@ impl Group {
         let only = |wanted| if state == wanted { bit } else { 0 };
         self.allocated = self.allocated & !bit | only(PartAllocation::Allocated);
         self.empty = self.empty & !bit | only(PartAllocation::Empty);
-        self.surveyed = self.surveyed.map(|unchanged| unchanged & !bit);
+        self.queried = self.queried.map(|unchanged| unchanged & !bit);
     }
 
     const fn get(&self, part: u32) -> PartAllocation {
@@ -65,7 +65,7 @@ fn parts_in(group: u32) -> Range<u32> {
     group * GROUP_PARTS..(group + 1) * GROUP_PARTS
 }
 
-/// The allocation state of a chunk's parts. Only groups that were written to or surveyed use memory.
+/// The allocation state of a chunk's parts. Only groups that were written to or queried use memory.
 #[derive(Debug, Default)]
 pub(super) struct Parts(BTreeMap<u32, Group>);
 
@@ -105,23 +105,23 @@ impl Parts {
         }
     }
 
-    /// The next blocks to survey for a waiting write, if any; they are marked as requested.
-    pub(super) fn next_survey(&mut self, data: &BlockData) -> Option<BlockRange> {
+    /// The next blocks to status query for a waiting write, if any; they are marked as requested.
+    pub(super) fn next_status_query(&mut self, data: &BlockData) -> Option<BlockRange> {
         parts_of(data.range).filter(|_| data.data_blocks() > 0).find_map(|part| {
             let number = part / GROUP_PARTS;
             let group = self.0.entry(number).or_default();
-            let is_needed = group.get(part) == PartAllocation::Unknown && group.surveyed.is_none();
+            let is_needed = group.get(part) == PartAllocation::Unknown && group.queried.is_none();
             is_needed.then(|| {
-                group.surveyed = Some(PartMask::MAX);
-                BlockRange::new(number * SURVEY_BLOCKS_MAX, SURVEY_BLOCKS_MAX)
+                group.queried = Some(PartMask::MAX);
+                BlockRange::new(number * BLOCK_STATUS_BLOCKS_MAX, BLOCK_STATUS_BLOCKS_MAX)
             })
         })
     }
 
-    /// Handles a completed or failed survey.
-    pub(super) fn on_survey(&mut self, range: BlockRange, content: Option<&BlockData>) {
-        let Some(group) = self.0.get_mut(&(range.first / SURVEY_BLOCKS_MAX)) else { return };
-        let Some((unchanged, content)) = group.surveyed.take().zip(content) else { return };
+    /// Handles a completed or failed status query.
+    pub(super) fn on_block_status(&mut self, range: BlockRange, content: Option<&BlockData>) {
+        let Some(group) = self.0.get_mut(&(range.first / BLOCK_STATUS_BLOCKS_MAX)) else { return };
+        let Some((unchanged, content)) = group.queried.take().zip(content) else { return };
         let parts = content.written().into_iter().flat_map(parts_of);
         let allocated = parts.fold(0, |mask, part| mask | bit_of(part));
         group.allocated = group.allocated & !unchanged | allocated & unchanged;

@@ -26,7 +26,7 @@ struct ReadOp {
     to: (ConnectionId, RequestId),
     range: BlockRange,
     /// The client wants to know which blocks have data, not the data.
-    survey: bool,
+    status_only: bool,
     /// The store read failed; it is retried once, after a repair.
     failed: ReadRepair,
     /// The first confirmation round begun after this read arrived.
@@ -75,13 +75,13 @@ impl Reads {
         now: Time,
         to: (ConnectionId, RequestId),
         range: BlockRange,
-        survey: bool,
+        status_only: bool,
     ) -> u64 {
         debug_assert!(range.count > 0, "ranges are checked before");
         self.last_number += 1;
         let (failed, round) = (ReadRepair::Never, self.asked + 1);
         let (content, seen, since) = (None, Lsn::ZERO, now);
-        let op = ReadOp { to, range, survey, failed, round, content, seen, since };
+        let op = ReadOp { to, range, status_only, failed, round, content, seen, since };
         self.ops.insert(self.last_number, op);
         self.last_number
     }
@@ -254,7 +254,7 @@ impl Primary {
         }
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         for node in &unanswered {
-            context.mirror_eagerly(*node, DataMessage::Confirm { chunk, epoch, term, round });
+            context.send_ungated(*node, DataMessage::Confirm { chunk, epoch, term, round });
         }
         self.reads.open = Some(ConfirmRound { number: round, unanswered, asked_at: context.now });
     }
@@ -273,11 +273,11 @@ impl Primary {
             self.reads.ops.iter().filter(|(_, op)| ready(op)).map(|(number, _)| *number).collect();
         debug_assert!(durable.config.primary == durable.replica, "only a primary reads");
         for number in done {
-            if let Some(ReadOp { to: (connection, id), content: Some(data), survey, .. }) =
+            if let Some(ReadOp { to: (connection, id), content: Some(data), status_only, .. }) =
                 self.reads.ops.remove(&number)
             {
-                let answer = if survey {
-                    DataMessage::Surveyed { id, range: data.range, written: data.written() }
+                let answer = if status_only {
+                    DataMessage::BlockStatusReply { id, range: data.range, written: data.written() }
                 } else {
                     DataMessage::ReadDone { id, data }
                 };

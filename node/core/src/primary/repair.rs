@@ -269,7 +269,7 @@ impl Primary {
         let at = asked.map_or(at, |first| first.at);
         *asked = Some(AskedReplica { source, at, since: context.now });
         let (chunk, epoch, range) = (durable.config.chunk, durable.config.epoch, repair.range);
-        context.mirror_eagerly(source, DataMessage::Recall { chunk, epoch, at, range });
+        context.send_ungated(source, DataMessage::Recall { chunk, epoch, at, range });
     }
 
     /// A secondary's content of a block, as it was at a position.
@@ -401,7 +401,7 @@ impl Primary {
         self.repairs.opening.push(source);
         self.repairs.recalled.insert((source, range.first));
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
-        context.mirror_eagerly(source, DataMessage::Fetch { chunk, epoch, term, range });
+        context.send_ungated(source, DataMessage::Fetch { chunk, epoch, term, range });
     }
 
     /// Skips a range that the only in-sync replica cannot read. The overwrite is needed only for the other replicas,

@@ -7,7 +7,7 @@ use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use crate::outbox::ConnectionId;
 use alloc::boxed::Box;
-use ashlar_types::limit::{IO_BLOCKS_MAX, SURVEY_BLOCKS_MAX};
+use ashlar_types::limit::{BLOCK_STATUS_BLOCKS_MAX, IO_BLOCKS_MAX};
 use ashlar_types::message::data::{DataMessage, NotReady, Refusal, Stamp};
 use ashlar_types::{BlockData, BlockRange, ChunkConfig, RequestId};
 
@@ -24,10 +24,10 @@ impl WaitingRequest {
     /// Why it cannot be executed under a configuration, if so.
     fn refusal_under(&self, config: &ChunkConfig) -> Option<Refusal> {
         let range = match &self.what {
-            ClientRequest::Read(range) | ClientRequest::Survey(range) => *range,
+            ClientRequest::Read(range) | ClientRequest::BlockStatus(range) => *range,
             ClientRequest::Write(data) => data.range,
         };
-        let surveys = matches!(self.what, ClientRequest::Survey(_));
+        let is_status = matches!(self.what, ClientRequest::BlockStatus(_));
         let stamp = self.stamp;
         let is_former = stamp.generation < config.generation && !stamp.generation.is_readers();
         if is_former {
@@ -39,7 +39,7 @@ impl WaitingRequest {
             Some(Refusal::WrongEpoch(Box::new(config.clone())))
         } else if range.count == 0
             || range.end() > config.blocks
-            || (surveys && range.count > SURVEY_BLOCKS_MAX)
+            || (is_status && range.count > BLOCK_STATUS_BLOCKS_MAX)
             || self.what.is_too_long()
         {
             Some(Refusal::BadRequest)
@@ -59,7 +59,7 @@ impl WaitingRequest {
 #[derive(Debug)]
 pub(super) enum ClientRequest {
     Read(BlockRange),
-    Survey(BlockRange),
+    BlockStatus(BlockRange),
     Write(BlockData),
 }
 
@@ -67,7 +67,7 @@ impl ClientRequest {
     /// Bytes of content that it holds while it waits.
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Read(_) | Self::Survey(_) => 0,
+            Self::Read(_) | Self::BlockStatus(_) => 0,
             Self::Write(data) => data.data.len(),
         }
     }
@@ -89,7 +89,9 @@ impl Primary {
     ) {
         let (id, stamp, what) = match message {
             DataMessage::Read { id, stamp, range } => (id, stamp, ClientRequest::Read(range)),
-            DataMessage::Survey { id, stamp, range } => (id, stamp, ClientRequest::Survey(range)),
+            DataMessage::BlockStatus { id, stamp, range } => {
+                (id, stamp, ClientRequest::BlockStatus(range))
+            }
             DataMessage::Write { id, stamp, data } => (id, stamp, ClientRequest::Write(data)),
             _other => return,
         };
@@ -131,7 +133,7 @@ impl Primary {
     ) -> bool {
         self.is_serving()
             && match what {
-                ClientRequest::Read(_) | ClientRequest::Survey(_) => {
+                ClientRequest::Read(_) | ClientRequest::BlockStatus(_) => {
                     self.reads.len() < context.timing.waiting_max
                 }
                 ClientRequest::Write(_) => self.may_assign(durable, context),
@@ -156,11 +158,11 @@ impl Primary {
                 let chunk = durable.config.chunk;
                 context.read_as_primary(self.term, chunk, range, PrimaryRead::Client(number));
             }
-            ClientRequest::Survey(range) => {
+            ClientRequest::BlockStatus(range) => {
                 let op = (request.connection, request.id);
                 let number = self.reads.add(context.now, op, range, true);
                 let chunk = durable.config.chunk;
-                context.read_as_primary(self.term, chunk, range, PrimaryRead::Survey(number));
+                context.read_as_primary(self.term, chunk, range, PrimaryRead::BlockStatus(number));
             }
             ClientRequest::Write(data) => {
                 let is_new = |part: &PartAllocation| *part != PartAllocation::Allocated;

@@ -103,7 +103,7 @@ impl Primary {
             let (chunk, epoch) = (durable.config.chunk, durable.config.epoch);
             let (at, range) = (durable.last, BlockRange::new(0, 0));
             let message = DataMessage::Recall { chunk, epoch, at, range };
-            context.mirror_eagerly(follower.replica.node, message);
+            context.send_ungated(follower.replica.node, message);
         }
     }
 
@@ -136,7 +136,7 @@ impl Primary {
         follower.trail.open.push_back(ResendKey { number, upto, asked });
         let (chunk, epoch, term) = (durable.config.chunk, durable.config.epoch, self.term);
         let message = DataMessage::Confirm { chunk, epoch, term, round: PROBE_FLAG | number };
-        context.mirror_eagerly_over(network, follower.replica.node, message);
+        context.send_ungated_over(network, follower.replica.node, message);
         number
     }
 
@@ -208,7 +208,7 @@ impl Primary {
         for write in self.after(from) {
             let (lsn, data) = (write.lsn, write.data.clone());
             let message = DataMessage::Mirror { chunk, epoch, lsn, committed, data };
-            context.mirror_eagerly(follower.replica.node, message);
+            context.send_ungated(follower.replica.node, message);
         }
     }
 
@@ -236,7 +236,7 @@ impl Primary {
         let to = follower.replica.node;
         if follower.adopted < durable.config.epoch {
             let config = Box::new(durable.config.clone());
-            context.mirror_eagerly(to, DataMessage::Adopt { config });
+            context.send_ungated(to, DataMessage::Adopt { config });
         }
         self.resend_opening(at, durable, context);
         // The committed position is announced only once. That may be lost with a connection, and only another write
@@ -244,7 +244,7 @@ impl Primary {
         let lsn = self.committed_told;
         if self.followers[at].in_sync && lsn.term == self.term {
             let (chunk, epoch) = (durable.config.chunk, durable.config.epoch);
-            context.mirror_eagerly(to, DataMessage::Committed { chunk, epoch, lsn });
+            context.send_ungated(to, DataMessage::Committed { chunk, epoch, lsn });
         }
         self.ask(at, durable, context);
     }

@@ -5,8 +5,8 @@
 //! reports a full file system, first writes get no position: they would block a later trim that frees space. They are
 //! rejected, and the client retries. Queued here, they would fill its connection and block all other requests.
 //!
-//! If it is unknown whether a part has content (`parts.rs`), the write waits for a survey of the local store. So a file
-//! system on a full volume can still write its journal and delete files.
+//! If it is unknown whether a part has content (`parts.rs`), the write waits for a status query of the local store. So
+//! a file system on a full volume can still write its journal and delete files.
 //!
 //! Writes never wait for a learner's store: a learner without free space is not filled (`fill.rs`). If its store stays
 //! full, the learner is abandoned and a search begins. If that finds nothing, the learner is added again as an empty
@@ -19,8 +19,8 @@ use crate::context::{Context, PrimaryRead};
 use crate::durable::ReplicaDurable;
 use ashlar_types::{BlockData, BlockRange, ReplicaId, Time};
 
-/// Maximum surveys issued per tick.
-const SURVEYS_MAX: usize = 16;
+/// Maximum status queries issued per tick.
+const STATUS_QUERIES_MAX: usize = 16;
 
 /// Whether the stores of the required replicas accept a first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Primary {
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.survey_parts(durable, context);
+        self.query_part_status(durable, context);
         self.begin_waiting(durable, context);
         for at in 0..self.followers.len() {
             if self.followers[at].fill.as_deref().is_some_and(Fill::waits) {
@@ -93,30 +93,30 @@ impl Primary {
         self.followers.iter().find(stays_full).map(|follower| follower.replica)
     }
 
-    /// Surveys the store to find which waiting writes overwrite existing content.
-    fn survey_parts(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
+    /// Queries the store to find which waiting writes overwrite existing content.
+    fn query_part_status(&mut self, durable: &ReplicaDurable, context: &mut Context<'_>) {
         if self.waiting.is_empty() || self.room(durable, context) == SpaceCheck::Free {
             return;
         }
         let whole = BlockRange::new(0, durable.config.blocks);
-        let surveys = self.waiting.iter().filter_map(|request| match &request.what {
-            ClientRequest::Write(data) => self.parts.next_survey(data)?.intersection(whole),
-            ClientRequest::Read(_) | ClientRequest::Survey(_) => None,
+        let queries = self.waiting.iter().filter_map(|request| match &request.what {
+            ClientRequest::Write(data) => self.parts.next_status_query(data)?.intersection(whole),
+            ClientRequest::Read(_) | ClientRequest::BlockStatus(_) => None,
         });
-        for range in surveys.take(SURVEYS_MAX) {
+        for range in queries.take(STATUS_QUERIES_MAX) {
             context.read_as_primary(self.term, durable.config.chunk, range, PrimaryRead::Parts);
         }
     }
 
-    /// Handles a survey of which blocks of some parts have content.
-    pub(super) fn on_parts_surveyed(
+    /// Handles a query of which blocks of some parts have content.
+    pub(super) fn on_part_status(
         &mut self,
         range: BlockRange,
         content: Option<&BlockData>,
         durable: &mut ReplicaDurable,
         context: &mut Context<'_>,
     ) {
-        self.parts.on_survey(range, content);
+        self.parts.on_block_status(range, content);
         self.begin_waiting(durable, context);
     }
 

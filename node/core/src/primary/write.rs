@@ -46,7 +46,7 @@ impl Primary {
             if is_open && context.peers.reachable(node) {
                 let data = data.clone();
                 let message = DataMessage::Mirror { chunk, epoch, lsn, committed, data };
-                context.mirror_eagerly(node, message);
+                context.send_ungated(node, message);
             }
         }
         let record = Record::Write { chunk, lsn, committed, data: data.clone() };
@@ -202,7 +202,7 @@ impl Primary {
         }
         for follower in self.followers.iter().filter(|f| f.acked.term == self.term) {
             let message = DataMessage::Committed { chunk, epoch, lsn };
-            context.mirror_eagerly(follower.replica.node, message);
+            context.send_ungated(follower.replica.node, message);
         }
     }
 }

@@ -133,7 +133,7 @@ impl Replica {
         let (chunk, primary) = (self.durable.config.chunk, self.durable.config.primary);
         if primary.node != context.me.node {
             let refusal = PeerRefusal::NotHeld;
-            context.mirror_eagerly(primary.node, DataMessage::PeerRefused { chunk, refusal });
+            context.send_ungated(primary.node, DataMessage::PeerRefused { chunk, refusal });
         }
     }
 

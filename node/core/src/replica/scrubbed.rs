@@ -37,14 +37,14 @@ impl Replica {
                     for secondary in secondaries.filter(|s| context.peers.reachable(s.node)) {
                         let at = last;
                         let message = DataMessage::Compare { chunk, epoch, at, range, digest };
-                        context.mirror_eagerly(secondary.node, message);
+                        context.send_ungated(secondary.node, message);
                     }
                 }
             }
             (ReplicaRole::Secondary(_), None) => {
                 let to = self.durable.config.primary.node;
                 let refusal = PeerRefusal::Damaged(range);
-                context.mirror_eagerly(to, DataMessage::PeerRefused { chunk, refusal });
+                context.send_ungated(to, DataMessage::PeerRefused { chunk, refusal });
             }
             (ReplicaRole::Secondary(_), Some(_))
             | (ReplicaRole::Stale | ReplicaRole::Suspect, _) => {}

@@ -108,7 +108,7 @@ impl Replica {
         };
         if let Err(refusal) = outcome {
             let chunk = self.durable.config.chunk;
-            context.mirror_eagerly(from, DataMessage::PeerRefused { chunk, refusal });
+            context.send_ungated(from, DataMessage::PeerRefused { chunk, refusal });
         }
     }
 
@@ -373,7 +373,7 @@ impl Replica {
         self.fence_epoch(from, epoch)?;
         self.fence_term(term)?;
         let chunk = self.durable.config.chunk;
-        context.mirror_eagerly(from, DataMessage::Confirmed { chunk, term, round });
+        context.send_ungated(from, DataMessage::Confirmed { chunk, term, round });
         if !is_question(round) {
             // A read needs confirmation only without a lease, and a lease covers only what this process has
             // acknowledged.

@@ -61,6 +61,6 @@ impl Replica {
             _other => {}
         }
         let (chunk, refusal) = (self.durable.config.chunk, PeerRefusal::NotHeld);
-        context.mirror_eagerly(from, DataMessage::PeerRefused { chunk, refusal });
+        context.send_ungated(from, DataMessage::PeerRefused { chunk, refusal });
     }
 }

@@ -107,7 +107,7 @@ fn a_caller_reads_a_few_blocks_and_the_read_thread_many() {
     assert!(matches!(events.recv().unwrap(), StoreEvent::Durable(JournalSeq(1))));
     let read = |first, count| {
         let range = BlockRange::new(first, count);
-        let request = ReadRequest { ticket: 1, chunk: chunk(0), range, survey: false };
+        let request = ReadRequest { ticket: 1, chunk: chunk(0), range, status_only: false };
         opened.store.read(vec![request])
     };
     let done = read(3, 2).pop().unwrap().result.unwrap();

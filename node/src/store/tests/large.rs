@@ -48,8 +48,12 @@ fn large_content_is_kept_in_memory_only_until_it_is_durable() {
     let mut rig = rig(&MemDisk::new());
     rig.append([fill(0, 0, 256, 1)]).unwrap();
     let on_disk = |rig: &Rig| {
-        let request =
-            ReadRequest { ticket: 1, chunk: chunk(0), range: BlockRange::new(3, 1), survey: false };
+        let request = ReadRequest {
+            ticket: 1,
+            chunk: chunk(0),
+            range: BlockRange::new(3, 1),
+            status_only: false,
+        };
         let resolved = StoreShared::begin_read(&mut rig.parts.shared.lock(), request);
         matches!(resolved, ResolvedRead::Disk(_))
     };
@@ -98,7 +102,7 @@ fn superseded_places_are_free_after_two_checkpoints() {
 /// A read that has been resolved, but not executed yet.
 fn begun(rig: &Rig, first: u32, count: u32) -> ReadJob {
     let range = BlockRange::new(first, count);
-    let request = ReadRequest { ticket: 9, chunk: chunk(0), range, survey: false };
+    let request = ReadRequest { ticket: 9, chunk: chunk(0), range, status_only: false };
     match StoreShared::begin_read(&mut rig.parts.shared.lock(), request) {
         ResolvedRead::Disk(job) => job,
         ResolvedRead::Memory(_) => panic!("answered from memory"),

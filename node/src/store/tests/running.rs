@@ -88,7 +88,7 @@ impl Live {
             ticket,
             chunk: chunk(n),
             range: BlockRange::new(block, 1),
-            survey: false,
+            status_only: false,
         };
         for done in self.opened.store.read(vec![request]) {
             self.answers.insert(done.ticket, done.result);

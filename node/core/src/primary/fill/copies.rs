@@ -16,7 +16,7 @@
 //! A copy that may be lost is read again and sent under a new number. An acknowledgement of the old number still
 //! counts: the learner has that content, and gets every write since the fill began.
 //!
-//! Long ranges are surveyed first: a run of holes is sent as one copy, without a disk read.
+//! Long ranges are queried first: a run of holes is sent as one copy, without a disk read.
 
 use super::Fill;
 use crate::context::{Context, PrimaryRead};
@@ -28,15 +28,15 @@ use crate::primary::silence::HANGS_AFTER;
 use crate::timing::NodeTiming;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use ashlar_types::limit::SURVEY_BLOCKS_MAX;
+use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::data::DataMessage;
 use ashlar_types::{BlockData, BlockRange, Lsn, ReplicaId, StartNumber, Time};
 use core::time::Duration;
 
-/// Maximum survey size in blocks, after surveys that found only holes (4 GiB).
-const SPARSE_SURVEY_BLOCKS_MAX: u32 = 1 << 20;
-/// Growth factor from one such survey to the next.
-const SPARSE_SURVEY_GROWTH: u32 = 8;
+/// Maximum status query size in blocks, after status queries that found only holes (4 GiB).
+const SPARSE_QUERY_BLOCKS_MAX: u32 = 1 << 20;
+/// Growth factor from one such status query to the next.
+const SPARSE_QUERY_GROWTH: u32 = 8;
 /// Maximum short copies in flight in place of one full-length copy.
 pub(super) const SHORT_COPIES_MAX: u32 = 8;
 /// Initial acknowledgement timeout, in multiples of `stall`: 2 s by default. A loaded disk can take a second to sync.
@@ -66,7 +66,7 @@ struct PendingCopy {
 
 #[derive(Debug)]
 enum CopyState {
-    /// The store is reading or surveying it.
+    /// The store is reading or querying it.
     Reading,
     /// Read; held until the newest write that it may contain is committed, or acknowledged by the learner.
     Read { data: BlockData, seen: Lsn },
@@ -172,7 +172,7 @@ impl PendingCopies {
 }
 
 impl Fill {
-    /// Starts the store read for a copy. A long range is surveyed first.
+    /// Starts the store read for a copy. A long range is queried first.
     fn read(
         &mut self,
         (learner, number): (ReplicaId, u64),
@@ -184,7 +184,7 @@ impl Fill {
         self.copies.under_way.insert(number, copy);
         let (start, is_long) = (self.learner_start, range.count > context.timing.copy_blocks);
         let wanted = if is_long {
-            PrimaryRead::FillSurvey(learner, start, number)
+            PrimaryRead::FillBlockStatus(learner, start, number)
         } else {
             PrimaryRead::Fill(learner, start, number)
         };
@@ -215,7 +215,7 @@ impl Primary {
                 fill.missing.close_first_gaps();
             }
             let known = fill.known_data.pop_front();
-            let next = || fill.missing.take(fill.survey_blocks, durable.config.blocks);
+            let next = || fill.missing.take(fill.block_status_blocks, durable.config.blocks);
             let Some(range) = known.or_else(next) else { return };
             room = room.saturating_sub(weight(range, copy_blocks));
             self.copies += 1;
@@ -295,8 +295,8 @@ impl Primary {
         }
     }
 
-    /// Handles the survey of a long range: its data is read piece by piece, and the holes in between are sent as holes.
-    pub(in crate::primary) fn on_fill_surveyed(
+    /// Handles the status query of a long range: its data is read piece by piece, and the rest is sent as holes.
+    pub(in crate::primary) fn on_fill_block_status(
         &mut self,
         of: (ReplicaId, StartNumber, u64),
         content: Option<BlockData>,
@@ -313,14 +313,14 @@ impl Primary {
             // Reading the pieces will show which of them are unreadable.
             None => fill.known_data.extend(range.pieces(size)),
             Some(content) => {
-                // A long survey ends before the first data: the remainder is surveyed again.
+                // A long status query ends before the first data: the remainder is queried again.
                 let told = content.range;
                 fill.missing.note(BlockRange::new(told.end(), range.end() - told.end()));
                 let written = content.written();
-                fill.survey_blocks = if written.is_empty() {
-                    (fill.survey_blocks * SPARSE_SURVEY_GROWTH).min(SPARSE_SURVEY_BLOCKS_MAX)
+                fill.block_status_blocks = if written.is_empty() {
+                    (fill.block_status_blocks * SPARSE_QUERY_GROWTH).min(SPARSE_QUERY_BLOCKS_MAX)
                 } else {
-                    SURVEY_BLOCKS_MAX
+                    BLOCK_STATUS_BLOCKS_MAX
                 };
                 let (data, holes) = split(told, &written, size);
                 fill.known_data.extend(data);
@@ -369,7 +369,7 @@ impl Primary {
                     let (number, read_at) = (mark | *number, copy.read_at);
                     let message =
                         DataMessage::Copy { chunk, epoch, read_at, learner_start, number, data };
-                    context.mirror_eagerly(to, message);
+                    context.send_ungated(to, message);
                 }
             }
         }
@@ -397,7 +397,7 @@ impl Primary {
     }
 }
 
-/// A copy's weight in the window. A long range is only surveyed at first, and on a disk that must seek a short read
+/// A copy's weight in the window. A long range is only queried at first, and on a disk that must seek a short read
 /// takes as long as one of several more blocks.
 fn weight(range: BlockRange, copy_blocks: u32) -> u32 {
     range.count.clamp(copy_blocks.div_ceil(SHORT_COPIES_MAX), copy_blocks)

@@ -19,7 +19,7 @@ const BORROWED_MAX: u32 = 10;
 
 /// A node's rate limiter for searches.
 #[derive(Clone, Debug)]
-pub(crate) struct Searches {
+pub(crate) struct SearchLimiter {
     only_urgent: bool,
     /// The limit on all searches.
     pace: Pace,
@@ -41,7 +41,7 @@ const fn limits(budget: SearchBudget) -> (u32, u32) {
     (if per_second == 0 { 1 } else { per_second }, if at_once == 0 { 1 } else { at_once })
 }
 
-impl Default for Searches {
+impl Default for SearchLimiter {
     fn default() -> Self {
         let SearchBudget { only_urgent, .. } = SearchBudget::FULL;
         let (per_second, at_once) = limits(SearchBudget::FULL);
@@ -58,7 +58,7 @@ impl Default for Searches {
     }
 }
 
-impl Searches {
+impl SearchLimiter {
     /// Applies a new limit from the control plane.
     pub(crate) fn set(&mut self, now: Time, budget: SearchBudget) {
         if budget.only_urgent {
@@ -111,7 +111,7 @@ mod tests {
     use ashlar_types::{ChunkIndex, VolumeId};
 
     /// Counts the searches in ten seconds of ticks, under unlimited demand.
-    fn in_ten_seconds(searches: &mut Searches, from: u64, urgent: bool) -> usize {
+    fn in_ten_seconds(searches: &mut SearchLimiter, from: u64, urgent: bool) -> usize {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let chunk = ChunkId { volume, index: ChunkIndex(0) };
         let (mut begun, urgency) = (0, if urgent { Urgency::Stuck } else { Urgency::Usual });
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn searches_are_as_many_as_the_budget_says() {
-        let mut searches = Searches::default();
+        let mut searches = SearchLimiter::default();
         let begun = in_ten_seconds(&mut searches, 1_000, false);
         assert!((990..=1_011).contains(&begun));
         assert_eq!(searches.times.begun(), begun as u64, "each is counted");
@@ -143,7 +143,7 @@ mod tests {
     fn chunks_that_clients_wait_for_search_at_once_and_others_later_for_it() {
         let volume = VolumeId { zone: "a".parse().unwrap(), uuid: 1 };
         let (chunk, now) = (ChunkId { volume, index: ChunkIndex(0) }, Time::from_millis(1_000));
-        let mut searches = Searches::default();
+        let mut searches = SearchLimiter::default();
         searches.set(now, SearchBudget::of_urgent(1));
         while searches.may(now, Urgency::WritesWait) {
             searches.take(now, chunk, true);
@@ -155,7 +155,7 @@ mod tests {
 
     #[test]
     fn a_limit_holds_for_urgent_chunks_too_and_may_stop_them() {
-        let mut searches = Searches::default();
+        let mut searches = SearchLimiter::default();
         let most = |most| SearchBudget { most_per_second: Some(most), ..SearchBudget::of_all(1) };
         searches.set(Time::from_millis(1_000), SearchBudget::of_urgent(100));
         searches.set(Time::from_millis(2_000), most(2));
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn urgent_chunks_go_on_as_before_when_others_may_search_by_steps() {
-        let mut searches = Searches::default();
+        let mut searches = SearchLimiter::default();
         let first_step = SearchBudget::of_all(1);
         let only_urgent = SearchBudget { only_urgent: true, ..SearchBudget::FULL };
         searches.set(Time::from_millis(1_000), only_urgent);

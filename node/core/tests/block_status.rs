@@ -1,15 +1,15 @@
-//! Surveys of which blocks have data follow the rules of a read: only committed content, and only from a confirmed
+//! Queries of which blocks have data follow the rules of a read: only committed content, and only from a confirmed
 //! primary.
 
 use crate::common::{Hands, block, chunk, config, lsn, serving, stamp, term, write};
 use ashlar_node_core::NodeInput;
-use ashlar_types::limit::SURVEY_BLOCKS_MAX;
+use ashlar_types::limit::BLOCK_STATUS_BLOCKS_MAX;
 use ashlar_types::message::data::{DataMessage, Refusal};
 use ashlar_types::{BlockData, BlockRange, NodeId, RequestId, Sums};
 use bytes::Bytes;
 
-fn survey(id: u64, range: BlockRange) -> DataMessage {
-    DataMessage::Survey { id: RequestId(id), stamp: stamp(1), range }
+fn block_status(id: u64, range: BlockRange) -> DataMessage {
+    DataMessage::BlockStatus { id: RequestId(id), stamp: stamp(1), range }
 }
 
 /// The store finds data in every second block.
@@ -30,7 +30,7 @@ fn confirmed(hands: &mut Hands, round: u64) -> Vec<(NodeId, DataMessage)> {
 
 fn told(sent: &[(NodeId, DataMessage)]) -> Option<Vec<BlockRange>> {
     sent.iter().find_map(|(_, message)| match message {
-        DataMessage::Surveyed { written, .. } => Some(written.clone()),
+        DataMessage::BlockStatusReply { written, .. } => Some(written.clone()),
         _ => None,
     })
 }
@@ -38,7 +38,7 @@ fn told(sent: &[(NodeId, DataMessage)]) -> Option<Vec<BlockRange>> {
 #[test]
 fn a_survey_names_the_runs_of_blocks_with_data() {
     let mut hands = serving(config(1));
-    hands.client_says(survey(7, BlockRange::new(0, 4)));
+    hands.client_says(block_status(7, BlockRange::new(0, 4)));
     let mut sent = found(&mut hands);
     assert_eq!(told(&sent), None, "another may be primary by now");
     sent.extend(confirmed(&mut hands, 1));
@@ -49,7 +49,7 @@ fn a_survey_names_the_runs_of_blocks_with_data() {
 fn a_survey_waits_until_what_it_may_show_is_committed() {
     let mut hands = serving(config(1));
     hands.client_says(write(7, 1, block(3, 1)));
-    hands.client_says(survey(8, BlockRange::new(0, 4)));
+    hands.client_says(block_status(8, BlockRange::new(0, 4)));
     let mut sent = found(&mut hands);
     sent.extend(confirmed(&mut hands, 1));
     assert_eq!(told(&sent), None, "it shows a write that may be lost");
@@ -63,8 +63,8 @@ fn a_survey_waits_until_what_it_may_show_is_committed() {
 #[test]
 fn a_survey_of_more_than_the_limit_is_refused() {
     let mut hands = serving(config(1));
-    for count in [0, SURVEY_BLOCKS_MAX + 1] {
-        let sent = hands.client_says(survey(7, BlockRange::new(0, count)));
+    for count in [0, BLOCK_STATUS_BLOCKS_MAX + 1] {
+        let sent = hands.client_says(block_status(7, BlockRange::new(0, count)));
         let refusal = sent.iter().find_map(|(_, message)| match message {
             DataMessage::Refused { refusal, .. } => Some(refusal),
             _ => None,
