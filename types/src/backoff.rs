@@ -1,4 +1,4 @@
-//! Exponential backoff with full jitter and a cap; all of Ashlar uses this one (R01, F05).
+//! Exponential backoff with full jitter and a cap; all of Ashlar uses this one.
 //!
 //! Pure arithmetic: the caller supplies the random bits and does the waiting.
 

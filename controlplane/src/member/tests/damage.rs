@@ -1,5 +1,5 @@
 //! One member's log, snapshot or metadata with a flipped bit: the zone goes on, and nothing wrong
-//! is applied (fault N45).
+//! is applied.
 
 use super::*;
 use ashlar_env::disk::{Disk, OpenHow};
