@@ -175,5 +175,5 @@ fn a_cluster_whose_addresses_another_one_uses_is_refused() {
     let output = dev.output().unwrap();
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(4), "{error}");
-    assert!(error.contains("10.90.0.1 already"), "{error}");
+    assert!(error.contains("already uses 10.90.0.1"), "{error}");
 }

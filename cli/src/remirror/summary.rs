@@ -53,7 +53,7 @@ mod tests {
         };
         assert!(rest(0, 0).is_none());
         let said = |left_millis| rest(12, left_millis).unwrap().sentence();
-        assert!(said(3_000).ends_with("made: 12 chunks, 4 being filled; about 3 s left"));
+        assert!(said(3_000).ends_with("rebuild: 12 chunks, 4 being filled; about 3 s left"));
         assert!(said(0).contains("remirror list"), "{}", said(0));
     }
 

@@ -262,7 +262,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             "self.uncopied_of(request).next().is_some()",
             "false",
         )],
-        noticed_by: &[MutantCheck::Unit { folder: "client/core", name: "moment::" }],
+        noticed_by: &[MutantCheck::Unit { folder: "client/core", name: "point_in_time::" }],
     },
     Mutant {
         rule: "a volume is mounted once at a time",

@@ -164,5 +164,5 @@ fn a_chunk_whose_stores_are_all_gone_is_stuck_and_says_so_though_their_nodes_are
     let ChunkHealth::Stuck(stuck) = health else { panic!("{health:?}") };
     assert!(stuck.cause.contains("has lost all of the chunk"), "{}", stuck.cause);
     assert_eq!(stuck.blocked_on.len(), in_sync.len());
-    assert!(stuck.next_action.contains("operator"), "{}", stuck.next_action);
+    assert!(stuck.next_action.contains("volume salvage"), "{}", stuck.next_action);
 }
