@@ -151,6 +151,7 @@ fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_on
     // No peer answers.
     let first = (0..30).map(|_| proposed(&mut hands, TICK)).find(|count| *count > 0);
     assert_eq!(first, Some(256));
+    assert_eq!(hands.proposals_per_message_max, 256, "they share one message");
     assert_eq!(proposed(&mut hands, Duration::ZERO), 0);
     let mut message = write(1, 1, block(0, 1));
     if let DataMessage::Write { stamp, .. } = &mut message {

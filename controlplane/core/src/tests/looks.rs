@@ -92,8 +92,11 @@ fn a_chunk_with_one_replica_left_gets_a_primary_before_thousands_of_others() {
     zone.apply(ZoneAction::Change { changes }).outcomes[0].result.unwrap();
     zone.stop(proposer.node.0);
     zone.probe(proposer.node.0, REFUSED);
-    let verdicts = evaluate_nodes(zone.now, &zone.state, &zone.seen);
-    assert_eq!(elections(zone.now, &zone.state, &zone.seen, &verdicts).changes[0].chunk, chunk);
+    assert_eq!(elected(&zone).changes[0].chunk, chunk, "while the node may be restarting");
+    zone.run(16_000);
+    let changes = elected(&zone).changes;
+    assert!(changes.len() > 1_000, "idle chunks no longer wait for the node");
+    assert_eq!(changes[0].chunk, chunk);
 }
 
 /// Volumes with these chunk counts on three of four nodes. The first node is dead, and is primary of all.

@@ -99,6 +99,8 @@ pub struct Hands {
     pub newest: JournalSeq,
     pub reads: Vec<(ReadTicket, BlockRange)>,
     pub proposed: Vec<Change>,
+    /// The number of proposals in the largest message so far.
+    pub proposals_per_message_max: usize,
     /// Chunks that have searched for a new replica, in order.
     pub searched: Vec<ChunkId>,
     /// How often an erasure was confirmed.
@@ -138,6 +140,7 @@ impl Hands {
             newest: JournalSeq(0),
             reads: vec![],
             proposed: vec![],
+            proposals_per_message_max: 0,
             searched: vec![],
             erasures: 0,
             alarms: 0,
@@ -189,6 +192,8 @@ impl Hands {
                 }
                 NodeEffect::Read { ticket, range, .. } => self.reads.push((ticket, range)),
                 NodeEffect::Control(ControlUp::Propose(proposals)) => {
+                    self.proposals_per_message_max =
+                        self.proposals_per_message_max.max(proposals.len());
                     let searches = proposals.iter().filter(|p| p.change == Change::SeekLearner);
                     self.searched.extend(searches.map(|p| p.chunk));
                     self.proposed.extend(proposals.into_iter().map(|p| p.change));
