@@ -1,5 +1,6 @@
 //! The client: its library and daemon on a zone, and its exports and mounts on an in-memory device.
 
+mod attach_daemon;
 mod demo;
 mod fuse;
 mod mount;
