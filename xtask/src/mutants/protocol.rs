@@ -48,7 +48,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         rule: "a secondary refuses a lower epoch",
         changes: &[(SECONDARY, "«epoch < config.epoch» ||", "false")],
-        noticed_by: &[NODE, MutantCheck::Swarm(&["--stores", "2"])],
+        noticed_by: &[
+            NODE,
+            MutantCheck::Scenario("attached-elsewhere-and-the-primary-is-not-told"),
+            MutantCheck::Scenario("late-opening-of-a-finished-fill"),
+        ],
     },
     Mutant {
         rule: "a secondary refuses a lower term",
