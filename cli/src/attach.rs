@@ -24,9 +24,10 @@ use serde::Serialize;
 
 use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::process::StopSignals;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, completion, dev, duration, logging, process, size};
+use crate::{completion, dev, duration, logging, process, size};
 
 mod log;
 

@@ -18,8 +18,9 @@ use serde::Serialize;
 
 use crate::connect::{self, ZoneClient};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, completion, dev, logging, process, size};
+use crate::{completion, dev, logging, process, size};
 
 /// Shutdown timeout for in-flight requests and the detach call.
 const DETACH_WITHIN: Duration = Duration::from_secs(10);

@@ -19,8 +19,9 @@ use clap_complete::env::{CompleteEnv, Shells};
 
 use crate::connect::ZoneClient;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::Format;
-use crate::{Cli, GlobalArgs, dev, process, size};
+use crate::{Cli, dev, process, size};
 
 /// Set by a shell that requests candidates, to the name of the shell.
 const SHELL_VARIABLE: &str = "ASHLAR_COMPLETE";

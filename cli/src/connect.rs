@@ -21,9 +21,9 @@ use ashlar_proto::{GRPC_MESSAGE_BYTES_MAX, v1};
 use tonic::transport::Endpoint;
 use tonic::{Code, Response, Status};
 
-use crate::GlobalArgs;
 use crate::dev;
 use crate::failure::{self, Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::settings::Settings;
 
 /// Connect timeout per endpoint.

@@ -12,12 +12,13 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use clap::Subcommand;
 use serde::Serialize;
 
+use crate::completion;
 use crate::connect::{ZoneClient, client_token};
 use crate::consistency::{self, ReadOptions};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::process;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, completion};
 
 /// Commands for the control plane.
 #[derive(Debug, Subcommand)]

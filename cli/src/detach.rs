@@ -18,8 +18,9 @@ use serde::Serialize;
 use crate::attach::{AttachFolder, from_daemon};
 use crate::connect::{self, ZoneClient, client_token};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show};
-use crate::{GlobalArgs, attach, completion, process};
+use crate::{attach, completion, process};
 
 /// Arguments of `ashlar detach`.
 #[derive(Debug, clap::Args)]

@@ -13,10 +13,11 @@ use tonic::{Response, Status, Streaming};
 
 use crate::connect::ZoneClient;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Format, Renderer, Show, columns, date, document};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, StreamEvent, WatchUpdate};
-use crate::{GlobalArgs, completion, process};
+use crate::{completion, process};
 
 /// Printed events kept per zone for deduplication: as many as a leader keeps.
 const PRINTED_MAX: usize = 1_024;

@@ -24,6 +24,7 @@ mod doctor;
 mod duration;
 mod events;
 mod failure;
+mod global;
 mod hold;
 mod logging;
 mod mount;
@@ -46,7 +47,8 @@ mod watch;
 mod zone;
 
 use failure::Failure;
-use render::{Format, Renderer, Show};
+use global::GlobalArgs;
+use render::{Renderer, Show};
 
 /// Ashlar: a distributed, replicated block store.
 #[derive(Debug, Parser)]
@@ -56,22 +58,6 @@ struct Cli {
     global: GlobalArgs,
     #[command(subcommand)]
     command: TopCommand,
-}
-
-/// Options of every command.
-#[derive(Debug, clap::Args)]
-struct GlobalArgs {
-    /// Output format.
-    #[arg(short, long, global = true, value_enum, default_value_t = Format::Table)]
-    output: Format,
-    /// Comma-separated addresses of control-plane members in any zone (default: the `ashlar dev` cluster in
-    /// $ASHLAR_DEV_DIR or ./.dev, then `endpoint` in $ASHLAR_CONFIG, ~/.config/ashlar/config.toml or
-    /// /etc/ashlar/config.toml).
-    #[arg(long, global = true, env = "ASHLAR_ENDPOINT", value_name = "ADDRESS[,...]")]
-    endpoint: Option<String>,
-    /// Command timeout, in seconds.
-    #[arg(long, global = true, value_name = "SECONDS", default_value_t = 10)]
-    timeout: u64,
 }
 
 #[derive(Debug, Subcommand)]

@@ -16,8 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::attach::{self, AttachArgs, AttachFolder};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, quoted};
-use crate::{GlobalArgs, completion, detach, logging, process};
+use crate::{completion, detach, logging, process};
 
 mod stall;
 

@@ -12,8 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::attach::AttachFolder;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::process::StopSignals;
-use crate::{GlobalArgs, connect, logging, process};
+use crate::{connect, logging, process};
 
 /// Options of `ashlar nbd`.
 #[derive(Debug, clap::Args)]

@@ -8,9 +8,10 @@ use serde::Serialize;
 use crate::connect::ZoneClient;
 use crate::consistency::{self, RevisionView};
 use crate::failure::Failure;
+use crate::global::GlobalArgs;
 use crate::node::room::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, completion, process, size};
+use crate::{completion, process, size};
 
 /// Commands for replica placement.
 #[derive(Debug, Subcommand)]

@@ -12,10 +12,11 @@ use serde::Serialize;
 
 use crate::connect::{self, ZoneClient};
 use crate::failure::{self, Failure};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, bar, columns};
 use crate::unreachable_zones::{self, MissingZone};
 use crate::watch::{self, Watched};
-use crate::{GlobalArgs, completion, duration, process, size};
+use crate::{completion, duration, process, size};
 
 mod budget;
 pub(crate) mod limit;

@@ -16,6 +16,7 @@ use crate::consistency::{self, ReadOptions};
 use crate::controlplane::MemberView;
 use crate::doctor::health;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::node::NodeView;
 use crate::node::away::AwayNode;
 use crate::node::network_use;
@@ -27,7 +28,7 @@ use crate::render::{Renderer, Show, columns, counted};
 use crate::stuck::StuckChunks;
 use crate::unreachable_zones::MissingZone;
 use crate::volume::{ChunksView, VolumeView};
-use crate::{GlobalArgs, attach, completion, process, size};
+use crate::{attach, completion, process, size};
 
 /// Options of `ashlar status`.
 #[derive(Debug, clap::Args)]

@@ -16,12 +16,13 @@ use serde::Serialize;
 use crate::connect::{ZoneClient, client_token, unix_millis};
 use crate::consistency::{self, ReadOptions, RevisionView};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::node::room::COPIES_USUAL;
 use crate::render::{Renderer, Show, columns, counted, date};
 use crate::stuck::StuckChunks;
 use crate::transfer::{export, import};
 use crate::unreachable_zones::{self, MissingZone};
-use crate::{GlobalArgs, completion, duration, process, size};
+use crate::{completion, duration, process, size};
 use salvage::RiskView;
 pub(crate) use salvage::node_number;
 

@@ -6,8 +6,9 @@ use serde::Serialize;
 
 use crate::connect::ZoneClient;
 use crate::failure::Failure;
+use crate::global::GlobalArgs;
+use crate::process;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, process};
 
 /// Commands for zones.
 #[derive(Debug, Subcommand)]

@@ -14,9 +14,10 @@ use nix::sys::signal::Signal;
 
 use crate::connect;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::process::StopSignals;
 use crate::render::quoted;
-use crate::{GlobalArgs, completion, logging, process};
+use crate::{completion, logging, process};
 
 mod clocks;
 mod compose;

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use ashlar_client::daemon::{self, DaemonError, DaemonStatus};
 
 use super::DoctorCheck;
+use crate::global::GlobalArgs;
 use crate::render::counted;
-use crate::{GlobalArgs, attach, stuck};
+use crate::{attach, stuck};
 
 /// Response timeout for a daemon that is starting or restarting.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

@@ -11,8 +11,9 @@ use super::files::Configs;
 use super::{CheckOutcome, DoctorCheck, region, zone};
 use crate::connect::ZoneClient;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns};
-use crate::{GlobalArgs, completion, process};
+use crate::{completion, process};
 
 /// This check is about the host, not the zone.
 const OF_THIS_HOST: &str = "ZONE_REACHED_FROM_HERE";

@@ -11,8 +11,9 @@ use serde::Serialize;
 
 use crate::connect::ZoneClient;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, columns, counted};
-use crate::{GlobalArgs, completion, dev, process};
+use crate::{completion, dev, process};
 
 mod attachments;
 mod disks;

@@ -12,9 +12,9 @@ use ashlar_proto::v1::region_service_client::RegionServiceClient;
 use futures::future::join_all;
 
 use super::DoctorCheck;
-use crate::GlobalArgs;
 use crate::connect::{self, ZoneClient, unix_millis};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::counted;
 
 const REGION: &str = "region";

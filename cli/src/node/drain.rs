@@ -12,8 +12,9 @@ use super::{NodeSelector, NodeView};
 use crate::connect::{ZoneClient, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, bar, counted};
-use crate::{GlobalArgs, size};
+use crate::size;
 
 /// Options of `ashlar node drain`.
 #[derive(Debug, clap::Args)]

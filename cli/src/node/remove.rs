@@ -5,10 +5,10 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use serde::Serialize;
 
 use super::NodeSelector;
-use crate::GlobalArgs;
 use crate::connect::{ZoneClient, client_token};
 use crate::consistency::ReadOptions;
 use crate::failure::Failure;
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show};
 
 /// Options of `ashlar node remove`.

@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use super::wait::with_progress;
 use super::{NodeSelector, NodeView};
-use crate::GlobalArgs;
 use crate::consistency::ReadOptions;
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, bar, counted};
 
 /// Options of `ashlar node reuse`.

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use super::NodeView;
-use crate::GlobalArgs;
 use crate::consistency::ReadOptions;
 use crate::failure::Failure;
+use crate::global::GlobalArgs;
 
 /// Interval between two checks of the progress.
 const CHECK_INTERVAL: Duration = Duration::from_millis(300);

@@ -7,9 +7,9 @@ use ashlar_proto::v1::cluster_service_client::ClusterServiceClient;
 use tonic::{Response, Status, Streaming};
 
 use super::NodeView;
-use crate::GlobalArgs;
 use crate::connect::ZoneClient;
 use crate::failure::Failure;
+use crate::global::GlobalArgs;
 use crate::render::Renderer;
 use crate::watch::{self, Style, WatchUpdate, Watched};
 

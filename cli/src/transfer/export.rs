@@ -23,8 +23,9 @@ use super::{
 use crate::attach::AttachFolder;
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::{self, Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Format, Renderer, Show, quoted};
-use crate::{GlobalArgs, completion, logging, size};
+use crate::{completion, logging, size};
 
 /// Suffix of the state file.
 const NOTES: &str = ".ashlar-export";

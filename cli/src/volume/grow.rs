@@ -14,9 +14,10 @@ use serde::Serialize;
 use super::{VolumeView, watch};
 use crate::connect::{ZoneClient, client_token};
 use crate::failure::{Failure, FailureKind};
+use crate::global::GlobalArgs;
 use crate::render::{Renderer, Show, counted};
 use crate::size::{self, NewSize};
-use crate::{GlobalArgs, attach, completion};
+use crate::{attach, completion};
 
 /// Timeout for the local device to pick up the new size. Its daemon polls the size every 5 s.
 const FOLLOWS_WITHIN: Duration = Duration::from_secs(30);
