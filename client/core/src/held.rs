@@ -68,7 +68,9 @@ impl HeldWrites {
     /// Removes a started range from a zeroing's remainder. Call [`Self::release`] once its parts are in the write
     /// order.
     pub(crate) fn begin(&mut self, number: u64, begun: &Range<u64>) {
-        let Some(rest) = self.rests.get_mut(&number) else { return };
+        let Some(rest) = self.rests.get_mut(&number) else {
+            unreachable!("zeroing {number} starts a range and has no remainder")
+        };
         self.opened.push(begun.clone());
         let at = rest.partition_point(|range| range.end <= begun.start);
         if let Some(range) = rest.get(at).cloned() {

@@ -144,7 +144,9 @@ fn find_ready_volumes(state: &ZoneState, seen: &Observations, plan: &mut LeaderP
         }
     }
     for growth in state.growths() {
-        let Some(volume) = state.volume(growth.volume) else { continue };
+        let Some(volume) = state.volume(growth.volume) else {
+            unreachable!("{} grows and does not exist", growth.volume)
+        };
         match unserved(volume.id, ChunkIndex(volume.geometry.chunk_count()), state, seen) {
             None => plan.grown.push((volume.id, growth.size_bytes)),
             Some(chunk) => {

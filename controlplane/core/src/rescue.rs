@@ -196,7 +196,9 @@ impl ZoneState {
 
     fn settle_chunk(&mut self, found: &SettledChunk, changed: &mut BTreeSet<Key>) {
         let id = found.config.chunk;
-        let Some(volume) = self.volume(id.volume).cloned() else { return };
+        let Some(volume) = self.volume(id.volume).cloned() else {
+            unreachable!("{id} has a configuration and no volume")
+        };
         let floor = self.floor();
         let is_first = || self.at_risk(id.volume).all(|(_, risk)| risk.epoch != floor);
         let newest = volume.generation.max(found.config.generation);

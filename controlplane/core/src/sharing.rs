@@ -157,13 +157,14 @@ impl Sharing {
         let mut found = vec![node];
         let mut size = 0;
         while let Some(next) = found.pop() {
-            let Some(group) = self.group.get_mut(next) else { continue };
+            let (Some(group), Some(id)) = (self.group.get_mut(next), self.nodes.get(next)) else {
+                unreachable!("position {next} is no node of the zone")
+            };
             if *group == number {
                 continue;
             }
             *group = number;
             size += 1;
-            let Some(id) = self.nodes.get(next) else { continue };
             found.extend(state.index.shared.of(*id).filter_map(|(peer, _)| self.position(peer)));
         }
         self.size.push(size);
@@ -267,7 +268,9 @@ impl Sharing {
         for node in &circle.members {
             for peer in circle.members.iter().filter(|peer| *peer != node) {
                 let row = self.rows.get_mut(*node).and_then(Option::as_mut);
-                let Some(cell) = row.and_then(|row| row.get_mut(*peer)) else { continue };
+                let Some(cell) = row.and_then(|row| row.get_mut(*peer)) else {
+                    unreachable!("row {node} is loaded and has no column {peer}")
+                };
                 *cell += 1;
                 if *cell == 1
                     && let Some(peers) = self.peers.get_mut(*node)

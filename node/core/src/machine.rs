@@ -239,7 +239,9 @@ impl DataCore {
         let shared: Vec<ChunkId> = self.shared.followed_by(peer).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
-            let Some(replica) = replicas.get_mut(&chunk) else { continue };
+            let Some(replica) = replicas.get_mut(&chunk) else {
+                unreachable!("{chunk} is indexed as shared and has no replica")
+            };
             let store = replica.store();
             if let ReplicaRole::Primary(primary) = &mut replica.role {
                 common.agenda.count_visit();
@@ -630,7 +632,9 @@ impl DataCore {
         let shared: Vec<ChunkId> = self.shared.led_by(node).collect();
         let (replicas, mut common) = self.split(now, out);
         for chunk in shared {
-            let Some(replica) = replicas.get_mut(&chunk) else { continue };
+            let Some(replica) = replicas.get_mut(&chunk) else {
+                unreachable!("{chunk} is indexed as shared and has no replica")
+            };
             let store = replica.store();
             replica.resend_replies(&mut common.at(store));
             common.agenda.wake(replica);

@@ -23,7 +23,7 @@ const IN_MEMORY_BLOCKS: u32 = 64;
 pub(crate) struct ReadJob {
     pub(crate) request: ReadRequest,
     pub(crate) pieces: Vec<(BlockRange, ReadSection)>,
-    /// See `State::reading`.
+    /// See `LockedState::reading`.
     pub(crate) parity: usize,
 }
 

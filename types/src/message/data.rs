@@ -3,7 +3,7 @@
 //! | message | from | to | answered by |
 //! |---|---|---|---|
 //! | `Read`, `Write`, `FindConfig` | client | primary (or any replica) | `ReadDone`, `WriteDone`, `ConfigIs`, `Refused` |
-//! | `BlockStatus` | client | primary | `Queried`, `Refused` |
+//! | `BlockStatus` | client | primary | `BlockStatusReply`, `Refused` |
 //! | `Inspect` | reader | replica in sync | `Inspected`, `Refused` |
 //! | `Beat` | node | node | `BeatReply` |
 //! | `Adopt` | primary | replica | nothing, or `PeerRefused` |

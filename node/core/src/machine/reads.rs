@@ -51,34 +51,34 @@ impl DataCore {
         if content.is_none() {
             out.push(NodeEffect::Alarm(Alarm::Unreadable { chunk, range }));
         }
-        if let ReadFor::Scrub(at) = purpose {
-            if let Some(part) = self.stores.get_mut(store) {
-                part.scrub.on_read(content.as_ref());
+        match purpose {
+            ReadFor::Scrub(at) => {
+                if let Some(part) = self.stores.get_mut(store) {
+                    part.scrub.on_read(content.as_ref());
+                }
+                self.with_replica(now, chunk, out, |replica, context| {
+                    replica.on_scrubbed(at, range, content, context);
+                });
+                self.continue_scrubbing(now, store, out);
             }
-            self.with_replica(now, chunk, out, |replica, context| {
-                replica.on_scrubbed(at, range, content, context);
-            });
-            self.continue_scrubbing(now, store, out);
-            return;
-        }
-        if let ReadFor::Inspect(inspection) = purpose {
-            self.on_inspected(now, (store, chunk, range), inspection, content, out);
-            return;
-        }
-        if let ReadFor::Fetch(to, _) | ReadFor::Recall(to, _) | ReadFor::Compare(to, _) = purpose {
-            if let Some(message) = answer(chunk, range, purpose, content) {
-                let to = Endpoint::Peer(to, self.peers.network_in_use(to));
-                out.push(NodeEffect::Send { to, message });
+            ReadFor::Inspect(inspection) => {
+                self.on_inspected(now, (store, chunk, range), inspection, content, out);
             }
-            return;
-        }
-        let ReadFor::Primary(term, wanted) = purpose else { return };
-        self.with_replica(now, chunk, out, |replica, context| {
-            if let ReplicaRole::Primary(primary) = &mut replica.role {
-                let durable = &mut replica.durable;
-                primary.on_blocks((term, wanted), range, content, durable, context);
+            ReadFor::Fetch(to, _) | ReadFor::Recall(to, _) | ReadFor::Compare(to, _) => {
+                if let Some(message) = answer(chunk, range, purpose, content) {
+                    let to = Endpoint::Peer(to, self.peers.network_in_use(to));
+                    out.push(NodeEffect::Send { to, message });
+                }
             }
-        });
+            ReadFor::Primary(term, wanted) => {
+                self.with_replica(now, chunk, out, |replica, context| {
+                    if let ReplicaRole::Primary(primary) = &mut replica.role {
+                        let durable = &mut replica.durable;
+                        primary.on_blocks((term, wanted), range, content, durable, context);
+                    }
+                });
+            }
+        }
     }
 }
 

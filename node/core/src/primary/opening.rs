@@ -215,7 +215,7 @@ impl Primary {
         let OpeningPhase::Fetching { source, asked, asked_at, question, again, .. } =
             &mut self.phase
         else {
-            return;
+            unreachable!("{}: fetches are retried outside their phase", durable.config.chunk)
         };
         let mut followers = self.followers.iter().enumerate();
         let Some((at, follower)) = followers.find(|(_, f)| f.replica.node == *source) else {

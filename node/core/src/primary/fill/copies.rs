@@ -202,7 +202,9 @@ impl Primary {
     ) {
         let follower = &mut self.followers[at];
         let learner = follower.replica;
-        let Some(fill) = &mut follower.fill else { return };
+        let Some(fill) = &mut follower.fill else {
+            unreachable!("{}: copies are read for a follower without a fill", durable.config.chunk)
+        };
         let makes_way = context.fills.makes_way(fill.place);
         let copies_max = if makes_way { 1 } else { context.timing.copies_in_flight_max };
         // Many short copies take no longer than a few long ones.
