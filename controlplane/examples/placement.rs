@@ -29,7 +29,7 @@ fn main() -> anyhow::Result<()> {
 }
 
 fn zone() -> anyhow::Result<ZoneId> {
-    "a".parse().context("a zone's name")
+    "a".parse().context("invalid zone name")
 }
 
 /// Nodes with a store of 4 TiB each, in so many racks; all are well.
@@ -120,7 +120,7 @@ fn death(
         let holders: Vec<NodeId> = config.replicas().map(|replica| replica.node).collect();
         let apart = holders.iter().copied().filter(|node| *node != dead).collect();
         let wanted = WantedReplica { bytes: CHUNK_BYTES, not: holders.clone(), holders, apart };
-        hosts.push(space.claim_any_place(&wanted).context("a home")?.node);
+        hosts.push(space.claim_any_place(&wanted).context("no node for a replica")?.node);
     }
     let took = begun.elapsed() / u32::try_from(hosts.len().max(1))?;
     let distinct: BTreeSet<NodeId> = hosts.iter().copied().collect();

@@ -129,7 +129,7 @@ pub enum MemberConfigError {
     #[error("zone: {0}")]
     Zone(#[from] IdError),
     /// A member's number.
-    #[error("peers: {0:?} is not a member's number: 1, 2, 3 ...")]
+    #[error("peers: {0:?} is not a member number: 1, 2, 3 ...")]
     Number(String),
     /// An address.
     #[error("{field}: {text:?} is not an address of the form ip:port")]
@@ -149,7 +149,7 @@ pub enum MemberConfigError {
     #[error("peers: member {0} itself is missing")]
     Missing(u64),
     /// `join` together with `peers` or `bootstrap`.
-    #[error("join: a member that joins a zone has no peers and no bootstrap = true")]
+    #[error("join: cannot be combined with peers or bootstrap = true")]
     Join,
     /// A public address.
     #[error(
@@ -167,7 +167,7 @@ pub enum MemberConfigError {
         cause: IdError,
     },
     /// A zone without addresses.
-    #[error("zones.{0}: it names no address; give ip:port of at least one of its members")]
+    #[error("zones.{0}: no address; specify the ip:port of at least one of its members")]
     ZoneEmpty(String),
     /// Too many zones, or too many members in one, to keep connections to.
     #[error("zones: at most {ZONES_MAX} zones with at most {ZONE_MEMBERS_MAX} addresses each")]
@@ -175,17 +175,19 @@ pub enum MemberConfigError {
     /// A limit too low for any volume, or too high to have an effect.
     #[error(
         "placement.peers_per_node_max: {0} is not between {PEERS_PER_NODE_MIN} and \
-         {PEERS_CONFIGURED_MAX}; leave it out for {PEERS_PER_NODE_MAX}"
+         {PEERS_CONFIGURED_MAX}; the default is {PEERS_PER_NODE_MAX}"
     )]
     Peers(usize),
     /// More headroom than the loss of a node can require.
     #[error(
-        "placement.headroom_percent: {0} is not between 0 and {HEADROOM_PERCENT_MAX}; leave it out for \
-         {HEADROOM_PERCENT}, or set 0 to keep no room for lost replicas"
+        "placement.headroom_percent: {0} is not between 0 and {HEADROOM_PERCENT_MAX}; the default \
+         is {HEADROOM_PERCENT}, and 0 reserves no headroom"
     )]
     Headroom(u8),
     /// Invalid timing values.
-    #[error("timing: the election time must be at least three heartbeats, and both at least 50 ms")]
+    #[error(
+        "timing: the election timeout must be at least three heartbeats, and both at least 50 ms"
+    )]
     Timing,
 }
 
@@ -426,7 +428,7 @@ mod tests {
         };
         assert_eq!(with("b", &["127.0.0.1:4"]).check(), Ok(()));
         let said = |config: MemberSettings| config.check().unwrap_err().to_string();
-        assert!(said(with("b", &[])).starts_with("zones.b: it names no address"));
+        assert!(said(with("b", &[])).starts_with("zones.b: no address"));
         assert!(said(with("b", &["there"])).starts_with("zones.b: \"there\""));
         assert!(said(with("Zone B", &["127.0.0.1:4"])).starts_with("zones: \"Zone B\""));
     }
@@ -478,7 +480,7 @@ mod tests {
             "zone = \"a\"\nMember = 1\n[peers]\n1 = \"127.0.0.1:1\"\n[timing]\nheartbeat = 1\n";
         let refused = MemberSettings::read(text).unwrap_err().to_string();
         for words in [
-            "`Member` is written `member`",
+            "`Member` must be spelled `member`",
             "`timing.heartbeat` is",
             "missing: `data_dir`, `listen`",
         ] {

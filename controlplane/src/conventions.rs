@@ -32,17 +32,17 @@ pub(crate) fn admit(metadata: &MetadataMap, request: &Request) -> Result<Duratio
     if let Some(token) = request.client_token() {
         if token.is_empty() {
             let problem = format!(
-                "a call that changes something needs one, so that it can safely be retried: 1 to \
-                 {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters, new for each change and the same \
-                 whenever the call is repeated"
+                "mutating calls need one so that they can be retried safely: 1 to \
+                 {CLIENT_TOKEN_BYTES_MAX} printable ASCII characters, unique per change and the \
+                 same on every retry"
             );
             return Err(api_error::invalid("client_token", problem));
         }
         if given.is_none() {
             let most = call_class_of(request).timeout_max().as_secs();
             let problem = format!(
-                "a call that changes something needs a deadline: set one in your gRPC client; at most \
-                 {most} s of it are used"
+                "mutating calls need a deadline: set one in your gRPC client; it is capped at \
+                 {most} s"
             );
             return Err(api_error::invalid(DEADLINE_HEADER, problem));
         }
@@ -77,7 +77,8 @@ impl ReadMask {
             None => Ok(Self(paths)),
             Some(path) => {
                 let fields = M::FIELDS.join(", ");
-                let problem = format!("the answer has no field `{path}`; its fields are {fields}");
+                let problem =
+                    format!("the response has no field `{path}`; its fields are {fields}");
                 Err(api_error::invalid("read_mask", problem))
             }
         }

@@ -27,8 +27,8 @@ pub(crate) mod api_error {
 
     /// No member leads.
     pub(crate) fn no_quorum() -> ApiError {
-        let text = "no leader is known: the members of this zone are electing one, or fewer than \
-                    half of them can talk to each other; try again";
+        let text =
+            "no leader is known: an election is in progress, or the zone has no quorum; try again";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
@@ -48,7 +48,7 @@ pub(crate) mod api_error {
     pub(crate) fn space_being_reclaimed(nodes: &[NodeId]) -> ApiError {
         let nodes = names(nodes);
         let text = format!(
-            "space of deleted volumes is being freed by {nodes}, and too little is free until then; try \
+            "not enough free space until the space of deleted volumes is reclaimed on {nodes}; try \
              again"
         );
         ApiError::new(Reason::InsufficientVolumeCapacity, text)
@@ -58,7 +58,7 @@ pub(crate) mod api_error {
 
     /// A node or store chosen for a volume was replaced meanwhile. There may be as much free space as before.
     pub(crate) fn nodes_changed() -> ApiError {
-        let text = "the nodes chosen for the volume have changed meanwhile; try again";
+        let text = "the nodes chosen for the volume changed during the call; try again";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
@@ -74,8 +74,8 @@ pub(crate) mod api_error {
     fn settling(nodes: &[NodeId], why_it_matters: &str) -> ApiError {
         let names = names(nodes);
         let text = format!(
-            "{names} fell silent or came back a moment ago, or this leader is new and has not heard from \
-             them yet, and {why_it_matters}; try again"
+            "the state of {names} is not known yet (just disconnected or reconnected, or the \
+             leader is new), and {why_it_matters}; try again"
         );
         ApiError::new(Reason::NoQuorum, text).with("nodes", names).retry_after(ELECTION_WAIT)
     }
@@ -83,20 +83,20 @@ pub(crate) mod api_error {
     /// The caller's deadline passed before a reply that changes nothing.
     pub(crate) fn deadline_passed_before_reply() -> ApiError {
         let text =
-            "the caller's deadline expired before the answer; repeat the call with more time";
+            "the caller's deadline expired before the response; retry with a longer deadline";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
     /// The leader could not confirm its leadership.
     pub(crate) fn leadership_unconfirmed() -> ApiError {
-        let text = "the leader could not confirm in time that it still leads: fewer than half of \
-                    the other members answer it; try again, or ask for a stale answer";
+        let text = "the leader could not confirm its leadership in time: no quorum; try again, or \
+                    use a stale read";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
     /// The leader did not answer a forwarded call.
     pub(crate) fn silent_leader() -> ApiError {
-        let text = "the leader did not answer in time; try again, or ask for a stale answer";
+        let text = "the leader did not answer in time; try again, or use a stale read";
         ApiError::new(Reason::NoQuorum, text).retry_after(ELECTION_WAIT)
     }
 
@@ -118,7 +118,7 @@ pub(crate) mod api_error {
     pub(crate) fn compacted(from: u64, oldest: u64) -> ApiError {
         let text = format!(
             "deletions since revision {from} are no longer known, only those since {oldest}; watch \
-             from 0, which begins with the whole state"
+             from 0, which starts with the full state"
         );
         ApiError::field(Reason::RevisionCompacted, "from_revision", text)
             .with("oldest", oldest.to_string())
@@ -141,8 +141,8 @@ pub(crate) mod api_error {
     pub(crate) fn too_many_calls(wait_millis: u64) -> ApiError {
         let minutes = wait_millis.div_ceil(60_000);
         let text = format!(
-            "a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours, and creates and grows no \
-             volume after {TOKENS_FOR_VOLUMES_MAX} of them; this one can be made in {minutes} min"
+            "a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours, and no volume create \
+             or grow after {TOKENS_FOR_VOLUMES_MAX} of them; retry in {minutes} min"
         );
         ApiError::new(Reason::Throttled, text)
             .retry_after(Duration::from_secs(wait_millis.div_ceil(1_000)))
@@ -150,15 +150,15 @@ pub(crate) mod api_error {
 
     /// The caller's deadline has passed.
     pub(crate) fn deadline() -> ApiError {
-        let text = "the change was not committed in time; it may still happen: repeat the call \
-                    with the same client token";
+        let text = "the change was not committed in time, but may still be applied: retry with the \
+                    same client token";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
     /// The caller's deadline passed before the call started.
     pub(crate) fn deadline_passed_before_start() -> ApiError {
-        let text = "the caller's deadline expired before the call started; repeat it with more time (for \
-                    a change, with the same client token)";
+        let text = "the caller's deadline expired before the call started; retry with a longer \
+                    deadline (for a change, with the same client token)";
         ApiError::new(Reason::DeadlineExceeded, text)
     }
 
@@ -194,7 +194,7 @@ pub(crate) mod api_error {
                 return zone_full(zone, api, refusal.retry_after);
             }
             bulkhead::RefusalCause::Open { .. } => {
-                zone_unreachable(zone, "no call is made until it answers a probe")
+                zone_unreachable(zone, "calls are suspended until it answers a probe")
             }
         };
         error.with("api", api).retry_after(refusal.retry_after)
@@ -225,8 +225,8 @@ pub(crate) mod api_error {
     ) -> ApiError {
         let zones = zone_names(missing);
         let text = format!(
-            "zone {zones} does not answer and may have a volume {name:?} too; a call that cannot \
-             be undone needs the id: {id}"
+            "zone {zones} does not answer and may also have a volume {name:?}; an irreversible \
+             call needs the id: {id}"
         );
         missing_zones(text, zones).with("volume_ids", id)
     }
@@ -238,8 +238,7 @@ pub(crate) mod api_error {
     ) -> ApiError {
         let zones = zone_names(missing);
         let text = format!(
-            "no zone that answers has a volume {name:?}; zone {zones} does not answer and may \
-             have it"
+            "no reachable zone has a volume {name:?}; zone {zones} does not answer and may have it"
         );
         missing_zones(text, zones)
     }
@@ -274,7 +273,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             ApiError::new(Reason::VolumeExists, text).with("volume_id", by.to_string())
         }
         CommandRefusal::Attached { client_name, generation } => {
-            ApiError::new(Reason::VolumeInUse, format!("{text}; use force to take it"))
+            ApiError::new(Reason::VolumeInUse, format!("{text}; use force to take it over"))
                 .with("client_name", client_name.clone())
                 .with("generation", generation.to_string())
         }
@@ -301,7 +300,7 @@ pub(crate) fn refusal(refusal: &CommandRefusal, volume: Option<VolumeId>) -> Api
             salvage_refusal(*cause, text).with("chunk", chunk.to_string())
         }
         CommandRefusal::Unsettled { volume, .. } => {
-            let text = format!("{text}; `ashlar status` names them");
+            let text = format!("{text}; see `ashlar status`");
             ApiError::new(Reason::RescuePending, text)
                 .with("volume_id", volume.to_string())
                 .retry_after(Duration::from_secs(1))
@@ -355,9 +354,9 @@ pub(crate) fn salvage(refusal: &SalvageRequestError) -> ApiError {
         SalvageRequestError::StoreForNothing { .. } => api_error::invalid("fenced_stores", text),
         SalvageRequestError::NodeLives { node, cause } => {
             let text = format!(
-                "{text}; its replicas can still serve, so a salvage would lose writes for nothing: \
-                 let them serve, or make sure that the node never runs again, and repeat this once \
-                 it is declared dead (`ashlar node list`)"
+                "{text}; its replicas can still serve, so a salvage would lose writes \
+                 unnecessarily: keep the node, or stop it permanently and retry once it is \
+                 declared dead (`ashlar node list`)"
             );
             ApiError::field(Reason::NodeLives, "fenced_nodes", text)
                 .with("node", node.to_string())
@@ -369,14 +368,14 @@ pub(crate) fn salvage(refusal: &SalvageRequestError) -> ApiError {
 /// A chunk that needs a salvage and cannot be salvaged.
 pub(crate) fn not_salvaged(one: &ChunkPlan) -> ApiError {
     let (chunk, index) = (one.chunk, one.chunk.index.0);
-    let others = "; `--chunk` names those that can be salvaged without it";
+    let others = "; use `--chunk` to salvage only the other chunks";
     match &one.step {
         SalvageStep::NotFenced { away } => {
             let names: Vec<String> = away.iter().map(|replica| replica.node.to_string()).collect();
             let names = names.join(", ");
             let text = format!(
-                "chunk {index}: {names} held it in sync, and is away: bring it back, or make sure \
-                 that it never runs again and state that it is fenced{others}"
+                "chunk {index}: the in-sync replica on {names} is unavailable: bring the node back \
+                 online, or stop it permanently and declare it fenced{others}"
             );
             let first = away.first();
             let error = ApiError::field(Reason::NodeNotFenced, "fenced_nodes", text);
@@ -401,7 +400,7 @@ pub(crate) fn not_salvaged(one: &ChunkPlan) -> ApiError {
             error
         }
         SalvageStep::TakesOver { .. } | SalvageStep::LeftAlone { .. } => {
-            ApiError::new(Reason::IncorrectState, format!("chunk {index} is not blocked"))
+            ApiError::new(Reason::IncorrectState, format!("chunk {index} is not stuck"))
         }
     }
 }
@@ -411,8 +410,8 @@ pub(crate) fn not_drained(refusal: &DrainRefusal) -> ApiError {
     match refusal {
         DrainRefusal::BelowMinimum { node, chunk, .. } => {
             let text = format!(
-                "{refusal}; bring the other replicas back or wait until they are restored (`ashlar volume \
-                 status {}` shows them), then drain",
+                "{refusal}; bring the other replicas back online or wait until they are rebuilt \
+                 (see `ashlar volume status {}`), then drain",
                 chunk.volume
             );
             ApiError::new(Reason::CopiesAtRisk, text)
@@ -444,9 +443,9 @@ fn not_removed(node: NodeId, text: &str, obstacles: &[RemovalObstacle]) -> ApiEr
         RemovalObstacle::Holds { .. } => {
             format!("{obstacle} (`ashlar node drain {node}` moves them to other nodes)")
         }
-        RemovalObstacle::Unsettled { .. } => format!("{obstacle} (`ashlar status` names them)"),
+        RemovalObstacle::Unsettled { .. } => format!("{obstacle} (see `ashlar status`)"),
         RemovalObstacle::Lives { .. } | RemovalObstacle::Returned => format!(
-            "{obstacle} (stop it for good, and repeat this once `ashlar node list` shows it as dead)"
+            "{obstacle} (stop it permanently, and retry once `ashlar node list` shows it as dead)"
         ),
     };
     let reason = match obstacles.first() {
@@ -469,7 +468,7 @@ fn not_grown(refusal: &GrowthRefusal) -> ApiError {
     };
     match refusal {
         GrowthRefusal::Shrinks { size_bytes } => size(format!(
-            "specify a size of more than {}, or copy what is needed to a smaller volume (`ashlar volume \
+            "specify a size of more than {}, or copy the data to a smaller volume (`ashlar volume \
              create`)",
             ByteSize(*size_bytes)
         ))
@@ -489,7 +488,7 @@ fn not_grown(refusal: &GrowthRefusal) -> ApiError {
             ApiError::field(Reason::UnsupportedSize, "size_bytes", error.to_string())
         }
         GrowthRefusal::Creating | GrowthRefusal::Growing { .. } => {
-            let text = format!("{refusal}; try again when `ashlar volume show` says that it is done");
+            let text = format!("{refusal}; try again when `ashlar volume show` reports it done");
             ApiError::new(Reason::IncorrectState, text).retry_after(Duration::from_secs(1))
         }
     }
@@ -566,11 +565,11 @@ mod tests {
     #[test]
     fn a_refusal_for_the_headroom_says_how_much_that_is_and_what_helps() {
         let kept = no_placement(&no_place(4, 1, 77), "a").message;
-        let why = "because 77 B are kept free for lost replicas; add a node";
+        let why = "because 77 B are reserved as headroom; add a node";
         assert!(kept.contains(why), "{kept}");
         assert!(kept.contains("delete volumes") && kept.contains("`placement.headroom_percent`"));
         let full = no_placement(&no_place(4, 1, 0), "a").message;
-        assert!(!full.contains("lost replicas") && !full.contains("headroom"), "{full}");
+        assert!(!full.contains("headroom"), "{full}");
     }
 
     #[test]

@@ -95,7 +95,7 @@ pub(crate) async fn first_start(checked: &CheckedConfig) -> Result<StartMode, Se
         let why = failed.status.map_or_else(|| "no answer in time".to_owned(), root_cause);
         let may_ask_next = failed.status.is_none_or(is_worth_retrying);
         if may_ask_next && why != last {
-            tracing::info!(member = failed.address, %why, "the zone did not answer whether this member may start; asking again");
+            tracing::info!(member = failed.address, %why, "join request got no answer; retrying");
             last = why;
         }
         may_ask_next
@@ -142,10 +142,12 @@ fn refused(error: CallError) -> ServerError {
     match error {
         CallError::Refused(status) => match ApiError::from_status(&status) {
             Some(error) => ServerError::Refused(error),
-            None => unreachable!("only a typed error ends the question: {status}"),
+            None => unreachable!("a rejected join request must have a typed error: {status}"),
         },
         CallError::Unanswered { last, .. } => {
-            unreachable!("members are asked until one answers, and the last one failed: {last}")
+            unreachable!(
+                "join requests are retried until a member answers, but the last one failed: {last}"
+            )
         }
     }
 }

@@ -220,13 +220,13 @@ impl MemberHandle {
     pub(crate) async fn stop(&self) {
         // A full queue drains within milliseconds.
         if self.events.send(MemberEvent::Stop).await.is_err() {
-            tracing::debug!("the member has stopped already");
+            tracing::debug!("the member has already stopped");
         }
     }
 }
 
 fn shutting_down() -> ApiError {
-    ApiError::new(Reason::ShuttingDown, "this member is shutting down; ask another one")
+    ApiError::new(Reason::ShuttingDown, "this member is shutting down; try another one")
 }
 
 fn now() -> Now {
@@ -281,7 +281,7 @@ pub(crate) fn start(
             thread.stop();
         }
         if let Err(error) = &result {
-            tracing::error!(%error, "this member cannot go on");
+            tracing::error!(%error, "fatal error; this member is stopping");
         }
         // The receiver is gone only if the server has stopped before.
         ended.send(result).ok();
@@ -445,7 +445,7 @@ impl MemberLoop {
                 let node = self.nodes.get(&session);
                 let sent = node.is_some_and(|node| node.try_send(Ok(order)).is_ok());
                 if !sent && self.nodes.remove(&session).is_some() {
-                    tracing::warn!("node stream closed: the node does not read its messages");
+                    tracing::warn!("node stream closed: the node is not reading its messages");
                     return Some(MemberInput::NodeClosed { session });
                 }
             }

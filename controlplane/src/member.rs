@@ -258,8 +258,8 @@ pub enum MemberError {
     },
     /// This member was removed from the zone.
     #[error(
-        "member {member} was removed from zone {zone}: its number is never reused; delete its folder; \
-         `ashlar controlplane add` gives a new member its number"
+        "member {member} was removed from zone {zone}: its number is never reused; delete its \
+         folder; `ashlar controlplane add` assigns a new number"
     )]
     Removed {
         /// This member.
@@ -484,7 +484,7 @@ impl Member {
         let mut changed = BTreeSet::new();
         for entry in committed {
             let (index, term) = (entry.index, entry.term);
-            assert_eq!(index, self.applied.0 + 1, "raft entries come in order");
+            assert_eq!(index, self.applied.0 + 1, "Raft entries must be applied in order");
             let applied = self.apply(&entry)?;
             self.applied = (index, term);
             if let Some(applied) = applied {
@@ -555,7 +555,7 @@ impl Member {
             self.step_down(lead, out);
         }
         if leads && self.lead.is_none() {
-            tracing::info!(term, "this member is the leader now");
+            tracing::info!(term, "this member is now the leader");
             self.clock = CommandClock::default();
             self.lead = Some(LeaderState::new(now.time, term));
         }
@@ -577,8 +577,8 @@ impl Member {
             if let Some(call) = pending.call() {
                 let error = ApiError::new(
                     Reason::NoQuorum,
-                    "the leader changed before the change was seen to be committed; it may still \
-                     happen: repeat the call with the same client token",
+                    "the leader changed before the commit was confirmed; the change may still be \
+                     applied: retry with the same client token",
                 )
                 .with("outcome", "unknown");
                 out.push(MemberOutput::Answer { call, result: Box::new(Err(error)) });
@@ -689,7 +689,7 @@ fn log_changes(outcomes: &[ChangeOutcome]) {
         match result {
             Ok(epoch) => tracing::info!(%chunk, %epoch, "chunk configuration changed"),
             Err(cause) => {
-                tracing::info!(%chunk, %cause, "change of a chunk configuration refused");
+                tracing::info!(%chunk, %cause, "chunk configuration change rejected");
             }
         }
     }

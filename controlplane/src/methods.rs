@@ -134,8 +134,9 @@ impl RevisionField for Vec<v1::Revision> {
 
 /// A reply of the wrong type for its call: a bug, reported as such.
 pub(crate) fn wrong_reply(reply: &Reply) -> Status {
-    tracing::error!(?reply, "a call got the reply of another call");
-    ApiError::new(Reason::StorageFailed, "the member gave the answer of another call").into()
+    tracing::error!(?reply, "reply type does not match the call");
+    ApiError::new(Reason::StorageFailed, "internal error: the reply type does not match the call")
+        .into()
 }
 
 #[tonic::async_trait]

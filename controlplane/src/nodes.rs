@@ -86,7 +86,7 @@ async fn listen(stream: &mut Streaming<v1::NodeUp>, session: SessionKey, member:
             Ok(Some(wire)) => wire,
             Ok(None) => return,
             Err(status) => {
-                tracing::debug!(%status, "node stream broke");
+                tracing::debug!(%status, "node stream failed");
                 return;
             }
         };

@@ -267,8 +267,8 @@ impl RaftReceiver {
         let known = from != self.me && members.admits(from);
         if envelope.zone != self.zone.to_string() || envelope.to != self.me || !known {
             let text = format!(
-                "this is member {} of zone {}; the message goes from member {} to member {} of \
-                 zone {:?}",
+                "this is member {} of zone {}; the message is from member {} to member {} of zone \
+                 {:?}",
                 self.me, self.zone, envelope.from, envelope.to, envelope.zone
             );
             return Err(ApiError::new(Reason::InvalidParameter, text).into());

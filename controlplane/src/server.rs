@@ -95,7 +95,7 @@ pub enum ServerError {
         cause: io::Error,
     },
     /// The zone refuses to let the member start.
-    #[error("the zone refuses this member: {} [{}]", .0.message, .0.reason.text())]
+    #[error("the zone rejected this member: {} [{}]", .0.message, .0.reason.text())]
     Refused(ApiError),
     /// The rescue failed.
     #[error(transparent)]
@@ -214,7 +214,7 @@ where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let (zone, me) = (member.zone(), member.id());
-    tracing::info!(%zone, member = me, "member starts");
+    tracing::info!(%zone, member = me, "member starting");
     let (probes, to_probe) = mpsc::channel(PROBE_QUEUE);
     let (dials, to_dial) = mpsc::channel(DIAL_QUEUE);
     let ways = OutputChannels { me, dials, probes };
@@ -243,10 +243,12 @@ where
         }
     };
     if tokio::time::timeout(DRAIN_WITHIN, server).await.is_err() {
-        tracing::warn!("closing connections that did not end in time");
+        tracing::warn!("closing connections that did not finish in time");
     }
     tracing::info!(%zone, member = me, "member stopped");
-    result.map_err(|_| ServerError::Thread(io::Error::other("it vanished")))?.map_err(Into::into)
+    result
+        .map_err(|_| ServerError::Thread(io::Error::other("it exited unexpectedly")))?
+        .map_err(Into::into)
 }
 
 fn open(checked: &CheckedConfig) -> Result<Member, ServerError> {
@@ -266,7 +268,7 @@ pub(crate) fn open_disks(checked: &CheckedConfig) -> Result<MemberDisks, ServerE
     let snapshots = RealDisk::open(&folder("snapshots")?)?;
     let options = SledOptions { folder: folder("meta")?, tuning: SledTuning::default() };
     let (meta, found) = SledStore::open(&options)?;
-    tracing::info!(?found, "the metadata store is open");
+    tracing::info!(?found, "opened the metadata store");
     Ok(MemberDisks { log: Arc::new(log), snapshots: Arc::new(snapshots), meta: Arc::new(meta) })
 }
 
@@ -279,8 +281,7 @@ async fn dial_peers(
 ) {
     while let Some(Dial { peer, address, messages }) = dials.recv().await {
         let Ok(endpoint) = endpoint(&address) else {
-            tracing::error!(peer, %address, "malformed address of a member; it gets no Raft \
-                                             messages");
+            tracing::error!(peer, %address, "malformed member address; Raft cannot reach it");
             continue;
         };
         let own = member.members().addresses.get(&me).cloned().unwrap_or_default();

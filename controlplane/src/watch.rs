@@ -270,7 +270,8 @@ pub(crate) fn serve<W: WatchRequest>(
     let (sender, news) = mpsc::channel(BUFFER);
     // Reserves room for the final error, however full the buffer is by then.
     let last_word = sender.clone().try_reserve_owned();
-    let last_word = last_word.map_err(|_| Status::internal("a new buffer has no room"))?;
+    let last_word =
+        last_word.map_err(|_| Status::internal("a new watch buffer is already full"))?;
     let member = member.clone();
     let told = async move {
         if let Err(WatchEnd::Told(error)) = follow(&watch, &member, &Buffer(sender)).await {

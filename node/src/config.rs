@@ -503,13 +503,16 @@ mod tests {
         let text = format!("{GOOD}\njurnal_bytes = 1");
         let refused = text.parse::<NodeSettings>().unwrap_err();
         assert!(matches!(refused, NodeConfigError::Keys(_)), "{refused:?}");
-        assert!(refused.to_string().contains("`journal_bytes` may be meant"), "{refused}");
+        assert!(refused.to_string().contains("did you mean `journal_bytes`?"), "{refused}");
     }
 
     #[test]
     fn all_missing_keys_are_named_at_once_and_another_letter_case_is_spelled() {
         let refused = "Zone = \"a\"\nnode = 1".parse::<NodeSettings>().unwrap_err().to_string();
-        assert!(refused.contains("`Zone` is written `zone`; missing: `data_dir`, "), "{refused}");
+        assert!(
+            refused.contains("`Zone` must be spelled `zone`; missing: `data_dir`, "),
+            "{refused}"
+        );
         assert!(refused.contains("`capacity_bytes`"), "{refused}");
     }
 

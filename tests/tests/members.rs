@@ -277,7 +277,7 @@ fn every_member_is_replaced_under_load_and_the_first_one_has_a_damaged_log() {
         wait::until("the emptied member to end", WITHIN, || added.child.try_wait().unwrap());
     assert!(!status.success());
     let said = fs::read_to_string(&added.log).unwrap();
-    assert!(said.contains("has run before") && said.contains("MEMBER_RAN_BEFORE"), "{said}");
+    assert!(said.contains("previously ran") && said.contains("MEMBER_RAN_BEFORE"), "{said}");
 
     let seen = writer.finish();
     assert_eq!(seen.error, None);

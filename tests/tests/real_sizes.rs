@@ -71,8 +71,8 @@ fn deep_queues_on_a_slow_link_send_nothing_twice_and_lose_no_replica() {
     let changes = |cluster: &Cluster| {
         let log = fs::read_to_string(cluster.folder().join("log/member-1.log")).unwrap();
         let events = cluster.must(&["events", "-o", "json"]);
-        let refused =
-            ["refused proposals", "refused a proposal"].map(|line| log.matches(line).count());
+        let refused = ["rejected proposals", "rejected a proposal from"]
+            .map(|line| log.matches(line).count());
         (refused, events.matches("replicas-missing").count())
     };
     cluster.wait_whole(WITHIN);

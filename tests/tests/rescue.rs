@@ -68,7 +68,7 @@ fn a_zone_goes_on_with_the_only_member_that_came_back() {
     let rescue = ["controlplane", "rescue", "--config", config];
     let (code, _, error) = cluster.ashlar(&rescue);
     assert_eq!(code, 1, "{error}");
-    assert!(error.contains("not named as lost"), "{error}");
+    assert!(error.contains("not declared lost"), "{error}");
     let lost: Vec<&str> = lost.iter().flat_map(|member| ["--lost", member]).collect();
     let rescue = [&rescue[..], &lost].concat();
     let planned = cluster.must(&[&rescue[..], &["--dry-run"]].concat());

@@ -151,7 +151,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     assert!(status.contains("at risk: 1 chunk of vital"), "{status}");
 
     wait::until("the status to say what a fenced node needs", WITHIN, || {
-        cluster.ashlar(&["status"]).1.contains("its revoked disks are emptied").then_some(())
+        cluster.ashlar(&["status"]).1.contains("its revoked disks are wiped").then_some(())
     });
     // A fenced node runs after all: it is refused with a typed reason, exits, and does not start again.
     cluster.must(&["dev", "start", first]);

@@ -160,7 +160,7 @@ fn status_once_writes_wait(cluster: &Cluster) -> Value {
     wait::until("writes to wait for space", WITHIN, || {
         let status = cluster.status()?;
         let stuck = status["stuck"].as_array()?.first()?["cause"].as_str()?.to_owned();
-        stuck.contains("no space").then_some(status)
+        stuck.contains("out of space").then_some(status)
     })
 }
 

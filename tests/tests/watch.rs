@@ -109,13 +109,13 @@ fn a_watch_goes_on_after_its_leader_was_killed_and_ends_without_a_word() {
     cluster.must(&["volume", "create", "before", "--size", "64MiB", "--wait", "--timeout", "60"]);
     volumes.line_with(&["before", "available"]);
     let mut events = Watch::start(&cluster, &["events", "--follow", "--timeout", "60"]);
-    events.line_with(&["leader", "leads the control plane"]);
+    events.line_with(&["leader", "is now the control plane leader"]);
 
     let status = cluster.must_status();
     cluster.kill(&format!("member-{}", status["leader"]));
     cluster.must(&["volume", "create", "after", "--size", "64MiB", "--wait", "--timeout", "60"]);
     volumes.line_with(&["after", "available"]);
-    events.line_with(&["leader", "leads the control plane"]);
+    events.line_with(&["leader", "is now the control plane leader"]);
     tell_of_a_node(&cluster, &mut events);
     cluster.must(&["volume", "delete", "before"]);
     volumes.line_with(&["before", "deleted"]);

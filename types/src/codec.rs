@@ -29,7 +29,7 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum CodecError {
     /// The bytes end before the value does, or a length exceeds the bytes left.
-    #[error("the input ends in the middle of a value")]
+    #[error("unexpected end of input")]
     Short,
     /// An enum tag that is not known.
     #[error("unknown enum tag {0}")]
@@ -38,7 +38,7 @@ pub enum CodecError {
     #[error("a value is out of bounds")]
     Value,
     /// Bytes are left over.
-    #[error("there are extra bytes after the value")]
+    #[error("trailing bytes after the value")]
     Trailing,
 }
 

@@ -59,7 +59,7 @@ pub enum ConfigError {
     #[error("more than {REPLICAS_PER_CHUNK_MAX} replicas of one chunk")]
     TooMany,
     /// An epoch of zero, or an election later than the epoch.
-    #[error("the epoch is zero, or the primary was elected in a later one")]
+    #[error("the epoch is zero, or lower than the primary's election epoch")]
     Epoch,
     /// No replicas wanted, or more needed than wanted.
     #[error("copies_min must be at least 1 and at most copies_wanted")]

@@ -27,7 +27,7 @@ pub enum GeometryError {
     )]
     ChunkSize,
     /// A request that reaches past the end.
-    #[error("the request ends beyond the volume")]
+    #[error("the request extends past the end of the volume")]
     OutOfRange,
 }
 

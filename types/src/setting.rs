@@ -58,8 +58,10 @@ pub fn wrong_keys(present: &[String], settings: &[Setting]) -> Option<String> {
     for key in present.iter().filter(|key| !is_known(key, settings)) {
         let nearest = nearest(key, settings);
         wrong.push(match nearest {
-            Some(right) if plain(right) == plain(key) => format!("`{key}` is written `{right}`"),
-            Some(right) => format!("`{key}` is unknown, `{right}` may be meant"),
+            Some(right) if plain(right) == plain(key) => {
+                format!("`{key}` must be spelled `{right}`")
+            }
+            Some(right) => format!("`{key}` is unknown (did you mean `{right}`?)"),
             None => format!("`{key}` is unknown"),
         });
         is_lost |= nearest.is_none();
@@ -149,12 +151,12 @@ mod tests {
         assert_eq!(of(&[]).unwrap(), "missing: `zone`, `data_dir`");
         assert_eq!(
             of(&["Zone", "data-dir"]).unwrap(),
-            "`Zone` is written `zone`; `data-dir` is written `data_dir`"
+            "`Zone` must be spelled `zone`; `data-dir` must be spelled `data_dir`"
         );
         assert_eq!(
             of(&["zone", "data_dir", "jurnal_bytes", "timing.beat_milli"]).unwrap(),
-            "`jurnal_bytes` is unknown, `journal_bytes` may be meant; \
-             `timing.beat_milli` is unknown, `timing.beat_millis` may be meant"
+            "`jurnal_bytes` is unknown (did you mean `journal_bytes`?); \
+             `timing.beat_milli` is unknown (did you mean `timing.beat_millis`?)"
         );
         let lost = of(&["zone", "colour"]).unwrap();
         assert!(

@@ -82,7 +82,7 @@ pub enum CommandRefusal {
     #[error("no volume {0}")]
     VolumeNotFound(VolumeId),
     /// The name is taken.
-    #[error("volume {by} has that name")]
+    #[error("the name is already used by volume {by}")]
     NameTaken {
         /// Who has it.
         by: VolumeId,
@@ -99,22 +99,22 @@ pub enum CommandRefusal {
     #[error("the volume is not attached")]
     NotAttached,
     /// The named attachment is not the current one.
-    #[error("the attachment has ended: generation {current} is attached now")]
+    #[error("the attachment has ended: the current generation is {current}")]
     OtherGeneration {
         /// The present one.
         current: Generation,
     },
     /// The token was used with another request.
-    #[error("the client token was used before with another request")]
+    #[error("the client token was already used for a different request")]
     TokenMismatch,
     /// Too many tokens are remembered.
-    #[error("a zone takes at most {TOKENS_MAX} changing calls in 24 hours")]
+    #[error("a zone accepts at most {TOKENS_MAX} mutating calls in 24 hours")]
     TooManyTokens,
     /// Too many volumes or chunks.
     #[error("a zone has at most {VOLUMES_MAX} volumes and {CHUNKS_PER_ZONE_MAX} chunks")]
     TooManyVolumes,
     /// The nodes chosen by the leader no longer fit.
-    #[error("the nodes chosen for the volume are not known or not distinct")]
+    #[error("the nodes chosen for the volume are unknown or not distinct")]
     Placement,
     /// The node's number belongs to another process, which has other stores and is up.
     #[error("node number {node} belongs to store {store}, and its process is up")]
@@ -131,7 +131,10 @@ pub enum CommandRefusal {
         node: NodeId,
     },
     /// A lower start number than before: the store was copied or restored from an old copy.
-    #[error("start number {offered} comes after {recorded}: the store was set back or copied")]
+    #[error(
+        "start number {offered} is lower than the recorded {recorded}: the store was restored from \
+         a backup or cloned"
+    )]
     StartBack {
         /// Number of this registration.
         offered: StartNumber,
@@ -150,12 +153,12 @@ pub enum CommandRefusal {
     #[error(transparent)]
     Growth(GrowthRefusal),
     /// Nothing was named to salvage.
-    #[error("no chunk was named to salvage")]
+    #[error("no chunk to salvage was specified")]
     NothingToSalvage,
     /// The store was stated to be fenced.
     #[error(
-        "store {store} of {node} is revoked: the zone went on without it, and its data is \
-         outdated; give the node an empty store in its place"
+        "store {store} of {node} is revoked and its data is outdated; replace it with an empty \
+         store"
     )]
     StoreRevoked {
         /// Its node.
@@ -165,8 +168,8 @@ pub enum CommandRefusal {
     },
     /// The store belonged to a node that was removed, or was replaced long ago.
     #[error(
-        "store {store} was given up when its node was removed from the zone, or when it was replaced \
-         itself, and its data is outdated; with empty stores {node} can join"
+        "store {store} was revoked when its node was removed from the zone or its disk was \
+         replaced, and its data is outdated; {node} can join with empty stores"
     )]
     NodeRemoved {
         /// The node that registers with it.
@@ -184,8 +187,7 @@ pub enum CommandRefusal {
     },
     /// Since the control plane was rescued, not every replica has reported what it holds.
     #[error(
-        "the control plane was rescued, and {chunks} chunks of the volume wait for nodes to report \
-         what they hold"
+        "{chunks} chunks of the volume are waiting for replica reports after a control plane rescue"
     )]
     Unsettled {
         /// The volume.
@@ -197,13 +199,13 @@ pub enum CommandRefusal {
     #[error("{0} is not registered")]
     UnknownNode(NodeId),
     /// No such member.
-    #[error("{0} is not a member's number")]
+    #[error("unknown member {0}")]
     UnknownMember(u64),
     /// The member was removed.
-    #[error("member {0} was removed; its number is not used again")]
+    #[error("member {0} was removed; its number is never reused")]
     RemovedMember(u64),
     /// A member that has run before has an empty store: it may have voted.
-    #[error("member {0} has run before, with another store: with an empty one it must not vote")]
+    #[error("member {0} previously ran with another store; it must not vote with an empty one")]
     MemberRan(u64),
 }
 
@@ -373,7 +375,7 @@ impl ZoneState {
             | ZoneAction::AddMember { .. }
             | ZoneAction::RemoveMember { .. }
             | ZoneAction::StartMember { .. }
-            | ZoneAction::NoteLost { .. } => unreachable!("no client calls for {action:?}"),
+            | ZoneAction::NoteLost { .. } => unreachable!("{action:?} is not a client action"),
         }?;
         self.remember(token, &answer, changed);
         Ok(answer)
@@ -460,7 +462,7 @@ impl ZoneState {
             ..
         } = action
         else {
-            unreachable!("{action:?} creates no volume")
+            unreachable!("{action:?} does not create a volume")
         };
         if let Some(by) = self.names.get(name) {
             return Err(CommandRefusal::NameTaken { by: *by });
@@ -604,7 +606,7 @@ impl ZoneState {
     ) -> Result<CommandResult, CommandRefusal> {
         let volume = self.volumes.get_mut(&id).ok_or(CommandRefusal::VolumeNotFound(id))?;
         let generation = volume.generation.next();
-        assert!(generation > volume.generation, "the generation of {id} goes back");
+        assert!(generation > volume.generation, "the generation of {id} decreased");
         volume.generation = generation;
         volume.attachment = attachment;
         let volume = volume.clone();
@@ -614,7 +616,7 @@ impl ZoneState {
             .filter_map(|config| self.chunks.get(&config.chunk))
             .map(|chunk| change::with_generation(chunk, generation))
             .collect();
-        assert!(next.len() >= volume.geometry.chunk_count() as usize, "{id} lacks chunks");
+        assert!(next.len() >= volume.geometry.chunk_count() as usize, "{id} is missing chunks");
         for chunk in next {
             changed.insert(Key::Chunk(chunk.config.chunk));
             self.put_chunk(chunk);

@@ -31,10 +31,10 @@ pub enum ChangeRefusal {
     #[error("no such chunk")]
     UnknownChunk,
     /// The control plane was rescued, and does not know yet what the replicas hold.
-    #[error("not every replica has reported what it holds since the control plane was rescued")]
+    #[error("some replicas have not reported since the control plane was rescued")]
     Unsettled,
     /// The compare-and-set failed.
-    #[error("epoch {current} is current")]
+    #[error("epoch mismatch: the current epoch is {current}")]
     OtherEpoch {
         /// The current epoch.
         current: Epoch,
@@ -49,7 +49,7 @@ pub enum ChangeRefusal {
     #[error("the replica is the primary")]
     IsPrimary,
     /// The replica is not stale.
-    #[error("the replica is not known as stale")]
+    #[error("the replica is not stale")]
     NotStale,
     /// The replica is not a learner.
     #[error("the replica is not a learner")]
@@ -61,10 +61,10 @@ pub enum ChangeRefusal {
         copies_min: u8,
     },
     /// The learner was filled before the primary was elected.
-    #[error("the learner's data is from another election than the primary's")]
+    #[error("the learner was filled before the current primary was elected")]
     OtherElection,
     /// The node holds a replica of the chunk.
-    #[error("the node holds a replica of the chunk")]
+    #[error("the node already holds a replica of the chunk")]
     HoldsReplica,
     /// Too few replicas are in sync to drop one.
     #[error("fewer than {copies_wanted} replicas are in sync")]
@@ -73,22 +73,22 @@ pub enum ChangeRefusal {
         copies_wanted: u8,
     },
     /// There is already one replica more than wanted, in sync or being filled.
-    #[error("more than {copies_wanted} replicas are in sync or being filled already")]
+    #[error("more than {copies_wanted} replicas are already in sync or being filled")]
     HasSpare {
         /// Replicas that are wanted.
         copies_wanted: u8,
     },
     /// The node never registered.
-    #[error("the node is not known")]
+    #[error("unknown node")]
     UnknownNode,
     /// The replica's store was claimed to be absent, but its node has it.
-    #[error("the node has the replica's store")]
+    #[error("the node still has the replica's store")]
     StoreThere,
     /// The replica's store has gone: the leader planned the change before the node reported that.
-    #[error("the node does not have the replica's store any more")]
+    #[error("the node no longer has the replica's store")]
     StoreGone,
     /// The replacement for a replica is on a different node.
-    #[error("the replica is on another node than the one that is to take its place")]
+    #[error("the replacement must be on the same node as the replica")]
     OtherNode,
     /// The node does not have that store (any more).
     #[error("the node does not have that store")]
@@ -197,7 +197,7 @@ pub fn next<'a>(
 /// If the generation does not go up.
 #[must_use]
 pub fn with_generation(chunk: &Chunk, generation: Generation) -> Chunk {
-    assert!(generation > chunk.config.generation, "{}: generation goes back", chunk.config.chunk);
+    assert!(generation > chunk.config.generation, "{}: generation decreased", chunk.config.chunk);
     let mut next = chunk.clone();
     next.config.generation = generation;
     next.config.epoch = chunk.config.epoch.next();
@@ -208,11 +208,11 @@ pub fn with_generation(chunk: &Chunk, generation: Generation) -> Chunk {
 /// Invariants between a configuration and the next one. They guard acknowledged data, so they are
 /// checked in release builds too.
 fn assert_valid_transition(old: &ChunkConfig, new: &ChunkConfig) {
-    assert_eq!(new.chunk, old.chunk, "a change moved to another chunk");
-    assert_eq!(new.epoch, old.epoch.next(), "{}: epochs follow each other", old.chunk);
-    assert!(new.generation >= old.generation, "{}: generation goes back", old.chunk);
-    assert!(new.elected >= old.elected, "{}: election goes back", old.chunk);
-    assert!(new.check().is_ok(), "{}: contradicts itself", old.chunk);
+    assert_eq!(new.chunk, old.chunk, "a change altered the chunk id");
+    assert_eq!(new.epoch, old.epoch.next(), "{}: epochs must be consecutive", old.chunk);
+    assert!(new.generation >= old.generation, "{}: generation decreased", old.chunk);
+    assert!(new.elected >= old.elected, "{}: election epoch decreased", old.chunk);
+    assert!(new.check().is_ok(), "{}: invalid configuration", old.chunk);
     assert!(
         new.primary == old.primary || old.is_in_sync(new.primary),
         "{}: the new primary was not in sync (invariant 4)",
@@ -225,13 +225,13 @@ fn assert_valid_transition(old: &ChunkConfig, new: &ChunkConfig) {
     );
     assert!(
         new.in_sync.iter().all(|r| old.is_in_sync(*r) || old.is_learner(*r)),
-        "{}: in sync without having been filled",
+        "{}: a replica became in sync without being filled",
         old.chunk
     );
     assert_eq!(
         (new.blocks, new.copies_min, new.copies_wanted),
         (old.blocks, old.copies_min, old.copies_wanted),
-        "{}: its shape changed",
+        "{}: size or replica counts changed",
         old.chunk
     );
 }

@@ -67,19 +67,19 @@ pub fn health(
         let others: Vec<NodeId> = config.secondaries().map(|replica| replica.node).collect();
         let cause = verdicts.get(&primary.node).map_or("it never registered", Verdict::cause);
         let next_action = if others.iter().any(|node| usable(*node)) {
-            "another in-sync replica is elected once the primary is declared dead".into()
+            "failover to another in-sync replica once the primary is declared dead".into()
         } else {
-            "the primary, or an in-sync secondary, must come back".into()
+            "bring the primary or an in-sync secondary back online".into()
         };
-        let cause = format!("the primary on {} is away: {cause}", primary.node);
+        let cause = format!("the primary on {} is unavailable: {cause}", primary.node);
         let blocked_on = core::iter::once(primary.node).chain(others).collect();
         return ChunkHealth::Stuck(StuckReason { cause, blocked_on, next_action });
     }
     if let Some(verdict @ Verdict::Hidden { .. }) = verdicts.get(&primary.node) {
         let next_action = if in_sync > usize::from(config.copies_min) {
-            "another in-sync replica that clients can reach is elected"
+            "failover to an in-sync replica that clients can reach"
         } else {
-            "the primary network comes back, or another replica is in sync and can be elected"
+            "restore the primary network, or wait until another replica is in sync for failover"
         };
         return ChunkHealth::Stuck(StuckReason {
             cause: format!("clients cannot reach the primary: {}", verdict.cause()),
@@ -115,7 +115,7 @@ pub fn health(
         return ChunkHealth::Stuck(StuckReason {
             cause: "the primary is taking over".into(),
             blocked_on: config.secondaries().map(|replica| replica.node).collect(),
-            next_action: "the primary reaches all in-sync replicas, or removes the silent ones"
+            next_action: "the primary contacts all in-sync replicas and removes unresponsive ones"
                 .into(),
         });
     }
@@ -130,11 +130,10 @@ pub fn health(
 fn unsettled(config: &ChunkConfig, state: &ZoneState, seen: &Observations) -> StuckReason {
     let blocked_on = seen.inquiry.waits_for(state, config.chunk).into_iter().collect();
     StuckReason {
-        cause: "the control plane was rescued, and nodes have not reported what they hold of it"
-            .into(),
+        cause: "nodes have not reported their replicas since the control plane was rescued".into(),
         blocked_on,
         next_action:
-            "those nodes come back; or, if they are lost for good, the control plane is rescued \
+            "bring those nodes back online; if they are permanently lost, rescue the control plane \
              again with `--fenced` for each"
                 .into(),
     }
@@ -147,7 +146,7 @@ fn too_few_in_sync_reason(config: &ChunkConfig, verdicts: &Verdicts) -> StuckRea
     let begun: Vec<NodeId> =
         config.learners.iter().map(|replica| replica.node).chain(stale).collect();
     if !begun.is_empty() {
-        let next_action = "the primary fills another replica, stale ones first".into();
+        let next_action = "the primary resyncs a stale replica or rebuilds a lost one".into();
         return StuckReason { cause, blocked_on: begun, next_action };
     }
     let (there, away): (Vec<_>, Vec<_>) = verdicts
@@ -158,13 +157,15 @@ fn too_few_in_sync_reason(config: &ChunkConfig, verdicts: &Verdicts) -> StuckRea
         return StuckReason {
             cause: format!("{cause}, and no other node is up"),
             blocked_on: away.into_iter().map(|(node, _)| *node).collect(),
-            next_action: "a node comes back, or another one is added, and is filled".into(),
+            next_action: "bring a node back online or add one; a replica is then rebuilt on it"
+                .into(),
         };
     }
     StuckReason {
         cause,
         blocked_on: [config.primary.node].into(),
-        next_action: "the primary finds a node with room for another replica, and fills it".into(),
+        next_action: "the primary searches for a node with free space and rebuilds a replica there"
+            .into(),
     }
 }
 
@@ -174,11 +175,11 @@ fn no_space(mut short: Vec<NodeId>) -> StuckReason {
     short.sort_unstable();
     let names: Vec<String> = short.iter().map(|node| format!("{node}")).collect();
     StuckReason {
-        cause: format!("no space: the disk of {} has no more room", names.join(", ")),
+        cause: format!("out of space: the disk of {} is full", names.join(", ")),
         blocked_on: short,
-        next_action: "writes to unwritten ranges go on when space is freed: trims and deletes of \
-                      volumes work"
-            .into(),
+        next_action:
+            "free space by trimming or deleting volumes; writes to unwritten ranges then resume"
+                .into(),
     }
 }
 
@@ -199,16 +200,16 @@ fn lost_primary(
     let cause = format!("the store of {} has lost {lost} of the chunk", config.primary.node);
     if whole.is_empty() {
         return StuckReason {
-            cause: format!("{cause}, and so have those of all others in sync"),
+            cause: format!("{cause}, as have all other in-sync replicas"),
             blocked_on: config.in_sync.iter().map(|replica| replica.node).collect(),
-            next_action: "no replica is known to be whole: see `ashlar volume salvage --dry-run`"
+            next_action: "no replica is known to be intact: see `ashlar volume salvage --dry-run`"
                 .into(),
         };
     }
     let next_action = if whole.iter().any(|node| usable(*node)) {
-        "another in-sync replica is elected".into()
+        "failover to another in-sync replica".into()
     } else {
-        "an in-sync secondary must come back".into()
+        "bring an in-sync secondary back online".into()
     };
     StuckReason { cause, blocked_on: whole, next_action }
 }
@@ -344,9 +345,9 @@ pub fn attach_stuck(
         ),
         blocked_on: blocked_on.into_iter().collect(),
         next_action: format!(
-            "those nodes come back; or, if the previous client never writes again, state it: \
-             `ashlar attach {name} --force --old-client-fenced`; or, if they are lost for good, \
-             `ashlar volume salvage {name}`"
+            "bring those nodes back online; or, if the previous client can never write again, \
+             `ashlar attach {name} --force --old-client-fenced`; or, if the nodes are permanently \
+             lost, `ashlar volume salvage {name}`"
         ),
     })
 }

@@ -40,8 +40,8 @@ wire_struct! { DrainRecord { node, since_millis } }
 pub enum DrainRefusal {
     /// Too few would be in sync without it.
     #[error(
-        "chunk {chunk} has {in_sync} of its {copies_wanted} replicas in sync, one of them on {node}: without \
-         it fewer than the {copies_min} that writes need would remain"
+        "chunk {chunk} has {in_sync} of {copies_wanted} replicas in sync; draining {node} would \
+         leave fewer than the {copies_min} needed for writes"
     )]
     BelowMinimum {
         /// The node.

@@ -101,7 +101,7 @@ impl EventDetector {
     pub fn look(&mut self, look: LeaderView<'_>) -> Vec<ZoneEvent> {
         let mut events = Vec::new();
         if !core::mem::replace(&mut self.leads, true) {
-            let text = format!("member-{} leads the control plane now", look.member);
+            let text = format!("member-{} is now the control plane leader", look.member);
             events.push(ZoneEvent::of_zone(EventKind::Leader, text));
         }
         if look.seen.is_grace_period_over(look.now) {
@@ -119,11 +119,11 @@ impl EventDetector {
             return;
         }
         let (kind, text) = if look.is_interrupted {
-            let text = "large interruption: many nodes were lost within half a minute; searches \
-                        for space are limited";
+            let text = "large interruption: many nodes were lost within 30 s; searches for space \
+                        are limited";
             (EventKind::Interruption, text)
         } else {
-            (EventKind::InterruptionOver, "the large interruption is over")
+            (EventKind::InterruptionOver, "the large interruption has ended")
         };
         events.push(ZoneEvent::of_zone(kind, text.into()));
     }
@@ -173,7 +173,7 @@ impl EventDetector {
         });
         let ended = ended.map(|(volume, since)| {
             let seconds = look.now.since(*since).as_secs();
-            (*volume, format!("writes to {} go on, after {seconds} s", name(look, *volume)))
+            (*volume, format!("writes to {} resumed after {seconds} s", name(look, *volume)))
         });
         tell(EventKind::WritesGoOn, ended.collect(), events);
         self.waiting = waiting.into_iter().map(|(volume, (since, _))| (volume, since)).collect();
@@ -184,13 +184,13 @@ impl EventDetector {
         match self.missing_since {
             None if is_missing => {
                 self.missing_since = Some(look.now);
-                let text = "replicas are missing; `ashlar remirror list` has them";
+                let text = "replicas are missing; see `ashlar remirror list`";
                 events.push(ZoneEvent::of_zone(EventKind::ReplicasMissing, text.into()));
             }
             Some(since) if !is_missing => {
                 self.missing_since = None;
                 let seconds = look.now.since(since).as_secs();
-                let text = format!("no replica is missing any more, after {seconds} s");
+                let text = format!("all replicas restored after {seconds} s");
                 events.push(ZoneEvent::of_zone(EventKind::ReplicasWhole, text));
             }
             Some(_) | None => {}
@@ -205,7 +205,7 @@ fn tell(kind: EventKind, volumes: Vec<(VolumeId, String)>, events: &mut Vec<Zone
     let event = |(volume, text)| ZoneEvent { kind, node: None, volume: Some(volume), text };
     events.extend(named.map(event));
     if others > 0 {
-        let what = if kind == EventKind::WritesWait { "wait" } else { "go on" };
+        let what = if kind == EventKind::WritesWait { "are blocked" } else { "resumed" };
         let text = format!("writes to {others} more volumes {what}");
         events.push(ZoneEvent::of_zone(kind, text));
     }
@@ -222,8 +222,10 @@ fn waits(look: LeaderView<'_>, volume: VolumeId, chunk: ChunkId) -> String {
     let name = name(look, volume);
     let health = |config| health(config, look.state, look.seen, look.verdicts);
     match look.state.config(chunk).map(health) {
-        Some(ChunkHealth::Stuck(stuck)) => format!("writes to {name} wait: {}", stuck.cause),
-        Some(ChunkHealth::Whole | ChunkHealth::Degraded) | None => format!("writes to {name} wait"),
+        Some(ChunkHealth::Stuck(stuck)) => format!("writes to {name} are blocked: {}", stuck.cause),
+        Some(ChunkHealth::Whole | ChunkHealth::Degraded) | None => {
+            format!("writes to {name} are blocked")
+        }
     }
 }
 
@@ -238,6 +240,6 @@ mod tests {
         let mut events = Vec::new();
         tell(EventKind::WritesWait, many, &mut events);
         assert_eq!(events.len(), VOLUMES_NAMED_MAX + 1);
-        assert_eq!(events[VOLUMES_NAMED_MAX].text, "writes to 4 more volumes wait");
+        assert_eq!(events[VOLUMES_NAMED_MAX].text, "writes to 4 more volumes are blocked");
     }
 }

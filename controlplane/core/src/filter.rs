@@ -18,9 +18,9 @@ use thiserror::Error;
 pub const FILTER_BYTES_MAX: usize = 1_024;
 
 /// What a filter can ask for, with the values that it can have.
-const FIELDS: &str = "state (creating, available, in-use), attached (true, false), growing (true, false), \
-                      chunks (whole, degraded, stuck: as the worst of them is), name (one name, or the \
-                      beginning of names with * behind it)";
+const FIELDS: &str = "state (creating, available, in-use), attached (true, false), \
+                      growing (true, false), chunks (whole, degraded, stuck: state of the worst \
+                      chunk), name (may end with *)";
 
 /// Why a filter cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -29,13 +29,13 @@ pub enum FilterError {
     #[error("it is longer than {FILTER_BYTES_MAX} bytes")]
     TooLong,
     /// Not `field=value`.
-    #[error("`{0}` is not a term; write field=value, and AND between terms")]
+    #[error("`{0}` is not a term; use field=value, with AND between terms")]
     NoTerm(String),
     /// An unknown field, or one that lists cannot be filtered by.
     #[error("unknown field `{0}`; the fields are {FIELDS}")]
     UnknownField(String),
     /// A value that the field cannot have.
-    #[error("{field} cannot be `{value}`; it is {wanted}")]
+    #[error("{field} cannot be `{value}`; expected {wanted}")]
     Value {
         /// The field.
         field: &'static str,
@@ -173,7 +173,7 @@ impl FilterTerm {
                 None => Self::Name(value.to_owned()),
                 Some((begin, "")) => Self::NameBegins(begin.to_owned()),
                 Some(_) => {
-                    return Err(wrong("name", "a name, or its beginning and a * at the end"));
+                    return Err(wrong("name", "a name, or a prefix followed by *"));
                 }
             },
             other => return Err(FilterError::UnknownField(other.to_owned())),
@@ -197,7 +197,7 @@ mod tests {
         assert!(refused("colour=blue").contains("unknown field `colour`"));
         assert!(refused("colour=blue").contains("chunks (whole, degraded, stuck"));
         assert!(refused("attached=yes").contains("attached cannot be `yes`; it is true or false"));
-        assert!(refused("name=a*b").contains("at the end"));
+        assert!(refused("name=a*b").contains("a prefix followed by *"));
         assert!(refused("state=in-use AND ").contains("is not a term"));
         assert_eq!(Filter::parse(&"x".repeat(2_000)), Err(FilterError::TooLong));
         assert_eq!(Filter::parse("  "), Ok(Filter::default()));

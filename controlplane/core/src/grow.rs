@@ -37,7 +37,7 @@ wire_struct! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum GrowthRefusal {
     /// Smaller than it is.
-    #[error("volumes do not shrink, and this one has {}", ByteSize(*size_bytes))]
+    #[error("volumes do not shrink; the current size is {}", ByteSize(*size_bytes))]
     Shrinks {
         /// Its size, or the one that it grows to.
         size_bytes: u64,
@@ -46,15 +46,15 @@ pub enum GrowthRefusal {
     #[error("the volume is still being created")]
     Creating,
     /// One growth at a time.
-    #[error("the volume grows to {} already", ByteSize(*size_bytes))]
+    #[error("the volume is already growing to {}", ByteSize(*size_bytes))]
     Growing {
         /// The size that it grows to.
         size_bytes: u64,
     },
     /// More chunks than a volume may have.
     #[error(
-        "a volume has at most {CHUNKS_MAX} chunks: with its chunks of {} this one grows to at most \
-         {}",
+        "a volume has at most {CHUNKS_MAX} chunks: with a chunk size of {}, this one can grow to \
+         at most {}",
         ByteSize(*chunk_bytes),
         ByteSize(*largest_bytes)
     )]
@@ -181,7 +181,7 @@ impl ZoneState {
         changed.insert(Key::Growth(id));
         for chunk in chunks {
             let id = chunk.config.chunk;
-            assert!(!self.chunks.contains_key(&id), "{id} is there already");
+            assert!(!self.chunks.contains_key(&id), "{id} already exists");
             changed.insert(Key::Chunk(id));
             self.put_chunk(chunk);
         }
@@ -201,13 +201,17 @@ impl ZoneState {
         }
         // A growth is forgotten with its volume, and its size was checked when it began.
         let Some(volume) = self.volumes.get(&id).cloned() else {
-            unreachable!("{id} grows and does not exist")
+            unreachable!("growing volume {id} does not exist")
         };
         let Ok(to) = Geometry::new(size_bytes, volume.geometry.chunk_bytes()) else {
-            unreachable!("{id} grows to {size_bytes} bytes, which no volume can have")
+            unreachable!("{id} is growing to an invalid size of {size_bytes} bytes")
         };
         let there = self.volume_configs(id).count();
-        assert_eq!(there, to.chunk_count() as usize, "{id} is to be larger than its chunks");
+        assert_eq!(
+            there,
+            to.chunk_count() as usize,
+            "the new size of {id} does not match its chunk count"
+        );
         self.resize(volume, to, changed);
         self.growing.remove(&id);
         changed.insert(Key::Growth(id));
@@ -221,7 +225,7 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> VolumeRecord {
         let had = volume.geometry.size_bytes();
-        assert!(to.size_bytes() > had, "{} shrinks", volume.id);
+        assert!(to.size_bytes() > had, "{} would shrink", volume.id);
         let (id, larger) = (volume.id, VolumeRecord { geometry: to, ..volume });
         self.recount(id, |state| state.put_volume(larger.clone()));
         changed.insert(Key::Volume(id));

@@ -59,7 +59,7 @@ impl ZoneState {
                 self.put_member(MemberRecord { lost, ..record }, changed);
                 Ok(CommandResult::Done {})
             }
-            _not_of_members => unreachable!("{action:?} changes no members"),
+            _not_of_members => unreachable!("{action:?} is not a membership change"),
         }
     }
 

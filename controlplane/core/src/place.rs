@@ -53,7 +53,7 @@ pub struct RejectedNode {
 /// There is no placement.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error(
-    "chunk {} of {chunks} finds {found} of the {wanted} nodes it needs{}",
+    "chunk {} of {chunks} can be placed on only {found} of the {wanted} nodes it needs{}",
     chunk.0,
     headroom::because(*headroom_bytes)
 )]
@@ -143,10 +143,9 @@ impl NodeSpace {
     /// Why a store with `left` bytes available cannot take the `next` or the `last` chunk of a volume.
     fn no_space_message(&self, left: u64, bytes: u64, chunk: &str) -> String {
         if left >= bytes {
-            return format!("a node takes at most {} replicas; add nodes", self.replicas_max);
+            return format!("a node holds at most {} replicas; add nodes", self.replicas_max);
         }
-        let beside =
-            if self.headroom() > 0 { " beside what is kept for lost replicas" } else { "" };
+        let beside = if self.headroom() > 0 { " excluding headroom" } else { "" };
         let (left, needed) = (ByteSize(left), ByteSize(bytes));
         format!("{left} free{beside}, {needed} needed for the {chunk} chunk")
     }
@@ -424,7 +423,8 @@ impl<'a> ZoneSpace<'a> {
             if not.contains(&node) {
                 rejected.push(RejectedNode {
                     node,
-                    why: "holds a replica of the chunk, or its primary does not reach it".into(),
+                    why: "already holds a replica of the chunk, or is unreachable from its primary"
+                        .into(),
                 });
             } else if !host.fits(bytes) {
                 rejected
@@ -517,11 +517,11 @@ fn unusable_reason(
         return Some("it is drained".into());
     }
     if heard && state.is_closed(node) {
-        return Some("an operator has closed it (`ashlar remirror limit`)".into());
+        return Some("an operator has closed it to new replicas (`ashlar remirror limit`)".into());
     }
     match verdict.cause() {
         "" if heard => None,
-        "" => Some("no heartbeat has come yet".into()),
+        "" => Some("no heartbeat received yet".into()),
         cause => Some(cause.into()),
     }
 }

@@ -271,7 +271,7 @@ impl<'a> ProposalJudge<'a> {
         let lost = self.seen.slow_replicas(self.now, node) as usize + now;
         if lost >= SLOW_REPLICAS_MAX as usize {
             return Err(format!(
-                "{node} had {lost} replicas removed as slow lately; waiting for it"
+                "{lost} replicas on {node} were recently removed as slow; not removing more"
             ));
         }
         let others: BTreeSet<NodeId> = self
@@ -284,13 +284,16 @@ impl<'a> ProposalJudge<'a> {
             return Ok(());
         }
         let names: Vec<String> = others.iter().map(ToString::to_string).collect();
-        Err(format!("{} count as slow already; waiting for {node}", names.join(", ")))
+        Err(format!(
+            "the limit of slow nodes is reached ({}); not removing replicas from {node}",
+            names.join(", ")
+        ))
     }
 
     fn decide(&mut self, config: &ChunkConfig, proposal: &Proposal) -> Result<ChangeKind, String> {
         let proposer = proposal.proposer;
         if proposal.epoch != config.epoch {
-            return Err(format!("epoch {} is current", config.epoch));
+            return Err(format!("epoch mismatch: the current epoch is {}", config.epoch));
         }
         if proposer != config.primary {
             return Err("the proposer is not the primary".into());
@@ -301,15 +304,16 @@ impl<'a> ProposalJudge<'a> {
             }
             Change::ReadoptStale { replica } => {
                 if !config.is_stale(*replica) {
-                    return Err("the replica is not known as stale".into());
+                    return Err("the replica is not stale".into());
                 }
                 if self.state.is_store_gone(*replica) {
-                    return Err(format!("{} does not have that store now", replica.node));
+                    return Err(format!("{} no longer has that store", replica.node));
                 }
                 self.check_can_follow(replica.node)?;
                 if self.is_refilling_from_last_replica(config) {
                     return Err(
-                        "only one replica is in sync; other stale replicas are kept until the current refill completes"
+                        "only one replica is in sync; other stale replicas are kept until the \
+                         current rebuild or resync completes"
                             .into(),
                     );
                 }
@@ -364,7 +368,7 @@ impl<'a> ProposalJudge<'a> {
         match self.verdicts.get(&node) {
             Some(verdict) if verdict.can_follow() => Ok(()),
             Some(verdict) => Err(format!("{node}: {}", verdict.cause())),
-            None => Err(format!("{node} is not known")),
+            None => Err(format!("{node} is unknown")),
         }
     }
 
@@ -450,20 +454,20 @@ impl<'a> ProposalJudge<'a> {
     ) -> Result<ChangeKind, String> {
         let filled = config.in_sync.len() + config.learners.len();
         if filled >= usize::from(config.copies_wanted) {
-            return Err(format!("{filled} replicas are in sync or being filled already"));
+            return Err(format!("{filled} replicas are already in sync or being filled"));
         }
         if self.state.are_searches_stopped() {
-            return Err("an operator has stopped searches".into());
+            return Err("an operator has paused searches for space".into());
         }
         let (reached, needed) = (self.reached(config), usize::from(config.copies_min));
         if self.search.only_urgent && !is_urgent(config) && reached >= needed {
-            return Err("a large interruption: the replicas that are away may come back".into());
+            return Err("large interruption: waiting for the unavailable replicas to return".into());
         }
         let wanted = moves::wanted(config, self.state, self.seen);
         let can_wait = reached + config.learners.len() >= needed && urgently_missing(config) == 0;
         let space = self.space();
         if can_wait && space.fits(wanted.bytes, &[]) && space.is_reserved(wanted.bytes) {
-            return Err("the room that is left is kept for chunks with a single replica".into());
+            return Err("the remaining space is reserved for chunks with a single replica".into());
         }
         if let Some(place) = self.space().claim_any_place(&wanted) {
             return Ok(ChangeKind::AddLearnerOn { proposer, place });

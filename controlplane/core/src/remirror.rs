@@ -78,7 +78,7 @@ impl RemirrorContext<'_> {
         let (state, blocked_on, next_action) =
             if config.learners.is_empty() { self.wait(config) } else { self.fill(config) };
         if let Some(StuckReason { cause, blocked_on, next_action }) = self.stuck(config) {
-            let cause = format!("writes wait: {cause}");
+            let cause = format!("writes are blocked: {cause}");
             return Some(Remirror { state, cause, blocked_on, next_action });
         }
         Some(Remirror { state, cause: self.cause(config), blocked_on, next_action })
@@ -152,22 +152,22 @@ impl RemirrorContext<'_> {
 
     fn cause(&self, config: &ChunkConfig) -> String {
         if config.is_whole() {
-            return "a replica moves to another node; none is missing".into();
+            return "a replica is moving to another node; none is missing".into();
         }
         let (in_sync, wanted) = (config.in_sync.len(), config.copies_wanted);
         let lost: Vec<String> = config.stale.iter().map(|(lost, _)| self.lost(*lost)).collect();
-        let lost = if lost.is_empty() { "the others are gone".into() } else { lost.join(", ") };
+        let lost = if lost.is_empty() { "the others are lost".into() } else { lost.join(", ") };
         format!("{in_sync} of {wanted} replicas are in sync: {lost}")
     }
 
     fn lost(&self, replica: ReplicaId) -> String {
         let node = replica.node;
         if self.state.is_store_gone(replica) {
-            return format!("{node} is without its disk");
+            return format!("{node} has lost its disk");
         }
         let how = match self.verdicts.get(&node) {
             Some(Verdict::Dead { .. }) => "is dead",
-            Some(Verdict::Unknown { .. }) | None => "is silent",
+            Some(Verdict::Unknown { .. }) | None => "is not responding",
             Some(Verdict::Up { cut: true }) => "is cut off from its peers",
             Some(Verdict::Up { .. } | Verdict::Hidden { .. } | Verdict::Relayed { .. }) => {
                 "is behind"
@@ -183,10 +183,10 @@ impl RemirrorContext<'_> {
         let names: Vec<String> = all.iter().map(ToString::to_string).collect();
         let (primary, names) = (config.primary.node, names.join(", "));
         if silent.is_empty() {
-            let next = format!("{primary} fills {names}, which is in sync then");
+            let next = format!("{primary} is copying data to {names}");
             return (RemirrorState::Filling, silent, next);
         }
-        let next = format!("{primary} continues filling {names}, or picks another node instead");
+        let next = format!("{primary} resumes copying to {names}, or picks another node");
         (RemirrorState::Filling, silent, next)
     }
 
@@ -198,37 +198,38 @@ impl RemirrorContext<'_> {
             may_return.map(|replica| replica.node).partition(|node| self.follows(*node));
         let primary = config.primary.node;
         if let Some(node) = back.first() {
-            let next = format!("{primary} gives {node} what it lacks");
+            let next = format!("{primary} resyncs {node}");
             return (RemirrorState::Returning, Vec::new(), next);
         }
         if self.state.are_searches_stopped() {
             let next =
-                "a node returns, or an operator lets nodes search again (`ashlar remirror limit`)";
+                "bring a node back online, or resume searches for space (`ashlar remirror limit`)";
             return (RemirrorState::Parked, away, next.into());
         }
         let urgent = is_urgent(config);
         if self.search.only_urgent && !urgent {
-            let next = "they return; other nodes get replicas once the large interruption is over";
+            let next =
+                "waiting for the nodes to return; rebuilds start when the large interruption ends";
             return (RemirrorState::Parked, away, next.into());
         }
         let not = moves::excluded_targets(config, self.state, self.seen);
         let bytes = self.state.bytes_of(config.chunk);
         if !self.space.fits(bytes, &not) {
-            let next = "no other node can take a replica (`ashlar place explain` says why): a node \
-                        returns, or is added";
+            let next = "no other node can take a replica (see `ashlar place explain`): bring a \
+                        node back online or add one";
             return (RemirrorState::Parked, away, next.into());
         }
         if !urgent && self.space.is_reserved(bytes) {
-            let next = "the room that is left is kept for chunks with a single replica: a node returns, or is \
-                        added";
+            let next = "the remaining space is reserved for chunks with a single replica: bring a \
+                        node back online or add one";
             return (RemirrorState::Parked, away, next.into());
         }
         if urgent || away.is_empty() || self.window_left(config) == Some(Duration::ZERO) {
-            let next = format!("{primary} fills a replica on another node");
+            let next = format!("{primary} rebuilds the replica on another node");
             return (RemirrorState::Searching, Vec::new(), next);
         }
-        let next = "they return within `readopt_window_seconds` and get what they lack, or other \
-                    nodes get replicas then";
+        let next = "resync if the nodes return within `readopt_window_seconds`, otherwise rebuild \
+                    on other nodes";
         (RemirrorState::Waiting, away, next.into())
     }
 

@@ -27,7 +27,7 @@ pub(crate) const NO_NODE: NodeId = NodeId(0);
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RemovalObstacle {
     /// Configurations name it.
-    #[error("it holds {copies} replicas, of {}", .volumes.join(", "))]
+    #[error("it holds {copies} replicas of {}", .volumes.join(", "))]
     Holds {
         /// Replicas of every kind.
         copies: usize,
@@ -35,7 +35,7 @@ pub enum RemovalObstacle {
         volumes: Vec<String>,
     },
     /// It may be named by configurations that only nodes know.
-    #[error("{chunks} chunks wait for nodes to report what they hold, since a rescue")]
+    #[error("{chunks} chunks are waiting for replica reports after a rescue")]
     Unsettled {
         /// How many.
         chunks: usize,
@@ -47,7 +47,7 @@ pub enum RemovalObstacle {
         cause: String,
     },
     /// Its process has registered since the removal was proposed.
-    #[error("it has come back")]
+    #[error("it has registered again")]
     Returned,
 }
 
@@ -60,7 +60,7 @@ pub fn check(node: NodeId, state: &ZoneState, verdicts: &Verdicts) -> Result<(),
     let mut obstacles = state.obstacles(node);
     if !verdict.is_dead() {
         let cause = match verdict {
-            Verdict::Up { cut: false } => "its heartbeats arrive",
+            Verdict::Up { cut: false } => "it is still sending heartbeats",
             other => other.cause(),
         };
         obstacles.push(RemovalObstacle::Lives { cause: cause.to_owned() });

@@ -32,18 +32,18 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SalvageRefusal {
     /// It does not belong to the volume, or is named twice.
-    #[error("it is not one of the volume's chunks, each named once")]
+    #[error("it is not a chunk of the volume, or is specified twice")]
     UnknownChunk,
     /// The compare-and-set failed.
-    #[error("epoch {current} is current; repeat the dry run")]
+    #[error("epoch mismatch: the current epoch is {current}; repeat the dry run")]
     OtherEpoch {
         /// The current epoch.
         current: Epoch,
     },
     /// A replica in sync may still serve.
     #[error(
-        "the replica on {node}, store {store}, is in sync and may still serve: bring it back, or make \
-         sure that it never runs again and state that it is fenced"
+        "the replica on {node}, store {store}, is in sync and may still serve: bring the node back \
+         online, or stop it permanently and declare it fenced"
     )]
     NotFenced {
         /// Its node.
@@ -58,13 +58,13 @@ pub enum SalvageRefusal {
         node: NodeId,
     },
     /// It has lost part of its data, or holds a mix of old and new data.
-    #[error("the replica on {node} is suspect: its store has lost a part of it; name another one")]
+    #[error("the replica on {node} is suspect: its store has lost part of it; specify another one")]
     Suspect {
         /// Its node.
         node: NodeId,
     },
     /// Its store is revoked, or not there any more.
-    #[error("the store of the replica on {node} is gone or revoked; name another one")]
+    #[error("the store of the replica on {node} is lost or revoked; specify another one")]
     Gone {
         /// Its node.
         node: NodeId,
@@ -154,7 +154,7 @@ impl ZoneState {
         changed: &mut BTreeSet<Key>,
     ) -> Result<CommandResult, CommandRefusal> {
         let ZoneAction::Salvage { volume: id, chunks, fenced, by, .. } = action else {
-            unreachable!("{action:?} salvages nothing")
+            unreachable!("{action:?} is not a salvage")
         };
         let volume = self.volumes.get(id).ok_or(CommandRefusal::VolumeNotFound(*id))?;
         let generation = volume.generation.next();
@@ -244,7 +244,11 @@ impl ZoneState {
         config.learners.clear();
         config.primary = wanted.primary;
         config.elected = config.epoch;
-        assert!(config.check().is_ok(), "{}: salvaged into a contradiction", config.chunk);
+        assert!(
+            config.check().is_ok(),
+            "{}: invalid configuration after the salvage",
+            config.chunk
+        );
         let left = old.in_sync.iter().filter(|replica| !is_left(replica));
         let out_of_the_way = left.map(|replica| StoreLocation::of(*replica)).collect();
         let chunk = Chunk { config, readopting: Vec::new() };

@@ -58,13 +58,13 @@ pub enum SalvageRequestError {
         cause: String,
     },
     /// A node holds nothing in sync of these chunks.
-    #[error("{node} holds no replica in sync of a chunk that needs a salvage: leave it out")]
+    #[error("{node} holds no in-sync replica of a chunk to salvage; omit it")]
     NodeForNothing {
         /// The node.
         node: NodeId,
     },
     /// A store holds nothing in sync of these chunks.
-    #[error("store {store} holds no replica in sync of a chunk that needs a salvage: leave it out")]
+    #[error("store {store} holds no in-sync replica of a chunk to salvage; omit it")]
     StoreForNothing {
         /// The store.
         store: StoreId,
@@ -127,7 +127,7 @@ pub enum UnusableReason {
     #[error("{0}")]
     Refused(SalvageRefusal),
     /// Another node was named.
-    #[error("another node was named to take over from")]
+    #[error("another node was specified as the source")]
     NotNamed,
     /// It was erased.
     #[error("it is erased")]

@@ -67,7 +67,7 @@ impl SharedChunkCounts {
     pub(crate) fn remove(&mut self, config: &ChunkConfig) {
         for (node, peer) in pairs(config) {
             let Some(of_node) = self.0.get_mut(&node) else {
-                unreachable!("{node} shares the chunk that is taken away")
+                unreachable!("{node} has no sharing entry for the removed chunk")
             };
             if let Some(count) = of_node.get_mut(&peer) {
                 *count = count.saturating_sub(1);

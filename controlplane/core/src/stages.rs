@@ -93,11 +93,11 @@ pub(crate) fn cause(
 ) -> Option<String> {
     match stage {
         MoveStage::Due | MoveStage::Moving => None,
-        MoveStage::Filled => Some("it is being filled there: it moves once it is in sync".into()),
+        MoveStage::Filled => Some("it is still being filled, and moves once it is in sync".into()),
         MoveStage::Needed => {
             let (in_sync, wanted) = (config.in_sync.len(), config.copies_wanted);
             Some(format!(
-                "{in_sync} of {wanted} replicas are in sync: the missing ones are restored first"
+                "{in_sync} of {wanted} replicas are in sync: the missing ones are rebuilt first"
             ))
         }
         MoveStage::NoSource => {
@@ -108,7 +108,7 @@ pub(crate) fn cause(
         MoveStage::NoRoom => {
             let (bytes, not) =
                 (state.bytes_of(config.chunk), excluded_targets(config, state, seen));
-            let kept = || "the room that is left is kept for missing replicas".into();
+            let kept = || "the remaining space is reserved for rebuilding missing replicas".into();
             Some(if space.fits(bytes, &not) {
                 kept()
             } else {
@@ -162,7 +162,7 @@ impl Stages {
         for node in config.replicas().map(|replica| replica.node) {
             let pair = (node, config.primary.node);
             let Some(counts) = self.0.get_mut(&pair) else {
-                unreachable!("the replica on {node} was counted")
+                unreachable!("the replica on {node} was not counted")
             };
             let count = counts.of(stage_from_config(config, node));
             *count = count.saturating_sub(1);

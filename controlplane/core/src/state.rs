@@ -154,7 +154,7 @@ pub enum ZoneStateError {
     #[error("stored state is damaged: {0}")]
     Codec(#[from] CodecError),
     /// An inconsistent configuration.
-    #[error("stored state has a chunk whose configuration contradicts itself: {0}")]
+    #[error("stored state has an invalid chunk configuration: {0}")]
     Config(#[from] ConfigError),
     /// The state of another zone.
     #[error("stored state belongs to zone {found}, this member to zone {expected}")]

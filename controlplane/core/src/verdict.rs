@@ -102,7 +102,7 @@ impl Verdict {
             Self::Up { cut: false } => "",
             Self::Up { cut: true } => "most of its peers cannot reach it",
             Self::Hidden { .. } => "most of its peers cannot reach it over the primary network",
-            Self::Relayed { .. } => "its stream is gone; a peer relays its messages",
+            Self::Relayed { .. } => "its control stream is down; a peer relays its messages",
             Self::Unknown { cause } | Self::Dead { cause } => cause,
         }
     }
@@ -195,7 +195,7 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
     let votes = ballot.about(node);
     let fresh = is_fresh(now, node, seen);
     if !seen.is_grace_period_over(now) {
-        let cause = "the leader has not listened for long enough to judge".into();
+        let cause = "the leader is new and has too few heartbeats to decide".into();
         return if fresh { Verdict::Up { cut: false } } else { Verdict::Unknown { cause } };
     }
     if fresh {
@@ -220,7 +220,7 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
     }
     let connected = view.is_some_and(|view| view.connected);
     if votes.refused >= 2 && !connected {
-        return Verdict::Dead { cause: format!("{} peers find its ports closed", votes.refused) };
+        return Verdict::Dead { cause: format!("{} peers report its ports closed", votes.refused) };
     }
     if silence < HEARTBEAT_TIMEOUT {
         return Verdict::Unknown { cause: format!("no heartbeat for {millis} ms") };
@@ -237,7 +237,7 @@ fn evaluate(now: Time, node: NodeId, ballot: &Ballot<'_>, seen: &Observations) -
         return Verdict::Unknown { cause };
     }
     if connected && ballot.is_deaf {
-        let cause = format!("no heartbeat for {millis} ms, nor from other nodes");
+        let cause = format!("no heartbeat for {millis} ms, and none from other nodes either");
         return Verdict::Unknown { cause };
     }
     Verdict::Dead { cause: format!("no heartbeat for {millis} ms, and most peers agree") }

@@ -88,7 +88,7 @@ impl From<Entry> for CommittedEntry {
             match MemberChange::decode(&entry.context) {
                 Ok((_, data)) => data,
                 Err(error) => {
-                    unreachable!("entry {} was checked when it came: {error}", entry.index)
+                    unreachable!("entry {} was validated on receipt: {error}", entry.index)
                 }
             }
         };
@@ -323,7 +323,11 @@ impl Driver {
             return;
         }
         let last = raft.raft_log.last_index();
-        tracing::error!(last, counted_on, "the Raft log has lost its end; telling the leader");
+        tracing::error!(
+            last,
+            counted_on,
+            "Raft log entries were lost; reporting this to the leader"
+        );
         let mut answer = Message::default();
         answer.set_msg_type(MessageType::MsgAppendResponse);
         (answer.from, answer.to, answer.term) = (raft.id, leader, term);
@@ -346,7 +350,7 @@ impl Driver {
                 member = message.from,
                 has,
                 acknowledged,
-                "a member lost log entries that it had acknowledged; sending them again"
+                "a member lost acknowledged log entries; resending them"
             );
             progress.matched = has;
             progress.become_probe();
@@ -438,7 +442,7 @@ impl Driver {
     ) -> Result<(u64, u64, u64), ChangeError> {
         let id = self.next_member();
         let (index, term) = self.propose_change(MemberChange::Add(id), data(id))?;
-        assert_eq!(id, ADDED_ABOVE + index, "a member is numbered after its entry");
+        assert_eq!(id, ADDED_ABOVE + index, "a member's number must derive from its log index");
         Ok((id, index, term))
     }
 
@@ -467,7 +471,7 @@ impl Driver {
         };
         let Some(id) = self.node.store().learners().iter().find(filled).copied() else { return };
         if let Err(error) = self.propose_change(MemberChange::Promote(id), Vec::new()) {
-            tracing::debug!(member = id, %error, "a learner that has caught up is not a voter yet");
+            tracing::debug!(member = id, %error, "cannot promote a caught-up learner to voter yet");
         }
     }
 

@@ -22,7 +22,7 @@ pub enum ProposeError {
     #[error("this member is not the leader")]
     NotLeader,
     /// Too much data is uncommitted.
-    #[error("too many changes wait to be committed")]
+    #[error("too many uncommitted proposals")]
     Busy,
     /// Longer than [`ENTRY_BYTES_MAX`].
     #[error("the change has {0} bytes; the limit is {ENTRY_BYTES_MAX}")]
@@ -36,7 +36,7 @@ pub enum ChangeError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     /// Another membership change is pending.
-    #[error("another change of members is under way; try again when it is done")]
+    #[error("another membership change is in progress; try again when it is done")]
     Pending,
     /// Not a member.
     #[error("{0} is not a member")]
@@ -48,7 +48,7 @@ pub enum ChangeError {
     #[error("member {0} is the last voter")]
     Last(u64),
     /// The remaining members would have no quorum.
-    #[error("only {heard} of the {left} other voters were heard from lately: no majority")]
+    #[error("only {heard} of the {left} other voters are reachable: no quorum")]
     NoMajority {
         /// Remaining members that were heard from recently.
         heard: usize,

@@ -27,7 +27,7 @@ pub enum MessageError {
     #[error("malformed Raft message: kind {0} is not sent between members")]
     Kind(i32),
     /// Wrong sender or recipient.
-    #[error("the message goes from member {from} to {to}, not from {peer} to {me}")]
+    #[error("the message is from member {from} to {to}, expected from {peer} to {me}")]
     Address {
         /// Sender in the message.
         from: u64,
@@ -39,7 +39,7 @@ pub enum MessageError {
         me: u64,
     },
     /// Entries that are not consecutive, or of an unused kind.
-    #[error("malformed Raft message: its entries do not follow each other")]
+    #[error("malformed Raft message: its entries are not consecutive")]
     Entries,
     /// A snapshot message without a snapshot.
     #[error("malformed Raft message: the snapshot is missing")]

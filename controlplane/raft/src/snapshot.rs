@@ -127,20 +127,20 @@ fn read(file: &dyn DiskFile, name: &str) -> Result<WireSnapshot, StorageError> {
     let mut bytes = vec![0; size];
     file.read_at(&mut bytes, 0)?;
     let bytes = Bytes::from(bytes);
-    let (head, body) = bytes.split_at_checked(HEAD).ok_or_else(|| damaged("it is cut off"))?;
+    let (head, body) = bytes.split_at_checked(HEAD).ok_or_else(|| damaged("it is truncated"))?;
     let (magic, rest) = head.split_at(MAGIC.len());
     if magic.get(..7) != MAGIC.get(..7) {
         return Err(damaged("it is not a snapshot file"));
     }
     if magic != MAGIC && magic != MAGIC_1 {
-        return Err(damaged("it is of a version that this release does not read"));
+        return Err(damaged("its version is not supported by this release"));
     }
     let (crc, len) = rest.split_at(4);
     if len != (body.len() as u64).to_le_bytes() {
         return Err(damaged("its length is wrong"));
     }
     if crc != crc32c::crc32c(body).to_le_bytes() {
-        return Err(damaged("its checksum is wrong"));
+        return Err(damaged("checksum mismatch"));
     }
     // Not copied again: a snapshot may be as large as all else in memory.
     WireSnapshot::decode(bytes.slice(HEAD..)).map_err(|_| damaged("it cannot be decoded"))

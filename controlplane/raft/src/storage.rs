@@ -159,7 +159,7 @@ impl StoredState {
                 }
                 Ok(Self { term, vote, commit, base, voters, learners })
             }
-            Some(_) => Err(StorageError::State("of a version that this release does not read")),
+            Some(_) => Err(StorageError::State("of an unsupported version")),
             None => Err(StorageError::State("empty")),
         }
     }
@@ -397,7 +397,7 @@ impl RaftStorage {
 
     /// Sets the hard state. Durable after [`Self::sync`].
     pub(crate) fn set_hard_state(&mut self, hard: &HardState) -> Result<(), StorageError> {
-        assert!(hard.term >= self.remembered.term, "raft's term goes back");
+        assert!(hard.term >= self.remembered.term, "the Raft term decreased");
         self.remembered.term = hard.term;
         self.remembered.vote = hard.vote;
         self.remembered.commit = hard.commit;
@@ -598,7 +598,7 @@ impl Storage for RaftStorage {
                 Err(unavailable)
             }
             Err(error) => {
-                tracing::error!(%error, "cannot read the newest snapshot; taking another one");
+                tracing::error!(%error, "cannot read the newest snapshot; taking a new one");
                 self.snapshot_wanted.set(true);
                 Err(unavailable)
             }

@@ -43,7 +43,7 @@ impl Member {
             });
         }
         if name.is_empty() || name.len() > CLIENT_NAME_BYTES_MAX {
-            let problem = format!("1 to {CLIENT_NAME_BYTES_MAX} bytes are needed");
+            let problem = format!("must be 1 to {CLIENT_NAME_BYTES_MAX} bytes");
             return Err(api_error::invalid("client_name", problem));
         }
         let volume = self.find(&request.volume)?;
@@ -66,8 +66,8 @@ impl Member {
         request: &v1::AttachVolumeRequest,
     ) -> Result<MemberReply, ApiError> {
         if request.force || request.old_client_fenced {
-            let problem = "a reader does not take the volume from another client; leave out force and \
-                           old_client_fenced";
+            let problem = "a reader does not take over the volume from another client; omit force \
+                           and old_client_fenced";
             return Err(api_error::invalid("read_only", problem));
         }
         let volume = self.find(&request.volume)?;
@@ -256,8 +256,8 @@ impl Member {
             Reason::AdoptionPending,
             format!(
                 "generation {} of {} is committed, but no in-sync replica of some chunks has \
-                 adopted it yet; blocked on {blocked}; repeat the call with the same client token, \
-                 or state that the previous client never writes again (old_client_fenced)",
+                 adopted it yet; blocked on {blocked}; retry with the same client token, or \
+                 declare that the previous client can never write again (old_client_fenced)",
                 attaching.generation, attaching.volume
             ),
         )
@@ -279,8 +279,9 @@ fn stated(request: &v1::AttachVolumeRequest) -> Result<Option<String>, ApiError>
     }
     let by = &request.operator;
     if by.is_empty() || by.len() > CLIENT_NAME_BYTES_MAX {
-        let problem =
-            format!("give the operator's name, for the record: 1 to {CLIENT_NAME_BYTES_MAX} bytes");
+        let problem = format!(
+            "specify the operator's name, which is recorded: 1 to {CLIENT_NAME_BYTES_MAX} bytes"
+        );
         return Err(api_error::invalid("operator", problem));
     }
     Ok(Some(by.clone()))
@@ -291,8 +292,7 @@ fn fenced(volume: &VolumeRecord, by: String) -> ZoneAction {
     let (volume, generation) = (volume.id, volume.generation);
     tracing::warn!(
         %volume, %generation, %by,
-        "an operator stated that the previous client is fenced; the attachment does not wait for \
-         nodes"
+        "an operator declared the previous client fenced; the attachment does not wait for nodes"
     );
     ZoneAction::StateFenced { volume, generation, by }
 }

@@ -187,7 +187,7 @@ impl Member {
             return Err(ApiError::new(Reason::UnknownZone, text).with("zone", id.zone.to_string()));
         }
         if id_or_name.is_empty() {
-            return Err(api_error::invalid("volume", "an id or a name is needed"));
+            return Err(api_error::invalid("volume", "an id or a name is required"));
         }
         Err(api_error::not_found(id_or_name))
     }
@@ -286,7 +286,7 @@ impl Member {
 pub(super) fn volume_of(answer: CommandResult) -> VolumeRecord {
     match answer {
         CommandResult::Volume { volume } => volume,
-        other => unreachable!("a change of a volume was answered with {other:?}"),
+        other => unreachable!("unexpected result of a volume change: {other:?}"),
     }
 }
 

@@ -37,10 +37,7 @@ impl Member {
             )));
         }
         if node.0 == 0 {
-            return Err(api_error::invalid(
-                "node",
-                "give the number of the node; no node has number 0",
-            ));
+            return Err(api_error::invalid("node", "specify a node number; 0 is not valid"));
         }
         if self.state.node(node).is_none() {
             return Err(api_error::node_not_found(node));
@@ -49,7 +46,7 @@ impl Member {
         if request.dry_run {
             return Ok(CallStep::Done(self.drain_answer(now, node, expected, true)));
         }
-        tracing::info!(%node, cancel, replicas = expected.copies, "a drain is proposed");
+        tracing::info!(%node, cancel, replicas = expected.copies, "proposed a node drain");
         let action = ZoneAction::Drain { token, node, cancel };
         Ok(CallStep::commit(action, move |member, now, _done| {
             member.drain_answer(now, node, expected, false)
@@ -69,7 +66,7 @@ impl Member {
             .filter_map(CommitWaiter::drains)
             .any(|other| other != node)
         {
-            return Err(api_error::throttled("the drain of another node is being decided"));
+            return Err(api_error::throttled("a drain request for another node is pending"));
         }
         let verdicts = verdict::evaluate_nodes(now.time, &self.state, &lead.seen);
         let space = || lead.space(&self.state, &verdicts, self.options.peers_per_node_max);

@@ -46,7 +46,7 @@ impl Member {
             return Ok(CallStep::Done(self.growth_planned(now, volume, to, &placement)));
         }
         let volume = volume.id;
-        tracing::info!(%volume, size_bytes, chunks = placement.0.len(), "a growth is proposed");
+        tracing::info!(%volume, size_bytes, chunks = placement.0.len(), "proposed a volume grow");
         let action = ZoneAction::GrowVolume { token, volume, size_bytes, placement };
         Ok(CallStep::commit(action, Self::grown))
     }

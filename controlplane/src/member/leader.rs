@@ -273,12 +273,12 @@ impl LeaderState {
     fn refuse(&mut self, refused: Vec<(Proposal, String)>, out: &mut Vec<MemberOutput>) {
         let is_logged = refused.len() <= CHANGES_LOGGED_MAX;
         if !is_logged {
-            tracing::info!(refused = refused.len(), "refused proposals from primaries");
+            tracing::info!(refused = refused.len(), "rejected proposals from primaries");
         }
         for (proposal, reason) in refused {
             let (chunk, epoch, node) = (proposal.chunk, proposal.epoch, proposal.proposer.node);
             if is_logged {
-                tracing::info!(%chunk, %epoch, %reason, "refused a proposal from a primary");
+                tracing::info!(%chunk, %epoch, %reason, "rejected a proposal from a primary");
             }
             if self.takes_more(node) {
                 let message = ControlDown::ProposalRefused { chunk, epoch, reason };
@@ -293,11 +293,7 @@ impl LeaderState {
         self.interruption.on_losses(now.time, nodes, lost);
         match self.interruption.is_on() {
             Some((_, lost)) if !before => {
-                tracing::info!(
-                    lost,
-                    nodes,
-                    "large interruption: searches for new replicas are limited"
-                );
+                tracing::info!(lost, nodes, "large interruption: searches for space are limited");
             }
             None if before => tracing::info!("the large interruption has ended"),
             Some(_) | None => {}
@@ -366,7 +362,7 @@ impl LeaderState {
 pub(super) fn leading(lead: &mut Option<LeaderState>) -> &mut LeaderState {
     match lead {
         Some(lead) => lead,
-        None => unreachable!("only a leader does this"),
+        None => unreachable!("this member must be the leader"),
     }
 }
 
@@ -439,8 +435,7 @@ impl Member {
             asked.entry(node).or_default().push((chunk, epoch));
         }
         for (node, chunks) in asked {
-            tracing::info!(%node, chunks = chunks.len(), "asking a primary to follow another \
-                                                          replica");
+            tracing::info!(%node, chunks = chunks.len(), "requesting a primary handover");
             out.extend(lead.message_to(node, ControlDown::AskToFollow(chunks)));
         }
         if changes.is_empty() {
@@ -570,7 +565,7 @@ impl Member {
             return;
         }
         for StoreLocation { node, store } in &stores {
-            tracing::info!(%node, %store, "giving up a replaced disk: it must be emptied before it is used");
+            tracing::info!(%node, %store, "revoking a replaced disk; wipe it before reuse");
         }
         self.propose(now, ZoneAction::GiveUpStores { stores }).ok();
     }
@@ -593,7 +588,7 @@ impl Member {
             match error {
                 ProposeError::NotLeader => self.not_leader(),
                 ProposeError::Busy => {
-                    crate::errors::api_error::throttled("too many changes are waiting")
+                    crate::errors::api_error::throttled("too many changes are pending")
                 }
                 ProposeError::TooLong(_) => {
                     crate::errors::api_error::invalid("size_bytes", error.to_string())
@@ -624,9 +619,11 @@ impl Member {
 /// line.
 fn log_rejected_proposal(error: ProposeError) {
     match error {
-        ProposeError::TooLong(_) => tracing::error!(%error, "a change can never be committed"),
+        ProposeError::TooLong(_) => {
+            tracing::error!(%error, "dropped a proposal that can never be committed")
+        }
         ProposeError::NotLeader | ProposeError::Busy => {
-            tracing::debug!(%error, "Raft rejected a change for now");
+            tracing::debug!(%error, "Raft rejected a proposal temporarily");
         }
     }
 }

@@ -33,14 +33,15 @@ impl Member {
         let wanted = Some(&limit).filter(|limit| **limit != RemirrorLimit::default());
         // A zone that has a limit has such a command in its log already.
         if present.is_none() && !request.force && !self.raft.all_read(LIMIT_VERSION.into()) {
-            let text = "a member does not answer, or runs a release that would exit when a limit is set: \
-                        upgrade or start it; if it is upgraded and cannot be started now, force the call";
+            let text = "a member does not answer, or runs a release that would exit when a limit \
+                        is set: upgrade or start it; if it is upgraded but cannot be started now, \
+                        use force";
             return Err(ApiError::new(Reason::UnsupportedVersion, text));
         }
         if request.dry_run {
             return Ok(CallStep::Done(limited(wanted, true)));
         }
-        tracing::info!(?limit, "a limit of re-mirroring is proposed");
+        tracing::info!(?limit, "proposed a rebuild limit");
         let action = ZoneAction::LimitRemirrors { token, limit };
         Ok(CallStep::commit(action, |member, _now, _done| {
             limited(member.state.remirror_limit(), false)
@@ -54,7 +55,7 @@ fn read(wire: &v1::RemirrorLimit) -> Result<RemirrorLimit, ApiError> {
         return Err(api_error::invalid("searches_per_second", format!("at most {most}")));
     }
     if (1..COPY_BYTES_PER_SECOND_MIN).contains(&wire.copy_bytes_per_second) {
-        let problem = format!("at least {COPY_BYTES_PER_SECOND_MIN} (1 MiB), or 0 for any amount");
+        let problem = format!("at least {COPY_BYTES_PER_SECOND_MIN} (1 MiB), or 0 for no limit");
         return Err(api_error::invalid("copy_bytes_per_second", problem));
     }
     let closed: BTreeSet<NodeId> = wire.closed_nodes.iter().copied().map(NodeId).collect();

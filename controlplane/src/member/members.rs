@@ -97,8 +97,7 @@ impl Member {
             && (Driver::is_added(peer) || joining);
         let room = self.heard.len() < UNLISTED_MEMBERS_MAX || self.heard.contains_key(&peer);
         if unknown && room && self.heard.get(&peer) != Some(&address) {
-            tracing::info!(peer, %address, "learned the address of a member that was added \
-                                            meanwhile");
+            tracing::info!(peer, %address, "learned the address of a newly added member");
             self.heard.insert(peer, address);
             self.members_due = true;
         }
@@ -164,7 +163,7 @@ impl Member {
             let lost = self.state.member(id).map(|record| record.lost.clone()).unwrap_or_default();
             let forgetful = match (lost.is_empty(), raft.lost_log.contains(&id)) {
                 (false, _) => lost,
-                (true, true) => "it lost log entries that it had acknowledged".to_owned(),
+                (true, true) => "it lost acknowledged log entries".to_owned(),
                 (true, false) => String::new(),
             };
             let remedy = if forgetful.is_empty() {
@@ -215,13 +214,15 @@ impl Member {
         }
         if known.len() >= MEMBERS_MAX {
             let text = format!(
-                "a control plane has at most {MEMBERS_MAX} members, learners too; remove one first"
+                "a control plane has at most {MEMBERS_MAX} members, including learners; remove one \
+                 first"
             );
             return Err(ApiError::new(Reason::MemberLimitExceeded, text));
         }
         // Once it has other members, this one could not be rescued again to name more lost nodes.
         if self.state.unsettled().len() > 0 {
-            let text = "the control plane was rescued, and chunks wait for nodes; `ashlar status` names them";
+            let text = "chunks are waiting for replica reports after a control plane rescue; see \
+                        `ashlar status`";
             return Err(ApiError::new(Reason::RescuePending, text).retry_after(CHANGE_WAIT));
         }
         if request.dry_run {
@@ -297,17 +298,16 @@ impl Member {
                 ApiError::new(Reason::NoQuorum, text).retry_after(CHANGE_WAIT)
             }
             ChangeError::Leads(_) | ChangeError::NoMajority { .. } if self.expects_voters(now) => {
-                let text = format!("{text}; others may be back in a moment");
+                let text = format!("{text}; others may reconnect shortly");
                 ApiError::new(Reason::NoQuorum, text).retry_after(CHANGE_WAIT)
             }
             ChangeError::Leads(id) => {
-                let text =
-                    format!("member {id} is the leader, and no other member was heard from lately");
+                let text = format!("member {id} is the leader, and no other member is reachable");
                 ApiError::new(Reason::QuorumAtRisk, text)
             }
             ChangeError::Last(_) => ApiError::new(Reason::QuorumAtRisk, text),
             ChangeError::NoMajority { .. } => {
-                let text = format!("{text}; bring them back first, or use force");
+                let text = format!("{text}; bring the others back online first, or use force");
                 ApiError::new(Reason::QuorumAtRisk, text)
             }
         }
@@ -425,6 +425,6 @@ fn removed(answer: &CommandResult, dry_run: bool) -> Reply {
 fn named(answer: &CommandResult) -> (u64, String) {
     match answer {
         CommandResult::Member { member, address } => (*member, address.clone()),
-        other => unreachable!("a change of members was answered with {other:?}"),
+        other => unreachable!("unexpected result of a membership change: {other:?}"),
     }
 }

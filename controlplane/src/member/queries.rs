@@ -71,15 +71,15 @@ impl Member {
         };
         let after = match request.page_token.as_str() {
             "" => None,
-            text => Some(text.parse().map_err(|_| {
-                api_error::invalid("page_token", "not a token from an earlier page")
-            })?),
+            text => Some(
+                text.parse().map_err(|_| api_error::invalid("page_token", "invalid page token"))?,
+            ),
         };
         let filter = Filter::parse(&request.filter)
             .map_err(|error| api_error::invalid("filter", error.to_string()))?;
         if filter.needs_counts() && self.lead.is_none() {
-            let problem = "only the leader knows the state of chunks: ask without \
-                           CONSISTENCY_STALE";
+            let problem =
+                "only the leader knows the state of chunks: retry without CONSISTENCY_STALE";
             return Err(api_error::invalid("filter", problem));
         }
         let view = View::of_many(now, self);

@@ -149,7 +149,7 @@ impl LockedRaft {
             self.driver.tick();
         } else {
             if self.driver.is_leader() {
-                tracing::error!("this member is stalled; giving up leadership");
+                tracing::error!("this member is stalled; stepping down as leader");
             }
             self.driver.tick_without_campaigning();
         }

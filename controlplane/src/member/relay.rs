@@ -212,12 +212,12 @@ impl Member {
             *last = start;
         }
         if lead.relays.get(&node).is_none_or(|relay| relay.by != key) {
-            tracing::info!(%node, %by, "a peer relays for a node without a stream");
+            tracing::info!(%node, %by, "a peer is relaying for a node with no control stream");
             lead.relays.insert(node, Relay::new(key, by, now.time));
             lead.plan_due = true;
         }
         let Some(relay) = lead.relays.get_mut(&node) else {
-            unreachable!("{node} now has a relay")
+            unreachable!("the relay of {node} was just inserted")
         };
         relay.heard = now.time;
         match *message {

@@ -149,8 +149,8 @@ fn begin(token: &str, only: Option<VolumeId>) -> Result<Bound<ChunkId>, ApiError
         let first = |volume| Bound::Included(ChunkId { volume, index: ChunkIndex(0) });
         return Ok(only.map_or(Bound::Unbounded, first));
     }
-    let last = chunk_of(token)
-        .ok_or_else(|| api_error::invalid("page_token", "not a token from an earlier page"))?;
+    let last =
+        chunk_of(token).ok_or_else(|| api_error::invalid("page_token", "invalid page token"))?;
     Ok(Bound::Excluded(last))
 }
 

@@ -28,10 +28,7 @@ impl Member {
             return Ok(CallStep::Done(removed(node, false)));
         }
         if node.0 == 0 {
-            return Err(api_error::invalid(
-                "node",
-                "give the number of the node; no node has number 0",
-            ));
+            return Err(api_error::invalid("node", "specify a node number; 0 is not valid"));
         }
         let Some(start) = self.state.node(node).map(|record| record.start) else {
             return Err(api_error::node_not_found(node));
@@ -40,7 +37,7 @@ impl Member {
         if request.dry_run {
             return Ok(CallStep::Done(removed(node, true)));
         }
-        tracing::info!(%node, "the removal of a node is proposed");
+        tracing::info!(%node, "proposed a node removal");
         let action = ZoneAction::RemoveNode { token, node, start };
         Ok(CallStep::commit(action, move |_member, _now, _done| removed(node, false)))
     }

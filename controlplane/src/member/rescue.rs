@@ -65,23 +65,21 @@ pub enum RescueError {
     Runs(u64),
     /// A member named as lost is reachable.
     #[error(
-        "member {0} is not lost: something answers at {1}. Two control planes of one zone would each \
-         elect primaries; stop it for good, or start it with its existing data"
+        "member {0} is not lost: {1} accepts connections. A rescue would cause a split brain; stop \
+         it permanently, or restart it with its existing data"
     )]
     Lives(u64, String),
     /// The member is not a voter.
-    #[error(
-        "member {0} does not vote: it may lack entries committed long ago; rescue one that does"
-    )]
+    #[error("member {0} is not a voter and may lack entries committed long ago; rescue a voter")]
     NoVoter(u64),
     /// Some members were not named as lost.
     #[error(
-        "members {} were not named as lost: if one of them is intact, start it instead; otherwise \
-         give `--lost` for each", list(.0)
+        "members {} were not declared lost: if one of them is intact, start it instead; otherwise \
+         pass `--lost` for each", list(.0)
     )]
     NotStated(Vec<u64>),
     /// A number that no other member has.
-    #[error("member {0} is not another member of this control plane: leave it out")]
+    #[error("member {0} is not another member of this control plane; omit it")]
     UnknownMember(u64),
     /// Nothing would change.
     #[error("the control plane has no other members: it needs no rescue")]
@@ -90,10 +88,10 @@ pub enum RescueError {
     #[error("this member has no state of its zone yet: there is nothing to rescue")]
     Blank,
     /// No such node.
-    #[error("{0} is not known to this member: leave it out")]
+    #[error("{0} is not known to this member; omit it")]
     UnknownNode(NodeId),
     /// No such store.
-    #[error("store {0} is not known to this member: leave it out")]
+    #[error("store {0} is not known to this member; omit it")]
     UnknownStore(StoreId),
 }
 

@@ -44,7 +44,7 @@ impl Member {
         let by = request.operator.clone();
         if by.is_empty() || by.len() > OPERATOR_BYTES_MAX {
             let problem = format!(
-                "give the operator's name, for the record: 1 to {OPERATOR_BYTES_MAX} bytes"
+                "specify the operator's name, which is recorded: 1 to {OPERATOR_BYTES_MAX} bytes"
             );
             return Err(api_error::invalid("operator", problem));
         }
@@ -76,15 +76,15 @@ impl Member {
         if chunks.is_empty() {
             check_decided(now, lead, &verdicts, &plan.chunks)?;
             let text = format!(
-                "no requested chunk of {} needs a salvage: each has a live in-sync replica; a dry run \
-                 names it",
+                "no requested chunk of {} needs a salvage: each has a live in-sync replica, which \
+                 a dry run shows",
                 volume.id
             );
             return Err(ApiError::new(Reason::NothingToSalvage, text));
         }
         check_count(chunks.len())?;
         let (volume, fenced) = (volume.id, plan.revoked.into_iter().collect());
-        tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "a salvage is proposed");
+        tracing::warn!(%volume, chunks = chunks.len(), operator = %by, "proposed a salvage");
         let action = ZoneAction::Salvage { token, volume, chunks, fenced, by };
         Ok(CallStep::commit(action, |member, now, answer| member.salvaged(now, answer, planned)))
     }
@@ -268,7 +268,7 @@ fn from_record(risk: v1::ChunkAtRisk) -> v1::ChunkSalvage {
 /// Whether one call may salvage so many chunks.
 pub(super) fn check_count(chunks: usize) -> Result<(), ApiError> {
     if chunks > CHANGES_PER_COMMAND_MAX {
-        let problem = format!("at most {CHANGES_PER_COMMAND_MAX} at a time: name some of them");
+        let problem = format!("at most {CHANGES_PER_COMMAND_MAX} at a time: specify a subset");
         return Err(api_error::invalid("chunks", problem));
     }
     Ok(())
@@ -307,7 +307,7 @@ fn salvage_request_of(request: &v1::SalvageVolumeRequest) -> Result<SalvageReque
         }
     }
     if request.fenced_nodes.contains(&0) {
-        return Err(api_error::invalid("fenced_nodes", "no node has number 0"));
+        return Err(api_error::invalid("fenced_nodes", "0 is not a valid node number"));
     }
     let stores = request.fenced_stores.iter().map(|store| store.parse());
     let stores: Result<BTreeSet<StoreId>, IdError> = stores.collect();

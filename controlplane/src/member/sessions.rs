@@ -72,7 +72,7 @@ impl Member {
                     tracing::debug!(node = %registration.node, %error, "redirected a node to the \
                                                                         leader");
                 } else {
-                    tracing::warn!(node = %registration.node, %error, "a node is refused");
+                    tracing::warn!(node = %registration.node, %error, "node registration rejected");
                 }
                 out.push(MemberOutput::CloseNode { session, error });
             }
@@ -142,8 +142,8 @@ impl Member {
             return Ok(());
         }
         let text = format!(
-            "zone {} has {NODES_MAX} nodes and can have no more; remove those that are off for good \
-             (`ashlar node remove`), or add the node to another zone",
+            "zone {} has reached its limit of {NODES_MAX} nodes; remove unused ones (`ashlar node \
+             remove`), or add the node to another zone",
             self.options.zone
         );
         Err(ApiError::new(Reason::InvalidRegistration, text))
@@ -171,7 +171,7 @@ impl Member {
         for store in lost {
             tracing::warn!(
                 node = %known.node, %store,
-                "the node comes without a store; its replicas there count as gone"
+                "the node registered without one of its stores; its replicas there are lost"
             );
         }
         Ok(())
@@ -197,8 +197,8 @@ impl Member {
         }
         let (node, address) = (known.node, &known.primary_address);
         let text = format!(
-            "{node} is already running at {address}, and this process has the same stores: they were \
-             copied. Give it empty folders and a number of its own, or stop the other one"
+            "{node} is already running at {address} with the same stores: they were cloned. Give \
+             this process empty folders and its own node number, or stop the other one"
         );
         Err(ApiError::new(Reason::NodeIdTaken, text).with("address", address))
     }
@@ -216,11 +216,11 @@ impl Member {
         }
         if stores.len() > STORES_PER_NODE_MAX {
             let count = stores.len();
-            return invalid(format!("{count} stores; a node has {STORES_PER_NODE_MAX} at most"));
+            return invalid(format!("{count} stores; a node has at most {STORES_PER_NODE_MAX}"));
         }
         let twice = |(at, store): (usize, &StoreId)| stores.iter().skip(at + 1).any(|s| s == store);
         if stores.iter().enumerate().any(twice) {
-            return invalid("a store is named twice: a disk was copied".into());
+            return invalid("duplicate store id: a disk was cloned".into());
         }
         for address in [&registration.primary_address, &registration.replication_address] {
             if !address.parse::<SocketAddr>().is_ok_and(|address| address.port() != 0) {
@@ -228,7 +228,7 @@ impl Member {
             }
         }
         if registration.primary_address == registration.replication_address {
-            return invalid("the two networks need two addresses".into());
+            return invalid("the two networks need different addresses".into());
         }
         if !is_rack_label(&registration.rack) {
             let text = "rack: a label has at most 64 characters of a-z A-Z 0-9 . _ -";
@@ -269,7 +269,7 @@ impl Member {
             lead.sessions.remove(&session);
             let error = ApiError::new(
                 Reason::SessionReplaced,
-                "a newer stream of the same node has taken over",
+                "superseded by a newer stream of the same node",
             );
             out.push(MemberOutput::CloseNode { session, error });
         }
@@ -310,7 +310,7 @@ impl Member {
                 session.waiting.push(message);
             } else {
                 lead.sessions.remove(&key);
-                let error = errors::api_error::throttled("the registration has waited too long");
+                let error = errors::api_error::throttled("registration timed out");
                 out.push(MemberOutput::CloseNode { session: key, error });
             }
             return;

@@ -26,7 +26,10 @@ use std::sync::Arc;
 /// The store's own index cannot decrease, but this one must when a damaged store is rebuilt from an older snapshot. No
 /// entry kind ([`Key::KINDS`]) has this prefix.
 const APPLIED: [u8; 1] = [0x10];
-const _: () = assert!(APPLIED[0] > *Key::KINDS.end(), "the applied index is not an entry");
+const _: () = assert!(
+    APPLIED[0] > *Key::KINDS.end(),
+    "the key of the applied index collides with an entry kind"
+);
 
 /// Maximum entries of a state that the metadata store holds. Small in tests, so that they cover both cases.
 const STORED_ENTRIES_MAX: usize = if cfg!(test) { 60 } else { 10_000 };
@@ -184,7 +187,7 @@ impl Member {
         }
         // Writing a large state takes a while, during which Raft would keep leading with no member to make decisions.
         if self.role.leads && !self.raft.hand_over() {
-            tracing::info!("no other member can lead now");
+            tracing::info!("no other member can take over leadership now");
         }
         self.compact()
     }
@@ -236,7 +239,7 @@ fn may_be_stored(state: &ZoneState) -> bool {
 fn tolerate_full_store(committed: Result<(), MetaError>) -> Result<bool, MetaError> {
     match committed {
         Err(error @ MetaError::Full { .. }) => {
-            tracing::warn!(%error, "the state is kept in snapshots alone from now on");
+            tracing::warn!(%error, "metadata store full; keeping state in snapshots only");
             Ok(false)
         }
         other => other.map(|()| true),

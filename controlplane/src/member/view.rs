@@ -28,7 +28,7 @@ const STUCK_LISTED_MAX: usize = 100;
 const NO_REPLICATION: &str = "most of its peers cannot reach it over the replication network";
 
 /// Without this hint, an operator would restart the node unchanged, and it would be rejected.
-const FENCED: &str = "it is fenced, and starts only when its revoked disks are emptied";
+const FENCED: &str = "it is fenced, and can start only after its revoked disks are wiped";
 
 /// The state at one moment, with the leader's observations and verdicts.
 pub(super) struct View<'a> {

@@ -197,7 +197,7 @@ impl Member {
         let id = match answer {
             CommandResult::Deleted { volume } => *volume,
             CommandResult::Volume { volume } => volume.id,
-            other => unreachable!("a deletion was answered with {other:?}"),
+            other => unreachable!("unexpected result of a deletion: {other:?}"),
         };
         let erasing = self.state.erasures_of_volume(id);
         let erasing = erasing.filter(|(_, replica)| !self.state.is_store_gone(*replica)).count();
@@ -230,7 +230,7 @@ pub(super) fn error_after(millis: u64) -> Result<ErrorAfter, ApiError> {
         return Ok(ErrorAfter { millis });
     }
     let problem = format!(
-        "{millis} ms is out of range: {ERROR_AFTER_MILLIS_MIN} (a fail-over takes some seconds) to \
+        "{millis} ms is out of range: {ERROR_AFTER_MILLIS_MIN} (a failover takes a few seconds) to \
          {ERROR_AFTER_MILLIS_MAX}, or 0 to wait forever"
     );
     Err(api_error::invalid("error_after_millis", problem))
@@ -265,9 +265,9 @@ pub(super) fn geometry(
 ) -> Result<Geometry, ApiError> {
     if chunk_bytes != 0 && chunk_bytes < CHUNK_BYTES_MIN && !small {
         let problem = format!(
-            "a chunk has at least {}; specify a power of two of at least that size, or 0 for one that \
-             fits the volume (only a zone for tests, whose members have small_chunks = true, has \
-             smaller ones)",
+            "the minimum chunk size is {}; specify a power of two of at least that size, or 0 to \
+             choose automatically (smaller chunks are for test zones, with small_chunks = true on \
+             all members)",
             ByteSize(CHUNK_BYTES_MIN)
         );
         return Err(api_error::invalid("chunk_bytes", problem));
@@ -286,8 +286,8 @@ pub(super) fn geometry(
     })?;
     if u64::from(geometry.chunk_count()) > CHUNKS_AT_CREATION_MAX {
         let problem = format!(
-            "a volume starts with at most {CHUNKS_AT_CREATION_MAX} chunks; name a larger size, or 0 for \
-             one that fits the volume"
+            "a volume starts with at most {CHUNKS_AT_CREATION_MAX} chunks; specify a larger chunk \
+             size, or 0 to choose automatically"
         );
         return Err(api_error::invalid("chunk_bytes", problem));
     }

@@ -36,10 +36,7 @@ impl ListOfAllZones {
                     text => match text.parse() {
                         Ok(after) => Some(after),
                         Err(_) => {
-                            let error = api_error::invalid(
-                                "page_token",
-                                "not a token from an earlier page",
-                            );
+                            let error = api_error::invalid("page_token", "invalid page token");
                             return GatewayStep::Done(Err(error.into()));
                         }
                     },
@@ -51,9 +48,9 @@ impl ListOfAllZones {
             Request::ListNodes(request) => GatewayStep::Each(
                 zones.map(|zone| (zone, Request::ListNodes(request.clone()))).collect(),
             ),
-            other => {
-                GatewayStep::Done(Err(Status::internal(format!("no list of all zones: {other:?}"))))
-            }
+            other => GatewayStep::Done(Err(Status::internal(format!(
+                "not a region-wide list request: {other:?}"
+            )))),
         }
     }
 

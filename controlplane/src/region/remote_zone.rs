@@ -187,7 +187,7 @@ impl ZoneRoute {
         limit: Duration,
     ) -> Result<Reply, Status> {
         let Some(channel) = self.members.channels.get(index) else {
-            return Err(Status::unavailable("the configuration names no member of the zone"));
+            return Err(Status::unavailable("no member of the zone is configured"));
         };
         match timeout(limit, send(channel.clone(), request, limit, Hop::Zone)).await {
             Ok(result) => result,
@@ -247,7 +247,7 @@ async fn probe(way: ZoneRoute, gate: ZoneGate) {
             }
             Ok(_) | Err(_) => CallOutcome::Answered,
         };
-        tracing::info!(zone = %way.zone, ?outcome, "probed a zone that had not answered");
+        tracing::info!(zone = %way.zone, ?outcome, "probed an unreachable zone");
         gate.probed(outcome);
     }
 }

@@ -36,8 +36,8 @@ impl RouteError {
         match self {
             Self::Unknown(zone) => {
                 let text = format!(
-                    "no zone {zone:?} is known to this member of zone {own}; it knows {known}; \
-                     `zones` in its configuration names the others"
+                    "no zone {zone:?} is known to this member of zone {own}; known zones: {known}; \
+                     add others to `zones` in its configuration"
                 );
                 ApiError::new(Reason::UnknownZone, text).with("zone", zone).with("zones", known)
             }

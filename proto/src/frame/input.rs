@@ -73,7 +73,11 @@ impl<B: AsRef<[u8]> + AsMut<[u8]> + Send + 'static> FrameInput<B> {
         if self.was_large {
             let body = header.take_body(&mut self.shared)?;
             let mut blocks = (self.allocate)(header.data_bytes);
-            assert_eq!(blocks.as_ref().len(), header.data_bytes, "a buffer of another length");
+            assert_eq!(
+                blocks.as_ref().len(),
+                header.data_bytes,
+                "the allocated buffer has the wrong length"
+            );
             self.shared.copy_to_slice(blocks.as_mut().split_at_mut(arrived).0);
             self.large = Some(Large { kind: header.kind, body, blocks, arrived });
         }

@@ -73,8 +73,8 @@ impl FatalLoss {
     const fn lines(self) -> &'static [&'static str] {
         match self {
             Self::Disks => &[
-                "the node comes without a store",
-                "a node is refused",
+                "the node registered without one of its stores",
+                "node registration rejected",
                 "the control plane refuses this node",
             ],
             Self::Records => &["the store has lost part of this replica"],

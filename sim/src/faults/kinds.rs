@@ -104,10 +104,10 @@ const LOST: &str = "the node goes on without a store that failed";
 
 /// Warnings caused by a salvage, and by a node whose store it revoked.
 const OF_A_SALVAGE: &[&str] = &[
-    "a salvage is proposed",
+    "proposed a salvage",
     "the control plane refuses this node",
-    "a node is refused",
-    "the node comes without a store",
+    "node registration rejected",
+    "the node registered without one of its stores",
 ];
 
 impl FaultKind {
@@ -238,12 +238,14 @@ impl FaultKind {
                 "Repaired",
             ],
             // A node with several stores goes on with the others, and registers again.
-            Self::FailSync => &["the store has failed", LOST, "the node comes without a store"],
+            Self::FailSync => {
+                &["the store has failed", LOST, "the node registered without one of its stores"]
+            }
             // With an exchanged disk it comes back while its former process still counts as up: it retries until
             // that one has been silent long enough.
             Self::NewDisk => &[
-                "the node comes without a store",
-                "a node is refused",
+                "the node registered without one of its stores",
+                "node registration rejected",
                 "the control plane refuses this node",
             ],
             Self::Salvage => OF_A_SALVAGE,

@@ -155,7 +155,7 @@ pub enum HelloRefusal {
     #[error("too many connections; try again later")]
     Full,
     /// The client's token is not accepted.
-    #[error("the attachment's token is not accepted: {0}")]
+    #[error("the attachment's token was rejected: {0}")]
     Token(TokenRefusal),
 }
 
@@ -181,7 +181,7 @@ pub enum TokenRefusal {
     #[error("it has expired, and this node has not seen the attachment before; request a new one")]
     Expired,
     /// The node has accepted a later attachment of the volume.
-    #[error("the volume has been attached again since; attach it again to use it here")]
+    #[error("it was superseded by a later attachment; attach the volume again to use it here")]
     Superseded,
     /// The node has not received the zone's public key yet.
     #[error("this node has not received the zone's public key yet; try again later")]
@@ -584,7 +584,7 @@ pub enum Refusal {
         current: Generation,
     },
     /// A newer connection of the same attachment has taken over: final for this connection.
-    #[error("a newer session of this attachment has taken over")]
+    #[error("superseded by a newer session of this attachment")]
     SessionEnded,
     /// The node holds no replica of the chunk.
     #[error("this node holds no replica of the chunk")]

@@ -20,7 +20,7 @@ use ashlar_types::{ChunkConfig, ChunkIndex, Geometry, NodeId, ReplicaId};
 const LAST_RULE: PlacementRule = (false, Bound::None);
 
 const QUARANTINED: &str =
-    "it is quarantined: others come first until its chunks have all their replicas";
+    "it is quarantined: other nodes are preferred until its chunks are fully replicated";
 
 /// The placement outcome for one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ pub fn explain_chunk(
             return host.explained(NodeOutcome::Refused, why.into());
         }
         if wanted.not.contains(&node) {
-            let why = format!("the primary on {} does not reach it", config.primary.node);
+            let why = format!("the primary on {} cannot reach it", config.primary.node);
             return host.explained(NodeOutcome::Refused, why);
         }
         if let Some(obstacle) = obstacle(&sharing, &beside, rule, wanted.bytes, (at, host)) {
@@ -141,9 +141,9 @@ pub fn explain_volume(geometry: Geometry, copies: usize, mut space: ZoneSpace<'_
         let why = if problem.is_empty() && host.is_quarantined {
             QUARANTINED
         } else if problem.is_empty() {
-            "it could take replicas; the chosen ones have more room, or share fewer chunks"
+            "eligible, but the chosen nodes have more free space or share fewer chunks"
         } else {
-            "it could take replicas, but too few others can"
+            "eligible, but too few other nodes are"
         };
         host.explained(NodeOutcome::Possible, why.into())
     };
@@ -171,7 +171,9 @@ impl NodeSpace {
     fn words(&self, obstacle: PlacementObstacle, bytes: u64) -> String {
         match obstacle {
             PlacementObstacle::Room => self.no_space_message(self.free(), bytes, "next"),
-            PlacementObstacle::Rack => "its rack has a replica, and another rack has room".into(),
+            PlacementObstacle::Rack => {
+                "its rack already has a replica, and another rack has free space".into()
+            }
             PlacementObstacle::Sharing => {
                 "it would share chunks with too many nodes, and other candidates would not".into()
             }
@@ -183,13 +185,13 @@ impl NodeSpace {
 fn role(config: &ChunkConfig, node: NodeId) -> Option<&'static str> {
     let here = |replica: &ReplicaId| replica.node == node;
     if here(&config.primary) {
-        Some("it has the primary")
+        Some("it holds the primary")
     } else if config.in_sync.iter().any(here) {
-        Some("it has a replica in sync")
+        Some("it holds an in-sync replica")
     } else if config.learners.iter().any(here) {
         Some("its replica is being filled")
     } else if config.stale.iter().any(|(replica, _)| here(replica)) {
-        Some("its replica is out of sync, and kept until enough others are in sync")
+        Some("its replica is stale, and is kept until enough others are in sync")
     } else {
         None
     }
@@ -197,15 +199,15 @@ fn role(config: &ChunkConfig, node: NodeId) -> Option<&'static str> {
 
 fn preferred(best: NodeId) -> String {
     format!(
-        "it could take a replica; {best} has more room, or shares fewer chunks with the holders"
+        "eligible, but {best} has more free space or shares fewer chunks with this chunk's nodes"
     )
 }
 
 /// Why the node was chosen, and which preference was relaxed for it.
 const fn relaxed_rule_text(rule: PlacementRule) -> &'static str {
     match rule {
-        (true, Bound::None) => "it has room; no node within the sharing limit has any",
-        (true, _) => "it has most room of those that could take a replica",
-        (false, _) => "it has room; racks without a replica have none",
+        (true, Bound::None) => "it has free space; no node within the sharing limit has any",
+        (true, _) => "it has the most free space among eligible nodes",
+        (false, _) => "it has free space; racks without a replica have none",
     }
 }

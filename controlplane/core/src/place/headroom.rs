@@ -114,6 +114,6 @@ pub(super) fn place<'a>(
 pub(super) fn because(headroom_bytes: u64) -> String {
     match headroom_bytes {
         0 => String::new(),
-        bytes => format!(", because {} are kept free for lost replicas", ByteSize(bytes)),
+        bytes => format!(", because {} are reserved as headroom", ByteSize(bytes)),
     }
 }

@@ -21,7 +21,7 @@ fn a_chunk_that_has_no_other_replica_says_whom_it_waits_for() {
     let primary = zone.config(0).primary.node;
     let stuck = alone(&zone);
     assert_eq!(stuck.blocked_on, [primary]);
-    assert!(stuck.next_action.contains("a node with room"), "{stuck:?}");
+    assert!(stuck.next_action.contains("a node with free space"), "{stuck:?}");
     let others: Vec<NodeId> =
         zone.state.nodes().map(|n| n.node).filter(|n| *n != primary).collect();
     for node in &others {

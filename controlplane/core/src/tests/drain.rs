@@ -274,12 +274,12 @@ fn the_rules_of_a_spare_and_of_a_release_are_held_to_when_they_are_applied() {
     let refused = "fewer than 3 replicas are in sync";
     assert_eq!(zone.change(0, release(secondary)), Err(refused.into()));
     let there = ChangeKind::AddSpare { place: place(secondary.node.0) };
-    assert_eq!(zone.change(0, there), Err("the node holds a replica of the chunk".into()));
+    assert_eq!(zone.change(0, there), Err("the node already holds a replica of the chunk".into()));
     zone.change(0, ChangeKind::AddSpare { place: place(outsider) }).unwrap();
     assert_eq!(zone.change(0, release(secondary)), Err(refused.into()), "a learner is not in sync");
     zone.apply(ZoneAction::RegisterNode { node: record(5) }).answer.unwrap();
     let second = ChangeKind::AddSpare { place: place(5) };
-    let text = "more than 3 replicas are in sync or being filled already";
+    let text = "more than 3 replicas are already in sync or being filled";
     assert_eq!(zone.change(0, second.clone()), Err(text.into()));
     let (proposer, replica) = (config.primary, zone.config(0).learners[0]);
     let durable = filled(&config);

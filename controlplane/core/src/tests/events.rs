@@ -26,7 +26,7 @@ fn a_lost_node_and_the_writes_that_wait_for_it_are_told_once_and_so_is_their_end
     let (mut zone, mut told) = (Zone::with_volume(), EventDetector::default());
     zone.apply(ZoneAction::MarkReady { volumes: [volume_id(1)].into() });
     let events = look(&mut zone, &mut told, false);
-    let leads = String::from("member-2 leads the control plane now");
+    let leads = String::from("member-2 is now the control plane leader");
     assert_eq!(events, [(EventKind::Leader, leads)]);
 
     let lost = zone.config(0).primary.node;
@@ -38,7 +38,7 @@ fn a_lost_node_and_the_writes_that_wait_for_it_are_told_once_and_so_is_their_end
     zone.run(2_000);
     let events = look(&mut zone, &mut told, false);
     assert_eq!(kinds(&events), [EventKind::WritesWait]);
-    assert!(events[0].1.starts_with("writes to v wait: the primary on"), "{events:?}");
+    assert!(events[0].1.starts_with("writes to v are blocked: the primary on"), "{events:?}");
     assert!(look(&mut zone, &mut told, false).is_empty());
 
     zone.execute();

@@ -36,7 +36,7 @@ fn the_node_that_is_said_to_be_chosen_gets_the_copy_and_the_others_are_told_apar
     assert_eq!((explanation.problem.as_str(), explanation.bytes), ("", 64 * MIB));
     assert_eq!(with(&explanation, NodeOutcome::Holds).len(), 3);
     let refused = with(&explanation, NodeOutcome::Refused);
-    assert!(refused.iter().all(|node| node.why.contains("its rack has a replica")), "{refused:?}");
+    assert!(refused.iter().all(|node| node.why.contains("its rack already has")), "{refused:?}");
     assert_eq!(refused.len(), 2, "{explanation:?}");
     let [chosen] = with(&explanation, NodeOutcome::Chosen)[..] else { panic!("{explanation:?}") };
     zone.propose(0, Change::SeekLearner);

@@ -121,7 +121,7 @@ fn a_refusal_names_the_headroom_only_if_that_would_be_enough() {
     let refused = create(&mut zone, 17 * CHUNK, 20).unwrap_err();
     assert_eq!(refused.headroom_bytes, 4 * (NODE / 5));
     let said = refused.to_string();
-    assert!(said.ends_with("because 819.1 MiB are kept free for lost replicas"), "{said}");
+    assert!(said.ends_with("because 819.1 MiB are reserved as headroom"), "{said}");
     let refused = create(&mut zone, 22 * CHUNK, 20).unwrap_err();
     assert_eq!(refused.headroom_bytes, 0);
     assert!(refused.to_string().ends_with("of the 3 nodes it needs"), "{refused}");
@@ -129,8 +129,8 @@ fn a_refusal_names_the_headroom_only_if_that_would_be_enough() {
     // The placement explanation gives the same reason.
     let one = Geometry::new(CHUNK, CHUNK).unwrap();
     let explanation = explain_volume(one, 3, space(&zone, &[]).without_headroom(20));
-    assert!(explanation.problem.contains("kept free for lost replicas"), "{explanation:?}");
-    let lacks_room = |why: &str| why.contains(" free beside what is kept for lost replicas");
+    assert!(explanation.problem.contains("reserved as headroom"), "{explanation:?}");
+    let lacks_room = |why: &str| why.contains(" free excluding headroom");
     for node in explanation.nodes {
         assert!(node.outcome == NodeOutcome::Refused && lacks_room(&node.why), "{node:?}");
     }

@@ -61,7 +61,7 @@ fn a_missing_copy_has_its_cause_whom_it_waits_for_and_its_progress_until_it_is_i
     let learner = zone.config(0).learners[0];
     zone.report(0, learner, ReplicaState::Filling { blocks_done: 5 });
     let (fills, copied) = told(&zone);
-    let next = format!("{} fills {other}, which is in sync then", proposer.node);
+    let next = format!("{} is copying data to {other}", proposer.node);
     let fills = fills.unwrap();
     assert_eq!((fills.state, fills.next_action), (RemirrorState::Filling, next));
     assert_eq!(copied, 5 * 4096);
@@ -106,8 +106,8 @@ fn it_is_said_that_writes_wait_because_no_node_has_room_for_another_copy() {
     let is_free = |node: &NodeId| config.replicas().all(|replica| replica.node != *node);
     let other = zone.state.nodes().map(|record| record.node).find(is_free).unwrap();
     let waits = told(&zone).0.unwrap();
-    assert_eq!(waits.cause, "writes wait: 1 in sync, 2 needed to write");
-    assert!(waits.next_action.contains("fills another replica"), "{waits:?}");
+    assert_eq!(waits.cause, "writes are blocked: 1 in sync, 2 needed to write");
+    assert!(waits.next_action.contains("resyncs a stale replica"), "{waits:?}");
     assert_eq!(waits.state, RemirrorState::Searching);
     zone.seen.on_heartbeat(zone.now, other, beat_of(other.0, 1 << 30));
     let waits = told(&zone).0.unwrap();

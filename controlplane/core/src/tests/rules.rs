@@ -109,7 +109,7 @@ fn only_learners_are_promoted_and_only_stale_replicas_readopted() {
     let durable = FILLED;
     let promote = |replica| ChangeKind::PromoteLearner { proposer, replica, durable };
     let readopt = |replica| ChangeKind::ReadoptStale { proposer, replica };
-    assert_eq!(zone.change(0, readopt(secondary)), Err("the replica is not known as stale".into()));
+    assert_eq!(zone.change(0, readopt(secondary)), Err("the replica is not stale".into()));
     let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     assert_eq!(zone.change(0, promote(secondary)), Err("the replica is not a learner".into()));
@@ -130,7 +130,7 @@ fn a_learner_that_was_filled_under_another_election_is_not_promoted() {
     zone.change(0, ChangeKind::Elect { primary: proposer, evidence }).unwrap();
     zone.change(0, ChangeKind::ReadoptStale { proposer, replica }).unwrap();
     let promote = |durable| ChangeKind::PromoteLearner { proposer, replica, durable };
-    let refused = Err("the learner's data is from another election than the primary's".into());
+    let refused = Err("the learner was filled before the current primary was elected".into());
     assert_eq!(zone.change(0, promote(FILLED)), refused);
     assert_eq!(zone.change(0, promote(Lsn::ZERO)), refused);
     let elected = zone.config(0).elected;
@@ -144,7 +144,10 @@ fn a_node_never_holds_two_replicas_of_a_chunk() {
     let config = zone.config(0);
     for replica in config.replicas() {
         let add = ChangeKind::AddLearner { proposer: config.primary, node: replica.node };
-        assert_eq!(zone.change(0, add), Err("the node holds a replica of the chunk".into()));
+        assert_eq!(
+            zone.change(0, add),
+            Err("the node already holds a replica of the chunk".into())
+        );
     }
 }
 
@@ -307,7 +310,7 @@ fn a_stale_replica_is_retired_only_while_as_many_as_wanted_are_in_sync() {
     let config = zone.config(0);
     let member = config.secondaries().next().unwrap();
     let retire = |replica| ChangeKind::Retire { replica };
-    assert_eq!(zone.change(0, retire(member)), Err("the replica is not known as stale".into()));
+    assert_eq!(zone.change(0, retire(member)), Err("the replica is not stale".into()));
     let kind = remove(&zone, 0, RemovalEvidence::Unreachable {});
     zone.change(0, kind).unwrap();
     let refused = "fewer than 3 replicas are in sync".into();
@@ -333,7 +336,7 @@ fn come_with(zone: &mut Zone, node: u32, stores: &[u128]) {
 #[test]
 fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
     let mut zone = Zone::with_volume();
-    let refused = Err("the node has the replica's store".into());
+    let refused = Err("the node still has the replica's store".into());
     let away = remove(&zone, 0, RemovalEvidence::StoreAway {});
     assert_eq!(zone.change(0, away.clone()), refused);
     let config = zone.config(0);
@@ -355,7 +358,7 @@ fn that_a_store_is_away_is_no_ones_word_but_what_its_node_registered() {
 /// A leader plans from reports, but a new registration of the node is committed first.
 #[test]
 fn who_is_gone_with_its_store_is_neither_elected_nor_promoted_nor_counted() {
-    let gone = || Err("the node does not have the replica's store any more".into());
+    let gone = || Err("the node no longer has the replica's store".into());
     let mut zone = Zone::with_volume();
     let config = zone.config(0);
     let (member, other) = (config.secondaries().next().unwrap(), config.secondaries().nth(1));
@@ -400,22 +403,22 @@ fn a_replica_that_is_away_gives_way_on_its_own_node_only_and_is_erased_when_it_r
     let on = |node: NodeId, store| crate::command::StoreLocation { node, store: StoreId(store) };
     let instead = |place| ChangeKind::AddLearnerInstead { proposer, place, away };
     let own = on(away.node, 77);
-    assert_eq!(zone.change(0, instead(own)), Err("the node has the replica's store".into()));
+    assert_eq!(zone.change(0, instead(own)), Err("the node still has the replica's store".into()));
     come_with(&mut zone, away.node.0, &[77]);
     assert!(zone.state.is_store_gone(away));
     assert_eq!(zone.change(0, ChangeKind::Retire { replica: away }), {
         Err("fewer than 3 replicas are in sync".into())
     });
     let other = on(spare, u128::from(spare.0));
-    let refused = "the replica is on another node than the one that is to take its place";
+    let refused = "the replacement must be on the same node as the replica";
     assert_eq!(zone.change(0, instead(other)), Err(refused.into()));
     let beside = ChangeKind::AddLearnerOn { proposer, place: own };
-    assert_eq!(zone.change(0, beside), Err("the node holds a replica of the chunk".into()));
+    assert_eq!(zone.change(0, beside), Err("the node already holds a replica of the chunk".into()));
     zone.change(0, instead(own)).unwrap();
     let config = zone.config(0);
     assert_eq!((config.learners[0].store, config.stale.len()), (StoreId(77), 0));
     assert!(zone.state.has_erase_order(chunk(0), away), "its store may come back");
-    assert_eq!(zone.change(0, instead(own)), Err("the replica is not known as stale".into()));
+    assert_eq!(zone.change(0, instead(own)), Err("the replica is not stale".into()));
 }
 
 #[test]

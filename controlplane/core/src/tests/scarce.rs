@@ -116,7 +116,7 @@ fn a_drain_leaves_the_last_room_to_missing_replicas_and_says_so() {
     assert!(space(&zone).fits(CHUNK, &[]) && space(&zone).is_reserved(CHUNK));
     assert_eq!(progress.blocked + progress.moving, progress.replicas, "{progress:?}");
     assert!(
-        progress.named.iter().any(|one| one.cause.contains("kept for missing")),
+        progress.named.iter().any(|one| one.cause.contains("reserved for rebuilding")),
         "{progress:?}"
     );
 }

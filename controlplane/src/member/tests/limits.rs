@@ -33,7 +33,9 @@ fn a_volume_has_64_tib_and_begins_with_1024_chunks() {
     assert!(refused("size_bytes", sized((64 << 40) + 1)).contains("64 TiB"));
     let chunks = |count: u64| geometry(count * 64 * MIB, 64 * MIB, false);
     assert_eq!(chunks(1_024).unwrap().chunk_count(), 1_024);
-    assert!(refused("chunk_bytes", chunks(1_025)).contains("1024 chunks; name a larger size"));
+    assert!(
+        refused("chunk_bytes", chunks(1_025)).contains("1024 chunks; specify a larger chunk size")
+    );
 }
 
 #[test]
@@ -42,7 +44,10 @@ fn a_chunk_has_64_mib_to_8_tib() {
     assert_eq!(of(8 << 40).unwrap().chunk_count(), 8);
     assert!(refused("chunk_bytes", of(16 << 40)).contains("8 TiB"));
     assert_eq!(geometry(MIB, 64 * MIB, false).unwrap().chunk_count(), 1);
-    assert!(refused("chunk_bytes", geometry(MIB, 32 * MIB, false)).contains("at least 64 MiB"));
+    assert!(
+        refused("chunk_bytes", geometry(MIB, 32 * MIB, false))
+            .contains("the minimum chunk size is 64 MiB")
+    );
 }
 
 #[test]
@@ -58,7 +63,7 @@ fn blocked_requests_fail_after_5_seconds_to_24_hours() {
 #[test]
 fn a_call_salvages_4096_chunks() {
     check_count(4_096).unwrap();
-    assert!(refused("chunks", check_count(4_097)).contains("name some of them"));
+    assert!(refused("chunks", check_count(4_097)).contains("specify a subset"));
 }
 
 #[test]
@@ -201,7 +206,7 @@ fn a_zone_takes_256_nodes() {
     add(&mut world, 256..=256);
     let error = world.refusal_of(leader, newcomer(301)).unwrap();
     assert_eq!(error.reason, Reason::InvalidRegistration);
-    assert!(error.message.contains("zone a has 256 nodes"), "{error}");
+    assert!(error.message.contains("zone a has reached its limit of 256 nodes"), "{error}");
     let restarted = Registration { start: StartNumber(2), ..registration(1) };
     assert_eq!(world.refusal_of(leader, restarted), None, "those that there are stay");
 }
@@ -217,6 +222,6 @@ fn a_node_registers_with_64_stores() {
     };
     let error = refusal(65).unwrap();
     assert_eq!(error.reason, Reason::InvalidRegistration);
-    assert!(error.message.contains("64 at most"), "{error}");
+    assert!(error.message.contains("at most 64"), "{error}");
     assert_eq!(refusal(64), None);
 }

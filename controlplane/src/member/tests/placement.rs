@@ -54,7 +54,7 @@ fn new_volumes_leave_a_part_of_each_node_to_lost_copies_and_get_it_if_members_ke
     world.ask(&big("first", 8)).unwrap();
     let refused = world.refusal(big("second", 1));
     assert_eq!(refused.reason, Reason::InsufficientVolumeCapacity, "{refused:?}");
-    assert!(refused.message.contains("are kept free for lost replicas; add"), "{refused:?}");
+    assert!(refused.message.contains("are reserved as headroom; add"), "{refused:?}");
     let nodes = world.ask(&Request::ListNodes(v1::ListNodesRequest::default())).unwrap();
     let Reply::ListNodes(list) = nodes else { panic!("{nodes:?}") };
     assert!(list.nodes.iter().all(|node| node.headroom_bytes == (8 << 30) / 5), "{list:?}");
@@ -172,7 +172,7 @@ fn a_node_that_is_heard_and_cut_off_is_no_reason_to_try_again() {
     pass(&mut world, 200);
     let refused = world.refusal(big("second", 4));
     assert_eq!(refused.reason, Reason::InsufficientVolumeCapacity, "{refused:?}");
-    assert!(refused.message.contains("kept free for lost replicas"), "{refused:?}");
+    assert!(refused.message.contains("reserved as headroom"), "{refused:?}");
 }
 
 #[test]

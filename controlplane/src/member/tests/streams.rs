@@ -66,7 +66,7 @@ fn a_node_with_copied_stores_is_refused_while_the_original_speaks() {
     for error in copies {
         assert_eq!(error.reason, Reason::NodeIdTaken);
         let says = |text: &str| error.message.contains(text);
-        assert!(says("127.1.1.1:1") && says("copied"), "{error}");
+        assert!(says("127.1.1.1:1") && says("cloned"), "{error}");
     }
     // A node that has moved connects after its previous process has exited.
     world.millis += 3_000;
