@@ -323,13 +323,13 @@ pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
             holder::status(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
         if !holder.is_some_and(|holder| holder.starts_again) {
             return Err(failed(FailureKind::Unavailable)
-                .because("its attach daemon has died, and nothing restarts it")
+                .because("its attach daemon has died and is not restarted automatically")
                 .try_next(format!("ashlar attach {name}")));
         }
         if Instant::now() >= until {
             return Err(failed(FailureKind::Timeout)
                 .because("its attach daemon has died, and its restart timed out")
-                .try_next(format!("look at {}", folder.join(LOG).display())));
+                .try_next(format!("see {}", folder.join(LOG).display())));
         }
         holder::hurry(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
         thread::sleep(CHECK_EVERY);
@@ -348,11 +348,11 @@ pub(crate) fn unserved(folder: &Path, error: &DaemonError) -> String {
     let seconds = Duration::from_millis(holder.waiting_millis).as_secs_f64();
     let next = match (holder.is_served, holder.starts_again) {
         (true, _) => return error.to_string(),
-        (false, true) => format!("which starts the next daemon, attempt {}", holder.tries),
-        (false, false) => "which does not start the next daemon".to_owned(),
+        (false, true) => format!("which is restarting the daemon (attempt {})", holder.tries),
+        (false, false) => "which does not restart the daemon".to_owned(),
     };
     format!(
-        "its daemon has ended; programs that use its file have waited for {seconds:.1} s; the file is kept by \
+        "its daemon has exited; I/O on its file has been blocked for {seconds:.1} s; the file is held open by \
          process {}, {next}",
         holder.pid
     )
@@ -560,7 +560,7 @@ fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
 
 /// Reads the startup error of a background daemon from its log.
 fn ended(what: &str, child: &mut Child, log: &Path, from: u64) -> Failure {
-    let next = format!("look at {}", log.display());
+    let next = format!("see {}", log.display());
     let Ok(Some(status)) = child.try_wait() else {
         return Failure::new(FailureKind::Timeout, what.to_owned())
             .because(format!("process {} is still trying to attach it", child.id()))
@@ -615,10 +615,12 @@ impl Show for WouldAttach {
     fn table(&self) -> String {
         let Self { volume, name, taken_from, .. } = self;
         match taken_from {
-            None if self.read_only => format!("dry run: {name} {volume} could be read"),
+            None if self.read_only => format!("dry run: {name} {volume} would be opened read-only"),
             None => format!("dry run: {name} {volume} would be attached"),
             Some(client) => {
-                format!("dry run: {name} {volume} would be taken from {client} and attached")
+                format!(
+                    "dry run: {name} {volume} would be detached from {client} and attached here"
+                )
             }
         }
     }

@@ -158,7 +158,7 @@ async fn attach_all(names: &[String], zone: &ZoneClient) -> Result<Vec<OfVolume>
             Ok(volume) => attached.push(OfVolume(volume)),
             Err(error) => {
                 if let Err(failure) = detach_all(attached).await {
-                    tracing::warn!("a volume stays attached: {failure:?}");
+                    tracing::warn!("cannot detach a volume: {failure:?}");
                 }
                 return Err(connect::from_control(&format!("measure {name}"), &error));
             }

@@ -236,7 +236,9 @@ impl RegionArgs {
 
     fn nothing_runs(&self, what: &str) -> Failure {
         let place = match self.backend {
-            BackendArg::Compose => "no region runs in containers of the current folder".to_owned(),
+            BackendArg::Compose => {
+                "no region is running in the current folder's containers".to_owned()
+            }
             BackendArg::Netns | BackendArg::Processes => {
                 format!("no `ashlar dev` is running in {}", self.dir.display())
             }
@@ -259,7 +261,7 @@ impl RegionArgs {
                 if self.backend == BackendArg::Compose =>
             {
                 failed(FailureKind::Usage).try_next(
-                    "as root, use containers of the file that `ashlar dev compose --disks --clocks` writes",
+                    "as root, start the containers from the file that `ashlar dev compose --disks --clocks` writes",
                 )
             }
             ChaosError::Unequipped { equipment: Capabilities::Disks, .. } => failed(FailureKind::Usage)
@@ -273,13 +275,12 @@ impl RegionArgs {
                 failed(FailureKind::Usage).try_next("run it as root on the host of the Docker engine")
             }
             ChaosError::Unfit { region, .. } => failed(FailureKind::Conflict).try_next(format!(
-                "`ashlar dev {region} --dir FOLDER` starts one that fits; use the same --dir here"
+                "`ashlar dev {region} --dir FOLDER` starts a suitable region; use the same --dir here"
             )),
             ChaosError::NoZone(_) => failed(FailureKind::NotFound).try_next("ashlar zone list"),
             ChaosError::Unreachable { .. } if self.backend == BackendArg::Compose => {
                 failed(FailureKind::Unavailable).try_next(
-                    "run it on the host of the Docker engine, from where the containers' networks \
-                     can be reached",
+                    "run it on the host of the Docker engine, which can reach the containers' networks",
                 )
             }
             ChaosError::Unreachable { .. } => failed(FailureKind::Unavailable),
@@ -350,7 +351,7 @@ fn write_report(
 ) -> Result<(), String> {
     let text = if is_data(file) { serde_json::to_string_pretty(report) } else { Ok(page()) };
     let written = text.map_err(io::Error::from).and_then(|text| fs::write(file, text));
-    written.map_err(|error| format!("{} cannot be written: {error}", file.display()))
+    written.map_err(|error| format!("cannot write {}: {error}", file.display()))
 }
 
 fn is_data(file: &Path) -> bool {
@@ -363,7 +364,7 @@ fn conclude(verdict: Result<(), Failure>, written: Result<(), String>) -> Result
         (verdict, Ok(())) => verdict,
         (Err(failed), Err(why)) => Err(failed.because(why)),
         (Ok(()), Err(why)) => {
-            Err(Failure::new(FailureKind::Error, "write the page of a region that passed")
+            Err(Failure::new(FailureKind::Error, "write the report (the region passed)")
                 .because(why))
         }
     }
@@ -488,7 +489,7 @@ impl Show for CleanView {
         let healed = self.healed.iter().map(|fault| format!("healed: {fault}"));
         let deleted = self.deleted_volumes.iter().map(|volume| format!("deleted: {volume}"));
         let lines: Vec<String> = healed.chain(deleted).collect();
-        if lines.is_empty() { "nothing was left to undo".to_owned() } else { lines.join("\n") }
+        if lines.is_empty() { "nothing to clean up".to_owned() } else { lines.join("\n") }
     }
 }
 
@@ -559,7 +560,7 @@ mod tests {
         let both = conclude(failed(), unwritten()).unwrap_err().to_string();
         assert!(both.contains("a lost block") && both.contains("no space"), "{both}");
         let passed = conclude(Ok(()), unwritten()).unwrap_err().to_string();
-        assert!(passed.contains("a region that passed"), "{passed}");
+        assert!(passed.contains("the region passed"), "{passed}");
         assert!(conclude(failed(), Ok(())).is_err());
         assert!(conclude(Ok(()), Ok(())).is_ok());
     }

@@ -111,7 +111,7 @@ impl ZoneClient {
         }
         if endpoints.is_empty() {
             return Err(Failure::new(FailureKind::Usage, "use the endpoint")
-                .because("it names no address")
+                .because("it contains no address")
                 .try_next(EXAMPLE));
         }
         Ok(Self { endpoints, within })
@@ -197,11 +197,8 @@ impl ZoneClient {
             Endpoint::from_shared((*endpoint).clone()).is_ok_and(|read| read.uri().port().is_none())
         };
         match self.endpoints.iter().find(lacks_port) {
-            Some(endpoint) => {
-                failure.because(format!("{endpoint} names no port")).try_next(EXAMPLE)
-            }
-            None => failure
-                .try_next("check that the control plane runs (a quorum of its members is needed)"),
+            Some(endpoint) => failure.because(format!("{endpoint} has no port")).try_next(EXAMPLE),
+            None => failure.try_next("check that the control plane is running and has a quorum"),
         }
     }
 }
@@ -320,7 +317,7 @@ pub(crate) fn from_control(what: &str, error: &ControlError) -> Failure {
         ControlError::Endpoint(_) => failed(FailureKind::Usage).because(error),
         ControlError::Unreachable { .. } => failed(FailureKind::Unavailable)
             .because(error)
-            .try_next("check that the control plane runs (a quorum of its members is needed)"),
+            .try_next("check that the control plane is running and has a quorum"),
         ControlError::Status { code, .. } => {
             failed(FailureKind::from_exit_code(exit_code(*code))).because(error)
         }
@@ -392,7 +389,7 @@ mod tests {
             let zone = read(text).unwrap();
             zone.nobody("ask", FailureKind::Unavailable, Duration::ZERO, String::new()).to_string()
         };
-        assert!(said("a:1,b").contains("http://b names no port"));
+        assert!(said("a:1,b").contains("http://b has no port"));
         assert!(!said("a:1,[::1]:2").contains("no port"));
     }
 

@@ -204,7 +204,7 @@ impl MemberView {
     pub(crate) fn problem_sentence(&self) -> Option<String> {
         (!self.forgetful.is_empty()).then(|| {
             format!(
-                "member-{} does not take part: {}; next: {}",
+                "member-{} is not participating: {}; next: {}",
                 self.id, self.forgetful, self.remedy
             )
         })

@@ -67,7 +67,7 @@ pub(crate) fn detach(
     if !arguments.force {
         return Err(Failure::new(FailureKind::NotFound, what)
             .because("it is not attached on this host")
-            .try_next("ashlar volume show, and --force to end the attachment wherever it is"));
+            .try_next("ashlar volume show, and --force to detach it from any host"));
     }
     let zone = ZoneClient::find(global)?;
     let request = v1::DetachVolumeRequest {
@@ -91,8 +91,8 @@ fn advise(failure: Failure, volume: &str) -> Failure {
             .try_next(format!("ashlar detach {volume}, when the control plane answers again"));
     }
     failure.try_next(format!(
-        "ashlar volume status {volume} shows what it waits for; ashlar detach {volume} --force unmounts it, and \
-         writes that were not acknowledged fail"
+        "ashlar volume status {volume} shows the cause; ashlar detach {volume} --force unmounts it, and \
+         unacknowledged writes fail"
     ))
 }
 
@@ -213,8 +213,8 @@ pub(crate) fn stuck(what: &str, file: &Path, seconds: u64) -> Failure {
         Err(error) => failure.because(error),
     };
     failure.try_next(format!(
-        "ashlar volume status {name} shows what it waits for; --force unmounts and ends the attachment, and writes \
-         that were not acknowledged fail"
+        "ashlar volume status {name} shows the cause; --force unmounts and detaches it, and unacknowledged \
+         writes fail"
     ))
 }
 

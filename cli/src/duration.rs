@@ -21,7 +21,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
     let unit = text.get(digits.len()..).unwrap_or_default().trim();
     let count: u64 = digits
         .parse()
-        .map_err(|_| format!("`{text}` is not a time; use for example 30s, 2m, or never"))?;
+        .map_err(|_| format!("`{text}` is not a duration; use for example 30s, 2m, or never"))?;
     let (_, each) = UNITS
         .iter()
         .find(|(name, _)| *name == unit)
@@ -31,7 +31,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
         return Ok(millis);
     }
     Err(format!(
-        "`{text}` is out of range; use {} s (a fail-over takes some seconds) to {} h, or never",
+        "`{text}` is out of range; use {} s (a failover takes a few seconds) to {} h, or never",
         ERROR_AFTER_MILLIS_MIN / 1_000,
         ERROR_AFTER_MILLIS_MAX / 3_600_000
     ))
@@ -40,7 +40,7 @@ pub(crate) fn parse(text: &str) -> Result<u64, String> {
 /// Describes what happens to blocked requests.
 pub(crate) fn show(error_after_millis: u64) -> String {
     match error_after_millis {
-        0 => "requests wait".to_owned(),
+        0 => "requests block".to_owned(),
         millis if millis.is_multiple_of(1_000) => format!("error after {} s", millis / 1_000),
         millis => format!("error after {millis} ms"),
     }
@@ -75,17 +75,17 @@ mod tests {
         }
         assert_eq!((parse("5000ms"), parse("never")), (Ok(5_000), Ok(0)));
         for (text, word) in [
-            ("", "not a time"),
-            ("soon", "not a time"),
+            ("", "not a duration"),
+            ("soon", "not a duration"),
             ("3w", "unit"),
             ("4s", "5 s"),
             ("0", "5 s"),
             ("25h", "24 h"),
-            ("99999999999999999999", "not a time"),
+            ("99999999999999999999", "not a duration"),
         ] {
             assert!(parse(text).unwrap_err().contains(word), "{text}: {:?}", parse(text));
         }
-        assert_eq!(show(0), "requests wait");
+        assert_eq!(show(0), "requests block");
         assert_eq!(show(5_500), "error after 5500 ms");
         assert_eq!(show(30_000), "error after 30 s");
     }

@@ -52,7 +52,7 @@ impl FailureKind {
             FailureKind::Usage => "invalid command line or input file",
             FailureKind::NotFound => "the named object does not exist",
             FailureKind::Conflict => "the state of the object does not allow it",
-            FailureKind::Throttled => "refused because of overload or lack of space; try later",
+            FailureKind::Throttled => "rejected because of overload or lack of space; try later",
             FailureKind::Unavailable => "no server could answer; try later",
             FailureKind::Timeout => "timed out; a change may have happened",
         }

@@ -17,8 +17,9 @@ use crate::{connect, logging, process};
 /// If the daemon does not send one.
 pub(crate) fn hold() -> Result<(), Failure> {
     logging::start("info");
-    let failed =
-        |error: std::io::Error| Failure::new(FailureKind::Error, "keep a mount").because(error);
+    let failed = |error: std::io::Error| {
+        Failure::new(FailureKind::Error, "run the mount's holder process").because(error)
+    };
     let listener = std::io::stdin().as_fd().try_clone_to_owned().map_err(failed)?;
     let keep = || {
         connect::runtime()?.block_on(async {

@@ -217,12 +217,12 @@ fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failur
             "rerun with --overwrite, if the volume's content may be erased".to_owned()
         }
         MountError::Foreign(_) | MountError::ForeignPartition { .. } => format!(
-            "`ashlar attach {}` names a file with the content of the volume, for `losetup` and other tools",
+            "`ashlar attach {}` exposes the volume as a file, for `losetup` and other tools",
             arguments.volume
         ),
         // Otherwise the folder itself is occupied, by a device or another mount.
         MountError::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
-            "ashlar umount {} first: a volume is mounted once, and of its partitions one at a time",
+            "ashlar umount {} first: a volume can be mounted only once, and only one partition at a time",
             quoted(&place.to_string_lossy())
         ),
         _ => return failure,
@@ -314,8 +314,8 @@ fn unmount_by_force(
     let unmounted = mount::unmount_by_force(&folder).map_err(|error| from_mount(what, &error))?;
     if mount::find(&folder).is_some() {
         return Err(Failure::new(FailureKind::Conflict, what)
-            .because("the kernel keeps the mount: another one lies under it, or it came from outside this container")
-            .try_next("repeat this, or end the container"));
+            .because("it is still mounted: another mount is beneath it, or it was mounted from outside this container")
+            .try_next("retry, or stop the container"));
     }
     Ok(UnmountedView::of(folder, unmounted))
 }
@@ -469,7 +469,7 @@ impl Show for UnmountedView {
         }
         if let Some(device) = &self.held {
             text.push_str(&format!(
-                "\n{} is still in use by a program or a mount in another container; it is freed when that ends",
+                "\n{} is still in use by a program or a mount in another container; it is freed when no longer in use",
                 device.display()
             ));
         }

@@ -140,7 +140,7 @@ impl Show for ExplanationView {
         if self.problem.is_empty() {
             return format!("{table}\n{needs}");
         }
-        format!("{table}\n{needs}\nno place: {}", self.problem)
+        format!("{table}\n{needs}\nplacement failed: {}", self.problem)
     }
 }
 
@@ -166,6 +166,6 @@ mod tests {
         assert!(table.contains("node-3") && table.contains("refused  it is drained"), "{table}");
         assert!(table.ends_with("a replica needs 64 MiB"), "{table}");
         shown.problem = "no node can".to_owned();
-        assert!(shown.table().ends_with("no place: no node can"));
+        assert!(shown.table().ends_with("placement failed: no node can"));
     }
 }

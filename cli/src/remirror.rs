@@ -303,7 +303,7 @@ impl Watched for RemirrorView {
     }
 
     fn end(&mut self) {
-        self.cause = format!("no longer: {}", self.cause);
+        self.cause = format!("resolved: {}", self.cause);
         self.blocked_on.clear();
         self.next_action.clear();
     }
@@ -324,12 +324,12 @@ struct RemirrorList {
 impl Show for RemirrorList {
     fn table(&self) -> String {
         let mut text = if self.remirrors.is_empty() {
-            "no replica is missing, and none is being filled".to_owned()
+            "no replica is missing or being rebuilt".to_owned()
         } else {
             columns(RemirrorView::HEADER, self.remirrors.iter().map(RemirrorView::row))
         };
         if self.has_more {
-            text.push_str("\nthere are more such chunks; `ashlar status` counts them all");
+            text.push_str("\nmore chunks are affected; `ashlar status` shows the total");
         }
         unreachable_zones::below(text, &self.unreachable_zones)
     }
@@ -380,8 +380,8 @@ mod tests {
     #[test]
     fn an_empty_list_is_a_sentence_and_one_that_was_cut_says_so() {
         let mut list = RemirrorList::default();
-        assert_eq!(list.table(), "no replica is missing, and none is being filled");
+        assert_eq!(list.table(), "no replica is missing or being rebuilt");
         list.has_more = true;
-        assert!(list.table().contains("there are more"));
+        assert!(list.table().contains("more chunks are affected"));
     }
 }

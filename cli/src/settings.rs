@@ -20,7 +20,7 @@ pub(crate) const SETTINGS: &[Setting] = &[Setting::required(
     "endpoint",
     "ip:port,...",
     "",
-    "Members of the control plane, of any zone. `--endpoint` and `ASHLAR_ENDPOINT` replace it.",
+    "Members of the control plane, of any zone. `--endpoint` and `ASHLAR_ENDPOINT` override it.",
 )];
 
 /// Content of the file.

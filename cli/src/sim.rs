@@ -148,7 +148,7 @@ impl SimulationOptions {
         match (self.scenario, self.pair) {
             (Some(ScenarioArg::Steps(scenario)), _) => SimOptions::of_scenario(scenario, seed),
             (Some(ScenarioArg::April), _) => {
-                unreachable!("`run` has already handled or refused it")
+                unreachable!("`run` has already handled or rejected it")
             }
             (None, Some(pair)) => {
                 SimOptions { stores: self.stores, ..SimOptions::of_pair(pair, seed) }
@@ -166,7 +166,7 @@ impl SimulationOptions {
 
 fn span(text: &str) -> Result<Duration, String> {
     ashlar_sim::parse_span(text)
-        .ok_or_else(|| format!("`{text}` is not a time; use for example 10s, 2.5s or 150ms"))
+        .ok_or_else(|| format!("`{text}` is not a duration; use for example 10s, 2.5s or 150ms"))
 }
 
 fn pair(text: &str) -> Result<(FaultKind, FaultKind), String> {

@@ -92,16 +92,16 @@ fn explain(zone: &str, failure: Failure) -> Failure {
         [Reason::ZoneUnreachable, Reason::ZoneShedding].iter().any(|one| failure.has_reason(*one));
     let failure = if is_of_another_zone {
         failure.because(
-            "probably fewer than a majority of the zone's members are running; mounted volumes keep working",
+            "the zone's control plane probably has no quorum; mounted volumes keep working",
         )
     } else {
         // The timeout is only a symptom.
         failure.with_reason(Reason::NoQuorum.text()).only_because(format!(
-            "the control plane of zone {zone} has no leader: fewer than a majority of its members are \
-             running and connected; mounted volumes keep working"
+            "the control plane of zone {zone} has no leader: no quorum of its members is running and connected; \
+             mounted volumes keep working"
         ))
     };
-    failure.try_next("start its members; `ashlar health` names those that do not answer")
+    failure.try_next("start its members; `ashlar health` lists those that do not answer")
 }
 
 async fn status_of(
@@ -310,10 +310,10 @@ impl Show for StatusView {
         parts.extend(self.busiest.iter().cloned());
         parts.extend(self.nodes.iter().flat_map(NodeView::move_sentences));
         parts.extend(self.new_volume_bytes_max.map(|most| {
-            format!("room for a new volume with {COPIES_USUAL} replicas: {}", size::show(most))
+            format!("largest new volume with {COPIES_USUAL} replicas: {}", size::show(most))
         }));
         if self.headroom_bytes > 0 {
-            parts.push(format!("kept for lost replicas: {}", size::show(self.headroom_bytes)));
+            parts.push(format!("headroom: {}", size::show(self.headroom_bytes)));
         }
         parts.push(String::new());
         parts.push(match self.new_volume_bytes_max {
@@ -326,7 +326,7 @@ impl Show for StatusView {
         parts.extend(self.volume_table());
         if self.erasing_replicas > 0 {
             let replicas = counted(self.erasing_replicas, "replica", "replicas");
-            parts.push(format!("{replicas}, moved or of deleted volumes, not erased yet"));
+            parts.push(format!("{replicas} not erased yet (moved, or from deleted volumes)"));
         }
         if !self.risks.is_empty() {
             parts.push(format!("risks: {}; next: `ashlar doctor`", self.risks.join(", ")));
@@ -464,15 +464,12 @@ mod tests {
         roomy.nodes = vec![node; 4];
         let table = StatusView::from(&roomy).table();
         assert!(
-            table.contains("with 3 replicas: 4 GiB\n") && !table.contains("kept for"),
+            table.contains("with 3 replicas: 4 GiB\n") && !table.contains("headroom:"),
             "{table}"
         );
         roomy.nodes.iter_mut().for_each(|node| node.headroom_bytes = 3 << 29);
         let table = StatusView::from(&roomy).table();
-        assert!(
-            table.contains("with 3 replicas: 2 GiB\nkept for lost replicas: 6 GiB\n"),
-            "{table}"
-        );
+        assert!(table.contains("with 3 replicas: 2 GiB\nheadroom: 6 GiB\n"), "{table}");
     }
 
     #[test]
@@ -482,7 +479,7 @@ mod tests {
         stale.volumes = vec![v1::Volume { copies_wanted: 3, ..Default::default() }];
         let view = StatusView::from(&stale);
         assert_eq!((view.health, view.away.len()), ("ok", 0));
-        assert!(!view.table().contains("room for a new volume"), "{}", view.table());
+        assert!(!view.table().contains("largest new volume"), "{}", view.table());
         assert!(!view.risks.contains(&"ZONE_SPARE_NODE"), "{:?}", view.risks);
         assert!(!view.table().contains("0 chunks"), "{}", view.table());
     }
@@ -552,7 +549,7 @@ mod tests {
         let table = view.table();
         assert!(table.contains("lost log entries"), "{table}");
         assert!(
-            table.contains("member-1 does not take part: its log is damaged; next: remove it"),
+            table.contains("member-1 is not participating: its log is damaged; next: remove it"),
             "{table}"
         );
     }
@@ -584,7 +581,7 @@ mod tests {
         });
         let table = StatusView::from(&stuck).table();
         assert!(table.contains(
-            "stuck: vol-a-0/3 for 2 s: one replica left; waits for node-2; next: node-2 comes back"
+            "stuck: vol-a-0/3 for 2 s: one replica left; waiting for node-2; next: node-2 comes back"
         ));
     }
 

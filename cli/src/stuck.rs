@@ -124,13 +124,13 @@ impl StuckGroup {
     pub(crate) fn with_nodes(&self) -> String {
         match self.blocked_on.as_str() {
             "" => self.found.clone(),
-            nodes => format!("{} (waits for {nodes})", self.found),
+            nodes => format!("{} (waiting for {nodes})", self.found),
         }
     }
 
     fn sentence(&self) -> String {
         let Self { found, blocked_on, next, .. } = self;
-        format!("stuck: {found}; waits for {blocked_on}; next: {next}")
+        format!("stuck: {found}; waiting for {blocked_on}; next: {next}")
     }
 }
 
@@ -178,7 +178,7 @@ mod tests {
         assert_eq!(
             found(all, 96),
             [
-                "stuck: 96 chunks of demo for 12 s: one replica left; waits for node-2; next: node-2 \
+                "stuck: 96 chunks of demo for 12 s: one replica left; waiting for node-2; next: node-2 \
                  comes back"
             ]
         );
@@ -191,7 +191,10 @@ mod tests {
             ..stuck("vol-a-1", index, 3_000)
         };
         let alike = found(vec![waits_for(0, [4, 3]), waits_for(1, [3, 4])], 2);
-        assert!(alike.len() == 1 && alike[0].contains("; waits for node-3, node-4;"), "{alike:?}");
+        assert!(
+            alike.len() == 1 && alike[0].contains("; waiting for node-3, node-4;"),
+            "{alike:?}"
+        );
         let one = found(vec![stuck("vol-a-1", 7, 3_000)], 1);
         assert!(one[0].starts_with("stuck: vol-a-1/7 for 3 s: "), "{one:?}");
     }

@@ -521,8 +521,8 @@ impl VolumeView {
     /// The state of its worst chunk.
     fn copies(&self) -> &'static str {
         match self.chunks.health() {
-            "stuck" if self.state == "creating" => "being made",
-            "stuck" if self.takes_over => "taking over",
+            "stuck" if self.state == "creating" => "creating",
+            "stuck" if self.takes_over => "failing over",
             health => health,
         }
     }
@@ -560,7 +560,7 @@ impl VolumeView {
         let waits = self.attachment.as_ref()?.waits.as_ref()?;
         let name = if self.name.is_empty() { &self.id } else { &self.name };
         Some(format!(
-            "attachment of {name} waits for {} s: {}; waits for {}; next: {}",
+            "attachment of {name} pending for {} s: {}; waiting for {}; next: {}",
             waits.since_millis / 1000,
             waits.cause,
             waits.blocked_on.join(", "),
@@ -620,7 +620,7 @@ impl Show for VolumeView {
                 pair(
                     "chunks",
                     match self.copies() {
-                        "being made" => self.chunks.sentence(0),
+                        "creating" => self.chunks.sentence(0),
                         _ => self.chunks.sentence(self.chunks.stuck),
                     },
                 ),
@@ -735,12 +735,12 @@ mod tests {
             ..Default::default()
         };
         let made = VolumeView::from(&volume);
-        assert_eq!(made.row()[4], "being made");
+        assert_eq!(made.row()[4], "creating");
         let table = made.table();
         assert!(table.contains("4 being created or failing over, 0 stuck"), "{table}");
         volume.state = v1::VolumeState::InUse.into();
         assert_eq!(VolumeView::from(&volume).row()[4], "stuck");
         let fail_over = VolumeView::from(&volume).beside(&StuckChunks::default());
-        assert_eq!(fail_over.row()[4], "taking over");
+        assert_eq!(fail_over.row()[4], "failing over");
     }
 }

@@ -55,13 +55,13 @@ pub(crate) enum LinkEvent {
 pub(crate) enum ConnectError {
     #[error("the node's address is not known yet")]
     NoAddress,
-    #[error("no answer to the hello within {DIAL_WITHIN:?}")]
+    #[error("handshake timed out after {DIAL_WITHIN:?}")]
     TimedOut,
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(HelloRefusal),
     #[error("{0} answered at the address of another node")]
     OtherNode(NodeId),
@@ -93,7 +93,7 @@ pub(crate) async fn run(
     };
     tracing::info!(%node, %session, %error, "no connection to the node");
     if events.send(LinkEvent::Down { node, session }).await.is_err() {
-        tracing::debug!(%node, "the connection ended after the volume was closed");
+        tracing::debug!(%node, "the connection closed after the volume was closed");
     }
 }
 

@@ -154,7 +154,7 @@ pub enum DaemonError {
     )]
     NotFenced(String),
     /// The daemon refused.
-    #[error("the attach daemon refused: {0}")]
+    #[error("the attach daemon rejected the request: {0}")]
     Refused(String),
 }
 

@@ -113,16 +113,16 @@ pub enum IoError {
     #[error("the data is damaged and could not be repaired in time")]
     Damaged,
     /// The request took longer than the policy of the volume allows.
-    #[error("no answer within the time that the volume's policy allows")]
+    #[error("I/O timed out (--error-after)")]
     TimedOut,
     /// The device was closed before the request completed. It may have taken effect.
     #[error("the device is closed")]
     Closed,
     /// The attachment was ended by force while the request was in progress. It may have taken effect.
-    #[error("given up: the attachment is ended by force")]
+    #[error("aborted by a forced detach")]
     GivenUp,
     /// A bug in this client: its core or a node rejected the request as malformed.
-    #[error("the request was refused as malformed")]
+    #[error("the request was rejected as malformed")]
     Internal,
 }
 
@@ -174,7 +174,7 @@ impl Sink for ChannelSink {
         let batch = std::mem::take(completions);
         if let Err(error) = self.sender.try_send(batch) {
             // The submitter has closed the channel and wants no answers. It cannot be full (see above).
-            tracing::debug!(%error, "completions for a submitter that is gone");
+            tracing::debug!(%error, "dropping completions: the submitter has closed its channel");
         }
     }
 }

@@ -194,7 +194,9 @@ impl Holder {
                 (HolderReply::Done, None)
             }
             HolderRequest::Keep(_) | HolderRequest::Rested | HolderRequest::Declined => (
-                HolderReply::Refused("this holder already keeps another connection".to_owned()),
+                HolderReply::Refused(
+                    "this holder already holds another FUSE connection".to_owned(),
+                ),
                 None,
             ),
         };
@@ -242,7 +244,7 @@ impl Holder {
             return false;
         }
         tracing::warn!(
-            "the attach daemon has ended; programs that use the mount wait for the next one"
+            "the attach daemon has exited; I/O on the mount is blocked until the next one starts"
         );
         self.plan_start();
         true
@@ -320,7 +322,7 @@ async fn ended(started: &mut Option<StartedDaemon>) {
     match started {
         Some(process) => {
             let status = (&mut process.over).await;
-            tracing::warn!(?status, "the attach daemon that was started here has ended");
+            tracing::warn!(?status, "the attach daemon started by this holder has exited");
             *started = None;
         }
         None => std::future::pending().await,
@@ -354,7 +356,7 @@ impl StartedDaemon {
         }
         match kill(self.pid, Signal::SIGKILL) {
             Ok(()) => drop(self.over.await),
-            Err(error) => tracing::debug!(%error, "the daemon that was starting has already ended"),
+            Err(error) => tracing::debug!(%error, "the starting daemon has already exited"),
         }
     }
 }

@@ -140,7 +140,7 @@ async fn compare_chunk(
     left.reverse();
     while let Some(range) = left.pop() {
         if Instant::now() >= deadline {
-            return Err(unsettled("there was no time left to compare it".to_owned()));
+            return Err(unsettled("the comparison timed out".to_owned()));
         }
         let read = readers.iter_mut().map(|reader| reader.read(range, deadline));
         let shown: Vec<ReplicaRange> = try_join_all(read).await.map_err(unsettled)?;
@@ -210,7 +210,7 @@ impl ReplicaReader {
                     return Ok(ReplicaRange { node, content: None });
                 }
                 DataMessage::Refused { refusal, .. } => refusal,
-                _other => return Err(format!("{node} answers something else")),
+                _other => return Err(format!("unexpected reply from {node}")),
             };
             let is_busy = refusal == Refusal::NotReady(NotReady::QueueFull);
             if !is_busy || Instant::now() >= deadline {

@@ -268,7 +268,7 @@ impl Volume {
     /// Aborts a copy in progress. Its held writes resume, so that a flush shows whether the nodes respond.
     pub(crate) async fn end_copy(&self) {
         if self.asks.send(TaskRequest::EndCopy).await.is_err() {
-            tracing::debug!("the volume has ended");
+            tracing::debug!("the volume's task has exited");
         }
     }
 
@@ -299,7 +299,7 @@ impl Volume {
     pub async fn give_up(self) {
         let (answer, ended) = oneshot::channel();
         if self.asks.send(TaskRequest::GiveUp(answer)).await.is_ok() && ended.await.is_err() {
-            tracing::debug!("the volume has ended by itself");
+            tracing::debug!("the volume's task has already exited");
         }
     }
 
@@ -345,7 +345,7 @@ impl Sink for PendingCalls {
         for completion in completions.drain(..) {
             let Some(answer) = waiting.remove(&completion.tag) else { continue };
             if answer.send(completion.result).is_err() {
-                tracing::debug!("the caller is gone");
+                tracing::debug!("the caller has stopped waiting for the result");
             }
         }
     }

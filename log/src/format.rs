@@ -192,7 +192,7 @@ pub(crate) fn write_header(header: &SegmentHeader) -> (AlignedBuf, u32) {
 /// Reads the header block of segment `number`; returns it with its CRC.
 pub(crate) fn read_header(number: u64, block: &[u8]) -> Result<(SegmentHeader, u32), LogError> {
     let damaged = |why| LogError::Damaged { segment: number, offset: 0, why };
-    let short = || damaged("the header is cut off");
+    let short = || damaged("the header is truncated");
     if block.first_chunk() != Some(&SEGMENT_MAGIC) {
         return Err(damaged("the file is not a log segment"));
     }
@@ -201,7 +201,7 @@ pub(crate) fn read_header(number: u64, block: &[u8]) -> Result<(SegmentHeader, u
     let mut zeroed = block.get(..HEADER_LEN).ok_or_else(short)?.to_vec();
     put(&mut zeroed, 12, &[0; 4]);
     if crc32c::crc32c(&zeroed) != crc {
-        return Err(damaged("the header fails its checksum"));
+        return Err(damaged("header checksum mismatch"));
     }
     if version > VERSION {
         return Err(LogError::NewerVersion { segment: number, version, supported: VERSION });

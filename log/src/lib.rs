@@ -78,7 +78,7 @@ pub enum LogError {
     #[error("the log failed earlier")]
     Failed,
     /// The record does not follow the last one.
-    #[error("record {got} does not follow; {expected} is next")]
+    #[error("record {got} is out of sequence; expected {expected}")]
     NotNext {
         /// The index that comes next.
         expected: u64,
@@ -86,7 +86,7 @@ pub enum LogError {
         got: u64,
     },
     /// No such record.
-    #[error("record {index} is not in the log, which holds {first} up to but not {next}")]
+    #[error("record {index} is not in the log, which holds {first} up to but not including {next}")]
     OutOfRange {
         /// The index asked for.
         index: u64,
@@ -104,7 +104,7 @@ pub enum LogError {
         limit: usize,
     },
     /// Invalid sizes in the options.
-    #[error("segments of {segment_bytes} bytes are not possible")]
+    #[error("invalid segment size: {segment_bytes} bytes")]
     BadOptions {
         /// The configured size.
         segment_bytes: u64,
@@ -370,7 +370,7 @@ impl Log {
                 continue;
             }
             let taken = self.write_group(rest, room)?;
-            assert!(taken > 0, "a record that has room is written");
+            assert!(taken > 0, "no record was written although the segment has space");
             rest = rest.split_at(taken).1;
         }
         let keep = match self.places.front() {

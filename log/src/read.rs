@@ -20,7 +20,7 @@ impl Log {
         match self.places.get(as_usize(at)).ok_or_else(out_of_range)? {
             RecordPosition::Pending(nth) => {
                 let Some(waiting) = self.pending.get(*nth) else {
-                    unreachable!("record {index} waits for the next sync, and is not there")
+                    unreachable!("record {index} is missing from the pending records")
                 };
                 Ok(waiting.payload.clone())
             }
@@ -46,10 +46,10 @@ impl Log {
         found.file.read_at(&mut buf, offset - as_u64(into))?;
         let record = format::read_record(buf.split_at(into).1);
         let Some((head, payload, _)) = record else {
-            return Err(damaged("a record that was synced fails its checksum"));
+            return Err(damaged("checksum mismatch in a synced record"));
         };
         if head.kind != RecordKind::Entry || head.index != index || head.segment != segment {
-            return Err(damaged("another record is in its place"));
+            return Err(damaged("found a different record at its offset"));
         }
         Ok(payload.to_vec())
     }

@@ -28,7 +28,7 @@ pub(crate) fn open(
         let content = read_whole(number, &*file)?;
         let (header, crc) = format::read_header(number, &content)?;
         if as_u64(content.len()) < header.size {
-            let why = "the file is cut off";
+            let why = "the file is truncated";
             return Err(LogError::Damaged { segment: number, offset: as_u64(content.len()), why });
         }
         replay.enter(&header, crc)?;
@@ -59,7 +59,7 @@ pub(crate) fn open(
 fn read_whole(segment: u64, file: &dyn DiskFile) -> Result<AlignedBuf, LogError> {
     let size = file.size()?;
     if size == 0 || !size.is_multiple_of(as_u64(IO_ALIGN)) {
-        return Err(LogError::Damaged { segment, offset: size, why: "the file is cut off" });
+        return Err(LogError::Damaged { segment, offset: size, why: "the file is truncated" });
     }
     let mut content = AlignedBuf::zeroed(as_usize(size));
     file.read_at(&mut content, 0)?;
@@ -109,7 +109,11 @@ impl LogReplay {
                 return damaged(self.number, self.end, "the segment ends before its synced end");
             }
             if header.base != self.base {
-                return damaged(header.number, 0, "the header contradicts the records before it");
+                return damaged(
+                    header.number,
+                    0,
+                    "the header is inconsistent with the preceding records",
+                );
             }
         } else {
             self.base = header.base.clone();
@@ -135,7 +139,7 @@ impl LogReplay {
         }
         if let Some(later) = intact_group_after(number, content, self.end) {
             tracing::error!(segment = number, stopped = self.end, later, "the log is damaged");
-            let why = "records that were synced are unreadable; later ones are intact";
+            let why = "synced records are unreadable; later ones are intact";
             return Err(LogError::Damaged { segment: number, offset: self.end, why });
         }
         if last {
@@ -170,14 +174,14 @@ impl LogReplay {
         match head.kind {
             RecordKind::Entry => {
                 if index != self.base.next {
-                    return Err(damaged("a record does not follow the one before"));
+                    return Err(damaged("a record is out of sequence"));
                 }
                 self.places.push_back(RecordPosition::Stored { segment, offset, len: head.len });
                 self.base.next = index.saturating_add(1);
             }
             RecordKind::State => self.base.state = Some(payload.to_vec()),
             RecordKind::CutSuffix | RecordKind::CutPrefix if !cut_ok => {
-                return Err(damaged("a cut lies outside of the log"));
+                return Err(damaged("a truncation point is outside the log"));
             }
             RecordKind::CutSuffix => {
                 self.places.truncate(as_usize(index - self.base.first));

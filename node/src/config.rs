@@ -235,12 +235,12 @@ impl FromStr for NodeSettings {
             return Err(NodeConfigError::Keys(wrong));
         }
         let raw: RawConfig = toml::from_str(text)?;
-        let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "choose such a name"))?;
+        let zone = raw.zone.parse().map_err(|e| wrong("zone", e, "use a name of that form"))?;
         if raw.node == 0 {
             return Err(wrong("node", "0 is not allowed", "number the nodes from 1"));
         }
         if raw.data_dir.as_os_str().is_empty() {
-            return Err(wrong("data_dir", "is empty", "name the folder that holds the store"));
+            return Err(wrong("data_dir", "is empty", "specify the folder that holds the store"));
         }
         let primary_address = address("primary_address", &raw.primary_address, raw.insecure)?;
         let replication_address =
@@ -248,7 +248,7 @@ impl FromStr for NodeSettings {
         if primary_address == replication_address && primary_address.port() != 0 {
             return Err(wrong(
                 "replication_address",
-                "is the primary address too",
+                "is the same as the primary address",
                 "give each network its own address",
             ));
         }
@@ -299,13 +299,13 @@ fn stores(data_dir: &Path, named: Vec<PathBuf>) -> Result<Vec<PathBuf>, NodeConf
     let mut seen = BTreeSet::new();
     for folder in &named {
         if folder.as_os_str().is_empty() {
-            return Err(wrong("stores", "one of them is empty", "name a folder for each disk"));
+            return Err(wrong("stores", "one of them is empty", "specify a folder for each disk"));
         }
         // Symlinks and dot components can give one folder two paths.
         let real = folder.canonicalize().unwrap_or_else(|_not_there_yet| folder.clone());
         if !seen.insert(real) {
-            let problem = format!("{} is named twice", folder.display());
-            return Err(wrong("stores", problem, "name each disk's folder once"));
+            let problem = format!("{} is listed twice", folder.display());
+            return Err(wrong("stores", problem, "list each disk's folder once"));
         }
     }
     Ok(named)
@@ -345,7 +345,10 @@ fn check_sizes(raw: &RawConfig) -> Result<(), NodeConfigError> {
     if raw.hears_first_seconds > STARTUP_WAIT_SECONDS_MAX {
         return Err(wrong(
             "hears_first_seconds",
-            format!("{} is too long: clients have to wait that long", raw.hears_first_seconds),
+            format!(
+                "{} is too long: clients are blocked for that long at startup",
+                raw.hears_first_seconds
+            ),
             "use 60 or less",
         ));
     }
@@ -372,7 +375,7 @@ fn address(field: &'static str, text: &str, insecure: bool) -> Result<SocketAddr
         .parse()
         .map_err(|_| wrong(field, format!("{text:?} is malformed"), "write it as ip:port"))?;
     if address.ip().is_unspecified() || address.ip().is_multicast() {
-        let remedy = "name the one address of this host that peers reach on this network";
+        let remedy = "specify the address at which peers reach this host on this network";
         return Err(wrong(
             field,
             format!("{} is a wildcard or multicast IP", address.ip()),

@@ -111,7 +111,7 @@ enum StreamEnd {
     #[error("no answer within {} s", REGISTER_WITHIN.as_secs())]
     Late,
     /// The member closed the stream.
-    #[error("ended by the control plane")]
+    #[error("closed by the control plane")]
     Ended,
     /// The member is a deposed leader that has not noticed yet.
     #[error("deposed leader: its term {theirs} is lower than {seen}")]
@@ -201,7 +201,7 @@ pub async fn keep(mut control: Control) -> ApiError {
         }
         let text = end.to_string();
         if text != last_error {
-            tracing::info!(%member, reason = %text, "no stream to the control plane");
+            tracing::info!(%member, reason = %text, "no connection to the control plane");
             last_error = text;
         }
         if began.elapsed() >= STREAM_STABLE_AFTER {
@@ -406,7 +406,7 @@ impl Control {
         let (folder, list) = (self.folder.clone(), members.to_vec());
         let saved = tokio::task::spawn_blocking(move || known_members::save(&folder, &list)).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(%error, "the list of members could not be saved");
+            tracing::warn!(%error, "cannot save the list of members");
         }
     }
 
@@ -420,7 +420,7 @@ impl Control {
         // This happens a few times in the life of a zone, so a blocking thread for the sync is cheap enough.
         let saved = tokio::task::spawn_blocking(move || known_peers::save(&folder, &list)).await;
         if let Ok(Err(error)) = saved {
-            tracing::warn!(%error, "the list of peers could not be saved");
+            tracing::warn!(%error, "cannot save the list of peers");
         }
     }
 }

@@ -25,10 +25,7 @@ pub(crate) fn is_marked_revoked(folder: &Path) -> bool {
 /// If the disk fails.
 pub(crate) fn mark(folder: &Path, store: StoreId) -> io::Result<()> {
     let mut file = File::create(folder.join(NAME))?;
-    writeln!(
-        file,
-        "store {store} was revoked by its zone, which went on without it; do not use its data"
-    )?;
+    writeln!(file, "store {store} was revoked by its zone; its data is outdated, do not use it")?;
     file.sync_all()?;
     File::open(folder)?.sync_all()
 }

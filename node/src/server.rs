@@ -75,19 +75,19 @@ pub enum NodeError {
     #[error("cannot start: {0}")]
     Host(#[from] io::Error),
     /// The last store failed while the node was running. The state of its disk is unknown.
-    #[error("the last store failed; its replicas become stale and will be refilled: {0}")]
+    #[error("the last store failed; its replicas become stale and will be rebuilt: {0}")]
     StoreFailed(#[from] StoreFailure),
     /// The zone has revoked the store.
     #[error(
-        "the store in {folder} is revoked: the zone went on without it, after a salvage or the removal of \
-         its node, so its data is outdated; empty the folder to use the node again"
+        "the store in {folder} was revoked by its zone, for example after a salvage or a node removal; its data \
+         is outdated; empty the folder to use the node again"
     )]
     Revoked {
         /// Its folder.
         folder: String,
     },
     /// The control plane refuses the registration of this node.
-    #[error("the control plane refuses this node: {0}")]
+    #[error("the control plane rejected this node: {0}")]
     Refused(ApiError),
 }
 
@@ -166,11 +166,11 @@ fn log_start(
     let replicas: usize = opened.iter().map(|(_, opened)| opened.state.len()).sum();
     tracing::info!(
         zone = %me.zone, node = me.node.0, start = me.start.0,
-        %primary, %replication, replicas, "node starts"
+        %primary, %replication, replicas, "node starting"
     );
     for (_, OpenedStore { id, state, new, .. }) in opened {
         let folder = folders.get(id).map(|folder| folder.display());
-        tracing::info!(store = %id, folder = ?folder, replicas = state.len(), new, "store open");
+        tracing::info!(store = %id, folder = ?folder, replicas = state.len(), new, "store opened");
     }
 }
 

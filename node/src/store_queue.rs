@@ -85,7 +85,7 @@ impl StoreBacklog {
         self.records.extend(numbers.into_iter().zip(records.into_iter().map(|(_, record)| record)));
         let number = |at: usize| self.records.get(at).map(|(seq, _)| *seq);
         let (Some(first), Some(last)) = (number(0), number(last)) else {
-            unreachable!("as many records as before")
+            unreachable!("the number of queued records changed")
         };
         match self.renumbered.back_mut() {
             Some(before) if first <= before.end => before.end = before.end.max(last),
@@ -202,7 +202,7 @@ impl<S: Storage> StoreQueue<S> {
         if core::mem::take(&mut self.full.is_logged) {
             tracing::info!(
                 store = %self.id,
-                "the store has space again; no writes are waiting for it"
+                "the store has space again; writes are no longer blocked"
             );
         }
         self.release_reads(inputs);

@@ -288,7 +288,7 @@ fn an_interrupted_run_heals_everything_and_a_killed_one_is_cleaned_up() {
     assert!(cleaned.contains("healed: kill node-"), "{cleaned}");
     assert!(cleaned.contains("deleted: chaos-"), "{cleaned}");
     assert_nothing_is_left(&cluster);
-    assert_eq!(cluster.must(&["chaos", "clean"]).trim(), "nothing was left to undo");
+    assert_eq!(cluster.must(&["chaos", "clean"]).trim(), "nothing to clean up");
     cluster.stop();
 }
 
@@ -342,7 +342,7 @@ fn a_drift_and_another_release_last_until_a_killed_run_is_cleaned_up() {
     wait::until("the member to run the other release", WITHIN, || runs_other()?.then_some(()));
     wait::until("a peer to distrust the leases of the fast node", WITHIN, || {
         let log = fs::read_to_string(cluster.folder().join("log/node-2.log")).ok()?;
-        log.contains("clock runs faster than read leases allow").then_some(())
+        log.contains("clock drift exceeds the lease tolerance").then_some(())
     });
     assert_eq!(end(run, Signal::SIGKILL).code(), None);
     let cleaned = cluster.must(&["chaos", "clean"]);

@@ -264,7 +264,8 @@ fn a_mount_waits_for_a_daemon_that_nobody_starts_until_somebody_does() {
     wait::until_ok("the status to say what waits", WITHIN, || {
         let region = scene.cluster.region_status().ok_or("no status")?;
         let said = region["silent_here"].to_string();
-        let is_said = said.contains("its daemon has ended") && said.contains("have waited for");
+        let is_said =
+            said.contains("its daemon has exited") && said.contains("has been blocked for");
         if is_said { Ok(()) } else { Err(said) }
     });
     let (code, _, error) = scene.cluster.ashlar(&["umount", scene.place.to_str().unwrap()]);

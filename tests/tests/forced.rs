@@ -153,7 +153,7 @@ fn refused(cluster: &Cluster, arguments: &[&str]) {
     let took = began.elapsed();
     eprintln!("ashlar {}: {took:?}\n{said}", arguments.join(" "));
     assert_eq!(code, 4, "{said}");
-    assert!(said.contains("VOLUME_STUCK") && said.contains("requests wait"), "{said}");
+    assert!(said.contains("VOLUME_STUCK") && said.contains("requests are blocked"), "{said}");
     assert!(said.contains("--force"), "{said}");
     assert!(took < REFUSED_WITHIN, "{took:?}");
 }

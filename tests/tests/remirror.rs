@@ -89,7 +89,9 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
     let held = || others.map(|node| held_by(&cluster, node));
     let before = held();
     cluster.must(&["remirror", "limit", "--searches", "0"]);
-    assert!(cluster.must(&["status"]).contains("limited by an operator: no node searches"));
+    assert!(
+        cluster.must(&["status"]).contains("limited by an operator: searches for space are paused")
+    );
     cluster.must(&["dev", "kill", "node-1"]);
     // Elections and removals continue.
     wait::until("its chunks to go on without it, and be parked", WITHIN, || {
@@ -122,7 +124,11 @@ fn f13_f15_f16_f17_an_operator_stops_searches_opens_one_node_and_reuses_the_lost
     cluster.must(&["remirror", "limit", "--close", "node-1"]);
     cluster.must(&["dev", "start", "node-1"]);
     wait::until("the node to be in use again", WITHIN, || {
-        cluster.answer(&["node", "reuse", "node-1"]).2.contains("may get replicas").then_some(())
+        cluster
+            .answer(&["node", "reuse", "node-1"])
+            .2
+            .contains("may receive replicas")
+            .then_some(())
     });
     cluster.must(&["node", "drain", "node-1", "--wait"]);
     cluster.must(&["node", "reuse", "node-1"]);

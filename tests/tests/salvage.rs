@@ -156,7 +156,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     // A fenced node runs after all: it is refused with a typed reason, exits, and does not start again.
     cluster.must(&["dev", "start", first]);
     let log = cluster.folder().join(format!("log/{first}.log"));
-    for words in ["the control plane refuses this node", "the store in"] {
+    for words in ["the control plane rejected this node", "the store in"] {
         wait::until("the fenced node to be refused", WITHIN, || {
             fs::read_to_string(&log).ok()?.contains(words).then_some(())
         });

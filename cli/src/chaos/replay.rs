@@ -43,7 +43,9 @@ impl ChaosReplayArgs {
             let (count, index) = (reruns.len(), usize::try_from(number - 1).unwrap_or(usize::MAX));
             reruns = reruns.into_iter().skip(index).take(1).collect();
             if reruns.is_empty() {
-                return Err(refused().because(format!("it has {count} rounds, and no {number}")));
+                return Err(
+                    refused().because(format!("it has {count} rounds; there is no round {number}"))
+                );
             }
         }
         Ok(reruns)

@@ -72,10 +72,10 @@ pub(super) fn run(arguments: &SoakArgs, output: &Renderer) -> Result<(), Failure
         Ok::<_, Failure>(soak.await)
     })?;
     progress.end();
-    let ended = ended.map_err(|error| arguments.place.explain("soak the region", error));
+    let ended = ended.map_err(|error| arguments.place.explain("run the soak test", error));
     if report.rounds.is_empty() {
-        let none = Failure::new(FailureKind::Conflict, "draw a scenario")
-            .because("the zone lacks the processes that each of them needs");
+        let none = Failure::new(FailureKind::Conflict, "choose a scenario")
+            .because("the zone has too few processes for any scenario");
         return ended.and(Err(none));
     }
     let view = SoakView(report);
@@ -94,7 +94,7 @@ fn judge(report: &SoakReport, file: Option<&Path>) -> Result<(), Failure> {
         Some(file) => {
             format!("ashlar chaos replay {} --round {}", file.display(), report.rounds.len())
         }
-        None => format!("--seed {} draws the same rounds", report.seed),
+        None => format!("--seed {} repeats the same rounds", report.seed),
     };
     verdict(&last.report).map_err(|failure| failure.try_next(again))
 }

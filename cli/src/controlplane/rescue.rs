@@ -126,10 +126,9 @@ impl Show for RescueView {
         } else {
             ("", "continues")
         };
-        parts.push(format!("{begin}zone {zone} {would} with member {member} alone"));
+        parts.push(format!("{begin}zone {zone} {would} with member {member} as its only member"));
         parts.push(format!(
-            "it knows {volumes} volumes with {chunks} chunks on {nodes} nodes; its latest change \
-             is {} s old",
+            "it has records of {volumes} volumes with {chunks} chunks on {nodes} nodes; its latest change is {} s old",
             self.known_to_seconds_ago
         ));
         if self.dropped_entries > 0 {
@@ -153,8 +152,8 @@ impl Show for RescueView {
         parts.push(if self.dry_run {
             "if another remaining member has later changes, rescue that one instead".to_owned()
         } else {
-            "next: start the member; `ashlar status` shows which chunks wait for which nodes; then \
-             add members (`ashlar controlplane add`)"
+            "next: start the member; `ashlar status` shows which chunks are waiting for which nodes; then add \
+             members (`ashlar controlplane add`)"
                 .to_owned()
         });
         parts.join("\n")

@@ -44,7 +44,9 @@ impl Drop for Disks {
     fn drop(&mut self) {
         for disk in &self.0 {
             if let Err(error) = disk.unmount() {
-                tracing::warn!("a disk stays mounted until the next run: {error:#}");
+                tracing::warn!(
+                    "cannot unmount a disk; it stays mounted until the next run: {error:#}"
+                );
             }
         }
     }
@@ -74,7 +76,7 @@ pub(super) fn mount_all(
         if !wanted && !disk.image.exists() {
             continue;
         }
-        let what = format!("give {process} a disk of its own");
+        let what = format!("create a dedicated disk for {process}");
         check_host(&what)?;
         if fs::symlink_metadata(layout.root().join(&link)).is_ok_and(|there| !there.is_symlink()) {
             return Err(Failure::new(FailureKind::Conflict, what)
@@ -127,7 +129,7 @@ fn make_link(layout: &Layout, link: &Path, disk: &FaultyDisk) -> anyhow::Result<
 /// # Errors
 /// If this host cannot mount it.
 pub(super) fn mount_for_container(layout: &Layout, process: &str) -> Result<FaultyDisk, Failure> {
-    let (disk, what) = (place(layout, process), format!("give {process} a disk of its own"));
+    let (disk, what) = (place(layout, process), format!("create a dedicated disk for {process}"));
     check_host(&what)?;
     if !disk.works() || !disk.store().exists() {
         prepare(&disk).map_err(|error| Failure::caused_by(what, &error))?;
@@ -150,12 +152,12 @@ pub(super) fn unmount_all(layout: &Layout) -> Result<(), Failure> {
     let outcomes: Vec<anyhow::Result<()>> = all.iter().map(FaultyDisk::unmount).collect();
     let outcome: anyhow::Result<()> = outcomes.into_iter().collect();
     outcome.map_err(|error| Failure::caused_by("unmount a disk", &error))?;
-    super::say(&format!("{mounted} disks in {} are unmounted", layout.root().display()));
+    super::say(&format!("unmounted {mounted} disks in {}", layout.root().display()));
     if in_use.is_empty() {
         return Ok(());
     }
     Err(Failure::new(FailureKind::Conflict, format!("unmount {} more", in_use.len()))
-        .because("their containers run")
+        .because("their containers are running")
         .try_next("`docker-compose down` first"))
 }
 

@@ -370,7 +370,7 @@ pub(crate) fn processes(folder: &Path) -> Vec<u32> {
 /// Suggested commands that work from any folder: `program` may not be in `PATH`, and commands look for the cluster in
 /// their working folder.
 fn suggested_commands(program: &Path, cluster: &Path) -> String {
-    let mut text = "what to try, in another terminal:".to_owned();
+    let mut text = "things to try in another terminal:".to_owned();
     if program.components().count() > 1
         && let Ok(program) = std::path::absolute(program)
         && let Some(folder) = program.parent()
@@ -427,7 +427,7 @@ mod tests {
     fn what_is_printed_works_in_another_terminal() {
         let installed = suggested_commands(Path::new("ashlar"), Path::new("/tmp/x"));
         let begin =
-            "what to try, in another terminal:\n  export ASHLAR_DEV_DIR=/tmp/x\n  ashlar status ";
+            "things to try in another terminal:\n  export ASHLAR_DEV_DIR=/tmp/x\n  ashlar status ";
         assert!(installed.starts_with(begin), "{installed}");
         let built =
             suggested_commands(Path::new("/src/target/ashlar"), Path::new("/tmp/it's here"));

@@ -36,7 +36,7 @@ pub(crate) async fn wait(entry: &ZoneEntry, held: usize) -> Result<(), Failure> 
                     if up >= wanted {
                         return;
                     }
-                    seen = format!("{up} of {wanted} nodes send heartbeats");
+                    seen = format!("{up} of {wanted} nodes are up");
                 }
                 Err(failure) => seen = failure.to_string(),
             }

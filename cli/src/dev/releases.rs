@@ -71,7 +71,7 @@ fn keep(layout: &Layout, other: Option<&Path>) -> io::Result<()> {
 fn check(program: &Path) -> anyhow::Result<()> {
     // A plain name would be looked up in the search path.
     let said = Command::new(std::path::absolute(program)?).arg("--version").output()?;
-    ensure!(said.stdout.starts_with(b"ashlar "), "its `--version` is not that of `ashlar`");
+    ensure!(said.stdout.starts_with(b"ashlar "), "its `--version` output is not from `ashlar`");
     Ok(())
 }
 

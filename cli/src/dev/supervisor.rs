@@ -229,7 +229,7 @@ impl SupervisedProcess {
         self.wait = if steady { RESTART_WAIT_FIRST } else { (self.wait * 2).min(RESTART_WAIT_MAX) };
         self.start_again_at = Some(now + self.wait);
         tracing::warn!(
-            "{} ended ({}); restarting it in {} ms; see {}",
+            "{} exited ({}); restarting it in {} ms; see {}",
             self.name,
             describe(status),
             self.wait.as_millis(),
@@ -243,7 +243,7 @@ impl SupervisedProcess {
         let mut last: Vec<&str> = text.lines().rev().take(LOG_LINES).collect();
         last.reverse();
         Failure::new(FailureKind::Error, format!("start {}", self.name))
-            .because(format!("it ended {} times in a row; last lines of its log:", self.failures))
+            .because(format!("it exited {} times in a row; last lines of its log:", self.failures))
             .because(last.join("\n       "))
             .try_next(format!("see {}", log.display()))
     }

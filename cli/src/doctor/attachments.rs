@@ -88,7 +88,7 @@ fn held(about: &str, status: &DaemonStatus) -> DoctorCheck {
         (Some(_), Some(by)) if by.after_crash => DoctorCheck::ok(
             code,
             about,
-            format!("process {} keeps the FUSE connection if the daemon dies", by.pid),
+            format!("process {} holds the FUSE connection open if the daemon dies", by.pid),
         ),
         (Some(_), Some(_)) => DoctorCheck::warning(
             code,
@@ -99,7 +99,7 @@ fn held(about: &str, status: &DaemonStatus) -> DoctorCheck {
         (Some(_), None) => DoctorCheck::warning(
             code,
             about,
-            "no process keeps the FUSE connection: mounts are lost if the daemon ends",
+            "no process holds the FUSE connection open: mounts are lost if the daemon exits",
             "see the daemon's log for the reason; then detach and attach again",
         ),
     }
@@ -125,8 +125,7 @@ fn connected(about: &str, status: &DaemonStatus) -> DoctorCheck {
         return DoctorCheck::ok(code, about, found);
     }
     let down: Vec<String> = status.nodes_down.iter().map(|node| format!("node-{node}")).collect();
-    let remedy =
-        "start the nodes, or restore access to the primary network; other nodes serve meanwhile";
+    let remedy = "start the nodes, or restore access to the primary network; other nodes serve I/O meanwhile";
     DoctorCheck::warning(code, about, format!("no connection to {}", down.join(", ")), remedy)
 }
 
@@ -140,7 +139,7 @@ fn stuck(about: &str, status: &DaemonStatus) -> DoctorCheck {
     let chunks = status.stuck_chunks.iter().map(|chunk| format!("chunk {chunk}"));
     let chunks = chunks.collect::<Vec<_>>().join(", ");
     let found = format!("{requests}; no primary found for {chunks}");
-    let remedy = "run `ashlar status` to see what the chunks wait for";
+    let remedy = "run `ashlar status` to see what the chunks are waiting for";
     DoctorCheck::failure(code, about, found, remedy)
 }
 

@@ -107,9 +107,9 @@ fn file_system_of(folder: &Path) -> io::Result<FileSystemUse> {
 
 fn file_systems(stores: &[CheckedStore<'_>]) -> DoctorCheck {
     let doubtful = |kind: FsType| match kind {
-        statfs::TMPFS_MAGIC => Some("is in memory (tmpfs): data is lost at a power cut"),
+        statfs::TMPFS_MAGIC => Some("is in memory (tmpfs): data is lost on power failure"),
         statfs::NFS_SUPER_MAGIC | statfs::SMB_SUPER_MAGIC => {
-            Some("is on another host: a network failure stops it")
+            Some("is on a network file system: a network failure makes it unavailable")
         }
         statfs::OVERLAYFS_SUPER_MAGIC => {
             Some("is in a container's writable layer: data is lost with the container")
@@ -161,8 +161,8 @@ fn room(stores: &[CheckedStore<'_>]) -> DoctorCheck {
             )
         })
         .collect();
-    let remedy = "lower capacity_bytes: chunks are placed by the configured capacity, and writes \
-                  would wait for space that does not exist";
+    let remedy = "lower capacity_bytes: placement uses the configured capacity, so writes would be blocked \
+                  when the file system is full";
     let fine = "file systems are large enough for their stores".to_owned();
     judge("DISK_ROOM", &over, fine, remedy, DoctorCheck::warning)
 }
@@ -236,7 +236,7 @@ fn sync_time(folder: &Path) -> io::Result<Duration> {
     fs::remove_file(&path)?;
     outcome.and_then(|()| {
         times.sort_unstable();
-        times.get(times.len() / 2).copied().ok_or_else(|| io::Error::other("nothing was timed"))
+        times.get(times.len() / 2).copied().ok_or_else(|| io::Error::other("no store was measured"))
     })
 }
 

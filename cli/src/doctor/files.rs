@@ -84,7 +84,7 @@ fn read_one(path: &Path, configs: &mut Configs) -> Result<(), String> {
             ashlar_controlplane::MemberSettings::load(path).map_err(|error| error.to_string())?;
         configs.members.push(NamedConfig { name, config });
     } else {
-        return Err("it has neither `node` nor `member`, so it configures neither".to_owned());
+        return Err("it has neither a `node` nor a `member` key".to_owned());
     }
     Ok(())
 }

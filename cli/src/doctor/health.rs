@@ -152,7 +152,7 @@ pub(crate) fn run(
     output.show(&health)?;
     if health.health == CheckOutcome::Failure {
         return Err(Failure::new(FailureKind::Error, "the region has problems")
-            .try_next("ashlar doctor for remedies"));
+            .try_next("`ashlar doctor` suggests fixes"));
     }
     Ok(())
 }

@@ -203,7 +203,7 @@ pub(crate) fn run(
     let configs = files::read(&found, &mut checks);
     checks.extend(files::checks(&configs));
     if arguments.configs.is_empty() && dev::has_networks(global) {
-        let why = "the processes of `ashlar dev --netns` have networks of their own";
+        let why = "the processes of `ashlar dev --netns` run in their own network namespaces";
         checks.push(DoctorCheck::skipped("CONFIG_ADDRESSES_HERE", "configuration", why));
     } else {
         checks.extend(networks::checks(&configs));

@@ -192,7 +192,10 @@ impl CheckedZone {
         let up = counted(up, "node is up", "nodes are up");
         let fine = match status.nodes.iter().filter(|node| !is_up(node)).count() {
             0 => up,
-            off => format!("{up}, {}", counted(off, "is drained and off", "are drained and off")),
+            off => format!(
+                "{up}, {}",
+                counted(off, "is drained and shut down", "are drained and shut down")
+            ),
         };
         self.judge("ZONE_NODES_UP", &found, &fine, &next.join("; "))
     }
@@ -214,12 +217,13 @@ impl CheckedZone {
             }
             if here != there {
                 let node = node_name(config.node.0);
-                elsewhere.push(format!("{node} runs at {there}; in {name} it has {here}"));
+                elsewhere
+                    .push(format!("{node} is running at {there}, but {name} configures {here}"));
             }
         }
-        let remedy = "if its folders were copied from that node, give it empty ones and a number of its \
-                      own; if only its address has changed, restart it";
-        let fine = "no node of the given files runs elsewhere";
+        let remedy = "if its folders were cloned from that node, give it empty ones and a unique number; if only its \
+             address has changed, restart it";
+        let fine = "no configured node is running at another address";
         self.judge("ZONE_NODES_HERE", &elsewhere, fine, remedy)
     }
 
@@ -241,7 +245,7 @@ impl CheckedZone {
         let wanted = status.volumes.iter().map(|volume| volume.copies_wanted).max();
         let wanted = usize::try_from(wanted.unwrap_or(room::COPIES_USUAL)).unwrap_or(usize::MAX);
         let found = format!(
-            "{}, volumes want {}",
+            "{}, volumes need {}",
             counted(up, "node is up", "nodes are up"),
             counted(wanted, "replica", "replicas")
         );
@@ -250,7 +254,7 @@ impl CheckedZone {
             return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up + silent(status) >= wanted && up < wanted {
-            let remedy = "run this again: within seconds each silent node sends a heartbeat or is declared dead";
+            let remedy = "run this again: within seconds each unresponsive node sends a heartbeat or is declared dead";
             return DoctorCheck::warning(code, &self.about, found, remedy);
         }
         if up < wanted {
@@ -311,7 +315,7 @@ impl CheckedZone {
         let others: u64 =
             up.iter().filter(|node| node.id != fullest.id).map(|node| free(node)).sum();
         let found = format!(
-            "{} holds {}, the others have {} left",
+            "{} holds {}, the other nodes have {} free",
             node_name(fullest.id),
             size::show(taken(fullest)),
             size::show(others)
@@ -422,7 +426,8 @@ impl CheckedZone {
             ),
             // Nothing is left to be done.
             Some(_) => {
-                let found = "a large interruption is over; searches for space are still limited";
+                let found =
+                    "a large interruption has ended; searches for space are still throttled";
                 DoctorCheck::ok(code, &self.about, found)
             }
             None => DoctorCheck::ok(code, &self.about, "no large interruption"),
@@ -436,7 +441,7 @@ impl CheckedZone {
             0 => return DoctorCheck::ok(code, &self.about, "all deleted volumes are erased"),
             waiting => {
                 let replicas = counted(waiting, "replica", "replicas");
-                format!("{replicas}, moved or of deleted volumes, not erased yet")
+                format!("{replicas} not erased yet (moved, or from deleted volumes)")
             }
         };
         if status.nodes.iter().all(is_up) {
@@ -454,8 +459,8 @@ impl CheckedZone {
                 None => DoctorCheck::warning(code, &self.about, found, remedy),
             };
         }
-        let remedy = "restart the nodes that hold them: their space is not free until they are erased; or \
-                      remove them for good (`ashlar node remove`)";
+        let remedy = "restart the nodes that hold them: their space is not free until they are erased; or remove the \
+             nodes permanently (`ashlar node remove`)";
         DoctorCheck::warning(code, &self.about, found, remedy)
     }
 

@@ -51,7 +51,7 @@ impl AwayNode {
         let (state, next) = match node.state() {
             v1::NodeState::Up => (
                 "up, but cut off",
-                "restore its network (cables, switches, firewall); other nodes serve meanwhile",
+                "restore its network (cables, switches, firewall); other nodes serve I/O meanwhile",
             ),
             v1::NodeState::Dead if node.replicas == 0 => {
                 ("dead", "start it, or remove it (`ashlar node remove`): no replica is missing")
@@ -64,9 +64,9 @@ impl AwayNode {
         // 0: no heartbeat since this member became leader.
         let since = match node.heartbeat_millis_ago / 1000 {
             0 => String::new(),
-            seconds => format!(", last heard {seconds} s ago"),
+            seconds => format!(", last heartbeat {seconds} s ago"),
         };
-        let cause = if node.cause.is_empty() { "no cause is known" } else { &node.cause };
+        let cause = if node.cause.is_empty() { "cause unknown" } else { &node.cause };
         let found = format!("node-{} is {state}{since}: {cause}", node.id);
         let kind = (state, cause.to_owned(), node.replicas > 0);
         Some(Self { found, next: next.to_owned(), node: node.id, kind })
@@ -91,7 +91,8 @@ impl AwayNode {
         let named = others.iter().take(NAMED_MAX).map(|other| format!("node-{}", other.node));
         let named = named.collect::<Vec<_>>().join(", ");
         let rest = if others.len() > NAMED_MAX { ", ..." } else { "" };
-        let found = format!("{}; so are {} more: {named}{rest}", self.found, others.len());
+        let found =
+            format!("{}; {} more in the same state: {named}{rest}", self.found, others.len());
         Self { found, ..self.clone() }
     }
 
@@ -107,8 +108,8 @@ impl AwayNode {
 }
 
 /// The next step if no node reports its wait window.
-const UNKNOWN_WINDOW: &str = "start it; if it stays away for `readopt_window_seconds` (600, unless the \
-    nodes are configured otherwise), its replicas are rebuilt on other nodes";
+const UNKNOWN_WINDOW: &str = "start it; if it is unavailable for `readopt_window_seconds` (600 by default), \
+    its replicas are rebuilt on other nodes";
 
 /// The next step once the wait window has expired.
 const WINDOW_OVER: &str = "start it; meanwhile its replicas are rebuilt on other nodes with free space \
@@ -122,13 +123,14 @@ fn rebuild_time_text(silent_millis: u64, window: Option<u64>) -> String {
         Some(window) if silent_millis == 0 => {
             let window = duration::age(window);
             format!(
-                "start it; if it stays away for {window}, its replicas are rebuilt on other nodes"
+                "start it; if it is unavailable for {window}, its replicas are rebuilt on other nodes"
             )
         }
         Some(window) if silent_millis < window => {
             let left = duration::age(window - silent_millis);
             format!(
-                "start it; if it stays away, its replicas are rebuilt on other nodes, in {left} at the earliest"
+                "start it; if it remains unavailable, its replicas are rebuilt on other nodes, in {left} at the \
+                 earliest"
             )
         }
         Some(_over) => WINDOW_OVER.to_owned(),
@@ -155,9 +157,9 @@ mod tests {
         let dead = [1, 2].map(|id| node(id, v1::NodeState::Dead, "its ports refuse"));
         let said = AwayNode::sentences(&AwayNode::all(&dead));
         assert_eq!(said.len(), 1, "{said:?}");
-        let begin = "node-1 is dead, last heard 95 s ago: its ports refuse; node-2 is dead, ";
+        let begin = "node-1 is dead, last heartbeat 95 s ago: its ports refuse; node-2 is dead, ";
         assert!(said[0].starts_with(begin), "{said:?}");
-        assert!(said[0].contains("; next: start it; if it stays away"), "{said:?}");
+        assert!(said[0].contains("; next: start it; if it is unavailable"), "{said:?}");
     }
 
     #[test]
@@ -187,7 +189,7 @@ mod tests {
             AwayNode::all(&[dead, up]).remove(0).next
         };
         assert!(next(95_400, 600_000).ends_with("other nodes, in 8 min at the earliest"));
-        assert!(next(0, 600_000).contains("stays away for 10 min, its replicas"));
+        assert!(next(0, 600_000).contains("is unavailable for 10 min, its replicas"));
         assert!(
             next(600_000, 600_000).contains("meanwhile its replicas are rebuilt on other nodes")
         );
@@ -206,6 +208,9 @@ mod tests {
         });
         let said = AwayNode::sentences(&AwayNode::all(&dead.collect::<Vec<_>>()));
         assert!(said.len() == 1 && said[0].len() < 300, "{said:?}");
-        assert!(said[0].contains("its ports refuse; so are 99 more: node-2, node-3, "), "{said:?}");
+        assert!(
+            said[0].contains("its ports refuse; 99 more in the same state: node-2, node-3, "),
+            "{said:?}"
+        );
     }
 }

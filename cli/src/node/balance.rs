@@ -30,17 +30,17 @@ impl BalanceView {
     pub(super) fn sentence(&self, node: &str) -> String {
         let Self { coming, leaving, due_in, due_out } = self;
         let parts = [
-            (*coming, counted(*coming, "is coming", "are coming")),
-            (*leaving, counted(*leaving, "is leaving", "are leaving")),
-            (*due_in, format!("about {}", counted(*due_in, "more is to come", "more are to come"))),
+            (*coming, counted(*coming, "moving in", "moving in")),
+            (*leaving, counted(*leaving, "moving out", "moving out")),
+            (*due_in, format!("about {}", counted(*due_in, "more to move in", "more to move in"))),
             (
                 *due_out,
-                format!("about {}", counted(*due_out, "more is to leave", "more are to leave")),
+                format!("about {}", counted(*due_out, "more to move out", "more to move out")),
             ),
         ];
         let said = parts.into_iter().filter(|(count, _)| *count > 0).map(|(_, words)| words);
         let said: Vec<String> = said.collect();
-        format!("rebalancing replicas: of {node}'s {}", said.join(", "))
+        format!("rebalancing replicas on {node}: {}", said.join(", "))
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     fn only_what_moves_is_said() {
         let balance = v1::Balance { coming: 2, due_in: 9, ..Default::default() };
         let said = BalanceView::from(&balance).sentence("node-5");
-        let words = "of node-5's 2 are coming, about 9 more are to come";
-        assert_eq!(said, format!("rebalancing replicas: {words}"));
+        let words = "2 moving in, about 9 more to move in";
+        assert_eq!(said, format!("rebalancing replicas on node-5: {words}"));
     }
 }

@@ -134,8 +134,8 @@ impl DrainView {
     pub(super) fn sentences(&self, node: &str) -> Vec<String> {
         if self.is_done() && self.is_dead {
             return vec![format!(
-                "{node} is drained and off: remove it with `ashlar node remove {node}`; to use it again, start \
-                 it and run `ashlar node drain {node} --cancel`"
+                "{node} is drained and shut down: remove it with `ashlar node remove {node}`; to use it again, \
+                 start it and run `ashlar node drain {node} --cancel`"
             )];
         }
         if self.is_done() {
@@ -176,7 +176,7 @@ impl Show for DrainResultView {
             (true, false) => {
                 format!("{id} can be drained: {copies} replicas ({bytes}) would be moved")
             }
-            (false, true) => format!("{id} is not being drained; it takes new replicas"),
+            (false, true) => format!("{id} is not being drained; it accepts new replicas"),
             (false, false) => self.node.drain_sentences().join("\n"),
         }
     }
@@ -214,7 +214,9 @@ mod tests {
         };
         let drain = |replicas| Some(v1::Drain { replicas, erasing: 2, ..Default::default() });
         assert!(!is_over(&dead(drain(1))).unwrap() && is_over(&dead(drain(0))).unwrap());
-        assert!(dead(drain(0)).drain_sentences()[0].contains("is drained and off: remove it"));
+        assert!(
+            dead(drain(0)).drain_sentences()[0].contains("is drained and shut down: remove it")
+        );
         assert_eq!(is_over(&dead(None)).unwrap_err().kind(), FailureKind::Conflict);
     }
 }

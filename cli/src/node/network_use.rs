@@ -66,7 +66,7 @@ pub(crate) fn busiest(nodes: &[v1::Node]) -> Vec<String> {
         let all = nodes.iter().filter_map(|node| Some((NetworkUseView::from(of(node)?), node.id)));
         let (used, node) = all.max_by_key(|(used, node)| (used.percent(), *node))?;
         Some(format!(
-            "most data over the {network} network: node-{node} sends {}/s, {} % of its ceiling",
+            "busiest on the {network} network: node-{node} sends {}/s, {} % of its ceiling",
             size::show(used.bytes_per_second),
             used.percent()
         ))
@@ -89,8 +89,7 @@ mod tests {
     #[test]
     fn the_busiest_node_of_each_network_is_named_that_has_a_ceiling() {
         let nodes = [node(1, 20), node(2, 40), v1::Node { id: 3, ..Default::default() }];
-        let said =
-            "most data over the replication network: node-2 sends 40 MiB/s, 50 % of its ceiling";
+        let said = "busiest on the replication network: node-2 sends 40 MiB/s, 50 % of its ceiling";
         assert_eq!(busiest(&nodes), [said]);
         assert!(busiest(&nodes[2..]).is_empty());
         assert_eq!(NetworkUses::of(&nodes[2]), None);

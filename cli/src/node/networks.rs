@@ -36,8 +36,8 @@ impl From<&v1::PoorNetwork> for PoorNetworkView {
             ),
             (v1::Network::Primary | v1::Network::Unspecified, true) => (
                 "primary",
-                "check its cable, interface and switch port, and whether its host is overloaded; \
-                 if it lasts, drain it (`ashlar node drain`)",
+                "check its cable, interface and switch port, and whether its host is overloaded; if this \
+                 persists, drain it (`ashlar node drain`)",
             ),
             (v1::Network::Replication, false) => {
                 ("replication", "check its switches, and other traffic on it")
@@ -108,7 +108,7 @@ fn lines(all: &[PoorNetworkView], line: impl Fn(&PoorNetworkView) -> String) -> 
     let mut lines: Vec<String> = all.iter().take(NAMED_MAX).map(line).collect();
     if all.len() > NAMED_MAX {
         // A node may have two poor networks.
-        lines.push(format!("more networks that are slow or lossy: {}", all.len() - NAMED_MAX));
+        lines.push(format!("more slow or lossy networks: {}", all.len() - NAMED_MAX));
     }
     lines
 }
@@ -158,6 +158,6 @@ mod tests {
         let many: Vec<_> = (1..=40).map(lossy).collect();
         let said = sentences(&many);
         assert_eq!(said.len(), 6);
-        assert_eq!(said[5], "more networks that are slow or lossy: 35");
+        assert_eq!(said[5], "more slow or lossy networks: 35");
     }
 }

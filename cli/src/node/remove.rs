@@ -59,8 +59,6 @@ impl Show for RemoveView {
         if *dry_run {
             return format!("dry run: {node} of zone {zone} would be removed");
         }
-        format!(
-            "removed {node} of zone {zone}; its disks have to be emptied before they are used again"
-        )
+        format!("removed {node} of zone {zone}; wipe its disks before reusing them")
     }
 }

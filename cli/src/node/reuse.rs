@@ -57,20 +57,20 @@ fn refusal(node: &NodeView) -> Option<Failure> {
     let failure = |kind| Failure::new(kind, format!("reuse {}", node.id));
     if let Some(quarantine) = &node.quarantine {
         let next = format!(
-            "`ashlar remirror list` for what they wait for, or `ashlar node reuse {} --wait`",
+            "`ashlar remirror list` to see what they are waiting for, or `ashlar node reuse {} --wait`",
             node.id
         );
         return Some(failure(FailureKind::Conflict).because(quarantine.cause()).try_next(next));
     }
     if node.replicas == 0 && node.state != "dead" && node.drain.is_none() {
         let next = format!("`ashlar node drain {} --wait` prevents that", node.id);
-        let cause = "it is empty, but may get replicas at any moment";
+        let cause = "it is empty, but may receive replicas at any time";
         return Some(failure(FailureKind::Conflict).because(cause).try_next(next));
     }
     // An older control plane also reports a dead node this way.
     (node.replicas > 0).then(|| {
         let cause = format!("it has {}", counted(node.replicas, "replica", "replicas"));
-        let next = format!("`ashlar node drain {} --wait` moves them away", node.id);
+        let next = format!("`ashlar node drain {} --wait` moves them to other nodes", node.id);
         failure(FailureKind::Conflict).because(cause).try_next(next)
     })
 }
@@ -98,7 +98,7 @@ impl QuarantineView {
 
     /// In one line.
     pub(super) fn sentence(&self, node: &str) -> String {
-        format!("{node} is quarantined: {}; `ashlar node reuse {node}` names them", self.words())
+        format!("{node} is quarantined: {}; `ashlar node reuse {node}` lists them", self.words())
     }
 
     fn cause(&self) -> String {
@@ -119,6 +119,6 @@ struct ReuseView {
 
 impl Show for ReuseView {
     fn table(&self) -> String {
-        format!("{} can be reused: it has no replica, and its disks can be emptied", self.node)
+        format!("{} can be reused: it has no replicas, and its disks can be wiped", self.node)
     }
 }

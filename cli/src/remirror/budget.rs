@@ -131,7 +131,7 @@ impl BudgetView {
         let none = || "-".to_owned();
         let is_urgent_only = self.only_urgent && self.searches_per_second > 0;
         let urgent = if is_urgent_only { ", urgent only" } else { "" };
-        let room = if self.lacks_room { ", for lack of room" } else { "" };
+        let room = if self.lacks_room { ", for lack of space" } else { "" };
         let found = |within: &FoundWithin| {
             let FoundWithin { p50, p99 } = within;
             format!("{p50} ms (p50), {p99} ms (p99) of {}", self.searches)
@@ -142,7 +142,7 @@ impl BudgetView {
             self.filling.to_string(),
             format!("{}/min", self.restored),
             self.left_millis.map_or_else(none, duration::age),
-            format!("{}/s each node{urgent}{room}", self.searches_per_second),
+            format!("{}/s per node{urgent}{room}", self.searches_per_second),
             self.found_within_millis.as_ref().map_or_else(none, found),
         ]
     }
@@ -194,7 +194,7 @@ mod tests {
     fn a_zone_without_missing_copies_has_a_row_without_times() {
         let budget = v1::RemirrorBudget { searches_per_second: 100, ..Default::default() };
         let row = BudgetView::new("a", &budget).row();
-        assert_eq!(row, ["a", "0", "0", "0/min", "-", "100/s each node", "-"]);
+        assert_eq!(row, ["a", "0", "0", "0/min", "-", "100/s per node", "-"]);
         let limited = v1::RemirrorBudget {
             chunks: 12,
             restored: 240,
@@ -205,7 +205,7 @@ mod tests {
             ..Default::default()
         };
         let row = BudgetView::new("a", &limited).row().join(" | ");
-        let wanted = "a | 12 | 0 | 240/min | 3 s | 1/s each node, urgent only | ";
+        let wanted = "a | 12 | 0 | 240/min | 3 s | 1/s per node, urgent only | ";
         assert_eq!(row, format!("{wanted}5 ms (p50), 5 ms (p99) of 34"));
     }
 }

@@ -95,7 +95,7 @@ pub(super) fn run(
     });
     let request =
         v1::LimitRemirrorsRequest { limit, force, client_token: client_token(), dry_run, zone };
-    let answer = control.ask("limit the rebuilding of replicas", |channel| {
+    let answer = control.ask("limit replica rebuilds", |channel| {
         let request = request.clone();
         async move { ClusterServiceClient::new(channel).limit_remirrors(request).await }
     })?;
@@ -133,7 +133,7 @@ impl From<&v1::RemirrorLimit> for LimitView {
 
 impl LimitView {
     /// How to clear a limit.
-    pub(crate) const REMEDY: &str = "`ashlar remirror limit --clear` ends that";
+    pub(crate) const REMEDY: &str = "clear it with `ashlar remirror limit --clear`";
 
     /// The zone's limit, if any.
     pub(crate) fn of(status: &v1::GetStatusResponse) -> Option<Self> {
@@ -143,11 +143,14 @@ impl LimitView {
     /// Describes the limit.
     pub(crate) fn words(&self) -> String {
         let searches = self.searches_per_second.map(|searches| match searches {
-            0 => "no node searches for space".to_owned(),
-            _ => format!("each node starts {} per second", counted(searches, "search", "searches")),
+            0 => "searches for space are paused".to_owned(),
+            _ => format!(
+                "each node starts at most {} per second",
+                counted(searches, "search", "searches")
+            ),
         });
         let rate = self.copy_bytes_per_second;
-        let rate = rate.map(|rate| format!("the zone copies {}/s", size::show(rate)));
+        let rate = rate.map(|rate| format!("the zone copies at most {}/s", size::show(rate)));
         let closed = match self.closed_nodes.len() {
             0 => None,
             1..=NAMED_MAX => Some(self.closed_nodes.join(", ")),
@@ -173,7 +176,7 @@ struct LimitResultView {
 
 impl Show for LimitResultView {
     fn table(&self) -> String {
-        let none = || "no operator limit on rebuilding replicas".to_owned();
+        let none = || "no operator limit on rebuilds".to_owned();
         let text = self.limit.as_ref().map_or_else(none, LimitView::sentence);
         if self.dry_run { format!("dry run: {text}") } else { text }
     }
@@ -203,7 +206,9 @@ mod tests {
         };
         let said = LimitView::from(&limit).words();
         assert!(
-            said.ends_with("space; the zone copies 8 MiB/s; no new replicas go to 9 nodes"),
+            said.ends_with(
+                "paused; the zone copies at most 8 MiB/s; no new replicas go to 9 nodes"
+            ),
             "{said}"
         );
     }

@@ -32,10 +32,12 @@ impl RemainingWork {
         let next = match left_millis {
             // While no fill is running, the earlier rate predicts nothing.
             Some(left) if *filling > 0 => format!("about {} left", duration::age(*left)),
-            Some(_) | None => "next: `ashlar remirror list` says what they wait for".to_owned(),
+            Some(_) | None => {
+                "next: `ashlar remirror list` shows what they are waiting for".to_owned()
+            }
         };
         let chunks = counted(*chunks, "chunk", "chunks");
-        format!("replicas to rebuild: {chunks}, {filling} being filled; {next}")
+        format!("replicas to rebuild: {chunks}, {filling} in progress; {next}")
     }
 }
 
@@ -53,13 +55,13 @@ mod tests {
         };
         assert!(rest(0, 0).is_none());
         let said = |left_millis| rest(12, left_millis).unwrap().sentence();
-        assert!(said(3_000).ends_with("rebuild: 12 chunks, 4 being filled; about 3 s left"));
+        assert!(said(3_000).ends_with("rebuild: 12 chunks, 4 in progress; about 3 s left"));
         assert!(said(0).contains("remirror list"), "{}", said(0));
     }
 
     #[test]
     fn chunks_that_only_wait_get_no_estimate() {
         let said = RemainingWork { chunks: 4, filling: 0, left_millis: Some(41_000) }.sentence();
-        assert!(said.ends_with("says what they wait for"), "{said}");
+        assert!(said.ends_with("shows what they are waiting for"), "{said}");
     }
 }

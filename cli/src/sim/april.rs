@@ -378,14 +378,14 @@ impl AprilView {
         let outages = if outages.is_empty() { "never".to_owned() } else { outages.join(", ") };
         let rows = [
             ("search budget", is_on(on.search_budget)),
-            ("room kept for lost replicas", is_on(on.headroom)),
+            ("headroom", is_on(on.headroom)),
             ("backoff, former replicas first", is_on(on.backoff)),
             ("safe close", is_on(on.safe_close)),
             ("stuck while cut off", format!("{:.1} %", figures.stuck_percent_while_cut)),
             ("stuck a minute later", format!("{:.1} %", figures.stuck_percent_minute_later)),
-            ("stuck in the end", format!("{:.1} %", figures.stuck_percent_in_the_end)),
+            ("stuck at the end", format!("{:.1} %", figures.stuck_percent_in_the_end)),
             (
-                "searches per node and second",
+                "searches per node per second",
                 format!("{:.2} in the first minute", figures.searches_per_node_second),
             ),
             (
@@ -393,12 +393,15 @@ impl AprilView {
                 format!("{:.2}", figures.searches_per_degraded_volume),
             ),
             ("copied", format!("{:.1} MiB", figures.copied_mib)),
-            ("longest wait of a write", format!("{:.1} s", figures.longest_write_seconds)),
+            ("longest write stall", format!("{:.1} s", figures.longest_write_seconds)),
             ("nodes crashed", report.crashes.to_string()),
             ("failed calls in other zones", report.other_zones.failed.to_string()),
             ("p99 of calls there", format!("{before:.1} ms before, {since:.1} ms since")),
             ("the API of 2011 would fail", outages),
-            ("broken rules", broken.unwrap_or_else(|| "none: nothing acknowledged is lost".into())),
+            (
+                "violated invariants",
+                broken.unwrap_or_else(|| "none: no acknowledged write was lost".into()),
+            ),
         ];
         columns(["MEASURE", "VALUE"], rows.map(|(name, value)| [name.to_owned(), value]))
     }
@@ -464,7 +467,7 @@ mod tests {
         let report = report([0, 4, 2, 1]);
         let figures = Figures::of(&[&report]);
         let shown = AprilView { figures, report }.table();
-        for wanted in ["traffic shifted", "cut off", "healed", "room kept", "1.5 s"] {
+        for wanted in ["traffic shifted", "cut off", "healed", "headroom", "1.5 s"] {
             assert!(shown.contains(wanted), "{wanted}: {shown}");
         }
     }

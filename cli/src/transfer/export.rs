@@ -106,7 +106,7 @@ impl Show for ExportView {
             "exported {} to {}{}: {}, {} of it data, crc32c {}{}",
             self.volume,
             self.file.display(),
-            if self.attached { ", as it was when the export began" } else { "" },
+            if self.attached { ", as of the start of the export" } else { "" },
             size::show(self.size_bytes),
             size::show(self.data_bytes),
             self.crc32c,
@@ -405,7 +405,7 @@ pub(super) fn verify(
         if piece.crc() != *crc {
             return Err(Failure::new(FailureKind::Error, what.to_owned())
                 .because(format!(
-                    "{} does not match the written data from byte {} of the content on",
+                    "{} does not match the written data, starting at byte {} of the content",
                     file.display(),
                     number * PIECE_BYTES
                 ))

@@ -38,7 +38,7 @@ use ForeignFormat::{Archive, Image, Other, Packed};
 
 const TAR: ForeignFormat = Archive("a tar archive (such as an OVA)", "tar -xvf", "");
 const WEB_PAGE: ForeignFormat =
-    Other("a web page", "download the image again, from the address of the file itself");
+    Other("a web page", "download the image again, using a direct link to the file");
 const OF_CEPH: ForeignFormat = Other(
     "a Ceph stream with snapshots or diffs",
     "restore it in Ceph, and import what `rbd export --export-format 1` writes",

@@ -233,7 +233,7 @@ fn prepare(what: &str, arguments: &ImportArgs, format: Format) -> Result<(Source
             "choose a file with content, or `ashlar volume create --size SIZE` for an empty volume",
         )),
         Some(wanted) if wanted < len => {
-            Err(usage(&format!("the file has {len} bytes"), "a --size of at least that"))
+            Err(usage(&format!("the file has {len} bytes"), "a --size at least that large"))
         }
         Some(wanted) => Ok((source, wanted)),
         None => Ok((source, round(len))),

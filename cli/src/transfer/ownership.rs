@@ -100,7 +100,7 @@ pub(super) async fn take(
         // Another client attached the volume after the check. Detach on a best-effort basis; the
         // content may have changed.
         drop(volume.detach(DETACH_WITHIN).await);
-        return Err(closed("another client attached it just now".to_owned()));
+        return Err(closed("another client has just attached it".to_owned()));
     }
     if let Some(state) = state {
         state

@@ -60,8 +60,8 @@ pub(super) fn misleading_name(file: &Path, given: Option<FileFormat>) -> Option<
     let is_other = OTHER_FORMATS.iter().any(|other| ending.eq_ignore_ascii_case(other));
     (is_other && given.is_none() && FileFormat::of(None, file) == FileFormat::Raw).then(|| {
         format!(
-            "{} gets the raw disk, regardless of its name; `.zst` compresses it, `-` writes it to a \
-             pipe, and `qemu-img convert` makes other formats of it",
+            "{} will contain a raw image, regardless of its extension; `.zst` compresses it, `-` writes it to a \
+             pipe, and `qemu-img convert` converts it to other formats",
             file.display()
         )
     })

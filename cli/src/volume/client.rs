@@ -25,7 +25,7 @@ pub(super) fn sentence(volume: &str, attachment: &AttachmentView) -> Option<Stri
         (None, 0) => return None,
         (Some(millis), _) if millis >= SILENT_AFTER_MILLIS => {
             format!(
-                "{client} is down, cut off from the control plane, or without its attach daemon; "
+                "{client} is down, cut off from the control plane, or its attach daemon is not running; "
             )
         }
         (None, millis) if millis >= SILENT_AFTER_MILLIS => {
@@ -36,8 +36,8 @@ pub(super) fn sentence(volume: &str, attachment: &AttachmentView) -> Option<Stri
         (Some(_) | None, _) => String::new(),
     };
     Some(format!(
-        "{silence}`ashlar attach {volume} --force` takes the volume from {client}: it can no longer \
-         write, and its unsynced writes are lost"
+        "{silence}`ashlar attach {volume} --force` fences {client}: it can no longer write, and its unsynced \
+         writes are lost"
     ))
 }
 
@@ -67,7 +67,7 @@ mod tests {
     fn only_a_silent_client_is_said_to_be_down_and_force_is_explained_in_one_line() {
         let said = |heard, unheard| sentence("db", &attachment(heard, unheard));
         for there in [said(Some(4_900), 0), said(None, 3_000)].map(Option::unwrap) {
-            assert!(there.starts_with("`ashlar attach db --force` takes the volume from vm: "));
+            assert!(there.starts_with("`ashlar attach db --force` fences vm: "));
         }
         for silent in [said(Some(75_000), 0), said(None, 60_000)].map(Option::unwrap) {
             assert!(silent.starts_with("vm is down, ") && silent.contains("; `ashlar attach db"));

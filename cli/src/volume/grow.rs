@@ -201,9 +201,8 @@ impl Show for GrowView {
             ),
             // The client notices within seconds; only the user knows what is on the volume.
             Some(attachment) => format!(
-                "{grown}\nnext: the client {} notices the new size within seconds; then enlarge \
-                 the file system with `resize2fs` (ext4) or `xfs_growfs` (xfs); NBD clients must \
-                 reconnect",
+                "{grown}\nnext: the client {} detects the new size within seconds; then enlarge the file system \
+                 with `resize2fs` (ext4) or `xfs_growfs` (xfs); NBD clients must reconnect",
                 attachment.client_name
             ),
         }

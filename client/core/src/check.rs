@@ -23,7 +23,7 @@ impl VolumeCore {
     /// # Panics
     /// If one is violated: a request could be lost, completed twice, or sent out of order.
     pub fn check(&self) {
-        assert!(self.parts.len() <= PARTS_MAX, "more parts than the table may hold");
+        assert!(self.parts.len() <= PARTS_MAX, "the table of parts exceeds its capacity");
         self.check_fence();
         self.check_requests();
         self.check_chunks();
@@ -45,7 +45,10 @@ impl VolumeCore {
         );
         assert!(self.parts.len() == 0, "a part is in progress after the attachment has ended");
         assert!(self.nodes.is_empty(), "a connection is kept after the attachment has ended");
-        assert!(self.held.is_empty(), "a zeroing has a rest after the attachment has ended");
+        assert!(
+            self.held.is_empty(),
+            "a write-zeroes remainder is left after the attachment has ended"
+        );
     }
 
     /// Requests and their parts are counted correctly, and flushes wait for the writes before them.
@@ -59,25 +62,25 @@ impl VolumeCore {
             let counted = parts.get(id).copied().unwrap_or(0);
             assert!(counted == op.parts_left, "parts of a request are miscounted");
             assert!(counted > 0, "a request without parts was not answered");
-            assert!(op.number < self.number_next, "a request with a number that was not given out");
-            assert!(numbers.insert(op.number), "two requests with one number");
+            assert!(op.number < self.number_next, "a request has a number that was never assigned");
+            assert!(numbers.insert(op.number), "duplicate request number");
             let is_open = op.writes() && !op.reported;
             if is_open {
                 writes.insert(op.number);
             }
             assert!(
                 (is_open && op.holds_flushes()) == self.writes_open.contains(&op.number),
-                "flushes wait for a write that is done, or not for one that is open"
+                "the writes that flushes wait for differ from the open writes"
             );
             assert!(
                 (is_open && !op.holds_flushes()) == self.allocations.contains(id),
-                "an allocation is not known, or known although it is done"
+                "an open allocation is not tracked, or a completed one still is"
             );
         }
         self.held.check();
         assert!(
             self.held.zeroings().all(|number| writes.contains(&number)),
-            "the rest of a zeroing that has ended"
+            "a completed write-zeroes request has a remainder"
         );
         assert!(
             self.writes_open.iter().all(|number| numbers.contains(number)),
@@ -92,7 +95,7 @@ impl VolumeCore {
         let oldest = self.writes_open.first().copied().unwrap_or(u64::MAX);
         assert!(
             flushes().all(|number| number > oldest),
-            "a flush waits although all writes before it are done"
+            "a flush is blocked although all earlier writes have completed"
         );
     }
 
@@ -107,15 +110,18 @@ impl VolumeCore {
             assert!(counted == chunk.parts, "parts of a chunk are miscounted");
             assert!(
                 chunk.lookup.is_none() || self.doubtful.contains(&index),
-                "a search for a primary that nobody goes on with"
+                "a chunk with a primary lookup is not scheduled for retry"
             );
             if let Some(config) = &chunk.config {
-                assert!(config.chunk.index == index, "a configuration filed under another chunk");
+                assert!(
+                    config.chunk.index == index,
+                    "a configuration is stored under the wrong chunk"
+                );
                 assert!(
                     config.chunk.volume == self.settings.volume,
                     "a configuration of another volume"
                 );
-                assert!(config.check().is_ok(), "a configuration that contradicts itself");
+                assert!(config.check().is_ok(), "an inconsistent configuration");
             }
         }
         assert!(
@@ -132,7 +138,7 @@ impl VolumeCore {
             if let PartState::InFlight { node, id, bytes, .. } = part.state {
                 windows.entry(node).or_default().enter(bytes);
                 *in_flight.entry(node).or_default() += 1;
-                assert!(ids.insert((node, id)), "two parts in flight under one request id");
+                assert!(ids.insert((node, id)), "two parts in flight have the same request id");
             }
         }
         for (id, node) in &self.nodes {
@@ -143,11 +149,11 @@ impl VolumeCore {
             assert!(counted <= REQUESTS_PER_CONNECTION_MAX, "too many requests on a connection");
             assert!(
                 counted == 0 || matches!(node.link, LinkState::Up(_)),
-                "parts in flight on a connection that has ended"
+                "parts in flight on a closed connection"
             );
             assert!(
                 node.session().is_none_or(|session| session < self.session_next),
-                "a session with a number that was not given out"
+                "a session has a number that was never assigned"
             );
         }
         assert!(in_flight.is_empty(), "a part in flight to a node that was never dialled");
@@ -162,7 +168,7 @@ impl VolumeCore {
         if let PartContent::Unaligned(write) = &part.content {
             assert!(
                 write.unread().is_some(),
-                "an unaligned write that has read everything and is not merged"
+                "an unaligned write was not merged after its reads completed"
             );
         }
         match part.state {
@@ -170,17 +176,17 @@ impl VolumeCore {
                 assert!(part.is_write(), "a read waits for a write");
                 assert!(
                     !self.is_active_in_order(slot, part),
-                    "a write is held back although nothing is in its way"
+                    "a write is blocked without an overlapping earlier write"
                 );
             }
             PartState::InFlight { node, session, id, sent, .. } => {
                 let link = self.nodes.get(&node).map(|node| node.link);
                 assert!(
                     link == Some(LinkState::Up(session)),
-                    "a part in flight on an ended connection"
+                    "a part in flight on a closed connection"
                 );
                 assert!(id.0 != 0, "a part in flight without a request id");
-                assert!(sent > Time::ZERO, "a part sent at no time");
+                assert!(sent > Time::ZERO, "a part in flight has no send time");
             }
             PartState::Unrouted | PartState::Ready { .. } | PartState::Waiting { .. } => {}
         }

@@ -159,17 +159,20 @@ impl HeldWrites {
         for rest in self.rests.values() {
             let mut last = 0;
             for range in rest {
-                assert!(range.start >= last && !range.is_empty(), "the rest of a zeroing overlaps");
+                assert!(
+                    range.start >= last && !range.is_empty(),
+                    "the remaining write-zeroes ranges overlap"
+                );
                 last = range.end;
             }
-            assert!(last > 0, "a zeroing without a rest");
+            assert!(last > 0, "a write-zeroes remainder is empty");
         }
         for (at, waiting) in self.waiting.iter().enumerate() {
             let mut ahead = self.waiting.iter().take(at);
             assert!(
                 self.overlaps_remainder(waiting.number, &waiting.bytes)
                     || ahead.any(|other| other.meets(&waiting.bytes)),
-                "write {} is held back for nothing",
+                "write {} is blocked without an overlapping request",
                 waiting.slot
             );
         }

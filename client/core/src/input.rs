@@ -219,7 +219,7 @@ pub enum OpError {
     #[error("fenced: {0}")]
     Fenced(Fence),
     /// The request lies outside the volume or is empty.
-    #[error("request refused: {0}")]
+    #[error("request rejected: {0}")]
     Range(GeometryError),
     /// The request splits into more parts than are allowed. Callers split such requests.
     #[error("the request splits into more than {PARTS_PER_REQUEST_MAX} parts")]
@@ -228,16 +228,16 @@ pub enum OpError {
     #[error("too many requests are in progress")]
     Full,
     /// The attachment is read-only, or the user disabled writes.
-    #[error("attached read-only: writes are refused")]
+    #[error("attached read-only: writes are rejected")]
     ReadOnly,
     /// A node rejected the request as malformed: a bug in this client.
-    #[error("a node refused the request as malformed")]
+    #[error("a node rejected the request as malformed")]
     Refused,
     /// The range is damaged and could not be repaired in time.
     #[error("damaged: {0} of a chunk cannot be read")]
     Unreadable(BlockRange),
     /// The timeout of the volume's policy expired.
-    #[error("no answer within the time that the volume's policy allows")]
+    #[error("I/O timed out (--error-after)")]
     TimedOut,
 }
 
@@ -245,7 +245,7 @@ pub enum OpError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum Fence {
     /// A newer attachment exists, or the volume was detached.
-    #[error("generation {current} of the volume is attached now, this is generation {ours}")]
+    #[error("the volume's current generation is {current}, this attachment has generation {ours}")]
     Generation {
         /// The newer generation.
         current: Generation,

@@ -109,11 +109,11 @@ pub enum NbdErrno {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum NbdError {
     /// The client has set unknown flags in its handshake.
-    #[error("the client's handshake flags {0:#x} are not those of newstyle")]
+    #[error("invalid client flags {0:#x} in the newstyle handshake")]
     ClientFlags(u32),
     /// A client without the fixed-newstyle flag, which accepts no option replies, sent an option other than
     /// EXPORT_NAME.
-    #[error("option {0} of a client that takes no replies to options")]
+    #[error("NBD option {0} requires fixed newstyle negotiation")]
     NoReplies(u32),
     /// An option or request does not start with its magic number.
     #[error("malformed NBD {0}: wrong magic number")]

@@ -97,7 +97,10 @@ impl WriteOrder {
         }
         for (at, (slot, range)) in self.waiting.iter().enumerate() {
             let ahead = self.waiting.iter().take(at).any(|(_, other)| other.overlaps(*range));
-            assert!(ahead || self.overlaps_active(*range), "write {slot} waits for nothing");
+            assert!(
+                ahead || self.overlaps_active(*range),
+                "write {slot} is blocked without an overlapping write"
+            );
         }
     }
 }

@@ -91,7 +91,7 @@ impl VolumeCore {
         let RequestPart { op, chunk, state: PartState::InFlight { node, .. }, .. } =
             *self.parts.get(slot)
         else {
-            unreachable!("a refusal of a part that is not in flight")
+            unreachable!("a rejection of a part that is not in flight")
         };
         self.take_back(slot);
         if self.is_reported(op) {

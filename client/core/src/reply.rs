@@ -195,7 +195,7 @@ impl VolumeCore {
     fn on_done(&mut self, now: Time, slot: u16, answer: PartReply, out: &mut ClientOutbox) {
         let part = self.parts.get(slot);
         let PartState::InFlight { node, session, .. } = part.state else {
-            unreachable!("an answer to a part that is not in flight")
+            unreachable!("a reply to a part that is not in flight")
         };
         if !answer.fits(part) {
             // A reply of the wrong kind: the peer is faulty, or not an Ashlar node. Nothing else on this connection can
@@ -223,7 +223,7 @@ impl VolumeCore {
                 runs.extend(written.into_iter().map(from_start));
             }
             (OpKind::Write, PartReply::Done) => {}
-            (kind, _) => unreachable!("an answer that fits its part, but not {kind:?}"),
+            (kind, _) => unreachable!("the reply matches its part, but not {kind:?}"),
         }
         self.end_part(now, slot, out);
     }
@@ -309,7 +309,7 @@ impl VolumeCore {
     ) {
         let part = self.parts.get(slot);
         let PartState::InFlight { epoch: sent_under, .. } = part.state else {
-            unreachable!("a refusal of a part that is not in flight")
+            unreachable!("a rejection of a part that is not in flight")
         };
         let index = part.chunk;
         // Before adopting the configuration, which would treat the part as in flight.

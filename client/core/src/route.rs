@@ -276,7 +276,9 @@ impl VolumeCore {
                     DataMessage::Write { id: request, stamp, data: data.clone() }
                 }
                 PartContent::Unaligned(write) => {
-                    let Some(range) = write.unread() else { unreachable!("merged, and no write") };
+                    let Some(range) = write.unread() else {
+                        unreachable!("an unaligned write with nothing left to read was not merged")
+                    };
                     DataMessage::Read { id: request, stamp, range }
                 }
             };

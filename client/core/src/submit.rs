@@ -89,7 +89,7 @@ impl VolumeCore {
                     self.allocations.insert(id);
                 }
                 let before = self.ops.insert(id, op);
-                assert!(before.is_none(), "a request is submitted under a name that is in use");
+                assert!(before.is_none(), "duplicate request id");
                 self.held.add_remainder(number, rest);
                 self.begin_parts(now, id, parts, out);
             }

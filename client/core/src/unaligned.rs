@@ -67,8 +67,11 @@ impl UnalignedWrite {
         data: Option<Bytes>,
     ) -> Box<Self> {
         let whole = range.count as usize * BLOCK_SIZE;
-        assert!(skip < BLOCK_SIZE && whole - (skip + len) < BLOCK_SIZE, "a block without a byte");
-        assert!(len < whole, "an aligned write");
+        assert!(
+            skip < BLOCK_SIZE && whole - (skip + len) < BLOCK_SIZE,
+            "an unaligned write covers a block that it does not change"
+        );
+        assert!(len < whole, "an aligned write is treated as unaligned");
         let (cuts_front, cuts_back) = (skip > 0, skip + len < whole);
         let is_single = range.count == 1;
         let front = CutBlock::new(cuts_front || (is_single && cuts_back));

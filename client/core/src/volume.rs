@@ -302,7 +302,7 @@ impl VolumeCore {
 
     /// The request of a part: it exists as long as any of its parts.
     pub(crate) fn op_mut(&mut self, id: OpId) -> &mut Op {
-        let Some(op) = self.ops.get_mut(&id) else { unreachable!("{id:?} has ended already") };
+        let Some(op) = self.ops.get_mut(&id) else { unreachable!("{id:?} has already completed") };
         op
     }
 
@@ -353,7 +353,7 @@ impl VolumeCore {
     }
 
     fn end_op(&mut self, now: Time, id: OpId, out: &mut ClientOutbox) {
-        let Some(op) = self.ops.remove(&id) else { unreachable!("{id:?} has ended already") };
+        let Some(op) = self.ops.remove(&id) else { unreachable!("{id:?} has already completed") };
         // A failed zeroing leaves its remainder unchanged on the volume.
         if self.held.end(op.number) {
             self.release_held(now, out);

@@ -79,7 +79,7 @@ pub(super) async fn attach(
         .inspect_err(|error| {
             let undecided = matches!(error.reason(), None | Some(Reason::AdoptionPending));
             if !undecided && let Err(error) = state.forget() {
-                tracing::warn!(%error, "cannot remove the state of a refused attachment");
+                tracing::warn!(%error, "cannot remove the state of a rejected attachment");
             }
         })?;
     let attachment = KeptAttachment::new(&attached.map, &attached.token);

@@ -173,7 +173,7 @@ async fn answer_one(
                 Err(_) => gone(),
             }
         }
-        (Err(error), _) => ControlReply::Failed(format!("no question: {error}")),
+        (Err(error), _) => ControlReply::Failed(format!("cannot read the request: {error}")),
         (_, Err(error)) => ControlReply::Failed(format!("{NOT_A_QUESTION}: {error}")),
     };
     let mut text = serde_json::to_vec(&answer)?;

@@ -345,7 +345,7 @@ fn daemon_exited_error(error: io::Error) -> io::Error {
     if !matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
         return error;
     }
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the attach daemon has ended")
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the attach daemon has exited")
 }
 
 impl Drop for VolumeCopy {
@@ -397,7 +397,7 @@ mod tests {
             daemon.write_all(&line[..sent]).unwrap();
             daemon.shutdown(Shutdown::Write).unwrap();
             let mut copy = VolumeCopy { stream: BufReader::new(command), size_bytes: 4096 };
-            assert_eq!(copy.next_region().unwrap_err().to_string(), "the attach daemon has ended");
+            assert_eq!(copy.next_region().unwrap_err().to_string(), "the attach daemon has exited");
         }
     }
 }

@@ -92,7 +92,7 @@ impl fmt::Display for Waits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let numbers = |of: &[u32]| of.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
         let seconds = Duration::from_millis(self.millis).as_secs_f64();
-        write!(f, "{} requests wait, the oldest for {seconds:.1} s", self.requests)?;
+        write!(f, "{} requests are blocked, the oldest for {seconds:.1} s", self.requests)?;
         if !self.nodes_down.is_empty() {
             write!(f, "; no connection to node {}", numbers(&self.nodes_down))?;
         }
@@ -173,7 +173,7 @@ async fn quiesce(volume: &Volume) {
         tracing::info!(%error, "the last flush of the volume failed");
     }
     if wait_settled(volume.progress()).await.is_err() {
-        tracing::debug!("the volume has ended");
+        tracing::debug!("the volume's task has exited");
     }
 }
 
@@ -396,10 +396,10 @@ impl Daemon {
         let (id, generation) = (volume.id().to_string(), volume.generation());
         let members = volume.cached_map().borrow().members.clone();
         if !volume.close(CLOSE_WITHIN).await {
-            tracing::warn!("requests in progress did not end in time");
+            tracing::warn!("timed out waiting for requests in progress");
         }
         if let Ok(Err(error)) = (&mut self.nbd).await {
-            tracing::warn!(%error, "the NBD export has ended with an error");
+            tracing::warn!(%error, "the NBD export failed");
         }
         // The volume has answered everything: the connections have only replies to send.
         if !self.nbd_clients.wait_none(CLIENTS_LEAVE_WITHIN).await {
@@ -437,14 +437,14 @@ impl Daemon {
         let flush = move || drop(say.send(outside(move || mount::flush_in_subprocess(&file))));
         // On a detached thread: this process must be able to exit if the volume gets stuck.
         if let Err(error) = spawn_thread("client-flush", flush) {
-            tracing::warn!(%error, "mounted file systems are not synced");
+            tracing::warn!(%error, "cannot sync mounted file systems");
             return;
         }
         tokio::select! {
             synced = done => if let Ok(Err(error)) = synced {
-                tracing::warn!(%error, "mounted file systems are not synced");
+                tracing::warn!(%error, "cannot sync mounted file systems");
             },
-            () = given_up => tracing::warn!("mounted file systems are not synced in time"),
+            () = given_up => tracing::warn!("timed out syncing mounted file systems"),
         }
     }
 

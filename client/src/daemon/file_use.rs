@@ -48,7 +48,7 @@ impl FileUse {
 
     fn by_a_program(error: &io::Error) -> Self {
         let reason = format!(
-            "the volume's file is in use by a program of this host, perhaps in a container ({error}); close it first"
+            "the volume's file is in use by a program on this host, possibly in a container ({error}); close it first"
         );
         Self { reason, is_brief: true }
     }

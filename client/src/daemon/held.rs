@@ -94,7 +94,7 @@ fn start_for(file: &FuseFile, volume: &Volume, config: &DaemonConfig) -> Option<
 /// The holder, if it has started. Otherwise the file is still served, but mounts end with this process.
 fn started(link: io::Result<HolderConnection>) -> Option<HolderConnection> {
     link.inspect_err(
-        |error| tracing::warn!(%error, "cannot start the holder; until it runs, mounts end with this process"),
+        |error| tracing::warn!(%error, "cannot start the holder process; mounts are lost if this process exits"),
     )
     .ok()
 }
@@ -137,7 +137,7 @@ impl Daemon {
         self.holder_due = Instant::now() + HOLDER_AGAIN;
         if let Some(ended) = self.holder.take() {
             ended.clean_up_exited();
-            tracing::warn!("the holder of the volume's file has ended; starting another one soon");
+            tracing::warn!("the holder process has exited; restarting it");
             return;
         }
         let start = match (&self.fuse, &self.volume) {
@@ -154,7 +154,7 @@ impl Daemon {
         let Some(link) = self.holder.take() else { return };
         let ended = tokio::task::spawn_blocking(move || link.end()).await;
         if let Ok(Err(error)) = ended {
-            tracing::warn!(%error, "cannot end the holder of the volume's file");
+            tracing::warn!(%error, "cannot stop the holder process");
         }
     }
 
@@ -162,12 +162,12 @@ impl Daemon {
     pub(super) fn hand_over_to_next_daemon(&self, is_all_answered: bool) {
         let Some(link) = &self.holder else {
             tracing::warn!(
-                "the volume's file is in use, and its holder has ended: programs that use it get errors"
+                "the volume's file is in use, and its holder process has exited: programs that use it get I/O errors"
             );
             return;
         };
         tracing::warn!(
-            "the volume's file is in use; programs that use it wait for the next attach daemon (`ashlar attach`)"
+            "the volume's file is in use; its I/O is blocked until the next attach daemon starts (`ashlar attach`)"
         );
         // The connection stays open until the folder is unlocked: the holder starts the next daemon when it closes.
         if is_all_answered && let Err(error) = link.report_drained() {

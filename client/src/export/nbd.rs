@@ -51,9 +51,9 @@ enum ConnectionError {
     Protocol(#[from] NbdError),
     #[error("no handshake within {HANDSHAKE_WITHIN:?}")]
     HandshakeTime,
-    #[error("the device is gone")]
+    #[error("the device is closed")]
     DeviceGone,
-    #[error("the volume's file was opened for writing, or taken away, during the handshake")]
+    #[error("the volume's file was opened for writing, or removed, during the handshake")]
     WrittenAsFile,
 }
 
@@ -195,8 +195,8 @@ async fn accept_all<R>(
         spawn_named("client-nbd", async move {
             let _place = place;
             match connection.await {
-                Ok(()) => tracing::debug!("NBD client left"),
-                Err(error) => tracing::info!(%error, "NBD connection ended"),
+                Ok(()) => tracing::debug!("NBD client disconnected"),
+                Err(error) => tracing::info!(%error, "NBD connection closed"),
             }
         });
     }

@@ -21,13 +21,13 @@ pub(crate) enum CopyError {
     #[error("another export of the volume is running on this host")]
     Busy,
     /// Another client writes the volume, and its writes cannot be held back here.
-    #[error("the volume is attached here only for reading")]
+    #[error("the volume is attached read-only on this host")]
     Reader,
     /// A write has waited too long.
-    #[error("it was too slow: a write had waited for {HELD_MAX:?} or longer, and was released")]
+    #[error("it was too slow: a write was blocked for {HELD_MAX:?} or longer, and was released")]
     TooSlow,
     /// The volume is closed.
-    #[error("the volume is being detached, or its attach daemon is ending")]
+    #[error("the volume is being detached, or its attach daemon is shutting down")]
     Closed,
     /// A region cannot be read.
     #[error(transparent)]
@@ -202,7 +202,7 @@ impl Running {
         }
         let now = self.now();
         if self.copy_due().is_some_and(|due| now >= due) {
-            tracing::warn!("aborting an export: writes have waited too long for it");
+            tracing::warn!("aborting an export: it has blocked writes for too long");
             self.end_copy(CopyError::TooSlow);
         }
         // The rest follows as the core completes other requests; nothing new is accepted until then.

@@ -45,7 +45,10 @@ impl<T> ReadRing<T> {
     pub fn begin(&mut self, reads: &mut impl Iterator<Item = (T, u64, u32)>) {
         for (read, offset, len) in reads.take(BATCH_DEPTH as usize - self.in_flight.len()) {
             let buf = RecycledBuf::new(len as usize);
-            assert!(buf.len() == len as usize, "a read of whole pages");
+            assert!(
+                buf.len() == len as usize,
+                "the read length is not a multiple of the page size"
+            );
             let (_, buf) = self.in_flight.entry(self.next).or_insert((read, buf));
             let entry = opcode::Read::new(types::Fd(self.file.as_raw_fd()), buf.as_mut_ptr(), len);
             let entry = entry.offset(offset).build().user_data(self.next);
@@ -53,7 +56,7 @@ impl<T> ReadRing<T> {
             // SAFETY: the buffer has this length, and stays in `in_flight` until its completion has been seen, also when
             // the ring is dropped. Moving it there does not move its memory.
             let queued = unsafe { self.ring.submission().push(&entry) };
-            assert!(queued.is_ok(), "the ring has a place for each read in flight");
+            assert!(queued.is_ok(), "the submission queue is full");
         }
         // The kernel stops submitting at an entry that it rejects.
         while !self.ring.submission().is_empty() {

@@ -79,7 +79,7 @@ impl RecycledBuf {
             next.copy_from_slice(part);
             rest = after;
         }
-        assert!(rest.is_empty(), "{} bytes of a buffer keep their former content", rest.len());
+        assert!(rest.is_empty(), "{} bytes of a recycled buffer were not overwritten", rest.len());
     }
 }
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic(expected = "keep their former content")]
+    #[should_panic(expected = "were not overwritten")]
     fn a_copy_leaves_nothing_of_the_last_user() {
         RecycledBuf::new(2 * IO_ALIGN).copy_from([&[7; IO_ALIGN][..]]);
     }

@@ -52,7 +52,7 @@ pub enum MetaError {
         supported: u8,
     },
     /// A key or value longer than [`KEY_MAX`] or [`VALUE_MAX`], or an empty key.
-    #[error("metadata key {key} with a value of {len} bytes is refused: {why}")]
+    #[error("metadata key {key} with a value of {len} bytes is rejected: {why}")]
     Refused {
         /// The key, printable.
         key: String,

@@ -69,7 +69,7 @@ impl<V> ChunkMap<V> {
     pub(crate) fn insert(&mut self, chunk: ChunkId, value: V) {
         let (first, at) = place(chunk);
         let Some(slot) = self.pages.entry(first).or_default().get_mut(at as usize) else {
-            unreachable!("{chunk}: has a place in its page")
+            unreachable!("{chunk}: slot index is outside its page")
         };
         self.len += usize::from(slot.replace(Box::new(value)).is_none());
     }

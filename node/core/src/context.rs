@@ -142,7 +142,7 @@ impl NodeContext<'_> {
     /// If the store has failed: its replicas were dropped with it.
     pub(crate) fn at(&mut self, store: StoreId) -> Context<'_> {
         let Some(part) = self.stores.get_mut(store) else {
-            unreachable!("a replica lives on store {store}, which this node does not have")
+            unreachable!("a replica is on store {store}, which this node does not have")
         };
         Context {
             now: self.now,

@@ -149,16 +149,20 @@ impl ReplicaDurable {
             "{}: uncommitted entries are out of order",
             self.config.chunk
         );
-        assert!(self.term >= self.last.term, "{}: last write above the term", self.config.chunk);
+        assert!(
+            self.term >= self.last.term,
+            "{}: the last write is from a later term",
+            self.config.chunk
+        );
     }
 
     pub(crate) fn apply(&mut self, record: &Record) {
         match record {
             Record::Adopt { config, .. } => {
-                assert!(config.epoch >= self.config.epoch, "{}: epoch goes back", config.chunk);
+                assert!(config.epoch >= self.config.epoch, "{}: epoch decreased", config.chunk);
                 assert!(
                     config.generation >= self.config.generation,
-                    "{}: generation goes back",
+                    "{}: generation decreased",
                     config.chunk
                 );
                 self.config = config.clone();
@@ -175,7 +179,7 @@ impl ReplicaDurable {
                 self.uncommitted.sort_by_key(|entry| entry.lsn);
             }
             Record::OpenTerm { term, base, overwrite, .. } => {
-                assert!(*term >= self.term, "{}: term goes back", self.config.chunk);
+                assert!(*term >= self.term, "{}: term decreased", self.config.chunk);
                 self.term = *term;
                 self.commit(*base);
                 self.last = Lsn::opening(*term);

@@ -167,15 +167,21 @@ impl DurabilityGate {
     /// # Panics
     /// On a broken invariant: an effect could be released before its record is durable.
     pub fn check(&self) {
-        assert!(self.durable <= self.numbered, "durable beyond what was numbered");
-        assert!(self.needed <= self.numbered, "needed beyond what was numbered");
+        assert!(
+            self.durable <= self.numbered,
+            "the durable sequence number exceeds the last one assigned"
+        );
+        assert!(
+            self.needed <= self.numbered,
+            "the required sequence number exceeds the last one assigned"
+        );
         assert!(
             self.held.iter().zip(self.held.iter().skip(1)).all(|((a, _), (b, _))| a <= b),
             "held effects out of order"
         );
         assert!(
             self.held.front().is_none_or(|(at, _)| *at > self.durable),
-            "something is held although its record is durable"
+            "an effect is held although its record is durable"
         );
     }
 

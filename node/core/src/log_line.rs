@@ -100,24 +100,22 @@ impl LogLine {
     pub const fn text(self) -> &'static str {
         match self {
             Self::LacksCommitted => {
-                "this store has lost committed writes of the chunk; it does not serve it"
+                "store lost committed writes of this chunk; replica taken out of service"
             }
-            Self::ConfigRefused => "a configuration that contradicts this store is refused",
+            Self::ConfigRefused => "rejected a configuration that conflicts with this store",
             Self::Unreadable => "blocks of the chunk cannot be read",
-            Self::Repaired => "damaged blocks are repaired",
+            Self::Repaired => "repaired damaged blocks",
             Self::Lost => "no in-sync replica can read these blocks",
-            Self::StoreLost => {
-                "the node goes on without a store that failed; its replicas there are gone"
-            }
+            Self::StoreLost => "continuing without a failed store; its replicas are lost",
             Self::ClockRunsAhead => {
-                "the node's clock runs faster than read leases allow for; reads are confirmed instead"
+                "clock drift exceeds the lease tolerance; confirming reads instead of using leases"
             }
-            Self::ReadFailed => "a read of the store failed",
-            Self::Damaged => "blocks at rest fail their checksum",
-            Self::Full => "writes wait for space",
+            Self::ReadFailed => "store read failed",
+            Self::Damaged => "checksum mismatch in stored blocks",
+            Self::Full => "store is out of space; writes are blocked",
             Self::StoreEnds => "the store has failed",
             Self::LostPart => "the store has lost part of this replica; it is suspect and not used",
-            Self::Refused => "the control plane refuses this node",
+            Self::Refused => "the control plane rejected this node",
         }
     }
 }

@@ -324,8 +324,11 @@ impl DataCore {
         self.stores.iter().for_each(|part| part.gate.check());
         self.networks.check();
         for (chunk, replica) in self.replicas.iter() {
-            assert!(chunk == replica.durable.config.chunk, "{chunk}: filed under another name");
-            assert!(self.stores.has(replica.store()), "{chunk}: lives on a store that has failed");
+            assert!(
+                chunk == replica.durable.config.chunk,
+                "{chunk}: stored under the wrong chunk id"
+            );
+            assert!(self.stores.has(replica.store()), "{chunk}: is on a failed store");
             replica.check();
         }
         let peers = |replica: &Replica| peers_of(self.me.node, &replica.durable.config).count();

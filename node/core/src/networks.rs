@@ -184,7 +184,7 @@ impl NetworkLimiter {
     pub(crate) fn check(&self) {
         for network in self.primary.iter().chain(&self.replication) {
             let mut flows = network.waiting.values();
-            assert!(flows.all(|messages| !messages.is_empty()), "nothing has its turn");
+            assert!(flows.all(|messages| !messages.is_empty()), "an empty flow is queued");
         }
     }
 }

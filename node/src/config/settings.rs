@@ -16,8 +16,7 @@ pub const SETTINGS: &[Setting] = &[
         "data_dir",
         "folder",
         "",
-        "Small files of the node, and its store if `stores` names none. Created if it is \
-         missing.",
+        "Folder for the node's small files, and for its store if `stores` is empty. Created if it is missing.",
     ),
     Setting::optional(
         "stores",
@@ -49,8 +48,8 @@ pub const SETTINGS: &[Setting] = &[
         "control",
         "list of ip:port",
         "at least one",
-        "Members of the zone's control plane. The node keeps the list that the zone sends it, \
-         and needs this one for its first start.",
+        "Members of the zone's control plane. Needed for the first start; afterwards the node saves the list \
+         that the zone sends it.",
     ),
     Setting::optional(
         "primary_bytes_per_second",
@@ -89,16 +88,16 @@ pub const SETTINGS: &[Setting] = &[
         "600",
         "seconds",
         "",
-        "How long to wait for an unavailable replica before replacing it. A chunk that is \
-         down to one replica, or whose writes wait, gets a replacement at once.",
+        "How long to wait for an unavailable replica before rebuilding it elsewhere. A chunk that is down to \
+         one replica, or whose writes are blocked, is rebuilt at once.",
     ),
     Setting::optional(
         "copy_bytes_per_second_min",
         "33554432",
         "bytes per second",
         "0: copies never wait for clients",
-        "Guaranteed rate, sent and received, to [fill replicas](operate.md#how-fast-replicas-are-rebuilt) under \
-         any load. A less busy node copies faster.",
+        "Guaranteed rate, sent and received, to [rebuild replicas](operate.md#how-fast-replicas-are-rebuilt) \
+         under any load. A less busy node copies faster.",
     ),
     Setting::optional(
         "hears_first_seconds",
@@ -113,22 +112,22 @@ pub const SETTINGS: &[Setting] = &[
         "16777216",
         "bytes per second",
         "0: no scrub",
-        "How fast an idle node reads its blocks to find damage.",
+        "Scrub rate: how fast an idle node reads its blocks to detect damage.",
     ),
     Setting::optional(
         "scrub_cycle_seconds",
         "604800",
         "seconds",
         "from 1",
-        "Time in which every block is read once. A busy node reads only as fast as this needs.",
+        "Scrub interval: every block is read once in this time. A busy node reads only as fast as this requires.",
     ),
     Setting::optional(
         "journal_bytes",
         "268435456",
         "bytes",
         "16 MiB to 1 GiB, in steps of 64 KiB",
-        "Journal of each store. It is allocated when the store is created, and a later change \
-         has no effect on it. A start reads all of it: about half a second for 256 MiB.",
+        "Journal size of each store. It is allocated when the store is created; later changes have no effect on \
+         it. Startup reads the whole journal: about half a second for 256 MiB.",
     ),
     Setting::optional(
         "io_engine",

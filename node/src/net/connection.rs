@@ -52,7 +52,7 @@ const _: () = assert!(CREDIT_BYTES > REQUESTS_PER_CONNECTION_MAX * REQUEST_BYTES
 #[derive(Debug, Error)]
 pub(crate) enum ReadEnd {
     /// The other side closed the connection between two frames.
-    #[error("closed by the other side")]
+    #[error("closed by the peer")]
     Closed,
     /// The socket failed.
     #[error("{0}")]
@@ -267,7 +267,7 @@ pub(crate) async fn read_to_end(stream: &TcpStream) -> ReadEnd {
 #[derive(Debug, Error)]
 pub(crate) enum SendError {
     /// The other side reads too slowly, and the queue is full.
-    #[error("the other side reads too slowly: {0} bytes are waiting")]
+    #[error("the peer reads too slowly: {0} bytes queued")]
     TooSlow(usize),
     /// The socket failed.
     #[error("{0}")]

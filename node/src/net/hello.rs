@@ -41,10 +41,10 @@ pub(crate) enum HelloError {
     #[error("the first frame is not a hello")]
     NotAHello,
     /// This node refused the connection.
-    #[error("refused: {0}")]
+    #[error("rejected: {0}")]
     Refused(HelloRefusal),
     /// The peer refused the connection.
-    #[error("refused by the peer: {0}")]
+    #[error("rejected by the peer: {0}")]
     RefusedByPeer(HelloRefusal),
     /// Another node is listening at the address.
     #[error("node {0} answers at this address")]
@@ -103,7 +103,7 @@ pub(crate) async fn receive(
             Err(HelloError::Invalid("the hello is for the other network"))
         }
         Ok(Remote::Node { process, .. }) if !is_valid(&process) => {
-            Err(HelloError::Invalid("the hello names no store, or too many"))
+            Err(HelloError::Invalid("the hello lists no stores, or too many"))
         }
         Ok(remote) => {
             let version = DATA_PROTOCOL_VERSION;
@@ -175,7 +175,7 @@ pub(crate) async fn introduce(
         Frame::HelloReply(HelloReply::Welcome { node, stores, start, .. }) if node == peer => {
             let process = PeerProcess { stores, start };
             if !is_valid(&process) {
-                return Err(HelloError::Invalid("the peer's answer names no store, or too many"));
+                return Err(HelloError::Invalid("the peer's reply lists no stores, or too many"));
             }
             tracing::debug!(
                 node = node.0,

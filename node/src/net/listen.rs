@@ -67,7 +67,7 @@ async fn handle_connection(
         Err(error) if error.is_misbehaviour() => {
             tracing::warn!(
                 %from, network = name(network), %error,
-                "connection refused or closed during the handshake"
+                "connection rejected or closed during the handshake"
             );
             return;
         }

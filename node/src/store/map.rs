@@ -370,7 +370,7 @@ impl SlotMap {
             if !fits {
                 tracing::error!(
                     chunk = %claim.part.0, slot,
-                    "a journal record names a slot that belongs to another chunk"
+                    "a journal record refers to a slot that belongs to another chunk"
                 );
                 suspects.add(claim.part.0);
             }

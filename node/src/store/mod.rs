@@ -165,7 +165,7 @@ pub enum NoSpace {
     },
     /// There will be space soon: the file is growing, or a checkpoint is freeing erased data.
     /// [`StoreEvent::Space`] follows.
-    #[error("the store is making room")]
+    #[error("the store is reclaiming or allocating space")]
     Soon,
 }
 
@@ -177,7 +177,7 @@ pub enum StoreFailure {
     #[error("the store's disk failed: {0}")]
     Disk(#[from] DiskError),
     /// The journal has no room for a checkpoint, although it keeps some free. This is a bug.
-    #[error("the journal has no room for a checkpoint of {bytes} bytes (internal error)")]
+    #[error("the journal has no space for a checkpoint of {bytes} bytes (internal error)")]
     JournalTooSmall {
         /// Size of the checkpoint.
         bytes: u64,

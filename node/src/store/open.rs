@@ -91,8 +91,8 @@ fn move_aside(disk: &dyn Disk, damage: &OpenError) -> Result<(), OpenError> {
     let Some(number) = (1u32..).find(free) else { return Err(damage.clone()) };
     tracing::error!(
         error = %damage, number,
-        "the store is damaged; kept its files as *.damaged-{number} and created an empty one; its \
-         replicas will be refilled; delete the old files when you no longer need them"
+        "the store is damaged; kept its files as *.damaged-{number} and created an empty one; its replicas will \
+         be rebuilt; delete the old files when you no longer need them"
     );
     for name in PARTS.into_iter().filter(|name| has(name)) {
         disk.rename(name, &aside(name, number))?;

@@ -186,7 +186,7 @@ pub(crate) fn read_state(
     let mut cursor = Cursor { end: 0, number: 1, chain: 0 };
     let mut group = AlignedBuf::zeroed(2 * GROUP_BYTES);
     while cursor.end < named.end {
-        let why = "the state of the replicas is damaged";
+        let why = "the replica state is damaged";
         let invalid = || damaged(cursor.end, why);
         let len = read_group(&*file, cursor.end, named.end, &mut group)?.ok_or_else(invalid)?;
         let found = GroupHead::open(group.get(..len).unwrap_or_default(), store);
@@ -201,7 +201,7 @@ pub(crate) fn read_state(
     }
     let (end, number, chain) = (cursor.end, cursor.number, cursor.chain);
     if (end, number, chain) != (named.end, named.number, named.chain) {
-        return Err(damaged(end, "the superblock names another state of the replicas"));
+        return Err(damaged(end, "the superblock refers to a different replica state"));
     }
     Ok(state)
 }

@@ -32,7 +32,9 @@ pub(super) fn groups_from(
     let mut buffer = AlignedBuf::zeroed(READ_BYTES);
     let (mut at, mut wanted_end, mut heads) = (0, 0, Vec::new());
     for part in journal.chunks_mut(READ_BYTES) {
-        let Some(read) = buffer.get_mut(..part.len()) else { unreachable!("a part fits a read") };
+        let Some(read) = buffer.get_mut(..part.len()) else {
+            unreachable!("a journal piece exceeds the read buffer")
+        };
         file.read_at(read, at)?;
         for (to, page) in part.chunks_mut(PAGE).zip(read.chunks(PAGE)) {
             let head = GroupHead::unchecked(page);

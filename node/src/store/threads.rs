@@ -419,8 +419,7 @@ fn run_job(applier: &mut Applier, job: &ApplyJob, reporter: &Reporter) -> Result
         let mut state = shared.lock();
         if !std::mem::replace(&mut state.lacks_state_room, true) {
             tracing::error!(
-                "the file system has no space for the state of the store's replicas; writes wait until \
-                 space is freed"
+                "the file system has no space for the store's replica state; writes are blocked until space is freed"
             );
             let space = state.space();
             drop(state);

@@ -41,7 +41,7 @@ impl StartPhase {
             first_ms,
             half_ms,
             all_ms,
-            "all chunks that this node leads are served"
+            "all primaries on this node are serving"
         );
         true
     }

@@ -75,12 +75,12 @@ impl FatalLoss {
             Self::Disks => &[
                 "the node registered without one of its stores",
                 "node registration rejected",
-                "the control plane refuses this node",
+                "the control plane rejected this node",
             ],
             Self::Records => &["the store has lost part of this replica"],
             Self::Blocks => &[
-                "blocks at rest fail their checksum",
-                "a read of the store failed",
+                "checksum mismatch in stored blocks",
+                "store read failed",
                 "Unreadable",
                 "Repaired",
                 "no in-sync replica can read these blocks",
@@ -149,7 +149,7 @@ impl World {
 
     /// Lets each clock drift at its own rate, by more than is promised.
     fn inject_clock_drift(&mut self, rng: &mut SeededRng) {
-        self.lines_allowed.push("runs faster than read leases allow for".to_owned());
+        self.lines_allowed.push("clock drift exceeds the lease tolerance".to_owned());
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
         for node in nodes {
             let drawn = i64::try_from(rng.below(2 * CLOCKS_MAX)).unwrap_or(0);

@@ -100,12 +100,12 @@ pub enum FaultKind {
 }
 
 /// The node's log line when it goes on without a store.
-const LOST: &str = "the node goes on without a store that failed";
+const LOST: &str = "continuing without a failed store";
 
 /// Warnings caused by a salvage, and by a node whose store it revoked.
 const OF_A_SALVAGE: &[&str] = &[
     "proposed a salvage",
-    "the control plane refuses this node",
+    "the control plane rejected this node",
     "node registration rejected",
     "the node registered without one of its stores",
 ];
@@ -230,10 +230,10 @@ impl FaultKind {
     /// Substrings of the warnings and errors that it causes. Any other such line is a violation.
     pub(crate) const fn lines(self) -> &'static [&'static str] {
         match self {
-            Self::FailReads => &["a read of the store failed", "Unreadable", "Repaired"],
+            Self::FailReads => &["store read failed", "Unreadable", "Repaired"],
             Self::BadDisk => &[
-                "blocks at rest fail their checksum",
-                "a read of the store failed",
+                "checksum mismatch in stored blocks",
+                "store read failed",
                 "Unreadable",
                 "Repaired",
             ],
@@ -246,7 +246,7 @@ impl FaultKind {
             Self::NewDisk => &[
                 "the node registered without one of its stores",
                 "node registration rejected",
-                "the control plane refuses this node",
+                "the control plane rejected this node",
             ],
             Self::Salvage => OF_A_SALVAGE,
             // Raft logs this when a leader has lost its quorum and steps down, as it must.

@@ -11,7 +11,7 @@ use super::{NODES, create_idle, large_zone, within};
 
 /// What a node logs when the control plane has registered it, and once it serves all chunks that it leads.
 const REGISTERED: &str = "registered with the control plane";
-const ALL_SERVED: &str = "all chunks that this node leads are served";
+const ALL_SERVED: &str = "all primaries on this node are serving";
 /// In seconds.
 const DAY: f64 = 86_400.0;
 
@@ -69,7 +69,7 @@ fn restart(
     let opened = all.saturating_sub(millis("all_ms"));
     Some([
         ("the process has ended", ended),
-        ("its store is open", at("node starts")),
+        ("its store is open", at("node starting")),
         ("registered", at(REGISTERED)),
         ("the first chunk is served", opened + millis("first_ms")),
         ("half of them are served", opened + millis("half_ms")),

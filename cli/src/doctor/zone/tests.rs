@@ -119,7 +119,7 @@ fn a_node_whose_number_runs_elsewhere_is_found_on_the_host_of_the_copy() {
     assert_eq!(check("10.1.0.1:0").outcome(), Fine, "any port");
     let copy = check("10.1.0.9:7");
     assert_eq!(copy.outcome(), Warning);
-    assert_eq!(copy.found, "node-1 runs at 10.1.0.1:7; in node it has 10.1.0.9:7");
+    assert_eq!(copy.found, "node-1 is running at 10.1.0.1:7, but node configures 10.1.0.9:7");
     let mut away = well();
     away.nodes[0].state = v1::NodeState::Dead.into();
     assert_eq!(zone().check_local_nodes(&away, &configured("10.1.0.9:7")).outcome(), Fine);
@@ -204,7 +204,7 @@ fn a_stuck_chunk_comes_with_its_cause_and_next_action() {
     let check = zone().stuck(&status, 0);
     assert_eq!(
         check.found,
-        "writes to 1 chunk are blocked: vol-a-1/3 for 2 s: one replica left (waits for node-2)"
+        "writes to 1 chunk are blocked: vol-a-1/3 for 2 s: one replica left (waiting for node-2)"
     );
     assert_eq!(check.remedy.as_deref(), Some("node-2 comes back"));
 }

@@ -240,7 +240,7 @@ impl Handshake {
                 self.on_meta_context(greeted, option, data, out);
             }
             OPTION_LIST | OPTION_STRUCTURED_REPLY => reply(out, option, ERROR_INVALID, &[]),
-            OPTION_STARTTLS => reply(out, option, ERROR_POLICY, b"TLS is not built"),
+            OPTION_STARTTLS => reply(out, option, ERROR_POLICY, b"TLS is not supported"),
             _ => reply(out, option, ERROR_UNSUPPORTED, &[]),
         }
         Ok(HandshakeStep::More)

@@ -189,7 +189,7 @@ impl NbdConnection {
         if self.open.len > 0 {
             tracing::info!(
                 requests = self.open.len,
-                "an NBD connection ends with unanswered requests"
+                "NBD connection closed with requests in flight"
             );
         }
         self.replies.write(socket).map(|_written| ())

@@ -104,7 +104,10 @@ impl DataCore {
         }
         #[cfg(debug_assertions)]
         for (chunk, replica) in replicas.iter().filter(|(_, replica)| !replica.due.is_due()) {
-            assert!(replica.rests(&common.at(replica.store())), "{chunk}: is not on the agenda");
+            assert!(
+                replica.rests(&common.at(replica.store())),
+                "{chunk}: has pending work but is not scheduled"
+            );
         }
         self.next_fills = next_fills;
     }

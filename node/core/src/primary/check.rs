@@ -11,21 +11,30 @@ impl Primary {
     pub(crate) fn check(&self, durable: &ReplicaDurable) {
         let config = &durable.config;
         let chunk = config.chunk;
-        assert!(config.primary == durable.replica, "{chunk}: acts as primary without being it");
-        assert!(self.term.elected == config.elected, "{chunk}: a term of another election");
+        assert!(
+            config.primary == durable.replica,
+            "{chunk}: acts as primary but is not the configured primary"
+        );
+        assert!(self.term.elected == config.elected, "{chunk}: its term is from another election");
         assert!(self.term <= durable.term, "{chunk}: its own term is not durable");
-        assert!(self.committed <= durable.last.max(durable.committed), "{chunk}: committed ahead");
+        assert!(
+            self.committed <= durable.last.max(durable.committed),
+            "{chunk}: committed beyond the last write"
+        );
         for follower in self.followers.iter() {
             let replica = follower.replica;
-            assert!(replica != durable.replica, "{chunk}: follows itself");
+            assert!(replica != durable.replica, "{chunk}: the primary is its own follower");
             assert!(
                 config.is_in_sync(replica) || config.is_learner(replica),
-                "{chunk}: mirrors to a replica that the configuration does not name"
+                "{chunk}: replicates to a replica that is not in the configuration"
             );
-            assert!(follower.acked <= durable.last, "{chunk}: acknowledged what was not written");
+            assert!(
+                follower.acked <= durable.last,
+                "{chunk}: a follower acknowledged beyond the last write"
+            );
             assert!(
                 follower.fill.is_none() || config.is_learner(replica),
-                "{chunk}: fills a replica that is no learner"
+                "{chunk}: fills a replica that is not a learner"
             );
         }
         self.check_writes(durable);
@@ -44,7 +53,7 @@ impl Primary {
             assert!(write.lsn.term == self.term, "{chunk}: a write of another term in flight");
             assert!(
                 write.lsn > self.committed || write.reply.is_none(),
-                "{chunk}: a committed write whose client was not told"
+                "{chunk}: a committed write was not acknowledged to its client"
             );
             expected = Some(write.lsn.next());
         }
@@ -58,11 +67,11 @@ impl Primary {
                 "{chunk}: serves before its opening is committed"
             );
         } else {
-            assert!(self.reads.len() == 0, "{chunk}: reads before it serves");
+            assert!(self.reads.len() == 0, "{chunk}: has reads in progress before it is serving");
         }
         assert!(
             self.withheld.is_empty() || !durable.config.may_acknowledge(),
-            "{chunk}: keeps an acknowledgement back without a reason"
+            "{chunk}: withholds an acknowledgement although enough replicas are in sync"
         );
     }
 }

@@ -179,7 +179,7 @@ impl Primary {
         let small = missing.weight_within(SMALL_COPIES_MAX);
         let Some(place) = context.fills.take(urgency, small, fills_max) else { return };
         let (base, upto) = (self.committed, durable.last);
-        assert!(base.term == self.term, "a fill starts in a term that is open");
+        assert!(base.term == self.term, "a fill started before the term's opening was committed");
         let follower = &mut self.followers[at];
         follower.acked = Lsn::ZERO;
         follower.silence.begin_fill();

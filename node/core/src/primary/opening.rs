@@ -263,7 +263,7 @@ impl Primary {
     fn open(&mut self, durable: &mut ReplicaDurable, context: &mut Context<'_>) {
         let Some(histories) = self.required_histories(durable) else {
             unreachable!(
-                "{}: a term is opened once all followers have answered",
+                "{}: a term is opened before all followers have replied",
                 durable.config.chunk
             )
         };

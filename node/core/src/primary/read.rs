@@ -77,7 +77,7 @@ impl Reads {
         range: BlockRange,
         status_only: bool,
     ) -> u64 {
-        debug_assert!(range.count > 0, "ranges are checked before");
+        debug_assert!(range.count > 0, "empty read range");
         self.last_number += 1;
         let (failed, round) = (ReadRepair::Never, self.asked + 1);
         let (content, seen, since) = (None, Lsn::ZERO, now);
@@ -187,7 +187,7 @@ impl Reads {
     /// # Panics
     /// On a broken invariant: a read could be answered without its proof.
     pub(super) fn check(&self) {
-        assert!(self.confirmed <= self.asked, "a question was answered that was never asked");
+        assert!(self.confirmed <= self.asked, "a round was confirmed that was never started");
         assert!(
             self.open
                 .as_ref()
@@ -271,7 +271,10 @@ impl Primary {
         let ready = |op: &ReadOp| proven(op) && op.seen <= committed && op.content.is_some();
         let done: Vec<u64> =
             self.reads.ops.iter().filter(|(_, op)| ready(op)).map(|(number, _)| *number).collect();
-        debug_assert!(durable.config.primary == durable.replica, "only a primary reads");
+        debug_assert!(
+            durable.config.primary == durable.replica,
+            "a replica that is not the primary serves reads"
+        );
         for number in done {
             if let Some(ReadOp { to: (connection, id), content: Some(data), status_only, .. }) =
                 self.reads.ops.remove(&number)

@@ -202,7 +202,7 @@ impl Primary {
                 break;
             }
             let Some(request) = self.waiting.remove(held) else {
-                unreachable!("the request was looked at just now")
+                unreachable!("the request just inspected is missing from the queue")
             };
             self.waiting_bytes -= request.what.bytes();
             if is_refused {

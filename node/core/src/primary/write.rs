@@ -39,7 +39,7 @@ impl Primary {
         let lsn = durable.last.next();
         let (chunk, epoch, committed) =
             (durable.config.chunk, durable.config.epoch, self.committed);
-        assert!(lsn.term == self.term, "{chunk}: a write outside the term that is open");
+        assert!(lsn.term == self.term, "{chunk}: a write outside the open term");
         for follower in self.followers.iter() {
             let node = follower.replica.node;
             let is_open = follower.acked.term == self.term && follower.failback.is_none();
@@ -155,7 +155,7 @@ impl Primary {
     }
 
     fn commit(&mut self, reach: Lsn) {
-        assert!(reach <= self.own_durable, "committed beyond this replica's own stable media");
+        assert!(reach <= self.own_durable, "committed beyond this replica's durable position");
         let before = self.committed;
         self.committed = reach;
         let first = self.in_flight.partition_point(|write| write.lsn <= before);

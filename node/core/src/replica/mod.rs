@@ -403,28 +403,40 @@ impl Replica {
         self.durable.check();
         let config = &self.durable.config;
         let me = self.durable.replica;
-        assert!(config.check().is_ok(), "{}: adopted a contradiction", config.chunk);
-        assert!(self.adopted_durably.0 <= config.epoch, "{}: reports ahead", config.chunk);
-        assert!(self.adopted_durably.1 <= config.generation, "{}: reports ahead", config.chunk);
+        assert!(config.check().is_ok(), "{}: adopted an inconsistent configuration", config.chunk);
+        assert!(
+            self.adopted_durably.0 <= config.epoch,
+            "{}: the durable epoch exceeds the configuration's",
+            config.chunk
+        );
+        assert!(
+            self.adopted_durably.1 <= config.generation,
+            "{}: the durable generation exceeds the configuration's",
+            config.chunk
+        );
         assert!(
             self.durable.suspect == matches!(self.role, ReplicaRole::Suspect),
-            "{}: takes part although its store has lost part of it",
+            "{}: its role does not match its suspect flag",
             config.chunk
         );
         match &self.role {
             ReplicaRole::Suspect => {}
             ReplicaRole::Primary(primary) => primary.check(&self.durable),
             ReplicaRole::Secondary(_) => {
-                assert!(config.primary != me, "{}: follows itself", config.chunk);
+                assert!(
+                    config.primary != me,
+                    "{}: the primary has the secondary role",
+                    config.chunk
+                );
                 assert!(
                     config.is_in_sync(me) || config.is_learner(me),
-                    "{}: follows without being named",
+                    "{}: is a secondary but not in the configuration",
                     config.chunk
                 );
             }
             ReplicaRole::Stale => assert!(
                 !config.is_in_sync(me) && !config.is_learner(me),
-                "{}: inactive although configured",
+                "{}: is stale but still in the configuration",
                 config.chunk
             ),
         }

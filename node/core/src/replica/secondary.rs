@@ -257,7 +257,7 @@ impl Replica {
             return Err(PeerRefusal::Gap(self.durable.last));
         }
         let ReplicaRole::Secondary(secondary) = &mut self.role else {
-            unreachable!("{}: a learner follows its primary", config.chunk)
+            unreachable!("{}: a learner must have the secondary role", config.chunk)
         };
         let known = secondary.receiving.as_ref().map(|receiving| receiving.base);
         if known.is_some_and(|known| base < known) {

@@ -60,7 +60,7 @@ impl Pieces {
         let mut other = other.clone();
         self.coarsen_while(|pieces| pieces.size < other.size);
         other.coarsen_while(|pieces| pieces.size < self.size);
-        assert!(self.size == other.size, "sets for copies of different lengths");
+        assert!(self.size == other.size, "the sets have different piece sizes");
         for (at, word) in other.words {
             *self.words.entry(at).or_default() |= word;
         }
