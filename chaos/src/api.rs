@@ -23,10 +23,10 @@ use tonic::{Code, Response, Status};
 
 use crate::backends::ProcessRole;
 
-/// How long one member may take to accept a connection.
+/// Timeout for connecting to one member.
 const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 
-/// How long one member may take to answer.
+/// Timeout for one member's answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// Total timeout across all members for one status poll.
@@ -173,7 +173,7 @@ impl ZoneApi {
                 sleep(ASK_INTERVAL).await;
             }
         };
-        timeout(within, seen).await.ok().context("it takes no part in the zone: see its log")
+        timeout(within, seen).await.ok().context("it has not joined the zone: see its log")
     }
 
     /// Creates a volume; returns its id.
@@ -244,7 +244,7 @@ impl ZoneApi {
             Ok(_) => Err(anyhow!("a volume of {size_bytes} bytes was created")),
             Err(CallError::Refused(status)) => match ApiError::from_status(&status) {
                 Some(error) => Ok(error.reason == Reason::InsufficientVolumeCapacity),
-                None => Err(anyhow!("refused without a reason: {status}")),
+                None => Err(anyhow!("rejected without a reason: {status}")),
             },
             Err(CallError::Unanswered { .. }) => Ok(false),
         }
@@ -291,7 +291,10 @@ impl ZoneApi {
             if is_ready(&volume) {
                 return Ok(());
             }
-            anyhow::ensure!(Instant::now() < deadline, "its chunks are not served in time");
+            anyhow::ensure!(
+                Instant::now() < deadline,
+                "timed out waiting for its chunks to be served"
+            );
             sleep(ASK_INTERVAL).await;
         }
     }
@@ -402,7 +405,7 @@ fn explain(error: CallError) -> anyhow::Error {
     match error {
         CallError::Refused(status) => anyhow!("{}", status.message()),
         CallError::Unanswered { last, .. } => {
-            anyhow!("no member of the control plane answers; the last one asked: {last}")
+            anyhow!("no control-plane member answered; last attempt: {last}")
         }
     }
 }
@@ -415,8 +418,8 @@ mod tests {
     #[test]
     fn a_member_that_ends_before_it_answers_is_no_refusal() {
         let mut status = Status::internal("h2 protocol error");
-        assert!(!is_worth_retrying(&status), "a member has said so");
-        status.set_source(Arc::new(std::io::Error::other("the connection has ended")));
+        assert!(!is_worth_retrying(&status), "an error returned by a member");
+        status.set_source(Arc::new(std::io::Error::other("the connection was closed")));
         assert!(is_worth_retrying(&status));
     }
 

@@ -74,7 +74,7 @@ impl fmt::Display for Capabilities {
         f.write_str(match self {
             Self::Disks => "disks",
             Self::Clocks => "clocks",
-            Self::Access => "networks or limits from inside",
+            Self::Access => "access to network namespaces and limits",
             Self::Releases => "releases",
         })
     }
@@ -96,10 +96,10 @@ pub trait Backend: fmt::Debug + Send + Sync {
         Ok(injury)
     }
 
-    /// Begins the fault.
+    /// Injects the fault.
     ///
     /// # Errors
-    /// If the process does not run, or a tool fails.
+    /// If the process is not running, or a tool fails.
     fn inject(&self, injury: &ProcessFault) -> anyhow::Result<()>;
 
     /// Whether the fault has taken effect.
@@ -108,7 +108,7 @@ pub trait Backend: fmt::Debug + Send + Sync {
     /// If a tool fails.
     fn has_struck(&self, injury: &ProcessFault) -> anyhow::Result<bool>;
 
-    /// Ends the fault; does nothing if there is none.
+    /// Heals the fault; does nothing if there is none.
     ///
     /// # Errors
     /// If a tool fails.
@@ -130,7 +130,7 @@ pub enum ProcessRole {
     Member {
         /// Its number.
         id: u64,
-        /// Address of its services, as `http://ip:port`; empty: it has none now.
+        /// Address of its services, as `http://ip:port`; empty if it currently has none.
         endpoint: String,
     },
 }
@@ -142,7 +142,7 @@ pub struct RegionProcess {
     pub name: String,
     /// Its zone.
     pub zone: String,
-    /// What it is.
+    /// Its role.
     pub role: ProcessRole,
     /// Its networks that can be cut, with its address on each.
     pub links: Vec<(FaultNetwork, IpAddr)>,

@@ -1,4 +1,4 @@
-//! Undoes what a run has done: heals its faults, and deletes its volume.
+//! Cleans up after a run: heals its faults, and deletes its volume.
 
 use std::sync::Arc;
 

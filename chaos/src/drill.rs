@@ -38,24 +38,24 @@ use rules::PassedLimit;
 /// Time allowed for another zone to answer.
 const OTHER_ANSWERS_WITHIN: Duration = Duration::from_secs(3);
 
-/// What the operator allows.
+/// Limits set by the operator.
 #[derive(Clone, Debug, Default)]
 pub struct DrillOptions {
-    /// The zone to hit; the first one if it is not given.
+    /// The target zone; defaults to the first one.
     pub zone: Option<String>,
-    /// Nodes that may be hit, such as `node-1`, `a-node-1` or `1`.
+    /// Nodes that may be targeted, such as `node-1`, `a-node-1` or `1`.
     pub nodes: Vec<String>,
-    /// Members of the control plane that may be hit, such as `member-1`, `a-member-1` or `1`.
+    /// Members of the control plane that may be targeted, such as `member-1`, `a-member-1` or `1`.
     pub members: Vec<String>,
     /// Volumes to watch, by name or id.
     pub volumes: Vec<String>,
-    /// Longest time of the drill.
+    /// Time limit of the drill.
     pub lasts_max: Duration,
-    /// Longest time that a request may wait; that of the scenario if it is not given.
+    /// Maximum request latency; defaults to the scenario's.
     pub stall_max: Option<Duration>,
 }
 
-/// Why a drill does not begin, or has no result.
+/// Why a drill does not start, or has no result.
 #[derive(Debug, Error)]
 pub enum DrillError {
     /// The zone has no such process or volume.
@@ -128,7 +128,8 @@ pub async fn drill(
             // The named volumes are on the same nodes: their writes wait as well.
             RunNotice::Load(load) if load.longest > rules.stall_max => {
                 let waited = seconds(load.longest);
-                let found = format!("a request to the drill's volume has waited for {waited}");
+                let found =
+                    format!("a request to the drill's volume has been blocked for {waited}");
                 // If another alarm is already pending, that one ends the drill.
                 alarm.try_send(PassedLimit::new(AbortLimit::Stall, found)).ok();
             }

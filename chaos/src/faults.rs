@@ -24,7 +24,7 @@ const STRIKES_WITHIN: Duration = Duration::from_secs(30);
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs work that blocks on a thread of its own.
+/// Runs blocking work on a separate thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<T> {
@@ -46,7 +46,7 @@ struct FaultsState {
     undo: UndoFile,
     /// Injected and not healed.
     open: BTreeMap<u64, ProcessFault>,
-    /// The run ends: nothing is injected any more.
+    /// The run is ending: no more faults are injected.
     closed: bool,
 }
 
@@ -77,7 +77,7 @@ impl Faults {
         change(&mut self.state().undo)
     }
 
-    /// Whether the process runs now.
+    /// Whether the process is running.
     ///
     /// # Errors
     /// If the backend cannot tell.
@@ -90,11 +90,11 @@ impl Faults {
         self.state().open.values().any(|open| open.process == process && is_meant(open.fault))
     }
 
-    /// Injects a fault into a process that runs.
+    /// Injects a fault into a running process.
     ///
     /// # Errors
-    /// If the process does not run or has this fault, or if the fault fails; whatever was done of it
-    /// is healed then.
+    /// If the process is not running or already has this fault, or if the injection fails; a partial injection is
+    /// healed.
     pub fn inject(self: &Arc<Self>, injury: ProcessFault) -> anyhow::Result<FaultGuard> {
         // Hold the lock throughout, so that `heal_all` waits for the injection.
         let mut state = self.state();
@@ -102,7 +102,7 @@ impl Faults {
             bail!("the run is ending");
         }
         if state.open.values().any(|open| open.is_like(&injury)) {
-            bail!("it has this fault already");
+            bail!("it already has this fault");
         }
         if !self.backend.runs(&injury.process)? {
             bail!("it was not running");
@@ -135,7 +135,7 @@ impl Faults {
         state.undo.healed(id)
     }
 
-    /// Heals everything, and refuses new faults.
+    /// Heals everything, and rejects new faults.
     ///
     /// # Errors
     /// If something could not be healed; the rest is.
@@ -156,7 +156,7 @@ impl Faults {
 impl Drop for Faults {
     fn drop(&mut self) {
         if let Err(error) = self.heal_all() {
-            tracing::error!("a fault stays; `ashlar chaos clean` tries again: {error:#}");
+            tracing::error!("a fault was not healed; retry with `ashlar chaos clean`: {error:#}");
         }
     }
 }
@@ -186,10 +186,10 @@ impl FaultGuard {
         Ok(())
     }
 
-    /// Ends the fault.
+    /// Heals the fault.
     ///
     /// # Errors
-    /// If that fails. It is tried again when the run ends.
+    /// If that fails. It is retried when the run ends.
     pub fn heal(self) -> anyhow::Result<()> {
         self.faults.heal(self.id)
     }
@@ -198,7 +198,7 @@ impl FaultGuard {
 impl Drop for FaultGuard {
     fn drop(&mut self) {
         if let Err(error) = self.faults.heal(self.id) {
-            tracing::warn!("{error:#}; trying again at the end");
+            tracing::warn!("{error:#}; retrying at the end");
         }
     }
 }
@@ -222,7 +222,7 @@ mod tests {
         let first = faults.inject(kill("node-1")).unwrap();
         let again = ProcessFault { fault: Fault::Stop, ..kill("node-1") };
         let error = faults.inject(again.clone()).unwrap_err();
-        assert_eq!(error.to_string(), "it has this fault already");
+        assert_eq!(error.to_string(), "it already has this fault");
         assert!(!fake.is_whole(), "the first one has ended");
         let other = ProcessFault { fault: Fault::Pause, ..kill("node-1") };
         assert_eq!(faults.inject(other).unwrap_err().to_string(), "it was not running");
@@ -241,7 +241,7 @@ mod tests {
             let faults = Faults::new(fake.clone(), undo, BTreeMap::new());
             if refuses {
                 assert!(faults.inject(kill("node-1")).is_err());
-                assert!(whole(), "what was half done stays");
+                assert!(whole(), "a partial injection was not healed");
                 continue;
             }
             let first = faults.inject(kill("node-1")).unwrap();
@@ -255,7 +255,7 @@ mod tests {
             faults.heal_all().unwrap();
             assert!(whole());
             assert!(faults.inject(kill("node-4")).is_err(), "the run has ended");
-            // As a thread that was still waiting for the effect when the user stopped the run.
+            // Like a thread that was still waiting for the effect when the user stopped the run.
             assert_eq!(last.verify().unwrap_err().to_string(), "`kill node-3` has ended");
             drop(last);
         }

@@ -12,7 +12,7 @@ use crate::workload::{BLOCKS, IDLE, PACE, read_block};
 /// Number of the newest write-once blocks read each time: enough to cover every chunk.
 const NEWEST: usize = 24;
 
-/// Reads at once, and again each time that the last fault of a node has ended.
+/// Reads immediately, and again whenever the last active node fault has been healed.
 pub(crate) async fn read_after_faults(volume: Volume, shared: SharedRecord) {
     let mut last = None;
     loop {

@@ -41,7 +41,7 @@ pub(crate) struct Neighbours {
 }
 
 impl Neighbours {
-    /// Starts to call these zones. One that cannot be called is an error among the calls.
+    /// Starts calling these zones. A zone that cannot be called counts as a failed call.
     pub(crate) fn watch(zones: Vec<(String, anyhow::Result<ZoneApi>)>) -> Self {
         let calls = Arc::new(Mutex::new(NeighbourCalls::default()));
         let mut tasks = Vec::new();
@@ -60,7 +60,7 @@ impl Neighbours {
         Self { calls, _tasks: tasks }
     }
 
-    /// What they have seen so far.
+    /// The results so far.
     pub(crate) fn calls(&self) -> NeighbourCalls {
         self.calls.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }

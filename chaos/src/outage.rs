@@ -42,7 +42,7 @@ use neighbour::Neighbour;
 use poller::{ZonePoller, ZoneSample};
 use verdict::OutageEvidence;
 
-/// Volumes in use in the affected zone: enough for every node to have a copy of some.
+/// Volumes in use in the affected zone: enough for every node to have a replica of some.
 const IN_USE: u64 = 12;
 
 /// Volumes in use in the other zone.
@@ -93,7 +93,7 @@ impl Volumes {
 struct OutageSetup {
     /// Addresses of the zone's control plane.
     endpoints: Vec<String>,
-    /// Numbers of its members that take part.
+    /// Numbers of its participating members.
     members: BTreeSet<u64>,
     volumes: Volumes,
     /// The volumes of the zone, in the order of their ids above.
@@ -105,7 +105,7 @@ struct OutageSetup {
     neighbour: Option<Neighbour>,
 }
 
-/// What happened then.
+/// The course of the outage.
 #[derive(Debug)]
 struct OutageTimeline {
     lasted: Duration,
@@ -122,7 +122,7 @@ impl ScenarioRun<'_> {
         Box::pin(self.conclude(limits, scene, course)).await
     }
 
-    /// Fills the zone, and begins to use some volumes.
+    /// Fills the zone, and starts the load on some volumes.
     async fn set_up(&self, limits: &Outage) -> Result<OutageSetup, ChaosError> {
         let mut api = self.whole_zone().await?;
         let (region, zone) = (self.place.region, self.place.zone);
@@ -195,12 +195,12 @@ impl ScenarioRun<'_> {
         let idle =
             idle.map(|(version, id)| IdleVolume { id, endpoints: endpoints.to_vec(), version });
         let idle: Vec<IdleVolume> = idle.collect();
-        self.say("writing the volumes that nobody uses");
+        self.say("writing the idle volumes");
         fill::write_all(&idle).await?;
         Ok(Volumes { in_use, idle, beside })
     }
 
-    /// Where the copies of all volumes are.
+    /// The replica placement of all volumes.
     async fn placed(&self, api: &ZoneApi, volumes: &Volumes) -> anyhow::Result<Vec<CopyCounts>> {
         let struck: BTreeSet<u32> = self.struck().into_keys().collect();
         let ids = volumes.ids();
@@ -212,7 +212,7 @@ impl ScenarioRun<'_> {
         Ok(ids.into_iter().map(copies).collect())
     }
 
-    /// Numbers and names of the nodes that the steps strike.
+    /// Numbers and names of the nodes that the steps target.
     fn struck(&self) -> BTreeMap<u32, String> {
         let (region, zone) = (self.place.region, self.place.zone);
         let of_step = |step: &FaultStep| match step.of {
@@ -232,7 +232,7 @@ impl ScenarioRun<'_> {
         named.collect()
     }
 
-    /// Executes the steps, and watches until the zone has had its time to settle.
+    /// Executes the steps, and watches until the zone's settling time has passed.
     async fn strike(
         &self,
         limits: &Outage,
@@ -247,7 +247,7 @@ impl ScenarioRun<'_> {
         storm.api.members.clone_from(&scene.members);
         let work = async {
             storm.run(self.options.at_least).await;
-            self.say("waiting until every chunk has all its copies");
+            self.say("waiting until every chunk has all its replicas");
             let whole_after = storm.whole_after().await;
             self.say("watching the zone settle");
             let (_, healed) = span_of(&storm.strikes, began);
@@ -296,7 +296,7 @@ impl ScenarioRun<'_> {
             self.say("comparing all replicas");
             Box::pin(compare(&endpoints, volumes.ids())).await?
         } else {
-            not_compared("copies are still missing")
+            not_compared("replicas are still missing")
         };
         let written = written(&outcome.events, struck, healed);
         let facts = OutageEvidence {
@@ -339,22 +339,20 @@ fn amend(checks: &mut [CheckResult], lost: &[String], idle: usize, stall_without
     for check in checks {
         match check.name {
             "nothing-lost" if lost.is_empty() => {
-                check
-                    .found
-                    .push_str(&format!(", and all blocks of {idle} volumes that nobody used"));
+                check.found.push_str(&format!(", and all blocks of {idle} idle volumes"));
             }
             "nothing-lost" => {
                 check.passed = false;
                 check.found = lost.join("; ");
             }
             "longest-stall" => {
-                check.promise.push_str(", if its volume has a copy left");
+                check.promise.push_str(", if its volume has a replica left");
                 if !stall_without_copy.is_zero() {
                     let waited = seconds(stall_without_copy);
-                    check.found.push_str(&format!("; {waited} without a copy"));
+                    check.found.push_str(&format!("; {waited} without a replica"));
                 }
             }
-            "whole-again" => check.promise.push_str(", and nobody has to act"),
+            "whole-again" => check.promise.push_str(", without operator action"),
             _ => {}
         }
     }
@@ -391,8 +389,13 @@ async fn compare(endpoints: &[String], ids: Vec<&str>) -> anyhow::Result<CheckRe
     let count = ids.len();
     let problems = at_once(ids, |id| compare_one(endpoints, id)).await?;
     let problems: Vec<String> = problems.into_iter().flatten().collect();
-    let promise = "all replicas have the same bytes".to_owned();
-    Ok(check("replicas-equal", promise, &problems, format!("those of {count} volumes are equal")))
+    let promise = "all replicas are byte-identical".to_owned();
+    Ok(check(
+        "replicas-equal",
+        promise,
+        &problems,
+        format!("the replicas of {count} volumes are equal"),
+    ))
 }
 
 /// What is wrong with the replicas of a volume.

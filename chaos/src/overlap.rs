@@ -8,8 +8,7 @@ use std::time::Duration;
 use crate::faults::FaultNetwork;
 use crate::scenario::{FaultStep, FaultTarget, FaultVerb};
 
-/// The first two such steps, by their numbers in the file from 1 on. `schedule` is in the order of
-/// time.
+/// The first two such steps, by their 1-based position in the file. `schedule` is sorted by time.
 pub(crate) fn find(schedule: &[(Duration, usize, &FaultStep)]) -> Option<(usize, usize)> {
     for (index, (at, number, step)) in schedule.iter().enumerate() {
         // Each of its targets is healed before the next step.
@@ -25,7 +24,7 @@ pub(crate) fn find(schedule: &[(Duration, usize, &FaultStep)]) -> Option<(usize,
     None
 }
 
-/// Whether two steps do the same to the same process.
+/// Whether two steps inject the same fault into the same process.
 fn is_same(one: &FaultStep, other: &FaultStep) -> bool {
     let both_hit = |network: FaultNetwork| {
         [one, other].iter().all(|step| step.network.is_some_and(|meant| meant.include(network)))

@@ -18,11 +18,11 @@ pub struct RunPlan {
     pub seed: u64,
     /// Text of the scenario's file.
     pub scenario: String,
-    /// Every fault strikes this much later than in the scenario.
+    /// Every fault is injected this much later than in the scenario.
     pub delay_millis: u64,
     /// The scenario is repeated until the load has run for this long.
     pub at_least_millis: u64,
-    /// Longest time that a request may take.
+    /// Maximum request latency.
     pub stall_max_millis: u64,
 }
 

@@ -3,7 +3,7 @@
 
 use crate::report::{Injection, TimelinePoint, escape};
 
-/// Size of the drawing, and of the plots in it.
+/// Size of the image, and of the plots in it.
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 440.0;
 const LEFT: f64 = 70.0;
@@ -14,7 +14,7 @@ const PLOT_HEIGHT: f64 = 170.0;
 const RATE_TOP: f64 = 30.0;
 const WAIT_TOP: f64 = 240.0;
 
-/// Decades of the waiting time, in milliseconds: 1 ms to 100 s.
+/// Decades of the latency axis, in milliseconds: 1 ms to 100 s.
 const DECADES: [(f64, &str); 6] = [
     (1.0, "1 ms"),
     (10.0, "10 ms"),
@@ -24,17 +24,17 @@ const DECADES: [(f64, &str); 6] = [
     (100_000.0, "100 s"),
 ];
 
-/// Fewest seconds between two marks of the time, and the most marks.
+/// Minimum seconds between two ticks of the time axis, and the maximum number of ticks.
 const MARK_SECONDS: [u32; 7] = [1, 2, 5, 10, 30, 60, 600];
 const MARKS_MAX: f64 = 12.0;
 
-/// Height of the drawing of stuck volumes.
+/// Height of the plot of stuck volumes.
 const PARTS_HEIGHT: f64 = 240.0;
 
-/// Upper ends of its scale, in percent.
+/// Possible maxima of its axis, in percent.
 const PARTS_MOST: [f64; 5] = [5.0, 10.0, 25.0, 50.0, 100.0];
 
-/// The drawing of a run.
+/// The SVG plot of a run.
 pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
     let end = timeline.last().map_or(1.0, |point| point.seconds).max(0.1);
     let x = |seconds: f64| LEFT + (RIGHT - LEFT) * (seconds / end).clamp(0.0, 1.0);
@@ -43,13 +43,13 @@ pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
     let mut drawing = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" \
          font-family=\"system-ui,sans-serif\" font-size=\"12\" fill=\"#444\">\n\
-         <title>Load and waiting times</title>\n"
+         <title>Load and latency</title>\n"
     );
     drawing.push_str(&shades(faults, x, WAIT_TOP + PLOT_HEIGHT - RATE_TOP));
     drawing.push_str(&text(LEFT, RATE_TOP - 10.0, "start", "requests per second"));
     drawing.push_str(&level(rate(most), &format!("{most:.0}")));
     drawing.push_str(&level(rate(0.0), "0"));
-    drawing.push_str(&text(LEFT, WAIT_TOP - 10.0, "start", "longest wait of a request"));
+    drawing.push_str(&text(LEFT, WAIT_TOP - 10.0, "start", "highest request latency"));
     for (millis, name) in DECADES {
         drawing.push_str(&level(wait(millis), name));
     }
@@ -62,7 +62,7 @@ pub(crate) fn svg(timeline: &[TimelinePoint], faults: &[Injection]) -> String {
     drawing
 }
 
-/// The drawing of a zone's volumes: which part of them is stuck, and which part lacks copies, over time.
+/// The SVG plot of a zone's volumes: the shares that are stuck and that lack replicas, over time.
 pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Injection]) -> String {
     let all = || stuck.iter().chain(degraded);
     let end = all().map(|(seconds, _)| *seconds).fold(1.0, f64::max);
@@ -76,7 +76,7 @@ pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Inj
          <title>Stuck volumes</title>\n"
     );
     drawing.push_str(&shades(faults, x, PLOT_HEIGHT));
-    let name = "volumes whose writes wait (red), and that lack copies (blue)";
+    let name = "volumes with blocked writes (red), and with missing replicas (blue)";
     drawing.push_str(&text(LEFT, RATE_TOP - 10.0, "start", name));
     for percent in [0.0, most / 2.0, most] {
         drawing.push_str(&level(y(percent), &format!("{percent} %")));
@@ -89,7 +89,7 @@ pub(crate) fn parts(stuck: &[(f64, f64)], degraded: &[(f64, f64)], faults: &[Inj
     drawing
 }
 
-/// The times of the faults, behind plots of this height.
+/// Shades the fault periods, behind plots of this height.
 fn shades(faults: &[Injection], x: impl Fn(f64) -> f64, height: f64) -> String {
     let shade = |fault: &Injection| {
         let (from, to) = (x(fault.from_seconds), x(fault.to_seconds));
@@ -103,7 +103,7 @@ fn shades(faults: &[Injection], x: impl Fn(f64) -> f64, height: f64) -> String {
     faults.iter().map(shade).collect()
 }
 
-/// Marks of the time, in seconds, up to the end.
+/// Ticks of the time axis, in seconds, up to the end.
 fn times(end: f64, x: impl Fn(f64) -> f64, y: f64) -> String {
     let step = MARK_SECONDS.into_iter().map(f64::from).find(|step| end / step <= MARKS_MAX);
     let (step, mut mark, mut marks) = (step.unwrap_or(end), 0.0, String::new());
@@ -114,7 +114,7 @@ fn times(end: f64, x: impl Fn(f64) -> f64, y: f64) -> String {
     marks
 }
 
-/// Height of a waiting time on the logarithmic scale.
+/// Height of a latency on the logarithmic scale.
 fn wait(millis: f64) -> f64 {
     let share = millis.max(1.0).log10() / 5.0;
     WAIT_TOP + PLOT_HEIGHT * (1.0 - share.min(1.0))

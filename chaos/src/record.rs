@@ -1,4 +1,4 @@
-//! The record of a run: requests that have ended, those in progress, and errors.
+//! The record of a run: completed requests, pending requests, and errors.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,28 +7,28 @@ use std::time::{Duration, Instant};
 use crate::history::HistoryEvent;
 use crate::stamp::{self, BLOCK_BYTES};
 
-/// Time without a completed request after which the volume counts as unused, unless one waits.
+/// Time without a completed request after which the volume counts as unused, unless a request is pending.
 const RECENT: Duration = Duration::from_secs(1);
 
 /// A time after every run: a write that failed may take effect until then.
 const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 
-/// What the tasks have seen so far.
+/// What the tasks have recorded so far.
 #[derive(Debug, Default)]
 pub(crate) struct RunRecord {
-    /// All requests that have ended, and writes that may yet take effect.
+    /// All completed requests, and writes that may yet take effect.
     pub(crate) events: Vec<HistoryEvent>,
     /// Requests that failed, and blocks with content that no write has produced.
     pub(crate) errors: Vec<String>,
-    /// Requests in progress, by their task, as events in doubt.
+    /// Pending requests by task, as events with an unknown outcome.
     waiting: BTreeMap<u64, HistoryEvent>,
-    /// The longest time that one of the events has taken, without those in doubt.
+    /// Highest latency of the events, excluding those with an unknown outcome.
     took_most: Duration,
-    /// The tasks are to end.
+    /// The tasks must stop.
     pub(crate) stopped: bool,
     /// A disk is full, so writes that allocate space should exercise it.
     pub(crate) needs_room: bool,
-    /// How often the last fault of a node has ended.
+    /// How often the last active node fault was healed.
     pub(crate) healed: u32,
 }
 
@@ -43,11 +43,12 @@ impl RunRecord {
         self.waiting.values().map(|event| event.began.elapsed())
     }
 
-    /// Gives up the requests that still wait.
+    /// Abandons the pending requests.
     pub(crate) fn close(&mut self) {
         for event in std::mem::take(&mut self.waiting).into_values() {
             let (waited, block) = (event.began.elapsed().as_secs(), event.block);
-            self.errors.push(format!("a request for block {block} has waited for {waited} s"));
+            self.errors
+                .push(format!("a request for block {block} has been blocked for {waited} s"));
             // Its write may still take effect, and be read.
             self.events.extend(event.write.then_some(event));
         }
@@ -92,14 +93,14 @@ impl SharedRecord {
         waiting.map(|(task, _)| *task).collect()
     }
 
-    /// Whether the volume is in use: a request waits, or has just ended.
+    /// Whether the volume is in use: a request is pending, or has just completed.
     pub(crate) fn is_active(&self) -> bool {
         let record = self.lock();
         let last = record.events.last();
         !record.waiting.is_empty() || last.is_some_and(|event| event.ended.elapsed() < RECENT)
     }
 
-    /// Begins a request of a task. Until it ends, it is in doubt.
+    /// Begins a request of a task. Its outcome is unknown until it completes.
     pub(crate) fn begin(&self, task: u64, block: u64, version: u64, write: bool) -> HistoryEvent {
         let began = Instant::now();
         let event = HistoryEvent { block, version, write, began, ended: began + FOR_EVER };
@@ -107,7 +108,7 @@ impl SharedRecord {
         event
     }
 
-    /// Ends the request of a task.
+    /// Completes the request of a task.
     pub(crate) fn end(&self, task: u64, event: HistoryEvent) {
         let mut record = self.lock();
         record.waiting.remove(&task);
@@ -118,8 +119,7 @@ impl SharedRecord {
         record.events.push(event);
     }
 
-    /// Ends the read of a task, which has returned the content of these blocks. Returns the versions of those that are
-    /// not damaged, with their blocks.
+    /// Completes the read of a task with the content of these blocks. Returns the undamaged blocks with their versions.
     pub(crate) fn end_read(
         &self,
         task: u64,
@@ -141,7 +141,7 @@ impl SharedRecord {
         versions
     }
 
-    /// Ends the request of a task by an error.
+    /// Fails the request of a task.
     pub(crate) fn fail(&self, task: u64, what: String) {
         let mut record = self.lock();
         record.waiting.remove(&task);

@@ -20,13 +20,13 @@ use crate::scenario::{Scenario, ScenarioError};
 pub struct EarlierRun {
     /// Name of the scenario, or its file.
     pub scenario: String,
-    /// Kind of the region.
+    /// The region's backend.
     pub backend: BackendKind,
-    /// The zone that was hit.
+    /// The target zone.
     pub zone: String,
     /// Whether every check passed.
     pub passed: bool,
-    /// One check for each promise.
+    /// One check for each guarantee.
     pub checks: Vec<CheckBefore>,
     /// The run's plan. Serialized only once, with the new result.
     #[serde(skip_serializing)]
@@ -40,7 +40,7 @@ pub struct CheckBefore {
     pub name: String,
     /// Whether the promise was kept.
     pub passed: bool,
-    /// What was found.
+    /// Whether the guarantee held.
     pub found: String,
 }
 
@@ -64,14 +64,14 @@ pub enum ReplayError {
     Unfit {
         /// Which run of the report.
         run: String,
-        /// What is missing, by name.
+        /// The error, which names the field.
         error: serde_json::Error,
     },
     /// Its scenario is invalid in this build.
     #[error(transparent)]
     Scenario(#[from] ScenarioError),
     /// A soak that was stopped early.
-    #[error("it has no round that has ended")]
+    #[error("it has no completed round")]
     Empty,
 }
 
@@ -97,7 +97,7 @@ pub struct ReplayResult {
 /// The runs in a report of a run, a soak or a replay.
 ///
 /// # Errors
-/// If it lacks something that is needed.
+/// If it lacks a required field.
 pub fn read_report(text: &str) -> Result<Vec<Rerun>, ReplayError> {
     let report: Value = serde_json::from_str(text).map_err(ReplayError::NotJson)?;
     let Some(rounds) = report.get("rounds").and_then(Value::as_array) else {
@@ -149,7 +149,7 @@ mod tests {
     use crate::report::RunReport;
     use crate::report::tests::report;
 
-    /// A report with all that it takes, of a scenario that began 1.5 s late.
+    /// A complete report of a scenario that began 1.5 s late.
     fn whole() -> RunReport {
         let scenario = Scenario::named("kill-and-cut").unwrap();
         let options = RunOptions { delay: Duration::from_millis(1_500), ..RunOptions::default() };
@@ -189,7 +189,7 @@ mod tests {
             let error = refused(&serde_json::json!({"rounds": [&whole, report]}));
             assert!(error.contains(&format!("round 2: missing field `{field}`")), "{error}");
         }
-        assert!(refused(&serde_json::json!({"rounds": []})).contains("no round"));
+        assert!(refused(&serde_json::json!({"rounds": []})).contains("no completed round"));
         assert!(read_report("<!DOCTYPE html>").unwrap_err().to_string().contains("not JSON"));
         let mut newer = whole;
         newer["plan"]["scenario"] = Value::from("about = \"x\"\nstall-max = \"1s\"\nstep = []");

@@ -16,7 +16,7 @@ const COMPARED_WITHIN: Duration = Duration::from_secs(120);
 /// Time allowed for the flush before it.
 const FLUSHED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Between two comparisons, while the scrub repairs.
+/// Interval between comparisons, while the scrub repairs.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Compares all replicas of an idle volume (by id or name) in the zone whose control plane is at `endpoints`. Call it
@@ -38,7 +38,7 @@ pub(crate) async fn equal_after_load(
     match timeout(FLUSHED_WITHIN, volume.flush()).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => return not_compared(&format!("the last flush failed: {error}")),
-        Err(_) => return not_compared("the last flush is not acknowledged"),
+        Err(_) => return not_compared("the last flush was not acknowledged"),
     }
     let began = Instant::now();
     loop {
@@ -59,7 +59,7 @@ pub(crate) fn not_compared(why: &str) -> CheckResult {
 fn judge(comparison: &Comparison) -> CheckResult {
     let Comparison { chunks, replicas, differences } = comparison;
     let problems: Vec<String> = differences.iter().map(ToString::to_string).collect();
-    let promise = "all replicas have the same bytes".to_owned();
+    let promise = "all replicas are byte-identical".to_owned();
     let found = format!("{replicas} replicas of {chunks} chunks are equal");
     check("replicas-equal", promise, &problems, found)
 }

@@ -12,7 +12,7 @@ use crate::plot;
 use crate::record::is_in_doubt;
 use crate::verdict::{CheckResult, seconds};
 
-/// Points of the timeline at most: more cannot be told apart in the plot.
+/// Maximum number of timeline points: the plot cannot resolve more.
 const POINTS_MAX: u32 = 300;
 
 /// Shortest interval between two points.
@@ -21,7 +21,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// A fault that a run has injected.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Injection {
-    /// What was done to which process.
+    /// The fault and its target process.
     pub fault: String,
     /// The role that the scenario named.
     pub role: String,
@@ -34,14 +34,14 @@ pub struct Injection {
     pub problem: Option<String>,
 }
 
-/// Requests that ended in one interval.
+/// Requests that completed in one interval.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct TimelinePoint {
     /// End of the interval, in seconds since the load began.
     pub seconds: f64,
     /// Completed requests per second.
     pub requests_per_second: f64,
-    /// The longest of them; while none ends, how long the longest one has waited.
+    /// Their highest latency; if none completed, the age of the oldest pending request.
     pub longest_millis: f64,
 }
 
@@ -50,11 +50,11 @@ pub struct TimelinePoint {
 pub struct RunReport {
     /// Name of the scenario, or its file.
     pub scenario: String,
-    /// What it does.
+    /// Its description.
     pub about: String,
-    /// Kind of the region.
+    /// The region's backend.
     pub backend: BackendKind,
-    /// The zone that was hit.
+    /// The target zone.
     pub zone: String,
     /// Whether every check passed.
     pub passed: bool,
@@ -62,22 +62,22 @@ pub struct RunReport {
     pub seconds: f64,
     /// Writes and reads of the load.
     pub requests: usize,
-    /// The longest of them.
+    /// Their highest latency.
     pub longest_millis: f64,
-    /// One check for each promise.
+    /// One check for each guarantee.
     pub checks: Vec<CheckResult>,
     /// All faults, in order.
     pub faults: Vec<Injection>,
-    /// Load and waiting times.
+    /// Load and latency.
     pub timeline: Vec<TimelinePoint>,
-    /// What became of the zone and its neighbour; only if the scenario has an outage.
+    /// The effects on the zone and its neighbour; only if the scenario has an outage.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outage: Option<OutageReport>,
     /// The parameters needed to replay the run.
     pub plan: RunPlan,
 }
 
-/// Sums up the requests since `from`, at equal intervals.
+/// Aggregates the requests since `from`, at equal intervals.
 pub(crate) fn timeline(
     events: &[HistoryEvent],
     from: Instant,
@@ -86,14 +86,14 @@ pub(crate) fn timeline(
     let interval = (lasts / POINTS_MAX).max(INTERVAL_MIN);
     let count = lasts.as_millis().div_ceil(interval.as_millis().max(1));
     let count = usize::try_from(count).unwrap_or_default();
-    // Requests that ended in the interval, and the longest wait.
+    // Requests completed in the interval, and the highest latency.
     let mut bins = vec![(0_u32, Duration::ZERO); count];
     let index = |moment: Instant| {
         let since = moment.saturating_duration_since(from).as_millis();
         usize::try_from(since / interval.as_millis().max(1)).unwrap_or(usize::MAX)
     };
     for event in events.iter().filter(|event| !is_in_doubt(event)) {
-        // A long request shows from its begin on.
+        // A long request counts from its start.
         let (first, last) = (index(event.began), index(event.ended));
         let shown = bins.get_mut(first..last.saturating_add(1).min(count)).unwrap_or_default();
         for (number, (requests, longest)) in (first..).zip(shown) {
@@ -111,7 +111,7 @@ pub(crate) fn timeline(
     (0..).zip(bins).map(point).collect()
 }
 
-/// Text in a form that HTML shows as it is.
+/// Escapes text for HTML.
 pub(crate) fn escape(text: &str) -> String {
     let mut safe = String::with_capacity(text.len());
     for c in text.chars() {

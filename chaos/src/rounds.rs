@@ -20,8 +20,8 @@ pub struct Round {
     pub report: RunReport,
 }
 
-/// Runs scenarios until a verdict fails, none is left, or `stop` ends. Returns all that have a
-/// verdict, and why the last one has none.
+/// Runs scenarios until a verdict fails, none is left, or `stop` completes. Returns all that have a verdict, and why
+/// the last one has none.
 pub(crate) async fn run_each(
     region: &RunningRegion,
     runs: impl Iterator<Item = (Scenario, RunOptions)>,

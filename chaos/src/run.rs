@@ -38,7 +38,7 @@ const WHOLE_BEFORE: Duration = Duration::from_secs(60);
 /// Time allowed for the last requests of the load, and for the detach call.
 pub(crate) const END_WITHIN: Duration = Duration::from_secs(30);
 
-/// Most searches per node and minute, plus one for each chunk of the zone.
+/// Maximum searches per node and minute, plus one for each chunk of the zone.
 const SEARCHES_MAX: u32 = 60;
 
 /// Interval between reports of the load.
@@ -47,15 +47,15 @@ const NOTICE_INTERVAL: Duration = Duration::from_millis(500);
 /// Options of a run.
 #[derive(Clone, Debug, Default)]
 pub struct RunOptions {
-    /// The zone to hit; the first one if it is not given.
+    /// The target zone; defaults to the first one.
     pub zone: Option<String>,
     /// Repeats the scenario until the load has run for this long.
     pub at_least: Duration,
-    /// Replaces the scenario's limit for the longest request.
+    /// Overrides the scenario's latency limit.
     pub stall_max: Option<Duration>,
     /// Seeds the load's reads and writes; random if not given.
     pub seed: Option<u64>,
-    /// Every fault strikes this much later than in the scenario.
+    /// Every fault is injected this much later than in the scenario.
     pub delay: Duration,
     /// Damages two blocks at the end, which the verdict must notice: for tests of the verdict.
     pub wrong_block: bool,
@@ -70,7 +70,7 @@ pub enum RunNotice {
     Load(LoadStatus),
     /// One of several runs begins, or has ended.
     Round {
-        /// Its number, from 1 on.
+        /// Its number, starting at 1.
         number: usize,
         /// Its scenario.
         scenario: String,
@@ -83,13 +83,13 @@ pub enum RunNotice {
 #[derive(Debug, Error)]
 pub enum ChaosError {
     /// One run at a time.
-    #[error("another run uses this region")]
+    #[error("another run is using this region")]
     Busy,
-    /// [`clean`](crate::clean()) comes first.
+    /// [`clean`](crate::clean()) must run first.
     #[error("an earlier run was killed, and its faults are not healed")]
     NotClean,
-    /// No member of a control plane runs.
-    #[error("the region does not run")]
+    /// No control-plane member is running.
+    #[error("the region is not running")]
     NotUp,
     /// The region lacks something that the scenario needs.
     #[error("the scenario {scenario} needs one of these backends: {needs}")]
@@ -100,7 +100,7 @@ pub enum ChaosError {
         needs: String,
     },
     /// The region's processes lack a capability, or this process lacks the permission to use it.
-    #[error("the scenario {scenario} hurts {equipment}: {why}")]
+    #[error("the scenario {scenario} needs {equipment}: {why}")]
     Unequipped {
         /// Name of the scenario.
         scenario: String,
@@ -116,7 +116,7 @@ pub enum ChaosError {
         scenario: String,
         /// What is missing.
         why: String,
-        /// Arguments with which `ashlar dev` starts a region that fits.
+        /// Arguments with which `ashlar dev` starts a region that meets the requirements.
         region: String,
     },
     /// The region has no such zone.
@@ -131,13 +131,13 @@ pub enum ChaosError {
         why: String,
     },
     /// Replicas are missing before the first fault.
-    #[error("zone {0} has nodes that are not up, or chunks without all their replicas")]
+    #[error("zone {0} has nodes that are not up, or chunks with missing replicas")]
     NotWhole(String),
-    /// The user has stopped it. Everything is undone.
-    #[error("stopped before the end; everything is healed")]
+    /// The user stopped it. Cleanup is complete.
+    #[error("stopped early; all faults are healed")]
     Stopped,
-    /// Faults or volumes stay, and there is no verdict.
-    #[error("not everything could be undone: {0:#}")]
+    /// Faults or volumes remain, and there is no verdict.
+    #[error("cleanup is incomplete: {0:#}")]
     Left(anyhow::Error),
     /// Anything else.
     #[error("{0:#}")]
@@ -150,7 +150,7 @@ impl From<anyhow::Error> for ChaosError {
     }
 }
 
-/// Runs a scenario until its verdict, or until `stop` ends. Call it within a tokio runtime.
+/// Runs a scenario until its verdict, or until `stop` completes. Call it within a tokio runtime.
 ///
 /// # Errors
 /// See [`ChaosError`]. A failed verdict is a report.
@@ -174,12 +174,12 @@ pub async fn run(
     Box::pin(run_at(&place, scenario, options, notice, stop)).await
 }
 
-/// Where a run takes place, and what it may strike there.
+/// The zone of a run, and the processes that it may target.
 pub(crate) struct RunTarget<'a> {
     pub(crate) region: &'a RunningRegion,
-    /// The region without the processes that may not be hit.
+    /// The region, restricted to the processes that may be targeted.
     pub(crate) targets: &'a RunningRegion,
-    /// Whether there may be such processes.
+    /// Whether the region may have other processes.
     pub(crate) is_drill: bool,
     pub(crate) zone: &'a str,
     /// Name of the volume that the run creates.
@@ -201,7 +201,7 @@ pub(crate) async fn begin(region: &RunningRegion) -> Result<Arc<Faults>, ChaosEr
     Ok(Faults::new(region.backend.clone(), undo, Default::default()))
 }
 
-/// Runs a scenario until its verdict, or until `stop` ends, and undoes everything.
+/// Runs a scenario until its verdict, or until `stop` completes, and cleans up.
 pub(crate) async fn run_at(
     place: &RunTarget<'_>,
     scenario: &Scenario,
@@ -222,7 +222,7 @@ pub(crate) async fn run_at(
         outcome = Box::pin(run.judged()) => outcome,
         () = stopped(stop, &creating) => Err(ChaosError::Stopped),
     };
-    notice(RunNotice::Event("undoing everything".to_owned()));
+    notice(RunNotice::Event("cleaning up".to_owned()));
     concluded(outcome, undo_all(place.region, place.faults).await)
 }
 
@@ -248,7 +248,7 @@ fn concluded(
     }
 }
 
-/// The zone to hit, if the scenario can be run there.
+/// The target zone, if the scenario can run there.
 pub(crate) fn zone_of(
     region: &RunningRegion,
     scenario: &Scenario,
@@ -259,7 +259,10 @@ pub(crate) fn zone_of(
         let needs: Vec<String> = backends.iter().map(BackendKind::to_string).collect();
         let needs = needs.join(", ");
         if scenario.outage.is_some() {
-            return Err(unfit(scenario, format!("its networks have to be those of {needs}")));
+            return Err(unfit(
+                scenario,
+                format!("it needs the networks of one of these backends: {needs}"),
+            ));
         }
         return Err(ChaosError::Unsupported { scenario: scenario.name.clone(), needs });
     }
@@ -278,7 +281,7 @@ pub(crate) fn zone_of(
     Ok(zone)
 }
 
-/// The region is not as the scenario needs it.
+/// The error for a region that does not meet the scenario's requirements.
 pub(crate) fn unfit(scenario: &Scenario, why: String) -> ChaosError {
     ChaosError::Unfit { scenario: scenario.name.clone(), why, region: scenario.region() }
 }
@@ -293,7 +296,7 @@ pub(crate) fn zone_meant(
     if zones.contains(&meant) { Ok(meant) } else { Err(ChaosError::NoZone(meant)) }
 }
 
-/// A name that no other run has.
+/// A name unique to this run.
 pub(crate) fn volume_name() -> String {
     format!("chaos-{}-{}", std::process::id(), SystemClock.wall_millis())
 }
@@ -325,7 +328,7 @@ pub(crate) struct ScenarioRun<'a> {
     pub(crate) place: &'a RunTarget<'a>,
     pub(crate) scenario: &'a Scenario,
     pub(crate) options: &'a RunOptions,
-    /// Seed of its load, and of the nodes that are struck.
+    /// Seeds its load and the choice of target nodes.
     pub(crate) seed: u64,
     pub(crate) notice: &'a dyn Fn(RunNotice),
     /// Held while its volumes are being created.
@@ -337,10 +340,10 @@ impl ScenarioRun<'_> {
         (self.notice)(RunNotice::Event(what.to_owned()));
     }
 
-    /// The control plane of the zone, once the zone is whole.
+    /// The control plane of the zone, once the zone is healthy.
     pub(crate) async fn whole_zone(&self) -> Result<ZoneApi, ChaosError> {
         let (mut api, _) = reach(self.place.region, self.place.zone).await?;
-        self.say(&format!("waiting until zone {} is whole", self.place.zone));
+        self.say(&format!("waiting until zone {} is healthy", self.place.zone));
         match api.whole(WHOLE_BEFORE, Duration::ZERO).await {
             Some(_) => Ok(api),
             None => Err(ChaosError::NotWhole(self.place.zone.to_owned())),
@@ -450,7 +453,7 @@ impl ScenarioRun<'_> {
         let LoadResults { events, errors, last, stall, volume } = workload.finish().await;
         let replicas = match &volume {
             _ if whole_after.is_none() => not_compared("replicas are still missing"),
-            None => not_compared("a request of the load still waits"),
+            None => not_compared("a request of the load is still pending"),
             Some(volume) => {
                 self.say("comparing all replicas");
                 equal_after_load(volume, storm.api.endpoints(), self.scenario.repaired_within())
@@ -460,7 +463,7 @@ impl ScenarioRun<'_> {
         if let Some(volume) = volume
             && let Err(error) = volume.detach(END_WITHIN).await
         {
-            tracing::warn!("the volume is deleted while it is attached: {error}");
+            tracing::warn!("deleting the volume while it is still attached: {error}");
         }
         let evidence =
             RunEvidence { strikes, events, errors, last, stall, whole_after, replicas, neighbours };

@@ -34,15 +34,15 @@ pub struct Scenario {
     /// Text of the file.
     #[serde(skip)]
     pub text: String,
-    /// What happens, in a sentence.
+    /// A one-sentence description.
     pub about: String,
-    /// Longest that a request may take.
+    /// Maximum request latency.
     #[serde(deserialize_with = "span")]
     pub stall_max: Duration,
     /// Time after healing within which every chunk must have all its replicas.
     #[serde(deserialize_with = "span", default = "whole_within_usual")]
     pub whole_within: Duration,
-    /// Fewest nodes that the zone must have.
+    /// Minimum number of nodes in the zone.
     #[serde(default)]
     pub nodes_min: usize,
     /// Set if the run fills the zone first, and watches all of it.
@@ -122,7 +122,8 @@ impl Scenario {
         if let Some(outage) = &scenario.outage {
             if !loads.is_empty() {
                 return Err(invalid(
-                    "[outage] has loads of its own, and no `side-loads`".to_owned(),
+                    "[outage] has its own loads, and cannot be combined with `side-loads`"
+                        .to_owned(),
                 ));
             }
             outage.check(&scenario.steps).map_err(|why| invalid(format!("[outage]: {why}")))?;
@@ -137,7 +138,7 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// The backends that have all its faults.
+    /// The backends that support all its faults.
     #[must_use]
     pub fn backends(&self) -> Vec<BackendKind> {
         let all = [BackendKind::Compose, BackendKind::Netns, BackendKind::Processes];
@@ -164,7 +165,7 @@ impl Scenario {
         if damages { self.whole_within } else { Duration::ZERO }
     }
 
-    /// Arguments with which `ashlar dev` starts a region that it fits.
+    /// Arguments with which `ashlar dev` starts a suitable region.
     #[must_use]
     pub fn region(&self) -> String {
         match &self.outage {
@@ -183,7 +184,7 @@ impl Scenario {
         later
     }
 
-    /// When each step strikes, in order: the time, the step's position in the file, and the step.
+    /// The injections in order: the time, the step's position in the file, and the step.
     #[must_use]
     pub fn schedule(&self) -> Vec<(Duration, usize, &FaultStep)> {
         let mut all: Vec<(Duration, usize, &FaultStep)> = Vec::new();
@@ -191,7 +192,7 @@ impl Scenario {
             let at = |n| step.at.saturating_add(step.every.saturating_mul(n));
             all.extend((0..step.times).map(|n| (at(n), number, step)));
         }
-        // Stable: steps of the same time stay in the order of the file.
+        // Stable sort: simultaneous steps keep their order in the file.
         all.sort_by_key(|(at, ..)| *at);
         all
     }
@@ -262,8 +263,8 @@ mod tests {
                 "names `trims` twice",
             ),
             ("[[step]]\nfault = \"kill\"\nof = \"primary\"", "step 1: `for` is missing"),
-            ("[[step]]\nfault = \"kill\"\nof = \"king\"\nfor = \"1s\"", "`king` is no target"),
-            ("[[step]]\nfault = \"kill\"\nof = \"node:x\"\nfor = \"1s\"", "is no target"),
+            ("[[step]]\nfault = \"kill\"\nof = \"king\"\nfor = \"1s\"", "`king` is not a target"),
+            ("[[step]]\nfault = \"kill\"\nof = \"node:x\"\nfor = \"1s\"", "is not a target"),
             ("[[step]]\nfault = \"cut\"\nof = \"primary\"\nfor = \"1s\"", "needs `network`"),
             ("[[step]]\nfault = \"kill\"\nof = \"leader\"\nfor = \"1\"", "is not a time"),
             ("[[step]]\nfault = \"kill\"\nof = \"leader\"\nfor = \"1s\"\ntimes = 2", "`every`"),
@@ -293,7 +294,7 @@ mod tests {
             assert_eq!(step(fault, "primary", "1s").unwrap().needs(), [Capabilities::Disks]);
             assert!(step(fault, "leader", "1s").unwrap_err().contains("needs an operator"));
         }
-        assert!(step("disk-stall", "primary", "61s").unwrap_err().contains("60s at most"));
+        assert!(step("disk-stall", "primary", "61s").unwrap_err().contains("at most 60s"));
         assert!(step("kill", "primary", "61s").unwrap().needs().is_empty());
     }
 
@@ -304,14 +305,14 @@ mod tests {
         let scenario = step("\"clock-jump\"\nby = \"-10y\"").unwrap();
         assert_eq!(scenario.needs(), [Capabilities::Clocks]);
         for (wrong, word) in [
-            ("\"clock-jump\"", "needs it"),
-            ("\"clock-jump\"\nby = \"10y\"", "is no jump of a clock"),
-            ("\"kill\"\nby = \"+10y\"", "belongs to `clock-jump`"),
-            ("\"clock-drift\"", "needs it"),
+            ("\"clock-jump\"", "requires it"),
+            ("\"clock-jump\"\nby = \"10y\"", "is not a clock jump"),
+            ("\"kill\"\nby = \"+10y\"", "only valid with `clock-jump`"),
+            ("\"clock-drift\"", "requires it"),
             ("\"clock-drift\"\ndrift = 0", "1 to 50"),
             ("\"clock-drift\"\ndrift = -128", "1 to 50"),
-            ("\"clock-drift\"\ndrift = 10", "3s at least"),
-            ("\"kill\"\ndrift = 10", "belongs to `clock-drift`"),
+            ("\"clock-drift\"\ndrift = 10", "at least 3s"),
+            ("\"kill\"\ndrift = 10", "only valid with `clock-drift`"),
         ] {
             let error = step(wrong).unwrap_err();
             assert!(error.contains(word), "{wrong}: {error}");
@@ -337,14 +338,14 @@ mod tests {
         for (wrong, word) in [
             ("fault = \"loss\"", "`percent`"),
             ("fault = \"loss\"\npercent = 100", "at most 99"),
-            ("fault = \"loss\"\npercent = 10\nmbit = 1", "`mbit` belongs to `rate`"),
-            ("fault = \"loss\"\npercent = 9\nwith = \"nodes\"", "one process"),
-            ("fault = \"cut\"\nabove = 900", "belong to `loss`"),
+            ("fault = \"loss\"\npercent = 10\nmbit = 1", "`mbit` is only valid with `rate`"),
+            ("fault = \"loss\"\npercent = 9\nwith = \"nodes\"", "a single process"),
+            ("fault = \"cut\"\nabove = 900", "only valid with `loss`"),
             ("fault = \"rate\"", "`mbit`"),
             ("fault = \"rate\"\nmbit = 0", "at least 1"),
-            ("fault = \"rate\"\nmbit = 1\npercent = 10", "belongs to `loss` and `delay`"),
+            ("fault = \"rate\"\nmbit = 1\npercent = 10", "only valid with `loss` and `delay`"),
             ("fault = \"delay\"", "`millis`"),
-            ("fault = \"delay\"\nmillis = 40\nway = \"in\"", "`way` belongs to"),
+            ("fault = \"delay\"\nmillis = 40\nway = \"in\"", "`way` is only valid with"),
             ("fault = \"delay\"\nmillis = 10001", "at most 10000"),
             ("fault = \"delay\"\nmillis = 40\npercent = 100", "at most 99"),
         ] {

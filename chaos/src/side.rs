@@ -34,7 +34,7 @@ const END_WITHIN: Duration = Duration::from_secs(120);
 pub enum SideLoad {
     /// 1,024 writes to one block at a time.
     OneBlock,
-    /// Writes that overlap each other, and the border of two chunks.
+    /// Writes that overlap each other, and the boundary between two chunks.
     Overlaps,
     /// Trims and writes that overlap each other.
     Trims,
@@ -72,7 +72,7 @@ impl SideLoads {
         Ok(Self(all))
     }
 
-    /// Ends them. Returns their check, if there were any.
+    /// Stops them. Returns their check, if there were any.
     pub(crate) async fn end(self, stall_max: Duration) -> Option<CheckResult> {
         self.0.iter().for_each(|(_, progress, _)| progress.end());
         let deadline = Instant::now() + END_WITHIN;
@@ -81,16 +81,17 @@ impl SideLoads {
             let ended = timeout_at(deadline, task).await;
             let (wait, waited) = (progress.longest_wait(), seconds(progress.longest_wait()));
             match ended {
-                Ok(Ok(Ok(0))) => problems.push(format!("{load}: no round has ended")),
+                Ok(Ok(Ok(0))) => problems.push(format!("{load}: no round completed")),
                 Ok(Ok(Ok(_))) if wait > stall_max => {
                     problems.push(format!("{load}: no answer for {waited}"));
                 }
                 Ok(Ok(Ok(rounds))) => found.push(format!("{load}: {rounds} rounds, {waited}")),
                 Ok(Ok(Err(error))) => problems.push(format!("{load}: {error:#}")),
-                Ok(Err(_)) | Err(_) => problems.push(format!("{load}: a round does not end")),
+                Ok(Err(_)) | Err(_) => problems.push(format!("{load}: a round did not complete")),
             }
         }
-        let promise = format!("side loads get right answers, {} apart at most", seconds(stall_max));
+        let promise =
+            format!("side loads get correct answers, at most {} apart", seconds(stall_max));
         let were_any = !found.is_empty() || !problems.is_empty();
         were_any.then(|| check("side-loads", promise, &problems, found.join("; ")))
     }
@@ -153,9 +154,9 @@ mod tests {
         };
         assert_eq!(end(4, Ok(3)).await, None);
         assert_eq!(end(4, Err(anyhow::anyhow!("no"))).await.unwrap(), "trims: no");
-        assert_eq!(end(4, Ok(0)).await.unwrap(), "trims: no round has ended");
+        assert_eq!(end(4, Ok(0)).await.unwrap(), "trims: no round completed");
         assert!(end(6, Ok(3)).await.unwrap().contains("no answer for 6"));
-        assert_eq!(end(600, Ok(3)).await.unwrap(), "trims: a round does not end");
+        assert_eq!(end(600, Ok(3)).await.unwrap(), "trims: a round did not complete");
         assert_eq!(SideLoads::default().end(stall_max).await, None);
     }
 }

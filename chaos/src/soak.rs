@@ -22,13 +22,13 @@ const DELAY_MILLIS_MAX: u64 = 10_000;
 /// Result of a soak.
 #[derive(Clone, Debug, Serialize)]
 pub struct SoakReport {
-    /// What everything was drawn from.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Kind of the region.
+    /// The region's backend.
     pub backend: BackendKind,
-    /// The zone that was hit.
+    /// The target zone.
     pub zone: String,
-    /// Whether it went on to its end, and every round passed.
+    /// Whether it ran to completion, and every round passed.
     pub passed: bool,
     /// How long it took.
     pub seconds: f64,
@@ -71,14 +71,14 @@ pub async fn soak(
     (report, ended)
 }
 
-/// Runs drawn from a seed, without an end.
+/// An endless sequence of runs, drawn from a seed.
 #[derive(Debug)]
 struct RandomRuns<'a> {
     rng: SeededRng,
     options: &'a RunOptions,
-    /// What can be drawn.
+    /// The eligible scenarios.
     scenarios: Vec<Scenario>,
-    /// What is still to be drawn before any scenario comes again.
+    /// The scenarios still to be drawn before any repeats.
     left: Vec<Scenario>,
 }
 
@@ -139,7 +139,7 @@ fn has_target(target: FaultTarget, processes: &[&RegionProcess]) -> bool {
 }
 
 impl SoakReport {
-    /// The report as one HTML page: a row for each round, and all about one that failed.
+    /// The report as one HTML page: a row for each round, and the details of a failed one.
     #[must_use]
     pub fn html(&self) -> String {
         let mut content = format!(

@@ -50,7 +50,7 @@ pub fn version_of(bytes: &[u8], block: u64) -> Result<u64, Damage> {
     Ok(word >> 8)
 }
 
-/// The version that a load has written, of whichever block; `None` for other content.
+/// The version that a load has written, for any block; `None` for other content.
 pub(crate) fn any_version_of(bytes: &[u8]) -> Option<u64> {
     let version = version_of(bytes, (*bytes.first()?).into()).ok()?;
     // No run reaches such a version: this is just a repeated byte.

@@ -38,7 +38,7 @@ const STEADY: Duration = Duration::from_secs(3);
 
 /// The faults of a run.
 pub(crate) struct FaultSchedule<'a> {
-    /// Its processes are the only ones that may be hit.
+    /// Its processes are the only ones that may be targeted.
     pub(crate) region: &'a RunningRegion,
     /// The zone may have other processes, so a role may be resolved in any chunk where one of these has it. The zone is
     /// in use, so it must recover before each fault.
@@ -46,10 +46,10 @@ pub(crate) struct FaultSchedule<'a> {
     pub(crate) scenario: &'a Scenario,
     pub(crate) faults: Arc<Faults>,
     pub(crate) load: SharedRecord,
-    /// The zone that is hit.
+    /// The target zone.
     pub(crate) api: ZoneApi,
     pub(crate) zone: &'a str,
-    /// Draws some of the nodes, if a step strikes those.
+    /// Selects the subset of nodes, if a step targets one.
     pub(crate) seed: u64,
     /// Id of the run's volume.
     pub(crate) volume: String,
@@ -60,12 +60,12 @@ pub(crate) struct FaultSchedule<'a> {
     pub(crate) strikes: Vec<Injection>,
 }
 
-/// A fault that lasts.
+/// An active fault.
 struct ActiveFault {
     until: Instant,
     /// Position of its step in the file.
     step: usize,
-    /// Its position among the strikes.
+    /// Its position among the injections.
     strike: usize,
     is_of_node: bool,
     /// The process, if it was restarted with this fault and must work with it.
@@ -73,7 +73,7 @@ struct ActiveFault {
     injected: FaultGuard,
 }
 
-/// The processes that had a role when a step struck.
+/// The processes that had a role when a step was injected.
 struct StruckTarget {
     at: Duration,
     /// Position of the step in the file.
@@ -103,7 +103,7 @@ impl FaultSchedule<'_> {
         if let Err(error) = outcome {
             let at = self.began.elapsed().as_secs_f64();
             self.strikes.push(Injection {
-                fault: "the rest of the scenario".to_owned(),
+                fault: "the remaining steps".to_owned(),
                 role: String::new(),
                 from_seconds: at,
                 to_seconds: at,
@@ -112,8 +112,8 @@ impl FaultSchedule<'_> {
         }
     }
 
-    /// Time from now until every chunk has had all its replicas for a while, and the members take part
-    /// again; `None` if that takes longer than the scenario allows.
+    /// Time from now until every chunk has had all its replicas for a while, and the members participate again; `None`
+    /// if that takes longer than the scenario allows.
     pub(crate) async fn whole_after(&mut self) -> Option<Duration> {
         let healed = Instant::now();
         let since = self.api.whole(self.scenario.whole_within, STEADY).await?;
@@ -188,7 +188,7 @@ impl FaultSchedule<'_> {
         Ok(())
     }
 
-    /// The processes that have a role now. Ends the faults that are due meanwhile.
+    /// The processes that have a role now. Heals the faults that are due meanwhile.
     async fn find(
         &mut self,
         target: FaultTarget,
@@ -203,7 +203,7 @@ impl FaultSchedule<'_> {
         }
     }
 
-    /// Waits until every chunk has all its replicas. Ends the faults that are due meanwhile.
+    /// Waits until every chunk has all its replicas. Heals the faults that are due meanwhile.
     async fn next_when_whole(&mut self, open: &mut Vec<ActiveFault>) -> anyhow::Result<()> {
         loop {
             tokio::select! {
@@ -214,7 +214,7 @@ impl FaultSchedule<'_> {
         }
     }
 
-    /// Ends the faults that last until `limit` at most, each at its time; all if there is no limit.
+    /// Heals the faults that end by `limit`, each at its time; all of them if there is no limit.
     async fn heal(&mut self, open: &mut Vec<ActiveFault>, limit: Option<Instant>) {
         open.sort_by_key(|fault| Reverse(fault.until));
         let is_due = |fault: &mut ActiveFault| limit.is_none_or(|limit| fault.until <= limit);
@@ -316,7 +316,7 @@ impl FaultSchedule<'_> {
                 return Ok(found);
             }
             if Instant::now() >= deadline {
-                let among = if self.is_drill { " among the processes of the drill" } else { "" };
+                let among = if self.is_drill { " among the drill's allowed processes" } else { "" };
                 bail!("zone {} has no {target}{among}", self.zone);
             }
             sleep(AIM_INTERVAL).await;
@@ -385,7 +385,7 @@ fn find_in(
     found.find(|found| !found.is_empty()).unwrap_or_default()
 }
 
-/// Waits until one of the faults is to end; forever if there is none.
+/// Waits until one of the faults is due to be healed; forever if there is none.
 async fn first_due(open: &[ActiveFault]) {
     match open.iter().map(|fault| fault.until).min() {
         Some(until) => sleep_until(until.into()).await,
@@ -427,8 +427,8 @@ mod tests {
     use std::net::TcpListener;
     use tokio::sync::Notify;
 
-    /// Executes steps against a node 1 and a control plane that never answers, until this many faults
-    /// were healed in time; returns the strikes.
+    /// Executes steps against a node 1 and a control plane that never answers, until this many faults were healed in
+    /// time; returns the injections.
     async fn strikes(fake: FakeBackend, steps: &str, healed_max: usize) -> Vec<Injection> {
         strikes_of(false, fake, steps, healed_max).await
     }
@@ -505,7 +505,7 @@ mod tests {
         let load = slow.load.clone();
         let strikes = strikes(slow, steps, 2).await;
         assert_eq!(strikes.len(), 2);
-        assert_eq!(load.lock().healed, 2, "the client that rests reads after each");
+        assert_eq!(load.lock().healed, 2, "the idle client reads after each fault");
         let not_hit = |strike: &Injection| strike.to_seconds - strike.from_seconds < 0.2;
         assert!(!strikes.iter().any(not_hit), "{strikes:?}");
     }
@@ -514,7 +514,7 @@ mod tests {
     async fn a_process_that_is_not_seen_working_as_the_other_release_is_a_problem() {
         let steps = "[[step]]\nfault = \"other-release\"\nof = \"node:1\"\nfor = \"3s\"\n";
         let strikes = strikes(FakeBackend::new(false), steps, 1).await;
-        assert!(strikes[0].problem.as_ref().unwrap().contains("takes no part"), "{strikes:?}");
+        assert!(strikes[0].problem.as_ref().unwrap().contains("has not joined"), "{strikes:?}");
     }
 
     #[tokio::test]
@@ -522,7 +522,7 @@ mod tests {
         let steps = "whole-within = \"1s\"\n\
                      [[step]]\nfault = \"kill\"\nof = \"node:1\"\nfor = \"100ms\"\n\
                      [[step]]\nat = \"300ms\"\nfault = \"pause\"\nof = \"nodes\"\nfor = \"100ms\"\n";
-        for (is_drill, second) in [(false, "pause node-1"), (true, "the rest of the scenario")] {
+        for (is_drill, second) in [(false, "pause node-1"), (true, "the remaining steps")] {
             let struck = strikes_of(is_drill, FakeBackend::new(false), steps, usize::MAX).await;
             let struck: Vec<&str> = struck.iter().map(|strike| strike.fault.as_str()).collect();
             assert_eq!(struck, ["kill node-1", second]);

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::faults::ProcessFault;
 
-/// How often the file is opened again if another run deletes it at that moment.
+/// How often the file is reopened if another run deletes it at that moment.
 const TRIES: usize = 3;
 
 /// One line.
@@ -193,7 +193,7 @@ impl UndoFile {
     }
 
     fn write(&mut self, entry: UndoEntry) -> anyhow::Result<()> {
-        // The line feed comes first: the line before may have been cut short.
+        // The line feed comes first: the line before may have been truncated.
         let line = format!("\n{}", serde_json::to_string(&entry).context("render an entry")?);
         let written = self.file.write_all(line.as_bytes()).and_then(|()| self.file.sync_data());
         written.with_context(|| format!("write {}", self.path.display()))?;
@@ -216,7 +216,7 @@ pub(crate) mod tests {
             }
             std::thread::sleep(Duration::from_millis(10));
         }
-        panic!("it stays locked");
+        panic!("it is still locked");
     }
 
     fn injury(process: &str) -> ProcessFault {
@@ -252,7 +252,7 @@ pub(crate) mod tests {
         assert_eq!(undo.fault(&injury("node-3")).unwrap(), 2);
         drop(undo);
         let (undo, left) = open_again(&path);
-        assert_eq!(left.faults.len(), 2, "the line behind the torn one counts");
+        assert_eq!(left.faults.len(), 2, "the line after the torn one counts");
         undo.remove().unwrap();
         assert!(!folder.path().join("region").exists());
     }

@@ -10,7 +10,7 @@ use crate::neighbours::NeighbourCalls;
 use crate::record::is_in_doubt;
 use crate::report::Injection;
 
-/// Problems named in a check; the rest is only counted.
+/// Problems listed in a check; the rest are only counted.
 const NAMED_MAX: usize = 3;
 
 /// Result of one check.
@@ -18,26 +18,26 @@ const NAMED_MAX: usize = 3;
 pub struct CheckResult {
     /// Stable name, for programs.
     pub name: &'static str,
-    /// The promise, as a sentence.
+    /// The guarantee, as a sentence.
     pub promise: String,
-    /// Whether it was kept.
+    /// Whether it held.
     pub passed: bool,
-    /// What was found.
+    /// The findings.
     pub found: String,
 }
 
-/// Everything that a verdict rests on.
+/// The evidence for a verdict.
 #[derive(Debug)]
 pub(crate) struct RunEvidence {
     /// All faults.
     pub(crate) strikes: Vec<Injection>,
-    /// All requests, with the last reads.
+    /// All requests, with the final reads.
     pub(crate) events: Vec<HistoryEvent>,
     /// Damaged blocks and failed requests.
     pub(crate) errors: Vec<String>,
     /// What each block held at the end.
     pub(crate) last: BTreeMap<u64, u64>,
-    /// The longest request.
+    /// The highest request latency.
     pub(crate) stall: Duration,
     /// Time from the last healing until every chunk had all its replicas; `None`: longer than allowed.
     pub(crate) whole_after: Option<Duration>,
@@ -59,7 +59,7 @@ pub(crate) fn judge(
         check_linearizable(&evidence.events),
         check(
             "requests-succeed",
-            "no request fails, and no block holds what was not written".to_owned(),
+            "no request fails, and no block holds data that was never written".to_owned(),
             &evidence.errors,
             format!("{} requests", evidence.events.len()),
         ),
@@ -72,7 +72,7 @@ pub(crate) fn judge(
         CheckResult {
             name: "whole-again",
             promise: format!(
-                "all replicas and members are back {} after healing",
+                "all replicas and members are back within {} of healing",
                 seconds(whole_within)
             ),
             passed: evidence.whole_after.is_some(),
@@ -84,17 +84,17 @@ pub(crate) fn judge(
         evidence.replicas.clone(),
     ];
     if let Some(calls) = &evidence.neighbours {
-        let found = format!("{} calls, 99 % within {}", calls.took.len(), seconds(calls.p99()));
+        let found = format!("{} calls, p99 {}", calls.took.len(), seconds(calls.p99()));
         let promise = "the other zones answer every call".to_owned();
         let mut other = check("other-zones", promise, &calls.errors, found);
-        // Without an answer nothing is known of them.
+        // Without any answer, nothing is known about them.
         other.passed &= !calls.took.is_empty();
         checks.push(other);
     }
     checks
 }
 
-/// Whether the region is as before. Known only after the rest of the verdict.
+/// Checks that cleanup restored the region. Known only after the rest of the verdict.
 pub(crate) fn undone(outcome: &anyhow::Result<()>) -> CheckResult {
     CheckResult {
         name: "undone",
@@ -102,7 +102,7 @@ pub(crate) fn undone(outcome: &anyhow::Result<()>) -> CheckResult {
         passed: outcome.is_ok(),
         found: match outcome {
             Ok(()) => "nothing is left".to_owned(),
-            Err(error) => format!("{error:#}; `ashlar chaos clean` tries again"),
+            Err(error) => format!("{error:#}; retry with `ashlar chaos clean`"),
         },
     }
 }
@@ -128,16 +128,16 @@ fn named(problems: &[String]) -> String {
     }
 }
 
-/// A run whose faults had no effect shows nothing.
+/// A run whose faults had no effect proves nothing.
 fn check_faults_took_effect(strikes: &[Injection]) -> CheckResult {
     let mut problems: Vec<String> = strikes
         .iter()
         .filter_map(|strike| Some(format!("{}: {}", strike.fault, strike.problem.as_ref()?)))
         .collect();
     if strikes.is_empty() {
-        problems.push("there was none".to_owned());
+        problems.push("no fault was injected".to_owned());
     }
-    let promise = "every fault strikes a process that is in use".to_owned();
+    let promise = "every fault is injected into a process that is in use".to_owned();
     check("faults-struck", promise, &problems, format!("{} faults", strikes.len()))
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn check_no_lost_writes(
     }
     let lost = |(block, version): (&u64, &u64)| match last.get(block) {
         Some(found) if found >= version => None,
-        Some(found) => Some(format!("block {block}: version {version} is lost, it holds {found}")),
+        Some(found) => Some(format!("block {block}: version {version} is lost, found {found}")),
         None => Some(format!("block {block} cannot be read")),
     };
     let mut problems: Vec<String> = acknowledged.iter().filter_map(lost).collect();
@@ -162,7 +162,7 @@ pub(crate) fn check_no_lost_writes(
     }
     let promise = "no acknowledged write is lost".to_owned();
     let writes = events.iter().filter(|event| event.write).count();
-    check("nothing-lost", promise, &problems, format!("{writes} writes are there"))
+    check("nothing-lost", promise, &problems, format!("{writes} writes verified"))
 }
 
 fn check_linearizable(events: &[HistoryEvent]) -> CheckResult {
@@ -173,11 +173,11 @@ fn check_linearizable(events: &[HistoryEvent]) -> CheckResult {
     };
     let problems: Vec<String> = violations.iter().map(describe).collect();
     let reads = events.iter().filter(|event| !event.write).count();
-    let promise = "reads and writes have one order (linearizable)".to_owned();
-    check("linearizable", promise, &problems, format!("{reads} reads fit"))
+    let promise = "reads and writes are linearizable".to_owned();
+    check("linearizable", promise, &problems, format!("{reads} reads verified"))
 }
 
-/// A time as people read it.
+/// Formats a duration for display.
 pub(crate) fn seconds(time: Duration) -> String {
     if time < Duration::from_secs(1) {
         return format!("{} ms", time.as_millis());
@@ -191,7 +191,7 @@ mod tests {
     use crate::replicas::not_compared;
     use std::time::Instant;
 
-    /// A run without a fault in its behaviour: two writes, and a read after them.
+    /// A run without violations: two writes, and a read after them.
     fn good() -> RunEvidence {
         let zero = Instant::now();
         let at = |millis| zero + Duration::from_millis(millis);

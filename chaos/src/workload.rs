@@ -26,7 +26,7 @@ pub(crate) const VOLUME_BYTES: u64 = 8 * CHUNK_BYTES;
 /// Size of its chunks: the smallest that every zone accepts.
 pub(crate) const CHUNK_BYTES: u64 = 64 << 20;
 
-/// Blocks that are overwritten and read all the time: few, so that reads and writes meet.
+/// Blocks that are overwritten and read all the time: few, so that reads and writes collide.
 pub(crate) const BLOCKS: u64 = 24;
 
 /// Distance between them, which spreads them over all chunks.
@@ -38,7 +38,7 @@ const BLOCKS_ALL: u64 = STRIDE_BYTES / BLOCK_BYTES as u64 * BLOCKS;
 /// Blocks per part of a chunk. The first write to a part allocates all of it.
 const PART_BLOCKS: u64 = 256;
 
-/// Most blocks that one request reads at the end.
+/// Maximum blocks per request of the final read.
 const RUN_BLOCKS_MAX: u64 = 64;
 
 /// Tasks that write, each its own blocks.
@@ -50,7 +50,7 @@ const READERS: u64 = 4;
 /// The task that writes blocks once.
 const ONCE: u64 = WRITERS + READERS;
 
-/// The last reads count as a task too.
+/// The final reads count as a task too.
 const LAST: u64 = ONCE + 1;
 
 /// The task of the idle client (`idle.rs`).
@@ -65,16 +65,16 @@ const READ_WITHIN: Duration = Duration::from_secs(30);
 /// The minimum timeout, once earlier reads have used up that time.
 const READ_WITHIN_LEAST: Duration = Duration::from_secs(5);
 
-/// Everything that was seen of the volume.
+/// All observations of the volume.
 #[derive(Debug)]
 pub(crate) struct LoadResults {
-    /// All requests that have ended, and writes that may yet take effect.
+    /// All completed requests, and writes that may yet take effect.
     pub(crate) events: Vec<HistoryEvent>,
     /// Blocks with content that no write has produced, and requests that failed.
     pub(crate) errors: Vec<String>,
     /// Version of each block at the end.
     pub(crate) last: BTreeMap<u64, u64>,
-    /// The longest time that a request has taken.
+    /// The highest request latency.
     pub(crate) stall: Duration,
     /// The volume, unless a request still holds it.
     pub(crate) volume: Option<Volume>,
@@ -109,7 +109,7 @@ impl VerifiedLoad {
         Self { volume, shared, tasks }
     }
 
-    /// The record, which grows.
+    /// The shared record.
     pub(crate) fn shared(&self) -> SharedRecord {
         self.shared.clone()
     }
@@ -127,17 +127,17 @@ impl VerifiedLoad {
         Ok(())
     }
 
-    /// Ends the tasks; a request that still waits after `within` is given up.
+    /// Stops the tasks; a request still pending after `within` is abandoned.
     pub(crate) async fn stop(&mut self, within: Duration) {
         self.shared.lock().stopped = true;
         let deadline = Instant::now() + within;
         for task in self.tasks.drain(..) {
-            // A task that is dropped here ends.
+            // Dropping a task aborts it.
             drop(timeout(deadline.saturating_duration_since(Instant::now()), task).await);
         }
     }
 
-    /// Reads every block once more, and returns what was seen.
+    /// Rereads every block, and returns the results.
     pub(crate) async fn finish(self) -> LoadResults {
         let (mut last, began) = (BTreeMap::new(), Instant::now());
         for block in 0..BLOCKS {
@@ -189,12 +189,12 @@ fn runs(blocks: impl Iterator<Item = u64>) -> Vec<(u64, u64)> {
     runs
 }
 
-/// Whether a block is the first of the written-once ones in its part.
+/// Whether a block is the first of the write-once blocks in its part.
 fn opens_part(block: u64) -> bool {
     (block / BLOCKS).is_multiple_of(PART_BLOCKS)
 }
 
-/// Pause between writes of blocks that are written once: there are enough for twice this time.
+/// Pause between writes of write-once blocks, so that they last for twice this time.
 fn pace_once(at_least: Duration) -> Duration {
     PACE.max(at_least * 2 / u32::try_from(BLOCKS_ALL).unwrap_or(u32::MAX))
 }
@@ -239,7 +239,7 @@ async fn write_once(volume: Arc<Volume>, shared: SharedRecord, pace: Duration) {
     }
 }
 
-/// Writes a block and records it; `false` if that failed, or the tasks are to end.
+/// Writes a block and records it; `false` if that failed, or the tasks must stop.
 async fn write_block(
     volume: &Volume,
     shared: &SharedRecord,
@@ -282,8 +282,7 @@ pub(crate) async fn read_block(
     versions.first().map(|(_, version)| *version)
 }
 
-/// Reads `count` blocks that lie side by side, and records their versions. Returns those that could
-/// be read, with their blocks.
+/// Reads `count` contiguous blocks, and records their versions. Returns those that could be read, with their blocks.
 async fn read_blocks(
     volume: &Volume,
     shared: &SharedRecord,
@@ -321,7 +320,7 @@ mod tests {
     #[test]
     fn every_block_that_is_written_once_has_its_place_and_is_read_at_the_end() {
         let places: BTreeSet<u64> = (0..BLOCKS_ALL).map(offset).collect();
-        assert_eq!(places.len() as u64, BLOCKS_ALL, "no two share a place");
+        assert_eq!(places.len() as u64, BLOCKS_ALL, "no two blocks share an offset");
         assert!(places.last().unwrap() + BLOCK_BYTES as u64 <= VOLUME_BYTES);
         for end in [0, BLOCKS, BLOCKS + 1, 5_000, BLOCKS_ALL] {
             let mut read = BTreeSet::new();

@@ -270,7 +270,7 @@ fn interrupt(cluster: &Cluster, signal: Signal) -> ExitStatus {
     let step = "[[step]]\nfault = \"kill\"\nof = \"primary\"\nfor = \"600s\"\n";
     let run = begin(cluster, step);
     // The state file and a held process.
-    wait::until("the fault to strike", WITHIN, || (traces(cluster).len() == 2).then_some(()));
+    wait::until("the fault to be injected", WITHIN, || (traces(cluster).len() == 2).then_some(()));
     end(run, signal)
 }
 
@@ -318,7 +318,7 @@ fn a_clock_is_years_ahead_until_it_is_set_right() {
     wait_for("warning");
     assert_eq!(end(run, Signal::SIGKILL).code(), None);
     let cleaned = cluster.must(&["chaos", "clean"]);
-    assert!(cleaned.contains("healed: turn the clock of member-1 by +10y"), "{cleaned}");
+    assert!(cleaned.contains("healed: shift the clock of member-1 by +10y"), "{cleaned}");
     wait_for("ok");
     assert_nothing_is_left(&cluster);
     cluster.stop();
@@ -527,7 +527,7 @@ fn a_soak_can_be_replayed_and_heals_everything_when_it_is_stopped() {
         .spawn()
         .unwrap();
     let state = cluster.folder().join("chaos.jsonl");
-    wait::until("a fault to strike", WITHIN, || {
+    wait::until("a fault to be injected", WITHIN, || {
         fs::read_to_string(&state).ok()?.contains("\"fault\"").then_some(())
     });
     assert_eq!(end(soak, Signal::SIGINT).code(), Some(1));

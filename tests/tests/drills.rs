@@ -30,7 +30,7 @@ fn drill(cluster: &Cluster, arguments: &[&str]) -> (i32, String, String) {
 fn a_drill_strikes_named_nodes_only_and_heals_at_once_when_it_is_aborted_or_killed() {
     let mut cluster = Cluster::start(&["--members", "1", "--no-mount"]);
     let (code, _, error) = drill(&cluster, &["kill-all-nodes", "--nodes", "node-1,node-2"]);
-    assert!(code == 2 && error.contains("node-3, node-4 may not be struck"), "{code}: {error}");
+    assert!(code == 2 && error.contains("does not allow node-3, node-4"), "{code}: {error}");
     // No drill may start while a node is paused.
     let preview = wait::until_ok("the preview of a drill", WITHIN, || {
         let dry_run = ["kill-primary", "--nodes", "node-1", "--dry-run"];
@@ -86,7 +86,7 @@ fn kill_a_drill(cluster: &Cluster, file: &Path) {
         drill.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
     };
     let (state, mut killed) = (cluster.folder().join("chaos.jsonl"), begin());
-    wait::until("a fault to strike", WITHIN, || {
+    wait::until("a fault to be injected", WITHIN, || {
         // The drill aborts by itself if a node that it may not target stalls.
         if killed.try_wait().unwrap().is_some() {
             killed = begin();

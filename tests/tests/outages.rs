@@ -55,7 +55,7 @@ for = "4s"
 const OF_A_CALM_HOST: [&str; 3] = ["isolation", "settled", "copied"];
 
 /// The error of a call that timed out.
-const UNANSWERED: &str = "no member of the control plane answers";
+const UNANSWERED: &str = "no control-plane member answered";
 
 /// The same at its full size, and other outages: all scenarios that need a region of their own.
 fn at_night() -> Vec<String> {

@@ -38,7 +38,9 @@ impl ClockControl {
     #[must_use]
     pub fn missing() -> Option<&'static str> {
         if cfg!(target_feature = "crt-static") {
-            return Some("this binary contains the C library, so that nothing can stand between");
+            return Some(
+                "this binary links the C library statically, so libfaketime cannot be preloaded",
+            );
         }
         Self::library().is_none().then_some("this host has no libfaketime")
     }
@@ -127,7 +129,7 @@ pub(super) fn has_jumped(process: Pid, jump: ClockJump) -> anyhow::Result<bool> 
     let variables = environment.split('\0').filter(is_meant);
     let words: Vec<&str> = ["env"].into_iter().chain(variables).chain(["date", "+%s"]).collect();
     let shown = command::run(&words, "")?;
-    let shown: i64 = shown.trim().parse().context("read what `date` says")?;
+    let shown: i64 = shown.trim().parse().context("parse the output of `date`")?;
     let right = i64::try_from(SystemClock.wall_millis() / 1_000)?;
     // The program may have been slow, so take the nearer value.
     let ahead = shown.saturating_sub(right);
@@ -143,7 +145,10 @@ mod tests {
     #[test]
     fn a_process_has_the_time_that_its_file_names() {
         if let Some(missing) = ClockControl::missing() {
-            assert!(std::env::var_os("ASHLAR_CI").is_none(), "no clocks, where they must be");
+            assert!(
+                std::env::var_os("ASHLAR_CI").is_none(),
+                "clock faults are required, but unavailable"
+            );
             eprintln!("SKIP clocks: {missing}");
             return;
         }

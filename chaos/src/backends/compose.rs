@@ -66,15 +66,15 @@ pub fn find(undo: PathBuf) -> anyhow::Result<Option<RunningRegion>> {
         return Ok(None);
     }
     let shown = command::run(&[&["docker", "inspect"], ids.as_slice()].concat(), "")?;
-    region_of(&serde_json::from_str(&shown).context("read what `docker inspect` says")?, undo)
+    region_of(&serde_json::from_str(&shown).context("parse the output of `docker inspect`")?, undo)
 }
 
-/// The region in the output of `docker inspect`; `None` if no container is a part of one.
+/// The region in the output of `docker inspect`; `None` if no container belongs to a region.
 fn region_of(containers: &Value, undo: PathBuf) -> anyhow::Result<Option<RunningRegion>> {
     let mut compose =
         ComposeBackend { docker: vec!["docker".to_owned()], ..ComposeBackend::default() };
     let mut processes = Vec::new();
-    for container in containers.as_array().context("`docker inspect` gives no list")? {
+    for container in containers.as_array().context("`docker inspect` did not return a list")? {
         let label = |name: &str| {
             let labels = container.pointer("/Config/Labels")?;
             labels.get(format!("com.docker.compose.{name}"))?.as_str()
@@ -157,7 +157,7 @@ impl ComposeBackend {
         let limited = ["timeout", ENDS_WITHIN].into_iter().chain(program);
         let wait: Vec<&str> = limited.chain(["wait", id]).collect();
         if command::run(&wait, "").is_err() && has(&self.look(process)?, "Running") {
-            // Nobody stops it.
+            // No stop is in progress.
             return Ok(());
         }
         self.docker(&["start", id])
@@ -167,7 +167,7 @@ impl ComposeBackend {
     fn look(&self, process: &str) -> anyhow::Result<Value> {
         let shown = self.ask_docker(&["inspect", self.id(process)?])?;
         let mut all: Vec<Value> = serde_json::from_str(&shown).context("read `docker inspect`")?;
-        all.pop().context("`docker inspect` shows nothing")
+        all.pop().context("`docker inspect` returned nothing")
     }
 
     fn is_on(&self, process: &str, network: FaultNetwork) -> anyhow::Result<bool> {

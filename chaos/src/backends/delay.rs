@@ -28,7 +28,7 @@ use queue::NetfilterQueue;
 /// First queue number, unlikely to be in use on a test network.
 const QUEUE_FIRST: u16 = 50_500;
 
-/// Longest time until a thread notices that its fault has ended.
+/// Maximum time until a thread notices that its fault has ended.
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Parameters of a packet delay.
@@ -88,7 +88,7 @@ impl InboundPackets {
     }
 }
 
-/// The rules in the output of `iptables -S` that fill this queue, each without its command.
+/// The rules in the output of `iptables -S` that feed this queue, each without its command.
 fn rules_for(queue: u16, shown: &str) -> impl Iterator<Item = &str> {
     let target = format!(" --queue-num {queue} ");
     shown
@@ -121,7 +121,7 @@ impl Delays {
         running.get(arrivals).is_some_and(|holder| holder.has_struck.load(Ordering::Relaxed))
     }
 
-    /// Lets all packets pass at once.
+    /// Releases all packets immediately.
     pub(super) fn end(&self, arrivals: &InboundPackets) -> anyhow::Result<()> {
         // Remove the rule first, so that no packet is queued after the thread has exited.
         let restored = arrivals.restore();
@@ -130,7 +130,7 @@ impl Delays {
     }
 }
 
-/// A thread that holds packets back until this value is dropped.
+/// A thread that delays packets until this value is dropped.
 #[derive(Debug)]
 struct DelayThread {
     is_over: Arc<AtomicBool>,
@@ -151,10 +151,10 @@ impl DelayThread {
         let over = is_over.clone();
         let thread = spawn_thread("chaos-delay", move || {
             if let Err(error) = held.answer_until(&over) {
-                tracing::warn!("packets are not late any more: {error}");
+                tracing::warn!("packets are no longer delayed: {error}");
             }
         });
-        let thread = Some(thread.context("start a thread that holds packets back")?);
+        let thread = Some(thread.context("start the packet delay thread")?);
         Ok(Self { is_over, has_struck, thread })
     }
 }
@@ -169,7 +169,7 @@ impl Drop for DelayThread {
     }
 }
 
-/// Packets that are held back.
+/// Delayed packets.
 struct HeldPackets {
     queue: NetfilterQueue,
     delay: Delay,
@@ -199,7 +199,7 @@ impl HeldPackets {
         Ok(())
     }
 
-    /// Holds back a new packet, or lets it overtake the others.
+    /// Delays a new packet, or lets it overtake the others.
     fn judge(&mut self, id: u32, now: Instant) -> io::Result<()> {
         if self.rng.chance(self.delay.percent.into(), 100) {
             let due = now + Duration::from_millis(self.delay.millis.into());
@@ -213,7 +213,7 @@ impl HeldPackets {
         Ok(())
     }
 
-    /// Lets the packets pass that are due.
+    /// Releases the packets that are due.
     fn release_packets(&mut self, is_due: impl Fn(Instant) -> bool) -> io::Result<()> {
         while let Some((due, id)) = self.waiting.front().copied()
             && is_due(due)
@@ -247,7 +247,10 @@ mod tests {
             let is_able = nix::unistd::geteuid().is_root()
                 && ["ip", "iptables", "nsenter"].into_iter().all(is_there);
             if !is_able {
-                assert!(std::env::var_os("ASHLAR_CI").is_none(), "no delays, where they must be");
+                assert!(
+                    std::env::var_os("ASHLAR_CI").is_none(),
+                    "packet delays are required, but unavailable"
+                );
                 eprintln!("SKIP delays: not root, or no ip, iptables or nsenter");
                 return None;
             }
@@ -289,15 +292,15 @@ mod tests {
         let (delays, arrivals) = (Delays::default(), alone.arrivals());
         delays.begin(&arrivals, Delay { millis: 600_000, percent: 100 }).unwrap();
         alone.socket.send(&[1]).unwrap();
-        assert_eq!(alone.receive(Duration::from_millis(300)), None, "it is not late");
-        assert!(!delays.has_struck(&arrivals), "it has not come yet");
+        assert_eq!(alone.receive(Duration::from_millis(300)), None, "the packet was not delayed");
+        assert!(!delays.has_struck(&arrivals), "the packet has not arrived yet");
         // The kernel closes the queue of a killed process too. The rules stay.
         delays.running().clear();
         assert_eq!(alone.receive(LONG), Some(1));
         assert_eq!(rules_for(arrivals.queue, &arrivals.rules(&["-S"]).unwrap()).count(), 1);
         alone.socket.send(&[2]).unwrap();
         assert_eq!(alone.receive(LONG), Some(2));
-        // As `ashlar chaos clean` does, which has begun no delay.
+        // Like `ashlar chaos clean`, which did not inject the delay.
         for _ in 0..2 {
             Delays::default().end(&arrivals).unwrap();
             assert_eq!(rules_for(arrivals.queue, &arrivals.rules(&["-S"]).unwrap()).count(), 0);
@@ -315,7 +318,7 @@ mod tests {
         let mut order: Vec<u8> = (0..100).map(|_| alone.receive(LONG).unwrap()).collect();
         assert!(!order.is_sorted(), "{order:?}");
         order.sort_unstable();
-        assert!(order.into_iter().eq(0..100), "one is lost, or came twice");
+        assert!(order.into_iter().eq(0..100), "a packet was lost or duplicated");
         assert!(delays.has_struck(&arrivals));
         delays.end(&arrivals).unwrap();
     }

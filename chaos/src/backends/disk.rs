@@ -26,7 +26,7 @@ mod server;
 pub(super) use faults::DiskFaults;
 pub use server::serve_disk;
 
-/// Where an image has the UUID of its ext4 file system.
+/// Offset of the ext4 UUID in an image.
 const UUID_AT: u64 = 1_024 + 0x68;
 
 /// File written to probe a disk. Stores have no hidden files.
@@ -91,12 +91,12 @@ impl FaultyDisk {
     /// Writes a new image, and renames it into place when complete.
     fn replace_image(&self, write: impl FnOnce(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let draft = self.image.with_extension("new");
-        // A tool may have outlived a killed run, and still write to the former draft.
+        // A tool may have outlived a killed run, and still write to the previous temporary image.
         fs::remove_file(&draft).ok();
         let written = write(&draft.display().to_string())
             .and_then(|()| fs::rename(&draft, &self.image).context("rename it"));
         if written.is_err() {
-            // The draft may have filled the host's disk.
+            // The temporary image may have filled the host's disk.
             fs::remove_file(&draft).ok();
         }
         written.with_context(|| format!("write {}", self.image.display()))
@@ -113,7 +113,7 @@ impl FaultyDisk {
         self.free_filler_space()
     }
 
-    /// Unmounts the file system, if it is mounted. Files that programs have open there fail from then on.
+    /// Unmounts the file system, if it is mounted. I/O on files still open there fails afterwards.
     ///
     /// # Errors
     /// If `umount` is missing or fails.
@@ -145,7 +145,7 @@ impl FaultyDisk {
 
     /// Whether an open file is on this disk.
     pub(super) fn has(&self, file: &File) -> anyhow::Result<bool> {
-        let device = file.metadata().context("ask for the device of a file")?.dev();
+        let device = file.metadata().context("get the device of a file")?.dev();
         let (major, minor) = (major(device), minor(device));
         // Only loop devices have it.
         if !Path::new(&format!("/sys/dev/block/{major}:{minor}/loop")).exists() {
@@ -157,8 +157,7 @@ impl FaultyDisk {
         read.with_context(|| format!("read {}", self.image.display()))?;
         // This is how the kernel derives a file system id.
         let [low, high] = uuid.map(u64::from_le_bytes);
-        Ok(fstatvfs(file).context("ask for the file system of a file")?.filesystem_id()
-            == low ^ high)
+        Ok(fstatvfs(file).context("get the file system of a file")?.filesystem_id() == low ^ high)
     }
 }
 
@@ -215,7 +214,10 @@ mod tests {
             let is_able = nix::unistd::geteuid().is_root()
                 && ["/dev/loop-control", "/dev/fuse"].iter().all(|path| Path::new(path).exists());
             if !is_able {
-                assert!(std::env::var_os("ASHLAR_CI").is_none(), "no disk, where it must be");
+                assert!(
+                    std::env::var_os("ASHLAR_CI").is_none(),
+                    "disk faults are required, but unavailable"
+                );
                 eprintln!("SKIP disks: not root, or no loop devices or FUSE");
                 return None;
             }
@@ -248,7 +250,7 @@ mod tests {
             fs::write(draft, "a part")?;
             anyhow::bail!("no space left on device")
         });
-        assert!(full.is_err() && !draft.exists(), "it keeps the room");
+        assert!(full.is_err() && !draft.exists(), "the space was not freed");
         assert_eq!(fs::read(&disk.image).unwrap(), b"whole");
     }
 

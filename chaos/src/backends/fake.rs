@@ -14,15 +14,15 @@ use crate::record::SharedRecord;
 #[derive(Debug)]
 pub(crate) struct FakeBackend {
     refuses: bool,
-    /// How long each fault takes to begin.
+    /// How long each injection takes.
     pause: Duration,
-    /// A load that has paused, and goes on while a fault strikes.
+    /// A paused load that resumes while a fault is injected.
     pub(crate) load: SharedRecord,
     hurt: Mutex<BTreeSet<String>>,
 }
 
 impl FakeBackend {
-    /// With `refuses`, every fault fails when it is half done.
+    /// With `refuses`, every injection fails halfway.
     pub(crate) fn new(refuses: bool) -> Self {
         Self {
             refuses,
@@ -32,7 +32,7 @@ impl FakeBackend {
         }
     }
 
-    /// With faults that take this long to begin.
+    /// Makes each injection take this long.
     pub(crate) fn with_pause(self, pause: Duration) -> Self {
         Self { pause, ..self }
     }

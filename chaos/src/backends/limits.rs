@@ -34,7 +34,7 @@ pub(super) fn is_short_of(
     if find()? == Some(pid) { reached } else { Ok(true) }
 }
 
-/// Restores the former limit. A restarted process already has its own.
+/// Restores the previous limit. A restarted process already has its own.
 pub(super) fn give_back(
     find: impl Fn() -> anyhow::Result<Option<Pid>>,
     resource: Resource,
@@ -80,9 +80,11 @@ fn used(pid: Pid, resource: Resource) -> anyhow::Result<u64> {
             let number = |name: &str| name.parse().ok();
             let open: BTreeSet<u64> =
                 open.filter_map(|entry| number(entry.ok()?.file_name().to_str()?)).collect();
-            (0..).find(|number| !open.contains(number)).context("it has every descriptor")
+            (0..).find(|number| !open.contains(number)).context("it has no free descriptor number")
         }
-        Resource::Memory => memory_in(&read(pid, "status")?).context("the kernel tells no VmData"),
+        Resource::Memory => {
+            memory_in(&read(pid, "status")?).context("the kernel reports no VmData")
+        }
     }
 }
 
@@ -98,15 +100,14 @@ fn soft_in(limits: &str, resource: Resource) -> anyhow::Result<Option<u64>> {
         Resource::Memory => "Max data size",
     };
     let columns = limits.lines().find_map(|line| line.strip_prefix(name));
-    let columns = columns.with_context(|| format!("the kernel tells no `{name}`"))?;
+    let columns = columns.with_context(|| format!("the kernel reports no `{name}`"))?;
     match columns.split_whitespace().next().unwrap_or_default() {
         "unlimited" => Ok(None),
-        soft => soft.parse().map(Some).with_context(|| format!("read the limit `{soft}`")),
+        soft => soft.parse().map(Some).with_context(|| format!("parse the limit `{soft}`")),
     }
 }
 
-/// The bytes in the text of `/proc/PID/status` that count as data: heap, stacks of threads, and the
-/// like.
+/// The bytes in the text of `/proc/PID/status` that count as data: heap, thread stacks and so on.
 fn memory_in(status: &str) -> Option<u64> {
     let data = status.lines().find_map(|line| line.strip_prefix("VmData:"))?;
     data.trim().strip_suffix(" kB")?.parse::<u64>().ok()?.checked_mul(1_024)

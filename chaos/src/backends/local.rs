@@ -31,11 +31,11 @@ const SUSPENDED: char = 'T';
 /// Files of a supervised process.
 #[derive(Clone, Debug)]
 pub struct ProcessFiles {
-    /// Locked by `ashlar dev` while that runs. Its processes end with it.
+    /// Locked by `ashlar dev` while it runs. Its processes exit with it.
     pub lock: PathBuf,
-    /// Holds its process id while it runs.
+    /// Holds the pid while the process runs.
     pub pid: PathBuf,
-    /// While it exists, the process is not started again.
+    /// While it exists, the process is not restarted.
     pub hold: PathBuf,
     /// While it exists, an exit does not count as a crash, and the process is restarted without delay.
     pub signalled: PathBuf,
@@ -142,7 +142,7 @@ impl Backend for LocalBackend {
             Fault::Kill | Fault::Stop => process.release(),
             Fault::Pause => match process.state() {
                 Some((_, SUSPENDED)) => process.signal(Signal::SIGCONT),
-                // It runs, or has ended.
+                // It is running, or has exited.
                 _ => Ok(()),
             },
             Fault::Cut { network, .. }
@@ -166,14 +166,14 @@ impl Backend for LocalBackend {
             Fault::Limit { resource, before } => {
                 limits::give_back(|| Ok(process.pid().ok()), resource, before)
             }
-            // A later `dev` may have begun without clocks.
+            // A later `dev` may have started without clocks.
             Fault::Clock(_) => {
                 process.clock().map_or(Ok(()), |clock| clock.set(ClockJump::default()))
             }
             Fault::Drift(_) | Fault::OtherRelease => {
                 let Ok(start) = process.start(injury.fault) else { return Ok(()) };
                 if start.end(|| Ok(process.pid().ok()))? {
-                    // It may have ended by itself meanwhile.
+                    // It may have exited on its own meanwhile.
                     process.restart().ok();
                 }
                 Ok(())
@@ -186,7 +186,7 @@ impl Backend for LocalBackend {
         match equipment {
             Capabilities::Disks => {
                 found.disk().with_context(|| process.to_owned())?;
-                ensure!(geteuid().is_root(), "only root can hurt disks");
+                ensure!(geteuid().is_root(), "disk faults require root");
             }
             Capabilities::Clocks => {
                 found.clock().with_context(|| process.to_owned())?;
@@ -208,9 +208,9 @@ impl ProcessFiles {
         matches!(lock, Ok(Err(TryLockError::WouldBlock)))
     }
 
-    /// Process id and state; `None` if it does not run.
+    /// Process id and state; `None` if it is not running.
     fn state(&self) -> Option<(Pid, char)> {
-        // A `dev` that was killed leaves the file, and another process may have the id by now.
+        // A `dev` that was killed leaves the file, and another process may have the pid by now.
         if !self.is_supervised() {
             return None;
         }
@@ -222,7 +222,7 @@ impl ProcessFiles {
     }
 
     fn pid(&self) -> anyhow::Result<Pid> {
-        self.state().map(|(pid, _)| pid).context("it does not run")
+        self.state().map(|(pid, _)| pid).context("it is not running")
     }
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
@@ -230,8 +230,7 @@ impl ProcessFiles {
         kill(pid, signal).with_context(|| format!("send {signal} to process {pid}"))
     }
 
-    /// Ends the process. The hold file comes first, or the supervisor might start it again in
-    /// between.
+    /// Terminates the process. The hold file is created first, or the supervisor might restart it in between.
     fn end(&self, signal: Signal) -> anyhow::Result<()> {
         self.create_hold_file()?;
         self.signal(signal)
@@ -248,7 +247,7 @@ impl ProcessFiles {
     /// never be deleted.
     fn create_hold_file(&self) -> anyhow::Result<()> {
         let what = || format!("write {}", self.hold.display());
-        // Not in the hold folder, where any file holds a process.
+        // Not in the hold folder, where any file keeps a process down.
         let draft = self.pid.with_extension("hold");
         fs::write(&draft, HELD_BY_FAULT).with_context(what)?;
         let made = fs::hard_link(&draft, &self.hold);
@@ -261,7 +260,7 @@ impl ProcessFiles {
         }
     }
 
-    /// Deletes the hold file, if it is that of a fault.
+    /// Deletes the hold file, if a fault created it.
     fn release(&self) -> anyhow::Result<()> {
         let deleted = match fs::read_to_string(&self.hold) {
             Ok(text) if text == HELD_BY_FAULT => fs::remove_file(&self.hold),
@@ -347,7 +346,7 @@ mod tests {
         ProcessFault { process: "node-1".to_owned(), fault }
     }
 
-    /// Waits until the kernel reports this change of a child, whose state stays as it is.
+    /// Waits until the kernel reports this change of a child, without reaping it.
     fn wait_for(change: WaitPidFlag, child: &Child) {
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap());
         waitid(Id::Pid(pid), change | WaitPidFlag::WNOWAIT).unwrap();
@@ -360,7 +359,7 @@ mod tests {
         let local = local(folder.path(), &child);
         assert!(!local.runs("node-1").unwrap());
         assert!(local.inject(&injury(Fault::Kill)).is_err());
-        assert!(child.try_wait().unwrap().is_none(), "a stranger was killed");
+        assert!(child.try_wait().unwrap().is_none(), "an unrelated process was killed");
         child.kill().unwrap();
         child.wait().unwrap();
     }
@@ -409,7 +408,7 @@ mod tests {
         fs::write(&hold, "").unwrap();
         assert!(local.inject(&injury(Fault::Kill)).is_err(), "the user stops it");
         local.heal(&injury(Fault::Kill)).unwrap();
-        assert!(hold.exists(), "it would be started again");
+        assert!(hold.exists(), "it would be restarted");
         fs::remove_file(&hold).unwrap();
 
         local.inject(&injury(Fault::Kill)).unwrap();
@@ -417,7 +416,7 @@ mod tests {
         assert!(local.has_struck(&injury(Fault::Kill)).unwrap());
         child.wait().unwrap();
         assert!(hold.exists());
-        assert!(local.inject(&injury(Fault::Kill)).is_err(), "it does not run");
+        assert!(local.inject(&injury(Fault::Kill)).is_err(), "it is not running");
         local.heal(&injury(Fault::Kill)).unwrap();
         local.heal(&injury(Fault::Kill)).unwrap();
         assert!(!hold.exists());
@@ -450,7 +449,7 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         let gone = injury(Fault::Limit { resource: Resource::Memory, before: None });
-        assert!(local.has_struck(&gone).unwrap(), "it may have ended for want of memory");
+        assert!(local.has_struck(&gone).unwrap(), "it may have run out of memory and exited");
         local.heal(&gone).unwrap();
     }
 }

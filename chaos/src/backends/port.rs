@@ -27,7 +27,7 @@ impl Port {
             Fault::Delay { millis, percent, .. } => {
                 delays.begin(&self.arrivals(), Delay { millis, percent })
             }
-            other => bail!("{other:?} is no fault of a network"),
+            other => bail!("{other:?} is not a network fault"),
         }
     }
 
@@ -41,7 +41,7 @@ impl Port {
             Fault::Loss { way, .. } => self.cable.has_lost(way),
             Fault::Rate { way, .. } => self.cable.has_slowed(way),
             Fault::Delay { .. } => Ok(delays.has_struck(&self.arrivals())),
-            other => bail!("{other:?} is no fault of a network"),
+            other => bail!("{other:?} is not a network fault"),
         }
     }
 
@@ -53,7 +53,7 @@ impl Port {
             Fault::Loss { way, .. } => self.cable.remove_packet_loss(way),
             Fault::Rate { way, .. } => self.cable.remove_rate_limit(way),
             Fault::Delay { .. } => delays.end(&self.arrivals()),
-            other => bail!("{other:?} is no fault of a network"),
+            other => bail!("{other:?} is not a network fault"),
         }
     }
 

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use nix::unistd::Pid;
 
-/// The variable that names the mark in a container (`docker/entry.sh`).
+/// The variable that names the marker file in a container (`docker/entry.sh`).
 pub const MARK_VARIABLE: &str = "ASHLAR_RELEASE_MARK";
 
 /// The location of another release for a process.
@@ -26,7 +26,7 @@ impl Release {
         self.mark.with_file_name("ashlar")
     }
 
-    /// Whether a process runs that program. Its path may be another one in a container.
+    /// Whether a process runs that program. Its path may differ in a container.
     pub(super) fn is_run_by(&self, process: Pid) -> bool {
         let file = |path: PathBuf| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
         let other = file(self.program());

@@ -12,7 +12,7 @@ use nix::unistd::Pid;
 
 use super::{ClockControl, Release, clock};
 
-/// How a process is to start.
+/// Start options of a process.
 #[derive(Debug)]
 pub(super) enum StartOptions {
     /// As another release.
@@ -52,10 +52,10 @@ impl StartOptions {
         find: impl FnOnce() -> anyhow::Result<Option<Pid>>,
     ) -> anyhow::Result<bool> {
         let file = self.file();
-        // The file goes first: a process that is not found afterwards starts without it.
+        // Delete the file first: a process that is not found afterwards starts without it.
         match fs::remove_file(&file) {
             Ok(()) => Ok(find()?.is_some()),
-            // The run that has deleted it may have been killed just then.
+            // The run that deleted it may have been killed right afterwards.
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Ok(find()?.is_some_and(|process| self.is_that_of(process)))
             }

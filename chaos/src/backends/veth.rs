@@ -39,7 +39,7 @@ pub(super) struct VethPair {
 }
 
 impl VethPair {
-    /// Where packets of this direction arrive.
+    /// The ingress interface for this direction.
     fn arrivals(&self, way: Direction) -> Vec<&Interface> {
         match way {
             Direction::Both => vec![&self.own, &self.far],
@@ -48,7 +48,7 @@ impl VethPair {
         }
     }
 
-    /// Where packets of this direction are sent from.
+    /// The egress interface for this direction.
     fn departures(&self, way: Direction) -> Vec<&Interface> {
         match way {
             Direction::Both => self.arrivals(Direction::Both),
@@ -57,7 +57,7 @@ impl VethPair {
         }
     }
 
-    /// Table of the rule that loses packets.
+    /// Table of the rule that drops packets.
     fn table(&self) -> String {
         format!(
             "ashlar_chaos_loss_{}",
@@ -82,12 +82,12 @@ impl VethPair {
         conditions.into_iter().flatten().collect::<Vec<_>>().join(" ")
     }
 
-    /// Whether a packet was lost.
+    /// Whether a packet was dropped.
     pub(super) fn has_lost(&self, way: Direction) -> anyhow::Result<bool> {
         any(&self.arrivals(way), |end| end.has_lost(&self.table()))
     }
 
-    /// Ends the loss.
+    /// Removes the packet loss.
     pub(super) fn remove_packet_loss(&self, way: Direction) -> anyhow::Result<()> {
         self.arrivals(way).into_iter().try_for_each(|end| end.delete_table("netdev", &self.table()))
     }
@@ -97,7 +97,7 @@ impl VethPair {
         self.departures(way).into_iter().try_for_each(|end| end.slow_down(mbit))
     }
 
-    /// Whether a packet had to wait.
+    /// Whether a packet was throttled.
     pub(super) fn has_slowed(&self, way: Direction) -> anyhow::Result<bool> {
         any(&self.departures(way), Interface::has_slowed)
     }
@@ -174,14 +174,14 @@ impl Interface {
         self.queue("del", &["root"]).map(drop)
     }
 
-    /// Shows or changes the queue in which packets wait to be sent.
+    /// Shows or changes the egress qdisc.
     fn queue(&self, what: &str, how: &[&str]) -> anyhow::Result<String> {
         let tool = ["tc", "-s", "qdisc", what, "dev", &self.name];
         namespace::run(&self.namespace, &[&tool[..], how].concat(), "")
     }
 }
 
-/// The number behind these words; 0 if there is none.
+/// The number after these words; 0 if there is none.
 fn number_after(text: &str, words: &str) -> u64 {
     let rest = text.split_once(words).map_or("", |(_, rest)| rest);
     let digits = rest.split(|c: char| !c.is_ascii_digit()).next().unwrap_or_default();

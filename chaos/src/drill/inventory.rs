@@ -8,26 +8,26 @@ use serde::Serialize;
 use super::rules::{Rules, name_of};
 use crate::api::NodesByRole;
 
-/// Most volumes inspected before a drill: each costs a call to the control plane.
+/// Maximum number of volumes inspected before a drill: each costs a call to the control plane.
 const VOLUMES_MAX: usize = 1_000;
 
-/// Most offsets of a volume that are read during a drill.
+/// Maximum number of offsets per volume that are read during a drill.
 const PLACES_MAX: usize = 16;
 
-/// Chunks of a watched volume, by what the drill may do to them.
+/// Chunk counts of a watched volume, by how the drill may affect them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct WatchedVolume {
     /// Its name; its id if it has none.
     pub name: String,
     /// All its chunks.
     pub chunks: usize,
-    /// Those with a replica on a node that may be hit.
+    /// Those with a replica on a node that may be targeted.
     pub chunks_there: usize,
     /// Those whose primary is such a node.
     pub primaries_there: usize,
 }
 
-/// Where a watched volume is read.
+/// The offsets at which a watched volume is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReadOffsets {
     /// Id of the volume.
@@ -38,16 +38,16 @@ pub(crate) struct ReadOffsets {
     pub(crate) offsets: Vec<u64>,
 }
 
-/// What is known of the volumes of a zone before a drill.
+/// Inventory of a zone's volumes before a drill.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct VolumeInventory {
     pub(crate) watched: Vec<WatchedVolume>,
     pub(crate) places: Vec<ReadOffsets>,
-    /// Other volumes with replicas on nodes that may be hit.
+    /// Other volumes with replicas on nodes that may be targeted.
     pub(crate) others_there: usize,
     /// Ids of the volumes that have none there.
     pub(crate) apart: BTreeSet<String>,
-    /// Volumes that were not looked at.
+    /// Volumes that were not inspected.
     pub(crate) unknown: usize,
 }
 
@@ -107,7 +107,7 @@ impl VolumeInventory {
     }
 }
 
-/// In-sync replicas of a chunk on nodes that may be hit.
+/// In-sync replicas of a chunk on nodes that may be targeted.
 fn copies_there(chunk: &NodesByRole, rules: &Rules) -> usize {
     chunk.nodes().filter(|node| rules.nodes.contains(node)).count()
 }
@@ -189,7 +189,7 @@ mod tests {
         let text = "would leave 0 of the 1 replicas that writes to volume db need (chunk 0)";
         assert_eq!(single, text);
         let two = Rules { nodes: BTreeSet::from([1, 2]), ..rules() };
-        assert!(inventory(chunk(3, &[4], 1), &two, 1).is_ok(), "one after the other");
+        assert!(inventory(chunk(3, &[4], 1), &two, 1).is_ok(), "one at a time");
         let both = inventory(chunk(3, &[4], 1), &two, 2).unwrap_err();
         assert!(both.contains("1 of the 2 replicas") && both.contains("demo"), "{both}");
     }

@@ -21,25 +21,25 @@ use crate::verdict::seconds;
 pub struct Preview {
     /// Name of the scenario, or its file.
     pub scenario: String,
-    /// What it does.
+    /// Its description.
     pub about: String,
-    /// Kind of the region.
+    /// The region's backend.
     pub backend: BackendKind,
-    /// The zone that is hit.
+    /// The target zone.
     pub zone: String,
-    /// Names of the processes that may be hit.
+    /// Names of the processes that may be targeted.
     pub may_strike: Vec<String>,
     /// The faults, in order.
     pub faults: Vec<PlannedFault>,
     /// The watched volumes.
     pub volumes: Vec<WatchedVolume>,
-    /// Other volumes with replicas on nodes that may be hit.
+    /// Other volumes with replicas on nodes that may be targeted.
     pub other_volumes: usize,
-    /// Volumes of which that is not known, because there are too many.
+    /// Volumes that were not inspected, because there are too many.
     pub unknown_volumes: usize,
-    /// Longest time of the drill, in seconds.
+    /// Time limit of the drill, in seconds.
     pub seconds_max: f64,
-    /// Longest time that a request may wait, in seconds.
+    /// Maximum request latency, in seconds.
     pub stall_max_seconds: f64,
     #[serde(skip)]
     pub(super) scope: Scope,
@@ -56,18 +56,18 @@ pub struct PlannedFault {
     pub at_seconds: f64,
     /// How long it lasts, in seconds.
     pub for_seconds: f64,
-    /// What is done.
+    /// The fault.
     pub fault: String,
     /// The target, as the scenario names it.
     pub target: String,
-    /// Names of the processes that it may be.
+    /// Names of the candidate processes.
     pub may_strike: Vec<String>,
 }
 
 /// Checks a drill against the state of the region.
 ///
 /// # Errors
-/// Why it may not begin.
+/// Why it may not start.
 pub async fn preview(
     region: &RunningRegion,
     scenario: &Scenario,
@@ -81,7 +81,7 @@ pub async fn preview(
         return Err(too_much("fills the zone with volumes".to_owned()));
     }
     if !scenario.side_loads.is_empty() {
-        return Err(too_much("has side loads, which all users of the zone feel".to_owned()));
+        return Err(too_much("has side loads, which affect all users of the zone".to_owned()));
     }
     scope.check(scenario).map_err(too_much)?;
     check_time(scenario, options.lasts_max).map_err(too_much)?;
@@ -139,14 +139,16 @@ fn planned(scenario: &Scenario, scope: &Scope) -> Vec<PlannedFault> {
     planned.collect()
 }
 
-/// Whether the faults are over in time.
+/// Whether the faults end within the time limit.
 fn check_time(scenario: &Scenario, lasts_max: Duration) -> Result<(), String> {
     let ends = scenario.schedule().into_iter().map(|(at, _, step)| at.saturating_add(step.lasts));
     match ends.max().unwrap_or_default() {
         end if end < lasts_max => Ok(()),
-        end => {
-            Err(format!("takes {}, and the drill may take {}", seconds(end), seconds(lasts_max)))
-        }
+        end => Err(format!(
+            "takes {}, but the drill is limited to {}",
+            seconds(end),
+            seconds(lasts_max)
+        )),
     }
 }
 
@@ -177,7 +179,7 @@ fn problem(status: &v1::GetStatusResponse, members_away: usize) -> Option<String
         return Some(format!("{lacking} of {} chunks lack replicas", chunks.total));
     }
     if status.interruption.is_some_and(|interruption| interruption.on) {
-        return Some("a large interruption goes on".to_owned());
+        return Some("a large interruption is in progress".to_owned());
     }
     let voters = status.members.iter().filter(|member| member.role() != v1::MemberRole::Learner);
     let (all, up) = (voters.clone().count(), voters.filter(|one| one.leader || one.reachable));
@@ -185,8 +187,8 @@ fn problem(status: &v1::GetStatusResponse, members_away: usize) -> Option<String
     let left = up.saturating_sub(members_away);
     (left * 2 <= all).then(|| {
         format!(
-            "{up} of {all} members of its control plane answer, and {members_away} would be away \
-             at once: the others are no majority"
+            "{up} of {all} members of its control plane answer, and {members_away} would be down \
+             at once: quorum would be lost"
         )
     })
 }
@@ -254,7 +256,7 @@ mod tests {
         assert_eq!(planned[1].may_strike, ["a-member-1", "a-member-3"]);
         let (short, long) = (Duration::from_secs(14), Duration::from_secs(15));
         let refused = check_time(&scenario, short).unwrap_err();
-        assert_eq!(refused, "takes 14.0 s, and the drill may take 14.0 s");
+        assert_eq!(refused, "takes 14.0 s, but the drill is limited to 14.0 s");
         assert_eq!(check_time(&scenario, long), Ok(()));
     }
 
@@ -272,7 +274,7 @@ mod tests {
             refused.unwrap_err().to_string()
         };
         let all = refused("kill-all-nodes", options("1", 1)).await;
-        assert!(all.starts_with("the scenario kill-all-nodes strikes nodes, and a-"), "{all}");
+        assert!(all.starts_with("the scenario kill-all-nodes targets nodes, but "), "{all}");
         let unknown = refused("kill-primary", options("node-9", 1)).await;
         assert_eq!(unknown, "zone a has no node node-9");
         let short = refused("kill-primary", options("1", 0)).await;

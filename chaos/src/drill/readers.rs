@@ -1,4 +1,4 @@
-//! Reads the watched volumes during a drill, to see how long requests wait there. Never writes them.
+//! Reads the watched volumes during a drill, to measure their latency. Never writes them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,16 +14,16 @@ use super::inventory::ReadOffsets;
 use super::rules::{AbortLimit, PassedLimit};
 use crate::verdict::seconds;
 
-/// Pause between two reads of the same place.
+/// Pause between two reads of the same offset.
 const PACE: Duration = Duration::from_millis(200);
 
-/// Bytes of a read: the smallest that a node reads.
+/// Size of a read: the smallest unit that a node reads.
 const READ_BYTES: u32 = 4_096;
 
 /// The longest read of each volume, by name.
 type Longest = Arc<Mutex<BTreeMap<String, Duration>>>;
 
-/// Running readers. They end when this value is dropped.
+/// Running readers. They stop when this value is dropped.
 #[derive(Debug)]
 pub(crate) struct Readers {
     longest: Longest,
@@ -73,7 +73,7 @@ impl Readers {
     }
 }
 
-/// Reads again and again, until a read fails or waits for too long.
+/// Reads in a loop, until a read fails or blocks for too long.
 async fn read_on<R, T, E>(
     name: &str,
     stall_max: Duration,
@@ -98,7 +98,9 @@ where
                 continue;
             }
             Ok(Err(error)) => format!("a read of volume {name} failed: {error}"),
-            Err(_) => format!("a read of volume {name} waits for {}", seconds(stall_max)),
+            Err(_) => {
+                format!("a read of volume {name} has been blocked for {}", seconds(stall_max))
+            }
         };
         return PassedLimit::new(AbortLimit::Stall, found);
     }
@@ -111,7 +113,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_read_that_waits_for_too_long_is_an_alarm_and_a_shorter_one_is_noted() {
         let (began, longest) = (Instant::now(), Longest::default());
-        // Reads take 3 s in the first ten seconds, and then wait forever.
+        // Reads take 3 s in the first ten seconds, and then block forever.
         let read = || async {
             let is_over = began.elapsed() > Duration::from_secs(10);
             sleep(Duration::from_secs(if is_over { 1_000 } else { 3 })).await;
@@ -120,7 +122,7 @@ mod tests {
         let passed = read_on("demo", Duration::from_secs(5), &longest, read).await;
         assert_eq!(
             passed,
-            PassedLimit::new(AbortLimit::Stall, "a read of volume demo waits for 5.0 s")
+            PassedLimit::new(AbortLimit::Stall, "a read of volume demo has been blocked for 5.0 s")
         );
         assert!(began.elapsed() < Duration::from_secs(20), "{:?}", began.elapsed());
         let longest = longest.lock().unwrap().clone();

@@ -11,7 +11,7 @@ use crate::run::ChaosError;
 /// Result of a drill.
 #[derive(Clone, Debug, Serialize)]
 pub struct DrillReport {
-    /// What it was allowed to do.
+    /// Its scope and limits.
     pub preview: Preview,
     /// Whether it was not aborted, and every check passed.
     pub passed: bool,
@@ -21,9 +21,9 @@ pub struct DrillReport {
     pub aborted: Option<Abort>,
     /// The longest read of each watched volume in seconds, by its name.
     pub longest_reads: BTreeMap<String, f64>,
-    /// What has happened, in order.
+    /// The events, in order.
     pub log: Vec<String>,
-    /// The verdict on the drill's own volume; `None` if it was aborted before.
+    /// The verdict on the drill's own volume; `None` if it was aborted first.
     pub verdict: Option<RunReport>,
 }
 
@@ -42,7 +42,7 @@ impl DrillReport {
         if let Some(abort) = &self.aborted {
             content.push_str(&format!("<p>{}</p>\n", escape(&abort.to_string())));
         }
-        content.push_str(&format!("<p>May strike: {}.</p>\n", escape(&may_strike.join(", "))));
+        content.push_str(&format!("<p>Allowed targets: {}.</p>\n", escape(&may_strike.join(", "))));
         content.push_str("<table><tr><th>Watched volume<th>Longest read</tr>\n");
         for (volume, longest) in &self.longest_reads {
             let row = format!("<tr><td>{}<td>{longest:.1} s</tr>\n", escape(volume));
@@ -104,7 +104,7 @@ mod tests {
         let text = "aborted after 5.0 s (stopped): <it> was stopped; every fault was healed 250 ms \
                     later";
         assert_eq!(stopped.to_string(), text);
-        // The second try has healed it.
+        // The second attempt healed it.
         let mut late = abort(None);
         concluded(Err(ChaosError::Stopped), &mut late, 9.0).unwrap();
         let late = late.unwrap();
@@ -114,7 +114,7 @@ mod tests {
         concluded(Err(ChaosError::Left(why)), &mut left, 9.0).unwrap();
         let left = left.unwrap();
         assert!(!left.is_in_time() && left.healed_seconds.is_none());
-        assert!(left.to_string().ends_with("; not everything is undone: node-1 does not start"));
+        assert!(left.to_string().ends_with("; cleanup is incomplete: node-1 does not start"));
     }
 
     #[test]

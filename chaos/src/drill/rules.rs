@@ -13,7 +13,7 @@ use crate::verdict::seconds;
 /// whose writes are blocked for longer.
 const FAIL_OVER_MAX: Duration = Duration::from_secs(4);
 
-/// What ends a drill early.
+/// Reasons to abort a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum AbortLimit {
@@ -23,13 +23,13 @@ pub enum AbortLimit {
     Stopped,
     /// The control plane of the zone no longer answers.
     ControlPlane,
-    /// A request waits for too long, or has failed.
+    /// A request has blocked for too long, or has failed.
     Stall,
-    /// A watched volume takes no writes.
+    /// A watched volume accepts no writes.
     WatchedVolume,
     /// Another volume is affected more than the faults explain.
     OtherVolume,
-    /// A node has failed that the drill may not strike.
+    /// A node outside the drill's scope has failed.
     OtherNode,
     /// Another zone does not answer.
     OtherZone,
@@ -54,7 +54,7 @@ impl fmt::Display for AbortLimit {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PassedLimit {
     pub(crate) limit: AbortLimit,
-    /// What was seen.
+    /// What was observed.
     pub(crate) found: String,
 }
 
@@ -67,11 +67,11 @@ impl PassedLimit {
 /// The limits that the zone's state is checked against.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rules {
-    /// Longest time of the drill.
+    /// Time limit of the drill.
     pub(crate) lasts_max: Duration,
-    /// Longest time that a request may wait.
+    /// Maximum request latency.
     pub(crate) stall_max: Duration,
-    /// Numbers of the nodes that may be hit.
+    /// Numbers of the nodes that may be targeted.
     pub(crate) nodes: BTreeSet<u32>,
     /// Ids of the watched volumes.
     pub(crate) watched: BTreeSet<String>,
@@ -89,11 +89,11 @@ impl Rules {
     }
 
     fn check_node_limit(&self, status: &v1::GetStatusResponse) -> Option<PassedLimit> {
-        // A node that is merely silent may just not have reached a new leader yet.
+        // A node that is only silent may not have reached a new leader yet.
         let is_dead = |node: &&v1::Node| node.state() == v1::NodeState::Dead;
         let mut others = status.nodes.iter().filter(|node| !self.nodes.contains(&node.id));
         let node = others.find(is_dead)?;
-        let found = format!("node-{}, which the drill may not strike, is dead", node.id);
+        let found = format!("node-{}, which is outside the drill's scope, is dead", node.id);
         Some(PassedLimit::new(AbortLimit::OtherNode, found))
     }
 
@@ -105,7 +105,8 @@ impl Rules {
             chunks.whole < chunks.total && !is_growing && self.apart.contains(&volume.id)
         })?;
         let name = name_of(volume);
-        let found = format!("volume {name} lacks replicas, and has none where faults may strike");
+        let found =
+            format!("volume {name} lacks replicas, although it has none on the target nodes");
         Some(PassedLimit::new(self.limit_of(&volume.id), found))
     }
 
@@ -135,7 +136,8 @@ impl Rules {
             return None;
         }
         let (index, name, since) = (chunk.index, name_of(volume), seconds(since));
-        let found = format!("chunk {index} of volume {name} is stuck for {since}: {}", stuck.cause);
+        let found =
+            format!("chunk {index} of volume {name} has been stuck for {since}: {}", stuck.cause);
         Some(PassedLimit::new(self.limit_of(&chunk.volume), found))
     }
 }
@@ -204,13 +206,13 @@ pub(crate) mod tests {
         let passed = |volume, millis| rules().judge(&stuck(volume, millis));
         assert_eq!((passed("vol-a-1", 4_000), passed("vol-a-2", 4_000)), (None, None));
         let demo = passed("vol-a-1", 4_100).unwrap();
-        let found = "chunk 7 of volume demo is stuck for 4.1 s: one replica left";
+        let found = "chunk 7 of volume demo has been stuck for 4.1 s: one replica left";
         assert_eq!((demo.limit, demo.found.as_str()), (AbortLimit::WatchedVolume, found));
         assert_eq!(passed("vol-a-2", 4_100).unwrap().limit, AbortLimit::OtherVolume);
         assert_eq!(passed("vol-a-3", 60_000), None, "the drill's own");
         let strict = Rules { stall_max: Duration::from_secs(1), ..rules() };
         assert!(strict.judge(&stuck("vol-a-1", 1_100)).is_some());
-        assert!(strict.judge(&stuck("vol-a-2", 1_100)).is_none(), "nobody has set a limit for it");
+        assert!(strict.judge(&stuck("vol-a-2", 1_100)).is_none(), "no limit was set for it");
         let mut new = stuck("vol-a-2", 9_000);
         new.volumes[1].state = v1::VolumeState::Creating.into();
         assert_eq!(rules().judge(&new), None);

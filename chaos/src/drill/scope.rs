@@ -13,7 +13,7 @@ use crate::scenario::{FaultStep, FaultTarget, FaultVerb, Scenario};
 /// The processes of a zone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
-    /// Those that may be hit.
+    /// Those that may be targeted.
     pub(crate) named: Vec<RegionProcess>,
     /// All others.
     others: Vec<RegionProcess>,
@@ -41,12 +41,12 @@ impl Scope {
         Ok(scope)
     }
 
-    /// Names of the processes that may be hit.
+    /// Names of the processes that may be targeted.
     pub(crate) fn names(&self) -> Vec<String> {
         names(self.named.iter())
     }
 
-    /// Numbers of the nodes that may be hit.
+    /// Numbers of the nodes that may be targeted.
     pub(crate) fn nodes(&self) -> BTreeSet<u32> {
         let number = |process: &RegionProcess| match process.role {
             ProcessRole::Node(id) => Some(id),
@@ -55,20 +55,22 @@ impl Scope {
         self.named.iter().filter_map(number).collect()
     }
 
-    /// Names of the processes that a target may mean.
+    /// Names of the processes that a target may resolve to.
     pub(crate) fn candidates(&self, target: FaultTarget) -> Vec<String> {
         names(self.named.iter().filter(|process| may_be(target, &process.role)))
     }
 
-    /// Whether the scenario strikes these processes only.
+    /// Whether the scenario targets only these processes.
     ///
     /// # Errors
-    /// What else it would strike, as the end of a sentence that begins with the scenario.
+    /// What else it would target, as the end of a sentence that begins with the scenario.
     pub(crate) fn check(&self, scenario: &Scenario) -> Result<(), String> {
         scenario.steps.iter().try_for_each(|step| self.check_step(step))?;
         let (needed, nodes) = (nodes_needed(scenario), self.nodes().len());
         if needed > nodes {
-            return Err(format!("strikes {needed} nodes at once, and only {nodes} may be struck"));
+            return Err(format!(
+                "targets {needed} nodes at once, but the drill allows only {nodes}"
+            ));
         }
         Ok(())
     }
@@ -76,23 +78,26 @@ impl Scope {
     fn check_step(&self, step: &FaultStep) -> Result<(), String> {
         let (fault, target) = (step.fault, step.of);
         if !is_undone(fault) {
-            return Err(format!("uses {fault}: healing may not undo all that it does"));
+            return Err(format!("uses {fault}: healing may not undo all its effects"));
         }
         let others = names(self.others.iter().filter(|other| may_be(target, &other.role)));
         if !is_role(target) && !others.is_empty() {
-            return Err(format!("strikes {target}, and {} may not be struck", others.join(", ")));
+            return Err(format!(
+                "targets {target}, but the drill does not allow {}",
+                others.join(", ")
+            ));
         }
         let mut struck = std::iter::once(target).chain(step.with);
         match struck.find(|target| self.candidates(*target).is_empty()) {
             Some(target) => {
-                Err(format!("strikes {target}, which none of the named processes can be"))
+                Err(format!("targets {target}, which cannot be any of the allowed processes"))
             }
             None => Ok(()),
         }
     }
 
-    /// Most processes of a kind that are down at once. A process whose fault has ended still counts while other faults
-    /// last, because its replicas are awaited only after those (`storm.rs`).
+    /// Maximum number of processes of a kind that are down at once. A process whose fault has ended still counts while
+    /// other faults last, because its replicas are awaited only after those (`storm.rs`).
     pub(crate) fn away_at_once(
         &self,
         scenario: &Scenario,
@@ -108,7 +113,7 @@ impl Scope {
             }
             until = until.max(at.saturating_add(step.lasts));
             let found = names(named.clone().filter(|process| may_be(step.of, &process.role)));
-            // Steps of the same time strike the same process in a role.
+            // Simultaneous steps resolve a role to the same process.
             let role = (step.of, if step.same_target { step.at } else { at });
             if !is_role(step.of) && !step.one_by_one {
                 known.extend(found);
@@ -121,7 +126,7 @@ impl Scope {
     }
 }
 
-/// Fewest nodes that the scenario needs: those that it strikes at the same time in different roles.
+/// Minimum number of nodes that the scenario needs: those that it targets at the same time in different roles.
 fn nodes_needed(scenario: &Scenario) -> usize {
     let roles = [FaultTarget::Primary, FaultTarget::Secondary, FaultTarget::OtherSecondary];
     let struck = |moment: Duration| {
@@ -134,7 +139,7 @@ fn nodes_needed(scenario: &Scenario) -> usize {
     scenario.steps.iter().map(|step| struck(step.at)).max().unwrap_or_default()
 }
 
-/// Whether the region is as before once the fault is healed.
+/// Whether healing the fault restores the region's previous state.
 fn is_undone(fault: FaultVerb) -> bool {
     matches!(
         fault,
@@ -165,14 +170,14 @@ pub(crate) fn is_member(role: &ProcessRole) -> bool {
     matches!(role, ProcessRole::Member { .. })
 }
 
-/// Whether one of the strikes of a step may last at this moment.
+/// Whether one of a step's injections may be active at this moment.
 fn lasts_at(step: &FaultStep, moment: Duration) -> bool {
     let last = step.every.saturating_mul(step.times.saturating_sub(1));
     let end = step.at.saturating_add(last).saturating_add(step.lasts);
     (step.at..=end).contains(&moment)
 }
 
-/// Whether the target is known only when the fault strikes.
+/// Whether the target is known only at injection time.
 fn is_role(target: FaultTarget) -> bool {
     matches!(
         target,
@@ -201,7 +206,7 @@ fn may_be(target: FaultTarget, role: &ProcessRole) -> bool {
     }
 }
 
-/// Whether a user means this process: by its name, with or without the zone, or by its number.
+/// Whether the user's word refers to this process: by its name, with or without the zone, or by its number.
 fn is_called(process: &RegionProcess, noun: &str, word: &str) -> bool {
     let number = match &process.role {
         ProcessRole::Node(id) if noun == "node" => u64::from(*id),
@@ -245,7 +250,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// What may be hit, from words as on the command line.
+    /// The scope for these command-line arguments.
     pub(crate) fn scope(nodes: &str, members: &str) -> Result<Scope, DrillError> {
         let words = |text: &str| text.split_whitespace().map(str::to_owned).collect();
         let options = DrillOptions {
@@ -277,19 +282,19 @@ pub(crate) mod tests {
         assert_eq!(refused("kill-primary", "1", ""), "");
         assert_eq!(
             refused("kill-all-nodes", "1 2", ""),
-            "strikes nodes, and a-node-3, a-node-4 may not be struck"
+            "targets nodes, but the drill does not allow a-node-3, a-node-4"
         );
         assert_eq!(refused("kill-all-nodes", "1 2 3 4", ""), "");
         assert_eq!(
             refused("three-of-ten-nodes-killed", "1 2 3", ""),
-            "strikes nodes:3, and a-node-4 may not be struck"
+            "targets nodes:3, but the drill does not allow a-node-4"
         );
-        let leader = "strikes leader, which none of the named processes can be";
+        let leader = "targets leader, which cannot be any of the allowed processes";
         assert_eq!(refused("kill-primary-and-leader", "1", ""), leader);
         assert_eq!(refused("kill-primary-and-leader", "1", "1"), "");
         let majority = refused("majority-of-members-away", "", "1 3");
-        assert_eq!(majority, "strikes member:2, and a-member-2 may not be struck");
-        let two = "strikes 2 nodes at once, and only 1 may be struck";
+        assert_eq!(majority, "targets member:2, but the drill does not allow a-member-2");
+        let two = "targets 2 nodes at once, but the drill allows only 1";
         assert_eq!(refused("cut-two-nodes", "1", ""), two);
         assert_eq!(refused("cut-two-nodes", "1 2", ""), "");
         assert_eq!(refused("secondary-vanishes", "1", ""), "", "one node with two faults");

@@ -23,14 +23,14 @@ const SILENT_MAX: Duration = Duration::from_secs(10);
 /// Deadline for healing every fault after an exceeded limit is detected.
 pub const HEALED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The early end of a drill.
+/// The abort of a drill.
 #[derive(Clone, Debug, Serialize)]
 pub struct Abort {
     /// Which limit was exceeded.
     pub limit: AbortLimit,
-    /// What was seen.
+    /// What was observed.
     pub found: String,
-    /// When it was noticed, in seconds since the drill began.
+    /// When it was detected, in seconds since the drill began.
     pub noticed_seconds: f64,
     /// When every fault was healed; `None` if one still is not.
     pub healed_seconds: Option<f64>,
@@ -40,7 +40,7 @@ pub struct Abort {
 }
 
 impl Abort {
-    /// Whether every fault was healed as soon as promised.
+    /// Whether every fault was healed within the deadline.
     #[must_use]
     pub fn is_in_time(&self) -> bool {
         let took = self.healed_seconds.map(|healed| healed - self.noticed_seconds);
@@ -57,18 +57,18 @@ impl fmt::Display for Abort {
             write!(f, "; every fault was healed {} later", seconds(took))?;
         }
         match &self.left {
-            Some(left) => write!(f, "; not everything is undone: {left}"),
+            Some(left) => write!(f, "; cleanup is incomplete: {left}"),
             None => Ok(()),
         }
     }
 }
 
-/// Heals every fault, and refuses new ones.
+/// Heals every fault, and rejects new ones.
 pub(crate) async fn heal(faults: &Arc<Faults>, began: Instant, abort: &mut Abort) {
     let all = faults.clone();
     match blocking(move || all.heal_all()).await {
         Ok(()) => abort.healed_seconds = Some(began.elapsed().as_secs_f64()),
-        Err(error) => tracing::warn!("{error:#}; trying again"),
+        Err(error) => tracing::warn!("{error:#}; retrying"),
     }
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn first_exceeded_limit(
     tokio::select! {
         () = stop => PassedLimit::new(AbortLimit::Stopped, "it was stopped"),
         () = sleep(rules.lasts_max) => {
-            let found = format!("it was not over after {}", seconds(rules.lasts_max));
+            let found = format!("it exceeded its time limit of {}", seconds(rules.lasts_max));
             PassedLimit::new(AbortLimit::Time, found)
         }
         passed = watch_zone(rules, look) => passed,
@@ -108,7 +108,7 @@ async fn watch_zone(
             }
             Err(error) if heard.elapsed() >= SILENT_MAX => {
                 let silent = seconds(heard.elapsed());
-                let found = format!("the control plane is silent for {silent}: {error:#}");
+                let found = format!("the control plane has been silent for {silent}: {error:#}");
                 return PassedLimit::new(AbortLimit::ControlPlane, found);
             }
             // An election, most likely.
@@ -163,7 +163,7 @@ mod tests {
         let mut abort = Abort { limit, found, noticed_seconds, healed_seconds: None, left: None };
         heal(&faults, began, &mut abort).await;
         assert!(fake.is_whole());
-        assert!(faults.inject(kill).is_err(), "it strikes again");
+        assert!(faults.inject(kill).is_err(), "a fault was injected after the abort");
         drop(injected);
         assert!(abort.is_in_time(), "{abort:?}");
         abort
@@ -191,7 +191,7 @@ mod tests {
     async fn a_drill_ends_when_its_time_is_used_up_or_the_operator_stops_it() {
         let abort = aborted(|_| Ok(zone()), FINE, pending()).await;
         assert!(ended(&abort, AbortLimit::Time, 300.0), "{abort:?}");
-        assert_eq!(abort.found, "it was not over after 300.0 s");
+        assert_eq!(abort.found, "it exceeded its time limit of 300.0 s");
         let abort = aborted(|_| Ok(zone()), FINE, ready(())).await;
         assert!(ended(&abort, AbortLimit::Stopped, 0.0), "{abort:?}");
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 const UNITS: [(char, i64); 5] =
     [('y', 365 * 86_400), ('d', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
 
-/// Longest jump in seconds: fifty years back is still after 1970.
+/// Maximum jump in seconds: fifty years back is still after 1970.
 const SECONDS_MAX: i64 = 50 * 365 * 86_400;
 
 /// Offset of a clock from the correct time; negative means behind.
@@ -36,7 +36,7 @@ impl TryFrom<String> for ClockJump {
         let seconds = UNITS.iter().find_map(read);
         let is_possible = |seconds: &i64| (1..=SECONDS_MAX).contains(&seconds.saturating_abs());
         seconds.filter(is_possible).map(Self).ok_or_else(|| {
-            format!("{text:?} is no jump of a clock by 50 years at most, as +5y, -30m and +10s are")
+            format!("{text:?} is not a clock jump of at most 50 years, such as +5y, -30m or +10s")
         })
     }
 }

@@ -13,7 +13,7 @@ use super::ClockJump;
 pub enum FaultNetwork {
     /// For clients, mirroring and control.
     Primary,
-    /// For nodes among each other.
+    /// For traffic between nodes.
     Replication,
 }
 
@@ -32,12 +32,12 @@ impl FaultNetwork {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Direction {
-    /// What it sends and what it receives.
+    /// Both directions.
     #[default]
     Both,
-    /// What it receives.
+    /// Incoming packets.
     In,
-    /// What it sends.
+    /// Outgoing packets.
     Out,
 }
 
@@ -57,12 +57,12 @@ impl Direction {
     }
 }
 
-/// Which packets a network loses.
+/// Which packets are dropped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Packets {
     /// Only those from and to this address.
     pub peer: Option<IpAddr>,
-    /// Only those with more bytes.
+    /// Only those larger than this many bytes.
     pub above: Option<u16>,
 }
 
@@ -89,26 +89,26 @@ pub enum DiskFault {
     PowerCut,
     /// Single bits of its content have changed.
     FlippedBits,
-    /// Its node is switched off, and finds it empty at the next start.
+    /// Its node is stopped, and finds the disk empty at the next start.
     Replaced,
-    /// Its node starts with the store of another one.
+    /// Its node starts with another node's store.
     Foreign,
 }
 
 impl DiskFault {
-    /// Whether its process is killed, and stays away until the fault ends.
+    /// Whether its process is killed, and stays down until the fault ends.
     pub(crate) const fn keeps_process_down(self) -> bool {
         matches!(self, Self::PowerCut | Self::Replaced)
     }
 }
 
-/// What a process can run out of.
+/// A resource that a process can run out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Resource {
     /// File descriptors.
     Descriptors,
-    /// Memory of its own.
+    /// Memory.
     Memory,
 }
 
@@ -116,56 +116,56 @@ pub enum Resource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// Killed, and not started again.
+    /// Killed, and not restarted.
     Kill,
     /// Stopped gracefully, and not restarted.
     Stop,
     /// Suspended.
     Pause,
-    /// Without a network.
+    /// Cut off from a network.
     Cut {
-        /// Which one.
+        /// The network.
         network: FaultNetwork,
-        /// Which direction.
+        /// The direction.
         way: Direction,
         /// Its address on that network, restored on healing.
         address: IpAddr,
     },
-    /// On a network that loses packets.
+    /// On a network with packet loss.
     Loss {
-        /// Which one.
+        /// The network.
         network: FaultNetwork,
-        /// Which packets.
+        /// The direction.
         way: Direction,
         /// Percentage of packets lost.
         percent: u8,
-        /// Of these.
+        /// Only packets that match this filter.
         #[serde(default)]
         only: Packets,
     },
     /// On a slow network.
     Rate {
-        /// Which one.
+        /// The network.
         network: FaultNetwork,
-        /// Which packets.
+        /// The direction.
         way: Direction,
         /// Rate limit per direction, in Mbit/s.
         mbit: u32,
     },
     /// On a network with added latency.
     Delay {
-        /// Which one.
+        /// The network.
         network: FaultNetwork,
-        /// By how much.
+        /// The added latency.
         millis: u32,
         /// Percentage of packets delayed; the others overtake them.
         percent: u8,
     },
-    /// On a bad disk.
+    /// On a faulty disk.
     Disk(DiskFault),
     /// Limited to its current usage of a resource.
     Limit {
-        /// Of what.
+        /// The resource.
         resource: Resource,
         /// The previous soft limit, restored on healing; `None` if it had none.
         before: Option<u64>,
@@ -183,7 +183,7 @@ pub enum Fault {
 pub struct ProcessFault {
     /// Name of the process.
     pub process: String,
-    /// What is wrong with it.
+    /// The fault.
     pub fault: Fault,
 }
 
@@ -236,12 +236,12 @@ impl fmt::Display for ProcessFault {
                 let (does, network) = (way.verb(), network.name());
                 write!(
                     f,
-                    "lose {percent} % of what {process} {does} on the {network} network{only}"
+                    "drop {percent} % of what {process} {does} on the {network} network{only}"
                 )
             }
             Fault::Rate { network, way, mbit } => {
                 let (does, network) = (way.verb(), network.name());
-                write!(f, "slow what {process} {does} on the {network} network to {mbit} Mbit/s")
+                write!(f, "limit what {process} {does} on the {network} network to {mbit} Mbit/s")
             }
             Fault::Delay { network, millis, percent } => {
                 let part = if percent < 100 { format!("{percent} % of ") } else { String::new() };
@@ -253,18 +253,18 @@ impl fmt::Display for ProcessFault {
             }
             Fault::Disk(DiskFault::Stall) => write!(f, "stall the disk of {process}"),
             Fault::Disk(DiskFault::Full) => write!(f, "fill the disk of {process}"),
-            Fault::Disk(DiskFault::Error) => write!(f, "break the disk of {process}"),
+            Fault::Disk(DiskFault::Error) => write!(f, "fail the disk of {process}"),
             Fault::Disk(DiskFault::PowerCut) => write!(f, "cut the power of {process}"),
             Fault::Disk(DiskFault::FlippedBits) => write!(f, "flip bits on the disk of {process}"),
             Fault::Disk(DiskFault::Replaced) => write!(f, "give {process} an empty disk"),
             Fault::Disk(DiskFault::Foreign) => write!(f, "give {process} the disk of another node"),
             Fault::Limit { resource: Resource::Descriptors, .. } => {
-                write!(f, "give {process} no further descriptor")
+                write!(f, "exhaust the file descriptors of {process}")
             }
             Fault::Limit { resource: Resource::Memory, .. } => {
-                write!(f, "give {process} no more memory")
+                write!(f, "exhaust the memory of {process}")
             }
-            Fault::Clock(jump) => write!(f, "turn the clock of {process} by {jump}"),
+            Fault::Clock(jump) => write!(f, "shift the clock of {process} by {jump}"),
             Fault::Drift(percent) => {
                 write!(f, "let the clock of {process} drift by {percent:+} %")
             }
@@ -313,9 +313,9 @@ mod tests {
         assert!(rate(Direction::Out).is_like(&rate(Direction::Both)));
         assert!(!loss(Direction::In).is_like(&loss(Direction::Out)));
         assert!(!loss(Direction::In).is_like(&rate(Direction::In)));
-        let text = "lose 10 % of what node-1 receives on the primary network";
+        let text = "drop 10 % of what node-1 receives on the primary network";
         assert_eq!(loss(Direction::In).to_string(), text);
-        let text = "slow what node-1 sends and receives on the primary network to 5 Mbit/s";
+        let text = "limit what node-1 sends and receives on the primary network to 5 Mbit/s";
         assert_eq!(rate(Direction::Both).to_string(), text);
     }
 

@@ -20,11 +20,12 @@ pub struct AprilMilestone {
     pub now: String,
 }
 
-/// When something happened in 2011, and what.
+/// Times and events of 2011.
 const THEN: [(&str, &str); 7] = [
     (
         "day 1, 00:47",
-        "The traffic of many nodes is sent over a small network, and they lose each other",
+        "The traffic of many nodes is shifted to a low-capacity network, and they lose contact \
+         with each other",
     ),
     (
         "soon after",
@@ -32,16 +33,16 @@ const THEN: [(&str, &str); 7] = [
     ),
     (
         "02:40",
-        "Calls for this zone have filled the control plane of all zones. It creates no volumes here \
-         any more",
+        "Calls for this zone have exhausted the control plane that all zones share. Volume \
+         creation is disabled in this zone",
     ),
-    ("11:30", "People stop the useless searches of the nodes"),
-    ("12:04", "13 % of the volumes of the zone are stuck"),
-    ("day 2, 12:30", "New hardware has been brought in to hold copies; 2.2 % are stuck"),
+    ("11:30", "Operators stop the nodes' futile searches for space"),
+    ("12:04", "13 % of the zone's volumes are stuck"),
+    ("day 2, 12:30", "New hardware has been added for replicas; 2.2 % are stuck"),
     ("day 4", "0.07 % of the volumes cannot be restored"),
 ];
 
-/// All moments, in order.
+/// All milestones, in order.
 pub(super) fn beside(
     report: &OutageReport,
     whole_after: Option<Duration>,
@@ -56,19 +57,22 @@ pub(super) fn beside(
             report.struck_seconds, report.stuck_most_percent
         ),
         format!(
-            "{:.0} s: the networks are back; {} searches in all, at most {most} of one node",
+            "{:.0} s: the networks are back; {} searches in total, at most {most} by one node",
             report.healed_seconds, report.searches
         ),
         report.neighbour.as_ref().map_or_else(|| "there is no other zone".to_owned(), of_neighbour),
         match whole_after {
             Some(after) => {
-                format!("{} after healing all copies are there; nobody acts", seconds(after))
+                format!(
+                    "{} after healing all replicas are restored, without operator action",
+                    seconds(after)
+                )
             }
-            None => "copies are still missing".to_owned(),
+            None => "replicas are still missing".to_owned(),
         },
         format!("{:.1} % are stuck once the zone has settled", report.settled_stuck_percent),
         format!(
-            "{:.0} MiB are copied; copies lacked {:.0} MiB",
+            "{:.0} MiB are copied; replicas were missing {:.0} MiB",
             mib(report.copied_bytes),
             mib(report.lacking_bytes)
         ),
@@ -81,7 +85,7 @@ pub(super) fn beside(
 fn of_neighbour(other: &NeighbourReport) -> String {
     let NeighbourReport { zone, calls, errors, .. } = other;
     format!(
-        "zone {zone} answers {} calls, 99 % within {:.0} ms (before: {:.0} ms); {errors} fail",
+        "zone {zone} answers {} calls, p99 {:.0} ms (before: {:.0} ms); {errors} fail",
         calls.count, calls.since_millis, calls.before_millis
     )
 }

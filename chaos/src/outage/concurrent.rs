@@ -26,7 +26,7 @@ where
     Ok([a, b, c, d, e, f, g, h].into_iter().flatten().collect())
 }
 
-/// Takes one after another, until none is left.
+/// Processes items until the queue is empty.
 async fn process_queue<T, R, F>(
     left: &RefCell<Vec<T>>,
     work: &impl Fn(T) -> F,

@@ -8,12 +8,12 @@ use crate::api::NodesByRole;
 use crate::history::HistoryEvent;
 use crate::stamp::BLOCK_BYTES;
 
-/// What was written into a chunk, each block counted once.
+/// Bytes written to a chunk, counting each block once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ChunkContent {
-    /// In all.
+    /// In total.
     pub(super) all_bytes: u64,
-    /// While nodes were struck.
+    /// During the faults.
     pub(super) since_bytes: u64,
 }
 
@@ -21,7 +21,7 @@ pub(super) struct ChunkContent {
 pub(super) const FULL: ChunkContent =
     ChunkContent { all_bytes: CHUNK_BLOCKS * BLOCK_BYTES as u64, since_bytes: 0 };
 
-/// A volume with the number of copies of each of its chunks: on affected nodes, and on others.
+/// A volume with the number of replicas of each of its chunks: on affected nodes, and on others.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CopyCounts {
     pub(super) id: String,
@@ -29,7 +29,7 @@ pub(super) struct CopyCounts {
 }
 
 impl CopyCounts {
-    /// The copies of a volume, when these nodes are struck.
+    /// Counts the replicas of a volume, given the affected nodes.
     pub(super) fn new(id: &str, chunks: &[NodesByRole], struck: &BTreeSet<u32>) -> Self {
         let count = |chunk: &NodesByRole| {
             let lost = chunk.nodes().filter(|node| struck.contains(node)).count();
@@ -38,7 +38,7 @@ impl CopyCounts {
         Self { id: id.to_owned(), chunks: chunks.iter().map(count).collect() }
     }
 
-    /// Whether each chunk has a copy on a node that is not struck.
+    /// Whether each chunk has a replica on an unaffected node.
     pub(super) fn has_one_left(&self) -> bool {
         self.chunks.iter().all(|(_, left)| *left > 0)
     }
@@ -55,7 +55,7 @@ impl CopyCounts {
     }
 }
 
-/// What was written into the chunks in use, by the task that writes each of them.
+/// Bytes written to the chunks in use, keyed by writer task.
 pub(super) fn written(
     events: &[HistoryEvent],
     struck: Instant,

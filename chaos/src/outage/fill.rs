@@ -22,19 +22,19 @@ pub(super) const CHUNK_BLOCKS: u64 = CHUNK_BYTES / BLOCK_BYTES as u64;
 /// Chunks of a volume that is in use.
 pub(super) const CHUNKS_IN_USE: u64 = 2;
 
-/// Copies of each chunk.
+/// Replicas of each chunk.
 const COPIES: u64 = 3;
 
-/// Most that is written to fill a zone, with all copies: some ten seconds of work.
+/// Maximum bytes written to fill a zone, including all replicas: about ten seconds of work.
 const FILLED_BYTES_MAX: u64 = 6 << 30;
 
-/// Blocks of one request: as many as a request may have.
+/// Blocks per request: the maximum request size.
 const REQUEST_BLOCKS: usize = 256;
 
 /// Time allowed for a volume to be written, read or detached.
 const DONE_WITHIN: Duration = Duration::from_secs(60);
 
-/// A volume that is to be made.
+/// A volume to create.
 #[derive(Clone, Debug)]
 pub(super) struct VolumeSpec {
     pub(super) name: String,
@@ -50,17 +50,17 @@ pub(super) struct IdleVolume {
     pub(super) id: String,
     /// Addresses of the zone's control plane.
     pub(super) endpoints: Vec<String>,
-    /// Version of all its blocks; every volume has another one.
+    /// Version of all its blocks; unique per volume.
     pub(super) version: u64,
 }
 
-/// How much of a zone is promised to volumes, in percent.
+/// Percentage of a zone's capacity that is allocated to volumes.
 pub(super) fn promised_percent(status: &v1::GetStatusResponse) -> f64 {
     let (capacity, promised) = room(status);
     if capacity == 0 { 0.0 } else { promised as f64 * 100.0 / capacity as f64 }
 }
 
-/// A zone's capacity and the space promised to volumes, in bytes.
+/// A zone's capacity and the space allocated to volumes, in bytes.
 fn room(status: &v1::GetStatusResponse) -> (u64, u64) {
     let sum = |of: fn(&v1::Node) -> u64| status.nodes.iter().map(of).sum::<u64>();
     (sum(|node| node.capacity_bytes), sum(|node| node.promised_bytes))
@@ -78,7 +78,7 @@ pub(super) fn missing(
     let (capacity, promised) = room(status);
     let wanted = capacity / 100 * u64::from(percent);
     if wanted > FILLED_BYTES_MAX {
-        return Err(format!("its stores take {} GiB, too much to be filled", capacity >> 30));
+        return Err(format!("its stores hold {} GiB, too much to fill", capacity >> 30));
     }
     let taken = promised + in_use * CHUNKS_IN_USE * CHUNK_BYTES * COPIES;
     Ok(wanted.saturating_sub(taken) / (CHUNK_BYTES * COPIES))
@@ -98,7 +98,7 @@ pub(super) async fn make(
     Ok(made.into_iter().map(|(_, made)| made).collect())
 }
 
-/// Makes one, and returns its number with its id, or why it was refused.
+/// Creates one volume, and returns its number with its id or the reason for its rejection.
 async fn make_one(
     faults: &Faults,
     number: usize,
@@ -146,12 +146,12 @@ async fn check(one: IdleVolume) -> anyhow::Result<Option<String>> {
     let problem = match timeout(DONE_WITHIN, read(&one)).await {
         Ok(Ok(problem)) => problem,
         Ok(Err(error)) => Some(format!("{error:#}")),
-        Err(_) => Some("it cannot be read in time".to_owned()),
+        Err(_) => Some("reading it timed out".to_owned()),
     };
     Ok(problem.map(|problem| format!("volume {}: {problem}", one.id)))
 }
 
-/// What is wrong with the content of a volume; none: nothing.
+/// Problems with the content of a volume; empty if there are none.
 async fn read(one: &IdleVolume) -> anyhow::Result<Option<String>> {
     let volume = attach(one, true).await?;
     let length = u32::try_from(REQUEST_BLOCKS * BLOCK_BYTES)?;
@@ -203,7 +203,7 @@ mod tests {
         assert!((84.0..=85.0).contains(&promised_percent(&full)), "{}", promised_percent(&full));
         assert_eq!(missing(&full, 85, 0).unwrap(), 0);
         let large = missing(&zone(4, 16 << 30, 0), 85, 12).unwrap_err();
-        assert_eq!(large, "its stores take 64 GiB, too much to be filled");
+        assert_eq!(large, "its stores hold 64 GiB, too much to fill");
         assert_eq!(promised_percent(&zone(0, 0, 0)), 0.0);
     }
 

@@ -10,16 +10,16 @@ const SLOWER_PERCENT: u32 = 120;
 /// This increase is always allowed: anything less is noise.
 const SLOWER_BY: Duration = Duration::from_millis(10);
 
-/// A call and a write wait about this often for a processor or the disk.
+/// A call or a write waits about this many times for a CPU or the disk.
 const TURNS: u32 = 4;
 
-/// When something began, and how long it took.
+/// Start time and duration of an operation.
 pub(super) type LatencySample = (Instant, Duration);
 
 /// A p99 latency, before and since the faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct P99Comparison {
-    /// How often it was measured since the first fault.
+    /// Number of samples since the first fault.
     pub count: usize,
     /// p99 before the faults, in milliseconds.
     pub before_millis: f64,
@@ -27,7 +27,7 @@ pub struct P99Comparison {
     pub since_millis: f64,
 }
 
-/// Compares what began before a moment with what began later.
+/// Compares the samples that began before a moment with the later ones.
 pub(super) fn compare(times: &[LatencySample], struck: Instant) -> P99Comparison {
     let p99 = |is_meant: fn(Instant, Instant) -> bool| {
         let meant = times.iter().filter(|(began, _)| is_meant(*began, struck));

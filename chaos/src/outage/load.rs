@@ -22,13 +22,13 @@ use crate::stamp::{self, BLOCK_BYTES};
 /// One write in this many is read back at once.
 const READ_EVERY: u64 = 4;
 
-/// Blocks of a request that reads at the end.
+/// Blocks per request of the final read.
 const LAST_BLOCKS: usize = 64;
 
 /// Time allowed for such a request, once all faults are healed.
 const READ_WITHIN: Duration = Duration::from_secs(30);
 
-/// The last reads are those of a task that has no chunk.
+/// The final reads belong to a task without a chunk.
 const LAST: u64 = u64::MAX;
 
 /// The volume, by its position among those in use, that a block of the record belongs to.
@@ -55,7 +55,7 @@ impl ActiveChunk {
         self.task * CHUNK_BLOCKS + row
     }
 
-    /// Where the block is in the volume.
+    /// Offset of the block in the volume.
     fn offset(&self, row: u64) -> u64 {
         self.task % CHUNKS_IN_USE * CHUNK_BYTES + row * BLOCK_BYTES as u64
     }
@@ -69,10 +69,10 @@ pub(super) struct OutageLoad {
     tasks: Vec<Task<()>>,
 }
 
-/// What they saw.
+/// Their results.
 #[derive(Debug)]
 pub(super) struct LoadOutcome {
-    /// All requests that have ended, and writes that may yet take effect.
+    /// All completed requests, and writes that may yet take effect.
     pub(super) events: Vec<HistoryEvent>,
     /// Requests that failed, and damaged blocks.
     pub(super) errors: Vec<String>,
@@ -81,7 +81,7 @@ pub(super) struct LoadOutcome {
 }
 
 impl OutageLoad {
-    /// Attaches volumes, and begins to use them once all are there. Each task rests for `pace` after a request.
+    /// Attaches all volumes, then starts the load on them. Each task pauses for `pace` after a request.
     ///
     /// # Errors
     /// If one cannot be attached.
@@ -107,7 +107,7 @@ impl OutageLoad {
         Ok(Self { chunks, shared, tasks })
     }
 
-    /// The record, which grows.
+    /// The shared record.
     pub(super) fn shared(&self) -> SharedRecord {
         self.shared.clone()
     }
@@ -119,17 +119,17 @@ impl OutageLoad {
         timeout(READ_WITHIN, written).await.context("write a wrong block")?.context("write it")
     }
 
-    /// Ends the writers; a request that still waits after `within` is given up.
+    /// Stops the writers; a request still pending after `within` is abandoned.
     pub(super) async fn stop(&mut self, within: Duration) {
         self.shared.lock().stopped = true;
         let deadline = Instant::now() + within;
         for task in self.tasks.drain(..) {
-            // A task that is dropped here ends.
+            // Dropping a task aborts it.
             drop(timeout(deadline.saturating_duration_since(Instant::now()), task).await);
         }
     }
 
-    /// Reads everything that was written once more, and returns what was seen.
+    /// Rereads everything that was written, and returns the results.
     pub(super) async fn finish(self) -> LoadOutcome {
         for used in &self.chunks {
             // Replicas are compared next, so no write may be in flight.
@@ -170,7 +170,7 @@ fn content(block: u64, version: u64) -> Bytes {
     Bytes::from(bytes)
 }
 
-/// Writes the blocks of a chunk one after another, again and again.
+/// Writes the blocks of a chunk sequentially, in a loop.
 async fn write_and_read(used: ActiveChunk, shared: SharedRecord, pace: Duration) {
     for count in 0_u64.. {
         let row = count % CHUNK_BLOCKS;
@@ -201,7 +201,7 @@ async fn write(used: &ActiveChunk, shared: &SharedRecord, row: u64, version: u64
     true
 }
 
-/// Reads blocks that lie side by side, and records them. Returns the versions of those that could be read.
+/// Reads contiguous blocks, and records them. Returns the versions of those that could be read.
 async fn read(
     used: &ActiveChunk,
     shared: &SharedRecord,

@@ -53,7 +53,7 @@ pub(super) struct Neighbour {
 }
 
 impl Neighbour {
-    /// Begins to use these volumes of a zone, and to call its control plane.
+    /// Starts the load on these volumes of a zone, and the calls to its control plane.
     ///
     /// # Errors
     /// If a volume cannot be attached, or the host cannot be measured.
@@ -73,7 +73,7 @@ impl Neighbour {
         })
     }
 
-    /// Ends all that, and returns what was seen.
+    /// Stops the load and the calls, and returns the results.
     pub(super) async fn end(mut self) -> NeighbourEvidence {
         let (calls, host, mut errors) =
             (self.calls.times(), self.host.times(), self.calls.errors());
@@ -99,7 +99,7 @@ struct ApiLatencies {
 }
 
 impl ApiLatencies {
-    /// Begins to call the control plane of a zone: for its state, and for a place for a volume.
+    /// Starts calling a zone's control plane: for its status, and for the placement of a volume.
     fn start(api: ZoneApi) -> Self {
         let (times, errors) = (Samples::default(), Arc::new(Mutex::new(Vec::new())));
         let calling = call(api, times.clone(), errors.clone());
@@ -144,7 +144,7 @@ struct HostMonitor {
 }
 
 impl HostMonitor {
-    /// Begins to measure how long it takes to wake up and to write to the disk of this folder.
+    /// Starts measuring wake-up latency, and write latency on the disk of this folder.
     ///
     /// # Errors
     /// If nothing can be written there.
@@ -173,7 +173,7 @@ impl Drop for HostMonitor {
 fn measure(file: &File, times: &Samples, ends: &AtomicBool) {
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + PACE;
-        // How late it wakes up is part of what is measured.
+        // The wake-up delay is part of the measurement.
         std::thread::sleep(PACE);
         let written = file.write_all_at(&[0; 4096], 0).and_then(|()| file.sync_data());
         // Ignore write errors, such as a full disk.

@@ -32,12 +32,12 @@ pub(crate) struct ZoneSample {
     pub(crate) chunks: u32,
     /// Ids of those whose writes cannot proceed.
     pub(super) stuck: BTreeSet<String>,
-    /// Number of volumes with a chunk that lacks copies.
+    /// Number of volumes with a chunk that lacks replicas.
     pub(super) degraded: usize,
     nodes: Vec<Counters>,
 }
 
-/// What a node has done since its process started.
+/// A node's counters since its process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Counters {
     node: u32,
@@ -45,12 +45,12 @@ struct Counters {
     done: RebuildWork,
 }
 
-/// What a node has done to restore copies.
+/// A node's rebuild work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct RebuildWork {
-    /// Searches for a place for another copy.
+    /// Searches for space for a new replica.
     pub(super) searches: u64,
-    /// Bytes that its copies have received to be filled.
+    /// Bytes received to fill its replicas.
     pub(super) copied_bytes: u64,
 }
 
@@ -95,7 +95,7 @@ impl ZonePoller {
         Self { seen, _task: spawn_named("chaos-looks", looking).abort_on_drop() }
     }
 
-    /// Everything that was seen until now, in order.
+    /// All samples so far, in order.
     pub(crate) fn seen(&self) -> Vec<ZoneSample> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -119,7 +119,7 @@ async fn look(
     }
 }
 
-/// Longest time for which one of these volumes was stuck without a break, with its id.
+/// Longest time for which one of these volumes was continuously stuck, with its id.
 pub(super) fn longest_stuck(
     seen: &[ZoneSample],
     is_meant: impl Fn(&str) -> bool,
@@ -162,7 +162,7 @@ fn steps(seen: &[ZoneSample]) -> BTreeMap<u32, Vec<(Instant, RebuildWork)>> {
     all
 }
 
-/// Most searches within a minute.
+/// Highest number of searches within a minute.
 fn most_in_a_minute(steps: &[(Instant, RebuildWork)]) -> u64 {
     let from = |(first, (began, _)): (usize, &(Instant, RebuildWork))| {
         let minute = steps.iter().skip(first).take_while(|(at, _)| *at - *began < MINUTE);
@@ -179,11 +179,11 @@ pub(crate) fn searches(seen: &[ZoneSample], max: u32) -> CheckResult {
     let copied = mib(work.values().map(|done| done.copied_bytes).sum());
     CheckResult {
         name: "searches",
-        promise: format!("no node searches for places more than {max} times a minute"),
+        promise: format!("no node searches for space more than {max} times a minute"),
         passed: most.is_some_and(|most| most <= u64::from(max)),
         found: most.map_or_else(
-            || "no node was seen".to_owned(),
-            |most| format!("at most {most}; in all {all} searches, and {copied:.1} MiB copied"),
+            || "no node was observed".to_owned(),
+            |most| format!("at most {most}; {all} searches in total, and {copied:.1} MiB copied"),
         ),
     }
 }
@@ -201,7 +201,7 @@ pub(super) fn restarted(seen: &[ZoneSample]) -> Vec<u32> {
 /// A node's rebuild work between two samples; `None` if the second has no new data on it.
 fn since(before: Counters, now: Counters) -> Option<RebuildWork> {
     if before.start != now.start {
-        // Until its first heartbeat, the numbers are still those of its former process.
+        // Until its first heartbeat, the counters are still those of its previous process.
         return (before.done != now.done).then_some(now.done);
     }
     // A new leader has no heartbeat from the node yet.

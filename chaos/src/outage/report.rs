@@ -7,16 +7,16 @@ use super::latency::P99Comparison;
 use crate::plot;
 use crate::report::{Injection, escape};
 
-/// What an outage did.
+/// The effects of an outage.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OutageReport {
     /// Nodes of the zone.
     pub nodes: usize,
-    /// Names of those that were struck.
+    /// Names of the affected nodes.
     pub struck: Vec<String>,
     /// Volumes of the zone.
     pub volumes: usize,
-    /// How much of the zone was promised to volumes before, in percent.
+    /// Percentage of the zone allocated to volumes before the outage.
     pub promised_percent: f64,
     /// When the first fault began, in seconds since the load began.
     pub struck_seconds: f64,
@@ -24,17 +24,17 @@ pub struct OutageReport {
     pub healed_seconds: f64,
     /// Stuck volumes over time.
     pub stuck: Vec<StuckSample>,
-    /// Largest part of the volumes that was stuck at once, in percent.
+    /// Peak percentage of stuck volumes.
     pub stuck_most_percent: f64,
     /// Likewise after the zone's settling time.
     pub settled_stuck_percent: f64,
-    /// What each node did to restore copies.
+    /// Each node's rebuild work.
     pub work: Vec<NodeWork>,
-    /// Searches of all nodes for places for other copies.
+    /// Searches for space for new replicas, by all nodes.
     pub searches: u64,
-    /// Bytes that all nodes have received to restore copies.
+    /// Bytes received by all nodes to rebuild replicas.
     pub copied_bytes: u64,
-    /// Bytes that copies lacked.
+    /// Bytes that replicas were missing.
     pub lacking_bytes: u64,
     /// The neighbouring zone; absent if none was watched.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -51,16 +51,16 @@ pub struct StuckSample {
     pub seconds: f64,
     /// Volumes whose writes cannot proceed, in percent.
     pub stuck_percent: f64,
-    /// Volumes that lack copies, in percent.
+    /// Volumes that lack replicas, in percent.
     pub degraded_percent: f64,
 }
 
-/// What a node did to restore copies.
+/// A node's rebuild work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct NodeWork {
     /// Its number.
     pub node: u32,
-    /// Searches for places for other copies.
+    /// Searches for space for new replicas.
     pub searches: u64,
     /// Bytes that it has received.
     pub copied_bytes: u64,
@@ -90,12 +90,12 @@ impl OutageReport {
         let (stuck, degraded) = (curve(|at| at.stuck_percent), curve(|at| at.degraded_percent));
         let mut page = plot::parts(&stuck, &degraded, faults);
         page.push_str(&format!(
-            "<p>{} of {} nodes were struck: {}.</p>\n",
+            "<p>Faults were injected into {} of {} nodes: {}.</p>\n",
             self.struck.len(),
             self.nodes,
             escape(&self.struck.join(", ")),
         ));
-        page.push_str("<table><tr><th>Node<th>Searches for places<th>Copied to it</tr>\n");
+        page.push_str("<table><tr><th>Node<th>Searches for space<th>Copied to it</tr>\n");
         for NodeWork { node, searches, copied_bytes } in &self.work {
             let copied = mib(*copied_bytes);
             page.push_str(&format!("<tr><td>{node}<td>{searches}<td>{copied:.1} MiB</tr>\n"));

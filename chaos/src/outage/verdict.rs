@@ -27,7 +27,7 @@ pub(super) struct OutageEvidence {
     pub(super) healed: Instant,
     /// Names of the affected nodes.
     pub(super) struck_nodes: Vec<String>,
-    /// Whether the faults end processes.
+    /// Whether the faults terminate processes.
     pub(super) kills: bool,
     pub(super) nodes: usize,
     pub(super) promised_percent: f64,
@@ -35,12 +35,12 @@ pub(super) struct OutageEvidence {
     pub(super) seen: Vec<ZoneSample>,
     /// The volumes of the run there.
     pub(super) volumes: Vec<CopyCounts>,
-    /// Bytes that copies lacked because of the faults.
+    /// Bytes that replicas were missing because of the faults.
     pub(super) lacking_bytes: u64,
     pub(super) neighbour: Option<NeighbourEvidence>,
 }
 
-/// What was seen of the neighbour.
+/// Observations of the neighbouring zone.
 #[derive(Debug)]
 pub(super) struct NeighbourEvidence {
     pub(super) zone: String,
@@ -117,9 +117,9 @@ impl OutageEvidence {
         let wanted = f64::from(self.limits.promised_percent);
         CheckResult {
             name: "zone-full",
-            promise: format!("{wanted} % of the zone is promised to volumes, and written"),
+            promise: format!("{wanted} % of the zone is allocated to volumes, and written"),
             passed: self.promised_percent >= wanted - PROMISED_LESS,
-            found: format!("{:.0} % was", self.promised_percent),
+            found: format!("{:.0} % was allocated", self.promised_percent),
         }
     }
 
@@ -129,17 +129,17 @@ impl OutageEvidence {
         let longest = longest_stuck(self.since_struck(), |id| spared.contains(&id));
         let without = self.volumes.len() - spared.len();
         let found = match &longest {
-            Some((time, id)) if !time.is_zero() => format!("{id} was for {}", seconds(*time)),
-            _ => "none was for longer than a moment".to_owned(),
+            Some((time, id)) if !time.is_zero() => format!("{id} was stuck for {}", seconds(*time)),
+            _ => "none was stuck for more than a moment".to_owned(),
         };
         let rest = match without {
             0 => String::new(),
-            without => format!("; {without} volumes had no copy left for a while"),
+            without => format!("; {without} volumes had no replica left for a while"),
         };
         CheckResult {
             name: "served-again",
             promise: format!(
-                "no volume with a copy left is stuck for longer than {}",
+                "no volume with a replica left is stuck for longer than {}",
                 seconds(max)
             ),
             passed: longest.is_none_or(|(time, _)| time <= max),
@@ -153,12 +153,12 @@ impl OutageEvidence {
         CheckResult {
             name: "settled",
             promise: format!(
-                "at most {max} % of the volumes are stuck {after} after healing, and later"
+                "at most {max} % of the volumes are stuck {after} after healing, or later"
             ),
             passed: looks > 0 && report.settled_stuck_percent <= max,
             found: match looks {
-                0 => "the zone did not answer then".to_owned(),
-                _ => format!("{:.1} % were", report.settled_stuck_percent),
+                0 => "the zone did not answer in that period".to_owned(),
+                _ => format!("{:.1} % were stuck", report.settled_stuck_percent),
             },
         }
     }
@@ -169,9 +169,9 @@ impl OutageEvidence {
         let (copied, lacking) = (mib(report.copied_bytes), mib(self.lacking_bytes));
         CheckResult {
             name: "copied",
-            promise: format!("at most {max} % of what copies lack is copied"),
+            promise: format!("at most {max} % of the missing data is copied"),
             passed: report.copied_bytes <= allowed,
-            found: format!("{copied:.1} MiB were copied, and {lacking:.1} MiB lacked"),
+            found: format!("{copied:.1} MiB were copied, and {lacking:.1} MiB were missing"),
         }
     }
 
@@ -182,8 +182,8 @@ impl OutageEvidence {
             self.kills && self.struck_nodes.iter().any(|struck| struck.ends_with(&name))
         };
         let ended = restarted(self.since_struck()).into_iter().filter(|node| !was_ended(node));
-        let problems: Vec<String> = ended.map(|node| format!("node-{node} has")).collect();
-        check("no-crash", "no node ends by itself".to_owned(), &problems, "none has".to_owned())
+        let problems: Vec<String> = ended.map(|node| format!("node-{node} crashed")).collect();
+        check("no-crash", "no node crashes".to_owned(), &problems, "none crashed".to_owned())
     }
 }
 
@@ -199,7 +199,7 @@ impl NeighbourEvidence {
     }
 }
 
-/// Whether the neighbour has noticed nothing.
+/// Checks that the neighbouring zone was unaffected.
 fn isolated(errors: &[String], found: &NeighbourReport) -> CheckResult {
     let NeighbourReport { zone, calls, writes, host, .. } = found;
     let mut problems = errors.to_vec();
@@ -211,8 +211,7 @@ fn isolated(errors: &[String], found: &NeighbourReport) -> CheckResult {
             problems.push(format!("{what}: {}, at most {allowed:.0} ms is allowed", slow(times)));
         }
     }
-    let promise =
-        format!("zone {zone} fails nothing, and 99 of 100 take at most 1.2 times as long");
+    let promise = format!("no request fails in zone {zone}, and its p99 grows by at most 20 %");
     let good = format!("calls: {}; writes: {}; host: {}", slow(calls), slow(writes), slow(host));
     check("isolation", promise, &problems, good)
 }
@@ -221,7 +220,7 @@ fn slow(times: &P99Comparison) -> String {
     format!("{:.0} ms, {:.0} ms before", times.since_millis, times.before_millis)
 }
 
-/// Largest part of the volumes that was stuck at one of these moments.
+/// Peak percentage of stuck volumes in these samples.
 fn most_stuck(seen: &[ZoneSample]) -> f64 {
     seen.iter().map(|look| percent(look.stuck.len(), look.volumes)).fold(0.0, f64::max)
 }
@@ -238,7 +237,7 @@ mod tests {
     use crate::scenario::Scenario;
     use std::time::Duration;
 
-    /// What is seen of a zone with the volumes `a` and `b`, second by second.
+    /// Samples of a zone with the volumes `a` and `b`, one per second.
     fn seen(
         began: Instant,
         stuck: fn(u64) -> &'static str,
@@ -251,7 +250,7 @@ mod tests {
         (0..140).map(at).collect()
     }
 
-    /// A zone that stood an outage from second 10 to second 70, in which `b` had no copy left.
+    /// A zone that survived an outage from second 10 to second 70, in which `b` had no replica left.
     fn good() -> OutageEvidence {
         let began = Instant::now();
         let at = |seconds| began + Duration::from_secs(seconds);

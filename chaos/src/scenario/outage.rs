@@ -14,25 +14,25 @@ const PROMISED_PERCENT_MAX: u8 = 88;
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct Outage {
-    /// Arguments with which `ashlar dev` starts a region that fits.
+    /// Arguments with which `ashlar dev` starts a suitable region.
     pub region: String,
-    /// Part of the zone's capacity that volumes are promised and have written when the faults begin, in percent.
+    /// Percentage of the zone's capacity that is allocated to volumes and written when the faults begin.
     pub promised_percent: u8,
-    /// Whether another zone is in use too, which must not notice.
+    /// Whether a second zone is in use too, which must stay unaffected.
     #[serde(default)]
     pub neighbour: bool,
-    /// Longest that a volume may be stuck while each of its chunks has a copy on a node that is not struck.
+    /// Maximum time that a volume may be stuck while each of its chunks has a replica on an unaffected node.
     #[serde(deserialize_with = "span")]
     pub stuck_max: Duration,
-    /// Time after healing from which almost no volume may be stuck.
+    /// Time after healing from which on almost no volume may be stuck.
     #[serde(deserialize_with = "span")]
     pub settled_after: Duration,
-    /// Largest part of the volumes that may be stuck from then on, in percent.
+    /// Maximum percentage of stuck volumes from then on.
     #[serde(default)]
     pub settled_stuck_percent: f64,
-    /// Most that may be copied, in percent of what copies lack.
+    /// Maximum data copied, in percent of the data that replicas are missing.
     pub copied_max_percent: u32,
-    /// Most searches for new places that a node may begin in a minute, on average.
+    /// Maximum searches for space per node and minute, on average.
     pub searches_max: u32,
     /// Whether the report includes the comparison with April 2011.
     #[serde(default)]
@@ -47,18 +47,20 @@ impl Outage {
         };
         if let Some(step) = steps.iter().find(|step| !is_known(step.of)) {
             return Err(format!(
-                "it strikes nodes that are known before, such as nodes:1/3, and no {}",
+                "its steps must target nodes that are known in advance, such as nodes:1/3, not {}",
                 step.of
             ));
         }
         if !(1..=PROMISED_PERCENT_MAX).contains(&self.promised_percent) {
             return Err(format!(
-                "`promised-percent` is at least 1 and at most {PROMISED_PERCENT_MAX}: the rest is \
-                 kept for lost copies"
+                "`promised-percent` must be at least 1 and at most {PROMISED_PERCENT_MAX}: the \
+                 rest is headroom for rebuilding replicas"
             ));
         }
         if self.region.is_empty() {
-            return Err("`region` names the arguments of `ashlar dev`, such as --small".to_owned());
+            return Err(
+                "`region` must give the arguments of `ashlar dev`, such as --small".to_owned()
+            );
         }
         Ok(())
     }
@@ -76,7 +78,7 @@ mod tests {
             let text = known.text.replace(before, after);
             Scenario::parse("mine", &text).unwrap_err().to_string()
         };
-        assert!(refused("nodes:1/3", "primary").contains("no primary"));
+        assert!(refused("nodes:1/3", "primary").contains("not primary"));
         assert!(refused("promised-percent = 85", "promised-percent = 95").contains("at most 88"));
         assert!(refused("nodes-min", "node-min").contains("node-min"));
         assert_eq!(known.region(), "--netns --zones 2 --nodes 12,4 --small");

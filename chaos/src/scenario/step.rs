@@ -11,10 +11,10 @@ use super::FaultTarget;
 use crate::backends::{BackendKind, Capabilities};
 use crate::faults::{ClockJump, Direction, DiskFault, FaultNetwork};
 
-/// Most repetitions of a step: enough for an hour of one per second.
+/// Maximum repetitions of a step: enough for an hour of one per second.
 const TIMES_MAX: u32 = 3_600;
 
-/// Fastest network that counts as slow, in Mbit/s.
+/// Highest rate limit, in Mbit/s.
 const MBIT_MAX: u32 = 10_000;
 
 /// Longest packet delay in milliseconds: beyond this a network counts as down anyway.
@@ -33,9 +33,9 @@ pub struct FaultStep {
     /// Time since the beginning of the scenario.
     #[serde(deserialize_with = "span", default)]
     pub at: Duration,
-    /// What is done.
+    /// The fault.
     pub fault: FaultVerb,
-    /// To which processes.
+    /// The target processes.
     pub of: FaultTarget,
     /// The affected network; only with network faults.
     pub network: Option<StepNetworks>,
@@ -45,7 +45,7 @@ pub struct FaultStep {
     pub percent: Option<u8>,
     /// Only packets from and to this process are lost; only with `loss`.
     pub with: Option<FaultTarget>,
-    /// Only packets of more bytes are lost; only with `loss`.
+    /// Only packets larger than this many bytes are lost; only with `loss`.
     pub above: Option<u16>,
     /// Rate limit per direction, in Mbit/s; only with `rate`.
     pub mbit: Option<u32>,
@@ -58,27 +58,27 @@ pub struct FaultStep {
     /// How long the fault lasts; not with `restart`.
     #[serde(rename = "for", deserialize_with = "span", default)]
     pub lasts: Duration,
-    /// How often it strikes.
+    /// Number of injections.
     #[serde(default = "once")]
     pub times: u32,
-    /// Time from one strike to the next.
+    /// Interval between injections.
     #[serde(deserialize_with = "span", default)]
     pub every: Duration,
-    /// Strike one target after another, each once every chunk has all its replicas again.
+    /// Injects into one target at a time, each once every chunk has all its replicas again.
     #[serde(default)]
     pub one_by_one: bool,
-    /// Repetitions strike the first target, whatever role it has by then.
+    /// Repetitions keep the first target, whatever role it has by then.
     #[serde(default)]
     pub same_target: bool,
 }
 
-/// What is done to a process.
+/// A fault of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultVerb {
-    /// SIGKILL; it stays away until the fault ends.
+    /// SIGKILL; it stays down until the fault ends.
     Kill,
-    /// A graceful stop; it stays away until the fault ends.
+    /// A graceful stop; it stays down until the fault ends.
     Stop,
     /// It is suspended, with its connections open.
     Pause,
@@ -90,7 +90,7 @@ pub enum FaultVerb {
     Loss,
     /// A network is slow.
     Rate,
-    /// A network delivers late.
+    /// A network delays packets.
     Delay,
     /// Its disk stalls.
     DiskStall,
@@ -102,17 +102,17 @@ pub enum FaultVerb {
     PowerCut,
     /// Bits flip on the disk of its store, in blocks of the run's volume.
     FlipBits,
-    /// It is killed, and its store is gone when it starts again.
+    /// It is killed, and its store is gone when it restarts.
     DiskReplace,
-    /// It is killed, and finds a copy of another node's store in the place of its own until the fault ends.
+    /// It is killed, and finds a copy of another node's store instead of its own until the fault ends.
     DiskSwap,
-    /// It can open no further file or connection.
+    /// It can open no more files or connections.
     NoDescriptors,
     /// It gets no more memory.
     NoMemory,
-    /// Its wall clock jumps, and back at the end.
+    /// Its wall clock jumps, and jumps back at the end.
     ClockJump,
-    /// It is restarted with a clock that is fast or slow, and at the end with a right one.
+    /// It is restarted with a clock that is fast or slow, and at the end with a correct one.
     ClockDrift,
     /// It is restarted as another release, and at the end as its own.
     OtherRelease,
@@ -124,7 +124,7 @@ impl FaultVerb {
         matches!(self, Self::Cut | Self::Loss | Self::Rate | Self::Delay)
     }
 
-    /// Whether the process is ended, and stays away until the fault ends.
+    /// Whether the process is terminated, and stays down until the fault ends.
     pub(crate) fn keeps_process_down(self) -> bool {
         matches!(self, Self::Kill | Self::Stop | Self::Restart)
             || self.disk_fault().is_some_and(DiskFault::keeps_process_down)
@@ -135,7 +135,7 @@ impl FaultVerb {
         matches!(self, Self::ClockDrift | Self::OtherRelease)
     }
 
-    /// What is wrong with the disk; `None` for everything else.
+    /// The disk fault; `None` for other faults.
     pub(crate) fn disk_fault(self) -> Option<DiskFault> {
         match self {
             Self::DiskStall => Some(DiskFault::Stall),
@@ -207,7 +207,7 @@ impl FaultStep {
         kind != BackendKind::Processes || !self.fault.is_of_network()
     }
 
-    /// What the processes must have for it.
+    /// The capabilities that the processes need for it.
     pub(super) fn needs(&self) -> Option<Capabilities> {
         match self.fault {
             FaultVerb::Kill | FaultVerb::Stop | FaultVerb::Pause | FaultVerb::Restart => None,
@@ -234,43 +234,43 @@ impl FaultStep {
     pub(super) fn check(&self) -> Result<(), &'static str> {
         self.check_network()?;
         if self.by.is_some() != (self.fault == FaultVerb::ClockJump) {
-            return Err("`by` belongs to `clock-jump`, which needs it");
+            return Err("`by` is only valid with `clock-jump`, which requires it");
         }
         if self.drift.is_some() != (self.fault == FaultVerb::ClockDrift) {
-            return Err("`drift` belongs to `clock-drift`, which needs it");
+            return Err("`drift` is only valid with `clock-drift`, which requires it");
         }
         if self.drift.is_some_and(|drift| !(1..=DRIFT_MAX).contains(&drift.unsigned_abs())) {
-            return Err("`drift` is 1 to 50 percent, or -1 to -50");
+            return Err("`drift` must be 1 to 50 percent, or -1 to -50");
         }
         let is_member =
             matches!(self.of, FaultTarget::Leader | FaultTarget::Members | FaultTarget::Member(_));
         if matches!(self.fault, FaultVerb::FlipBits | FaultVerb::DiskReplace | FaultVerb::DiskSwap)
             && is_member
         {
-            return Err(
-                "only nodes recover from this: a member with a wrong log needs an operator",
-            );
+            return Err("only nodes recover from this: a member with a bad log needs an operator");
         }
         if self.fault == FaultVerb::DiskStall && self.lasts > DISK_STALL_MAX {
-            return Err("`disk-stall` lasts 60s at most: sync(2) waits for it on the whole host");
+            return Err("`disk-stall` may last at most 60s: it blocks sync(2) on the whole host");
         }
         if self.fault == FaultVerb::Restart && !self.lasts.is_zero() {
-            return Err("`restart` starts the process again at once; use `stop` with `for`");
+            return Err("`restart` restarts the process immediately; use `stop` with `for`");
         }
         if self.fault != FaultVerb::Restart && self.lasts.is_zero() {
             return Err("`for` is missing: how long the fault lasts");
         }
         if self.fault.restarts_with_it() && self.lasts < RESTARTED_MIN {
-            return Err("`for` is 3s at least: the process has to start again");
+            return Err("`for` must be at least 3s: the process has to restart");
         }
         if !(1..=TIMES_MAX).contains(&self.times) {
-            return Err("`times` is at least 1 and at most 3600");
+            return Err("`times` must be at least 1 and at most 3600");
         }
         if self.times > 1 && self.every <= self.lasts {
-            return Err("`every` must be longer than `for`: each strike heals before the next");
+            return Err(
+                "`every` must be longer than `for`: each fault is healed before the next injection",
+            );
         }
         if self.one_by_one && (self.times > 1 || self.same_target) {
-            return Err("`one-by-one` strikes each target once");
+            return Err("`one-by-one` injects into each target only once");
         }
         Ok(())
     }
@@ -279,47 +279,49 @@ impl FaultStep {
     fn check_network(&self) -> Result<(), &'static str> {
         let of_network = self.fault.is_of_network();
         if !of_network && self.network.is_some() {
-            return Err("`network` belongs to `cut`, `loss`, `rate` and `delay`");
+            return Err("`network` is only valid with `cut`, `loss`, `rate` and `delay`");
         }
         if self.way.is_some() && (!of_network || self.fault == FaultVerb::Delay) {
-            return Err("`way` belongs to `cut`, `loss` and `rate`");
+            return Err("`way` is only valid with `cut`, `loss` and `rate`");
         }
         if of_network && self.network.is_none() {
-            return Err("a fault of a network needs `network`: primary, replication or both");
+            return Err("a network fault needs `network`: primary, replication or both");
         }
         let is_partial = self.with.is_some() || self.above.is_some();
         if is_partial && self.fault != FaultVerb::Loss {
-            return Err("`with` and `above` belong to `loss`");
+            return Err("`with` and `above` are only valid with `loss`");
         }
         if matches!(
             self.with,
             Some(FaultTarget::Nodes | FaultTarget::SomeNodes(_) | FaultTarget::Members)
         ) {
-            return Err("`with` is one process");
+            return Err("`with` must be a single process");
         }
         if self.with == Some(self.of) {
-            return Err("`with` is another process than `of`");
+            return Err("`with` must differ from `of`");
         }
         match (self.fault, self.percent) {
             (FaultVerb::Loss, Some(100)) if is_partial => {}
             (FaultVerb::Loss, None) => return Err("`loss` needs `percent`"),
             (_, None) | (FaultVerb::Loss | FaultVerb::Delay, Some(1..=99)) => {}
             (FaultVerb::Loss | FaultVerb::Delay, Some(_)) => {
-                return Err("`percent` is at least 1 and at most 99; 100 needs `with` or `above`");
+                return Err(
+                    "`percent` must be at least 1 and at most 99; 100 needs `with` or `above`",
+                );
             }
-            (_, Some(_)) => return Err("`percent` belongs to `loss` and `delay`"),
+            (_, Some(_)) => return Err("`percent` is only valid with `loss` and `delay`"),
         }
         if self.mbit.is_some() != (self.fault == FaultVerb::Rate) {
-            return Err("`mbit` belongs to `rate`, which needs it");
+            return Err("`mbit` is only valid with `rate`, which requires it");
         }
         if self.mbit.is_some_and(|mbit| !(1..=MBIT_MAX).contains(&mbit)) {
-            return Err("`mbit` is at least 1 and at most 10000");
+            return Err("`mbit` must be at least 1 and at most 10000");
         }
         if self.millis.is_some() != (self.fault == FaultVerb::Delay) {
-            return Err("`millis` belongs to `delay`, which needs it");
+            return Err("`millis` is only valid with `delay`, which requires it");
         }
         if self.millis.is_some_and(|millis| !(1..=MILLIS_MAX).contains(&millis)) {
-            return Err("`millis` is at least 1 and at most 10000");
+            return Err("`millis` must be at least 1 and at most 10000");
         }
         Ok(())
     }
@@ -329,9 +331,9 @@ fn once() -> u32 {
     1
 }
 
-/// Reads a time, such as `2s`.
+/// Parses a time, such as `2s`.
 pub(super) fn span<'de, D: Deserializer<'de>>(from: D) -> Result<Duration, D::Error> {
     let text = String::deserialize(from)?;
-    let wrong = || serde::de::Error::custom(format!("{text:?} is not a time, as 2s or 150ms are"));
+    let wrong = || serde::de::Error::custom(format!("{text:?} is not a time such as 2s or 150ms"));
     parse_span(&text).ok_or_else(wrong)
 }

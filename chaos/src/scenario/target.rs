@@ -1,4 +1,4 @@
-//! Roles that a step strikes.
+//! Roles that a step targets.
 
 use std::fmt;
 use std::str::FromStr;
@@ -8,13 +8,13 @@ use serde::{Deserialize, Deserializer};
 /// A role, resolved at injection time. Node roles refer to the first chunk of the run's volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FaultTarget {
-    /// The node that takes the requests.
+    /// The node with the primary replica.
     Primary,
     /// The first other node with an up-to-date replica.
     Secondary,
     /// The second such node.
     OtherSecondary,
-    /// The leading member of the control plane.
+    /// The control-plane leader.
     Leader,
     /// Every member.
     Members,
@@ -28,12 +28,12 @@ pub enum FaultTarget {
     Member(u64),
 }
 
-/// How many of the nodes.
+/// The size of a subset of the nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeFraction {
-    /// So many.
+    /// A fixed number.
     Count(u32),
-    /// One in this many, and one at least.
+    /// One in this many, and at least one.
     OneIn(u32),
 }
 
@@ -103,7 +103,8 @@ impl FromStr for FaultTarget {
         role.or_else(numbered).ok_or_else(|| {
             let roles = roles.map(|role| role.to_string()).join(", ");
             format!(
-                "`{text}` is no target; there are {roles}, node:2, member:2, nodes:3 and nodes:1/3"
+                "`{text}` is not a target; expected one of {roles}, node:2, member:2, nodes:3 or \
+                 nodes:1/3"
             )
         })
     }

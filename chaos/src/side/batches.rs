@@ -23,9 +23,9 @@ pub(super) struct Shape {
     unit: usize,
     /// Units that they may touch.
     units: usize,
-    /// Most units of a write.
+    /// Maximum length of a write, in units.
     write_max: usize,
-    /// Most units of a trim. Unless that is 0, three of four requests are trims.
+    /// Maximum length of a trim, in units. Unless that is 0, three of four requests are trims.
     trim_max: usize,
 }
 
@@ -87,13 +87,13 @@ impl Model {
         }
     }
 
-    /// Fails unless this is what was read.
+    /// Fails unless the data read matches the model.
     fn check(&self, read: &[u8]) -> anyhow::Result<()> {
         if read == self.bytes {
             return Ok(());
         }
         let same = read.iter().zip(&self.bytes).take_while(|(read, kept)| read == kept).count();
-        bail!("byte {} is not that of the last request to it", self.shape.offset + same as u64)
+        bail!("byte {} does not match the last request to it", self.shape.offset + same as u64)
     }
 }
 
@@ -109,7 +109,7 @@ impl Batches {
         Ok(Self { endpoints: endpoints.to_vec(), volume, model: Model::new(shape, rng) })
     }
 
-    /// One batch after the other; returns their number.
+    /// Runs batches until stopped; returns their number.
     pub(super) async fn run(mut self, progress: SideLoadProgress) -> anyhow::Result<u64> {
         let mut rounds = 0;
         while !progress.is_ending() {
@@ -165,7 +165,7 @@ mod tests {
                 model.check(&volume)
             };
             execute(&batch).unwrap();
-            // As if the first ones had been sent again.
+            // As if the first ones had been resent.
             batch.rotate_left(8);
             assert!(execute(&batch).is_err(), "{shape:?}");
         }

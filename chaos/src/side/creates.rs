@@ -9,10 +9,10 @@ use super::SideLoadProgress;
 use crate::api::ZoneApi;
 use crate::run::RunTarget;
 
-/// Callers, each with connections of its own.
+/// Number of callers, each with its own connections.
 const CALLERS: usize = 64;
 
-/// The largest volume that there can be.
+/// The maximum volume size.
 const VOLUME_BYTES: u64 = 64 << 40;
 
 /// Callers for the zone of a run.
@@ -22,7 +22,7 @@ pub(super) fn callers(place: &RunTarget<'_>) -> anyhow::Result<Vec<ZoneApi>> {
     (0..CALLERS).map(|_| ZoneApi::new(place.zone, endpoints.clone())).collect()
 }
 
-/// One call after the other; returns how many were refused.
+/// Calls until stopped; returns the number of rejections.
 pub(super) async fn run(
     callers: Vec<ZoneApi>,
     name: String,

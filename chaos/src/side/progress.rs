@@ -30,7 +30,7 @@ impl SideLoadProgress {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The load has got an answer, or waits for none any more.
+    /// The load has received an answer, or has stopped waiting for one.
     pub(super) fn answered(&self) {
         let mut state = self.state();
         state.longest_wait = state.longest_wait.max(state.last_answer.elapsed());
@@ -42,7 +42,7 @@ impl SideLoadProgress {
         self.state().longest_wait
     }
 
-    /// The current round is the last.
+    /// Makes the current round the last.
     pub(super) fn end(&self) {
         self.state().is_ending = true;
     }

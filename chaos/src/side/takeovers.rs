@@ -19,16 +19,16 @@ use crate::workload::{CHUNK_BYTES, content};
 /// Size of the volume when it is created.
 pub(super) const FIRST_BYTES: u64 = CHUNK_BYTES;
 
-/// What each round adds: every eighth one begins a chunk.
+/// Growth per round: every eighth round adds a chunk.
 const GROWTH_BYTES: u64 = CHUNK_BYTES / 8;
 
-/// From then on it keeps its size, which any region has room for.
+/// The final size, which fits into any region.
 const LAST_BYTES: u64 = 32 * CHUNK_BYTES;
 
 /// Pause between two clients. Each makes mutating calls, of which a zone allows a limited number per day.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// One client after the other; returns their number.
+/// Runs successive clients until stopped; returns their number.
 pub(super) async fn run(
     mut api: ZoneApi,
     id: String,
@@ -69,7 +69,7 @@ async fn take(
         api.grow_volume(id, size(round)).await.context("grow the volume")?;
     }
     if let Some(former) = former.take_if(|_| round.is_multiple_of(3)) {
-        former.detach(END_WITHIN).await.context("detach the one before")?;
+        former.detach(END_WITHIN).await.context("detach the previous client")?;
     }
     let options = VolumeOptions { force: former.is_some(), ..client(false) };
     let volume = Volume::attach(api.endpoints(), id, options).await.context("attach")?;
@@ -77,10 +77,10 @@ async fn take(
     if let Some(former) = former {
         match former.write(place(round - 1), content(0, u64::from(u32::MAX))).await {
             Err(IoError::Fenced(_)) => {}
-            Err(error) => bail!("the one before is not told that it is fenced: {error}"),
-            Ok(()) => bail!("a write of the one before is acknowledged"),
+            Err(error) => bail!("the previous client was not told that it is fenced: {error}"),
+            Ok(()) => bail!("a write of the previous client was acknowledged"),
         }
-        find(&volume, round - 1).await.context("after a write of the one before")?;
+        find(&volume, round - 1).await.context("after a write of the previous client")?;
     }
     volume.write(place(round), content(0, round)).await.context("write")?;
     Ok(volume)
@@ -90,6 +90,6 @@ async fn take(
 async fn find(volume: &Volume, round: u64) -> anyhow::Result<()> {
     let read = volume.read(place(round), u32::try_from(BLOCK_BYTES)?).await.context("read")?;
     let found = stamp::version_of(&read, 0)?;
-    ensure!(found == round, "it finds version {found}, not that of client {round}");
+    ensure!(found == round, "read version {found}, not that of client {round}");
     Ok(())
 }

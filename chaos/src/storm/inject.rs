@@ -38,7 +38,7 @@ pub(super) fn injuries(
     faults.into_iter().map(|fault| ProcessFault { process: target.name.clone(), fault }).collect()
 }
 
-/// The fault on one network; `None` if that is not meant, or the peer is not on it.
+/// The fault on one network; `None` if the step does not affect it, or the peer is not on it.
 fn on_link(
     step: &FaultStep,
     (network, address): (FaultNetwork, IpAddr),

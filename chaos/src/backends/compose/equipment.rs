@@ -31,7 +31,11 @@ impl ComposeBackend {
 
     pub(super) fn check_disk(&self, process: &str) -> anyhow::Result<()> {
         let is_used = self.disk(process)?.folder.join(USED).exists();
-        ensure!(is_used, "{process} does not use its disk: is that mounted, and the image new?");
+        ensure!(
+            is_used,
+            "{process} does not use its disk: check that it is mounted and that the image is up to \
+             date"
+        );
         Ok(())
     }
 
@@ -64,7 +68,7 @@ impl ComposeBackend {
     }
 
     pub(super) fn start(&self, injury: &ProcessFault) -> anyhow::Result<StartOptions> {
-        self.find_start(injury)?.context("its container was made without what that takes")
+        self.find_start(injury)?.context("its container was created without support for this fault")
     }
 
     pub(super) fn begin_disk_fault(&self, process: &str, fault: DiskFault) -> anyhow::Result<()> {

@@ -16,14 +16,14 @@ use crate::faults::{FaultNetwork, ProcessFault};
 
 impl ComposeBackend {
     pub(super) fn check_access(&self, process: &str) -> anyhow::Result<()> {
-        ensure!(geteuid().is_root(), "only root can reach into containers");
+        ensure!(geteuid().is_root(), "accessing container namespaces requires root");
         let shown = self.look(process)?;
         let is_here = !has(&shown, "Running") || namespace::exists(namespace_of(&shown));
         ensure!(is_here, "the network namespace of {process} is not on this host");
         Ok(())
     }
 
-    /// The node or member, by its id on the host: the first child of the container's `init`.
+    /// Host pid of the node or member: the first child of the container's `init`.
     pub(super) fn find_pid(&self, process: &str) -> anyhow::Result<Option<Pid>> {
         let init = || {
             let shown = self.look(process)?;
@@ -39,7 +39,7 @@ impl ComposeBackend {
     }
 
     pub(super) fn pid(&self, process: &str) -> anyhow::Result<Pid> {
-        self.find_pid(process)?.context("it does not run")
+        self.find_pid(process)?.context("it is not running")
     }
 
     fn ports(&self) -> MutexGuard<'_, Vec<(ProcessFault, Port)>> {
@@ -83,7 +83,7 @@ impl ComposeBackend {
         let (own, far) = match networks.and_then(|all| address_in(all, &name)) {
             Some(address) if namespace::exists(inside) => {
                 let all = namespace::run(inside, &["ip", "-j", "address"], "")?;
-                let all = serde_json::from_str(&all).context("read what `ip` says")?;
+                let all = serde_json::from_str(&all).context("parse the output of `ip`")?;
                 interface_in(&all, address).and_then(with_name_of_peer).unwrap_or_default()
             }
             _away => Default::default(),
@@ -102,7 +102,7 @@ fn namespace_of(container: &Value) -> &str {
     container.pointer("/NetworkSettings/SandboxKey").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The interface with an address in the output of `ip -j address`, and the number of its other end.
+/// The interface with an address in the output of `ip -j address`, and the index of its veth peer.
 fn interface_in(all: &Value, address: IpAddr) -> Option<(String, u32)> {
     let is_it = |one: &Value| one.get("local").is_some_and(|local| *local == address.to_string());
     let has_it = |interface: &&Value| {
@@ -120,7 +120,7 @@ fn with_name_of_peer((own, peer): (String, u32)) -> Option<(String, String)> {
     Some((own, if_indextoname(peer).ok()?.into_string().ok()?))
 }
 
-/// The first child of a process in lines of ids and their parents' ids.
+/// The first child of a process, from lines of pids and parent pids.
 fn child_in(all: &str, parent: &str) -> Option<Pid> {
     let child = |line: &str| {
         let (pid, of) = line.trim().split_once(char::is_whitespace)?;

@@ -62,7 +62,7 @@ const HEADER_BYTES: usize = 20;
 /// A message from the kernel.
 #[derive(Debug, PartialEq, Eq)]
 enum KernelMessage {
-    /// The packet with this id waits.
+    /// The packet with this id is queued.
     Packet(u32),
     /// Result of a request: 0 or a negative error code.
     Answer(i32),
@@ -100,8 +100,8 @@ impl NetfilterQueue {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let family = AddressFamily::Netlink;
         let opened = socket(family, SockType::Raw, flags, SockProtocol::NetlinkNetFilter);
-        let opened = opened.context("ask the kernel for packets")?;
-        setsockopt(&opened, RcvBufForce, &BUFFER_BYTES).context("make room for its answers")?;
+        let opened = opened.context("open a netfilter socket")?;
+        setsockopt(&opened, RcvBufForce, &BUFFER_BYTES).context("enlarge its receive buffer")?;
         let queue = Self { socket: File::from(opened), number };
         queue.configure(&attribute(COMMAND, &[BIND, 0, 0, 0]))?;
         let options = [
@@ -114,9 +114,9 @@ impl NetfilterQueue {
         Ok(queue)
     }
 
-    /// Changes the queue. The kernel answers before the request returns.
+    /// Configures the queue. The kernel answers before the request returns.
     fn configure(&self, options: &[u8]) -> anyhow::Result<()> {
-        let what = "let the kernel queue packets";
+        let what = "configure the packet queue";
         self.send(CONFIG, REQUEST | ANSWERED, options).context(what)?;
         match self.hear().context(what)? {
             Some(KernelMessage::Answer(0)) => Ok(()),
@@ -127,10 +127,10 @@ impl NetfilterQueue {
         }
     }
 
-    /// The id of the next packet that waits; `None` if nothing has come.
+    /// The id of the next queued packet; `None` if there is none.
     ///
     /// # Errors
-    /// If the kernel ends the connection.
+    /// If the kernel closes the connection.
     pub(super) fn next(&self) -> io::Result<Option<u32>> {
         match self.hear()? {
             Some(KernelMessage::Packet(id)) => Ok(Some(id)),
@@ -148,10 +148,10 @@ impl NetfilterQueue {
         poll(&mut sockets, millis).ok();
     }
 
-    /// Lets a packet pass.
+    /// Accepts a packet.
     ///
     /// # Errors
-    /// If the kernel does not take the answer.
+    /// If the kernel rejects the verdict.
     pub(super) fn release_packets(&self, id: u32) -> io::Result<()> {
         let verdict = [ACCEPT.to_be_bytes(), id.to_be_bytes()].concat();
         self.send(VERDICT, REQUEST, &attribute(DECISION, &verdict))

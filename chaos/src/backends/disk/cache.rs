@@ -22,7 +22,7 @@ const BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(super) struct WriteCache {
     image: File,
-    /// In their order, with their offsets.
+    /// In write order, with their offsets.
     unflushed: Vec<(u64, Bytes)>,
     bytes: usize,
     rng: SeededRng,
@@ -71,7 +71,7 @@ impl WriteCache {
         Ok(())
     }
 
-    /// Makes a range read as zero, and gives its space back to the host.
+    /// Zeroes a range, and returns its space to the host.
     pub(super) fn zero(&mut self, offset: u64, len: u64) -> io::Result<()> {
         self.store_all()?;
         let hole = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;

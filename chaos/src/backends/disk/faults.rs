@@ -44,7 +44,7 @@ const TAKEN_AT_ONCE: (i64, i64) = (1 << 30, 4_096);
 /// Injects the faults of disks.
 #[derive(Debug, Default)]
 pub(in crate::backends) struct DiskFaults {
-    /// By the folder of the disk.
+    /// Keyed by the disk's folder.
     stalls: Mutex<BTreeMap<PathBuf, Stall>>,
     flips: Mutex<BTreeMap<PathBuf, BitFlips>>,
 }
@@ -58,7 +58,7 @@ impl DiskFaults {
         self.flips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins the fault. `kill` ends the process that uses the disk, for the faults that need it.
+    /// Injects the fault. `kill` kills the process that uses the disk, for the faults that need it.
     pub(in crate::backends) fn begin(
         &self,
         disk: &FaultyDisk,
@@ -116,7 +116,7 @@ impl DiskFaults {
         }
     }
 
-    /// Ends the fault. `restart` restarts the process that uses the disk: after an error, it reopens its store only at
+    /// Heals the fault. `restart` restarts the process that uses the disk: after an error, it reopens its store only at
     /// the next start.
     pub(in crate::backends) fn end(
         &self,
@@ -127,7 +127,7 @@ impl DiskFaults {
         match fault {
             DiskFault::Stall => {
                 drop(self.stalls().remove(&disk.folder));
-                // Another run may have begun it.
+                // Another run may have injected it.
                 disk.resume()
             }
             DiskFault::Full => disk.free_filler_space(),
@@ -136,7 +136,7 @@ impl DiskFaults {
                 if disk.take_own_store_back()? {
                     restart();
                 }
-                ensure!(!was_used, "the node has taken the store of another one for its own");
+                ensure!(!was_used, "the node accepted another node's store as its own");
                 Ok(())
             }
             // The region has to repair these.
@@ -175,7 +175,7 @@ impl FaultyDisk {
         fs::remove_dir_all(&former).ok();
         fs::create_dir(&former).context("create an empty folder")?;
         let exchanged = renameat2(&root, STORE, &root, FORMER, RenameFlags::RENAME_EXCHANGE);
-        exchanged.context("take the store away")?;
+        exchanged.context("move the store aside")?;
         fs::remove_dir_all(former).context("delete the store")
     }
 
@@ -192,7 +192,7 @@ impl FaultyDisk {
 
     /// Takes all free space.
     fn fill(&self) -> anyhow::Result<()> {
-        // Refuses if the disk is not mounted.
+        // Fails if the disk is not mounted.
         self.open()?;
         let path = self.folder.join(FILLER);
         let filler = OpenOptions::new().create(true).write(true).truncate(false).open(&path);
@@ -204,7 +204,7 @@ impl FaultyDisk {
                 Ok(()) => end += amount,
                 Err(Errno::ENOSPC) => amount /= 2,
                 Err(Errno::EINTR) => {}
-                Err(error) => return Err(error).context("take the room of the disk"),
+                Err(error) => return Err(error).context("fill the disk"),
             }
         }
         Ok(())
@@ -215,7 +215,7 @@ impl FaultyDisk {
         let Ok(root) = self.open() else { return Ok(()) };
         match fs::remove_file(self.folder.join(FILLER)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            deleted => deleted.context("delete the file that takes the room of the disk")?,
+            deleted => deleted.context("delete the filler file")?,
         }
         // The space is free only once the deletion is on disk.
         root.sync_all().context("sync the disk")
@@ -261,13 +261,13 @@ mod tests {
         faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
         assert!(faults.has_struck(disk, DiskFault::Error).unwrap());
         assert_eq!(file.write_all(b"!").unwrap_err().raw_os_error(), Some(libc::EIO));
-        // Once while a node still has files open, and once after its end.
+        // Once while a node still has files open, and once after it has exited.
         for open in [Some(file), None] {
             let restarts = Cell::new(0);
             let restart = || restarts.set(restarts.get() + 1);
             faults.end(disk, DiskFault::Error, restart).unwrap();
             assert_eq!((fs::read(&path).unwrap(), restarts.get()), (b"synced".to_vec(), 1));
-            faults.end(disk, DiskFault::Error, || panic!("it is whole")).unwrap();
+            faults.end(disk, DiskFault::Error, || panic!("the disk is healthy")).unwrap();
             drop(open);
             faults.begin(disk, DiskFault::Error, || Ok(())).unwrap();
         }

@@ -22,10 +22,10 @@ pub(super) const DATA: &str = "store/data";
 /// One in this many blocks is corrupted.
 const ONE_IN: usize = 4;
 
-/// Most that is read at once.
+/// Maximum size of one read.
 const READ_BYTES: usize = 256 << 10;
 
-/// Where blocks of a load are, with their versions.
+/// Offsets of the load's blocks, with their versions.
 type StampedBlocks = BTreeSet<(u64, u64)>;
 
 /// The fault on one disk.
@@ -47,7 +47,7 @@ impl BitFlips {
         Ok(Self { before: Some(stamped(&data)?), data })
     }
 
-    /// Flips bits if there are new blocks. Returns whether that has happened by now.
+    /// Flips bits if there are new blocks. Returns whether any have been flipped so far.
     pub(super) fn strike(&mut self) -> anyhow::Result<bool> {
         let Some(before) = &self.before else { return Ok(true) };
         let (now, mut rng) = (stamped(&self.data)?, SeededRng::system());
@@ -81,9 +81,9 @@ fn stamped(data: &File) -> anyhow::Result<StampedBlocks> {
     loop {
         let first = match lseek(data, next, Whence::SeekData) {
             Err(Errno::ENXIO) => return Ok(found),
-            first => first.context("look for content")?,
+            first => first.context("seek to the next data")?,
         };
-        let end = lseek(data, first, Whence::SeekHole).context("look for its end")?;
+        let end = lseek(data, first, Whence::SeekHole).context("seek to the next hole")?;
         let len = usize::try_from(end - first).unwrap_or(READ_BYTES).clamp(BLOCK_BYTES, READ_BYTES);
         let (content, from) = (aligned(&mut memory, len), first.cast_unsigned());
         data.read_exact_at(content, from).context("read the store")?;

@@ -22,7 +22,7 @@ const SUPER: &str = "super";
 const LOCK: &str = ".lock";
 
 impl FaultyDisk {
-    /// The disk of another node of the same zone, whose name differs in the number alone, with that node's own store.
+    /// The disk of another node of the same zone, whose name differs only in the number, with that node's own store.
     pub(super) fn neighbour(&self) -> anyhow::Result<Self> {
         let kind = |disk: &Self| Some(disk.folder.to_str()?.rsplit_once('-')?.0.to_owned());
         // A foreign store there may be a copy of this disk's store, which this node would accept.
@@ -33,7 +33,7 @@ impl FaultyDisk {
         others.find(has_own).context("no other node of the zone has its own store on a disk")
     }
 
-    /// Exchanges its store for a copy of that on another disk. `kill` ends its node just before.
+    /// Replaces its store with a copy of the store on another disk. `kill` kills its node just before.
     pub(super) fn put_in_store_of(
         &self,
         other: &Self,
@@ -61,12 +61,12 @@ impl FaultyDisk {
         before.is_some() && before != now
     }
 
-    /// Whether its node has tried the copy.
+    /// Whether its node has tried to open the copy.
     pub(super) fn is_foreign_store_opened(&self) -> bool {
         [MARK, LOCK].iter().all(|name| self.store().join(name).exists())
     }
 
-    /// Deletes the copy, if there is one. Returns whether it was in the place of the node's own store.
+    /// Deletes the copy, if there is one. Returns whether it had replaced the node's own store.
     pub(super) fn take_own_store_back(&self) -> anyhow::Result<bool> {
         if !self.is_mounted() {
             return Ok(false);
@@ -75,7 +75,7 @@ impl FaultyDisk {
         if was_foreign {
             self.exchange_stores()?;
         }
-        // The node's own store has just left this place, or was never there.
+        // The node's own store has just been moved away, or was never there.
         let copy = self.folder.join(ASIDE);
         if copy.exists() {
             fs::remove_dir_all(copy).context("delete the copy of another store")?;
@@ -86,7 +86,7 @@ impl FaultyDisk {
     fn exchange_stores(&self) -> anyhow::Result<()> {
         let root = self.open()?;
         let exchanged = renameat2(&root, STORE, &root, ASIDE, RenameFlags::RENAME_EXCHANGE);
-        exchanged.context("exchange the stores")?;
+        exchanged.context("swap the stores")?;
         root.sync_all().context("sync the disk")
     }
 }

@@ -62,14 +62,14 @@ impl Stall {
         let mut stall = Self { guard: guard.context("run `sh`")?, writer: None };
         let mut said = String::new();
         if let Some(output) = stall.guard.stdout.take() {
-            BufReader::new(output).read_line(&mut said).context("listen to `sh`")?;
+            BufReader::new(output).read_line(&mut said).context("read the output of `sh`")?;
         }
-        ensure!(!said.is_empty(), "there is no `fsfreeze`, which would end it");
+        ensure!(!said.is_empty(), "`fsfreeze` is missing, and is needed to end the stall");
         ask(root, FIFREEZE, 0).context("freeze the file system")?;
         Ok(stall)
     }
 
-    /// Whether a write to the disk waits.
+    /// Whether writes to the disk block.
     pub(super) fn holds_writes(&mut self, disk: &FaultyDisk) -> anyhow::Result<bool> {
         let writer = shell(&disk.open()?, WRITE).spawn().context("run `sh`")?;
         Ok(!ends_within(self.writer.insert(writer), WRITTEN_WITHIN)?)
@@ -81,7 +81,7 @@ impl Drop for Stall {
         drop(self.guard.stdin.take());
         for program in std::iter::once(&mut self.guard).chain(&mut self.writer) {
             if !ends_within(program, THAWED_WITHIN).unwrap_or(false) {
-                tracing::warn!("a disk that stood still does not go on yet");
+                tracing::warn!("a stalled disk has not resumed yet");
             }
         }
     }
@@ -91,7 +91,7 @@ impl FaultyDisk {
     /// Thaws the disk if it is frozen.
     ///
     /// # Errors
-    /// If the kernel refuses.
+    /// If the ioctl fails.
     pub fn resume(&self) -> anyhow::Result<()> {
         let Ok(root) = self.open() else { return Ok(()) };
         match ask(&root, FITHAW, 0) {
@@ -119,7 +119,7 @@ fn shell(root: &File, script: &str) -> Command {
 
 fn ends_within(program: &mut Child, time: Duration) -> anyhow::Result<bool> {
     let deadline = Instant::now() + time;
-    while program.try_wait().context("look at `sh`")?.is_none() {
+    while program.try_wait().context("poll `sh`")?.is_none() {
         if Instant::now() >= deadline {
             return Ok(false);
         }
@@ -142,7 +142,7 @@ mod tests {
         assert!(stall.holds_writes(disk).unwrap());
         disk.resume().unwrap();
         disk.resume().unwrap();
-        // On a loaded host, a write to a sound disk may take longer, too.
+        // On a loaded host, a write to a healthy disk may take longer, too.
         assert!((0..60).any(|_| !stall.holds_writes(disk).unwrap()));
         drop(stall);
 
@@ -159,7 +159,7 @@ mod tests {
         let root = mounted.disk.open().unwrap();
         command::run(&["umount", "-l", mounted.disk.folder.to_str().unwrap()], "").unwrap();
         drop(Stall::begin(&root).unwrap());
-        assert_eq!(ask(&root, FITHAW, 0), Err(Errno::EINVAL), "it still was");
+        assert_eq!(ask(&root, FITHAW, 0), Err(Errno::EINVAL), "the disk was still frozen");
     }
 
     #[test]

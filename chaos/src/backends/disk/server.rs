@@ -46,14 +46,14 @@ pub fn serve_disk(image: &Path, folder: &Path) -> anyhow::Result<()> {
     options.read(true).write(true);
     let content = options.open(image).with_context(|| format!("open {}", image.display()))?;
     let pid = options.create(true).truncate(false).open(image.with_extension(PID));
-    let mut pid = pid.context("create the file of the process id")?;
+    let mut pid = pid.context("create the pid file")?;
     // A check for a running server also holds the lock briefly.
     ensure!((0..LOCK_TRIES).any(|_| pid.try_lock().is_ok()), "another process serves this disk");
     pid.set_len(0)
         .and_then(|()| write!(pid, "{}", std::process::id()))
-        .context("write the process id")?;
+        .context("write the pid file")?;
 
-    let (_size, size) = watch::channel(content.metadata().context("ask for its size")?.len());
+    let (_size, size) = watch::channel(content.metadata().context("get its size")?.len());
     let (queue, submissions) = mpsc::channel(SUBMISSIONS_MAX);
     let cache = WriteCache::new(content, SeededRng::system());
     let thread = spawn_thread("chaos-disk", move || answer(submissions, cache))?;
@@ -63,7 +63,7 @@ pub fn serve_disk(image: &Path, folder: &Path) -> anyhow::Result<()> {
 
     let nowhere = OpenOptions::new().write(true).open("/dev/null").context("open /dev/null")?;
     dup2_stdout(&nowhere).and_then(|()| dup2_stderr(&nowhere)).context("close the output")?;
-    thread.join().ok().context("the disk has panicked")?.context("write the image")
+    thread.join().ok().context("the disk server panicked")?.context("write the image")
 }
 
 /// Mounts the file system on a device. The FUSE file is briefly at `passing`; after that only the loop device holds it.
@@ -114,7 +114,7 @@ impl FaultyDisk {
     pub(super) fn switch_on(&self) -> anyhow::Result<()> {
         let paths = [&self.image, &self.folder].map(|path| path.display().to_string());
         let own = self.server.iter().chain(&paths).map(String::as_str);
-        // `cat` ends when the process closes its output, or when the time for a command is over.
+        // `cat` ends when the process closes its output, or when the command times out.
         let apart = ["sh", "-c", "setsid -f \"$@\" 2>&1 | cat", "sh"].into_iter();
         let said = command::run(&apart.chain(own).collect::<Vec<_>>(), "")?;
         ensure!(self.is_mounted(), "mount {}: {}", self.image.display(), said.trim());
@@ -136,10 +136,12 @@ impl FaultyDisk {
         let Some(file) = self.process() else { return Ok(()) };
         let pid = io::read_to_string(&file).ok().and_then(|text| text.parse::<i32>().ok());
         // Zero or less would address a whole process group.
-        let pid = pid.filter(|pid| *pid > 0).context("the process of the disk is just starting")?;
+        let pid = pid.filter(|pid| *pid > 0).context("the disk server is still starting")?;
         match kill(Pid::from_raw(pid), Signal::SIGKILL) {
-            Ok(()) | Err(Errno::ESRCH) => file.lock_shared().context("wait for the disk to end"),
-            Err(error) => Err(error).context("kill the process of the disk"),
+            Ok(()) | Err(Errno::ESRCH) => {
+                file.lock_shared().context("wait for the disk server to exit")
+            }
+            Err(error) => Err(error).context("kill the disk server"),
         }
     }
 }
