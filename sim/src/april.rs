@@ -37,7 +37,7 @@ pub(crate) const CUT_AT: u64 = 30;
 /// Seconds for which a recovered zone is observed after the outage.
 const WATCHED_AT_LEAST: u64 = 60;
 
-/// Share of the zone's capacity that is promised to volumes at the start.
+/// Share of the zone's capacity that is allocated to volumes at the start.
 const PROMISED_PERCENT: u64 = 85;
 /// Volumes that callers try to create during the outage, in percent of the existing ones: more than fit.
 const CREATED_PERCENT: u64 = 20;
@@ -131,7 +131,7 @@ impl April {
         CUT_AT + self.cut.as_secs().max(1)
     }
 
-    /// When the run ends at latest.
+    /// The latest end of the run.
     pub(crate) fn ends_at(self) -> u64 {
         self.healed_at() + self.watched.as_secs().max(WATCHED_AT_LEAST)
     }
@@ -181,7 +181,7 @@ pub struct Sample {
     pub degraded: u64,
     /// Searches for new replicas since the beginning.
     pub searches: u64,
-    /// Bytes sent to make replicas since the beginning.
+    /// Bytes sent to rebuild replicas since the beginning.
     pub copied_bytes: u64,
     /// Pending volume creations.
     pub creates_waiting: u64,
@@ -223,7 +223,7 @@ pub struct AprilReport {
     pub longest_write_millis: u64,
     /// Nodes that crashed when they closed requests.
     pub crashes: u64,
-    /// What callers of other zones noticed.
+    /// The effect on callers of other zones.
     pub other_zones: OtherZones,
     /// Rule violations, such as a lost acknowledged write. The first one ends the run.
     pub broken: Vec<String>,
@@ -248,7 +248,7 @@ impl AprilReport {
                 soon.stuck * 200 > soon.volumes,
                 format!("{} volumes are stuck a minute after healing", soon.stuck),
             ),
-            (last.stuck > 0, format!("{} volumes are stuck in the end", last.stuck)),
+            (last.stuck > 0, format!("{} volumes are stuck at the end", last.stuck)),
             (failed > 0, format!("{failed} calls have failed in other zones")),
             (
                 since * 5 > before * 6,

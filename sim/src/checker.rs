@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
-/// A rule that was broken.
+/// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     /// Simulated time.
@@ -162,7 +162,7 @@ impl Checker {
         match shown {
             Some(versions) => self.read_finished(at, block, cells, floor, versions),
             None => {
-                let detail = format!("{block} holds foreign bytes");
+                let detail = format!("{block} holds unknown bytes");
                 self.violated(at, "unknown content", detail);
             }
         }
@@ -186,7 +186,12 @@ impl Checker {
                 self.stale_reads += 1;
                 return;
             } else if version < floor {
-                ("lost write", format!("reads as version {version}, {floor} was settled"))
+                (
+                    "lost write",
+                    format!(
+                        "reads as version {version}, but {floor} was already acknowledged or read"
+                    ),
+                )
             } else if *version > submitted {
                 ("unknown content", format!("reads as version {version}, never written"))
             } else {
@@ -237,7 +242,7 @@ impl Checker {
             return;
         }
         let detail = format!(
-            "{node} answers under {term} what was asked at {asked}; {by} has acknowledged under \
+            "{node} answers under {term} a read sent at {asked}; {by} has acknowledged under \
              {newest} since {since} in {chunk}"
         );
         self.violated(at, "stale read", detail);
@@ -276,7 +281,7 @@ mod tests {
         assert_eq!(
             checker.read_floor(BlockKey { client: 1, ..block }),
             none,
-            "another one's volume"
+            "another client's volume"
         );
         let read = |checker: &mut Checker, floor: &CellVersions, versions: CellVersions| {
             checker.read_finished(Time::ZERO, block, 0..CELLS, floor, &versions);
@@ -288,9 +293,9 @@ mod tests {
         read(&mut checker, &[1; CELLS], [2; CELLS]);
         let floor = checker.read_floor(block);
         read(&mut checker, &floor, [1; CELLS]);
-        assert_eq!(checker.violations.len(), 2, "a version once seen was unseen");
+        assert_eq!(checker.violations.len(), 2, "a read went back to an older version");
         read(&mut checker, &none, [9; CELLS]);
-        assert_eq!(checker.violations.len(), 3, "a version from nowhere passed");
+        assert_eq!(checker.violations.len(), 3, "a version that was never written passed");
         checker.clocks_apart = true;
         read(&mut checker, &floor, [1; CELLS]);
         assert_eq!((checker.violations.len(), checker.stale_reads), (3, 1));

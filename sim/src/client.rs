@@ -23,7 +23,7 @@ use bytes::BytesMut;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Longest time between two submissions of a client that keeps its queue full.
+/// Maximum time between two submissions of a client that keeps its queue full.
 const WORK_MAX: Duration = Duration::from_millis(3);
 
 #[derive(Debug)]
@@ -248,7 +248,7 @@ impl SimClient {
         &self.content
     }
 
-    /// Blocks that it has zeroed as a whole at any time.
+    /// Blocks that it has ever fully zeroed.
     pub(crate) fn zeroed_blocks(&self) -> impl Iterator<Item = (ChunkId, u32)> {
         let volume = self.settings.volume;
         let split = move |block: u64| {

@@ -231,7 +231,7 @@ impl SimControl {
         self.zone
     }
 
-    /// Members that are not lost for good.
+    /// Members that are not permanently lost.
     pub(crate) fn ids(&self) -> Vec<u64> {
         let lost = |id: &u64| self.replacements.is_lost(*id);
         self.members.keys().copied().filter(|id| !lost(id)).collect()
@@ -266,7 +266,7 @@ impl SimControl {
         }
     }
 
-    /// A node learns of the members' addresses.
+    /// A node learns the members' addresses.
     pub(crate) fn note_told(&mut self, node: NodeId, message: &ControlDown) {
         if let ControlDown::Members(addresses) = message {
             self.node_knows.insert(node, self.numbers(addresses));
@@ -306,7 +306,7 @@ impl World {
         self.schedule_in(wait, SimEvent::Control(event));
     }
 
-    /// When a message arrives that is sent now. Messages between two hosts keep their order.
+    /// The arrival time of a message sent now. Messages between two hosts keep their order.
     fn arrival(&mut self, from: SimHost, to: SimHost) -> Time {
         let wire = SimWire { from, to, network: Network::Primary };
         let sent = self.net.unclogged(self.now, wire);
@@ -490,7 +490,7 @@ impl World {
                 return self.crash_member(id);
             }
             Err(error) => {
-                // The process ends, and its supervisor starts it again.
+                // The process exits, and its supervisor restarts it.
                 let line = format!("ERROR this member cannot go on: {error}");
                 self.logged(SimHost::Member(id), &line);
                 self.note_member_failed(id);

@@ -38,32 +38,32 @@ pub(crate) enum SimFault {
     Draw,
     /// A fault of this kind, with random parameters.
     Drawn { kind: FaultKind },
-    /// The process of a node dies and comes back.
+    /// A node's process crashes and restarts.
     Crash { node: NodeId, away: Duration },
-    /// The process of a member dies and comes back.
+    /// A member's process crashes and restarts.
     CrashMember { member: u64, away: Duration },
     /// The disk of a member is lost. The member is removed, and another one added.
     ReplaceMember { member: u64 },
     /// All other members are lost with their disks. After a while the zone is rescued with this one.
     LoseOtherMembers { left: u64, away: Duration },
-    /// All processes die at once. Each comes back within this time.
+    /// All processes crash at once. Each restarts within this time.
     CrashAll { away_max: Duration },
     /// These wires are cut.
     Cut { wires: Vec<SimWire>, length: Duration },
     /// A partition: these nodes and members can reach each other, and no others. The client may be cut off from
     /// them, too.
     Part { apart: Vec<SimHost>, client: bool, length: Duration },
-    /// A cut ends.
+    /// A cut is healed.
     Mend { wires: Vec<SimWire> },
     /// A process is paused.
     Pause { host: SimHost, length: Duration },
-    /// A node's process shuts down cleanly and comes back.
+    /// A node's process shuts down cleanly and restarts.
     Stop { node: NodeId, away: Duration },
     /// A node's machine loses power and comes back.
     PowerOff { node: NodeId, away: Duration },
     /// A node's machine loses power during a write, and comes back.
     Tear { node: NodeId, away: Duration },
-    /// A member's machine loses power during one of the next writes to its log. Its supervisor starts it again.
+    /// A member's machine loses power during one of the next writes to its log. Its supervisor restarts it.
     TearLog { member: u64 },
     /// These wires hold back all messages for `length`, then deliver them. With `breaks`, TCP times out first.
     Clog { wires: Vec<SimWire>, length: Duration, breaks: bool },
@@ -81,7 +81,7 @@ pub(crate) enum SimFault {
     LateReads { node: NodeId, length: Duration },
     /// Reads of a node's disk fail.
     FailReads { node: NodeId, length: Duration },
-    /// A sync of a node's journal fails. The process ends, as it must, and comes back.
+    /// A sync of a node's journal fails. The process exits, as it must, and restarts.
     FailSync { node: NodeId, away: Duration },
     /// A written block of the first chunk is corrupted at a node.
     Rot { node: NodeId },
@@ -99,23 +99,23 @@ pub(crate) enum SimFault {
     ShortOfSpace { node: NodeId, length: Duration },
     /// A node's disk has space again.
     SpaceAgain { node: NodeId },
-    /// A node's process dies, and its journal has lost synced records.
+    /// A node's process crashes, and its journal has lost synced records.
     LoseRecords { node: NodeId, away: Duration },
-    /// A member's process dies, and a synced byte of its log is corrupted.
+    /// A member's process crashes, and a synced byte of its log is corrupted.
     RotLog { member: u64, away: Duration },
     /// A member's disk is full for `length`.
     FillLog { member: u64, length: Duration },
-    /// A node's disk is replaced by an empty one; its process comes back after a while.
+    /// A node's disk is replaced by an empty one; its process restarts after a while.
     NewDisk { node: NodeId, away: Duration },
     /// The volume is attached elsewhere. The former client keeps writing for `length`.
     Reattach { length: Duration },
-    /// A client's process dies and is started again.
+    /// A client's process crashes and is restarted.
     RestartClient { client: usize },
     /// Looks for a moment at which a chunk can lose all in-sync replicas and be salvaged.
     Strand,
     /// An operator asks for a salvage.
     Salvage,
-    /// An operator looks at the status.
+    /// An operator polls the status.
     LookAtStatus,
     /// An operator limits the rebuilding of replicas.
     Limit(crate::operator::limit::LimitRequest),
@@ -135,7 +135,7 @@ pub(crate) enum SimFault {
     ShortLived { chunks: u64, length: Duration },
     /// A client's volume is deleted, and another one with the same name is created.
     NameAgain { client: usize },
-    /// A loss beyond what Ashlar promises to survive.
+    /// A loss beyond what Ashlar guarantees to survive.
     Beyond { loss: FatalLoss },
     /// This zone is cut off from the others.
     CutOff { length: Duration },
@@ -147,9 +147,9 @@ pub(crate) enum SimFault {
     PutDisk { from: NodeId, into: NodeId, length: Duration },
     /// Disks of other nodes are removed from a node, and it is started.
     TakeDiskOut { node: NodeId },
-    /// A node's data core stalls; its beats go on.
+    /// A node's data core stalls; its beats continue.
     StallCore { node: NodeId, length: Duration },
-    /// The data core goes on, unless another stall lasts longer.
+    /// The data core resumes, unless another stall lasts longer.
     CoreGoesOn { node: NodeId },
 }
 
@@ -308,7 +308,7 @@ impl World {
         }
     }
 
-    /// A sync of one of a node's stores fails: the process ends, unless it has another store.
+    /// A sync of one of a node's stores fails: the process exits, unless it has another store.
     fn fail_sync(&mut self, node: NodeId, away: Duration) {
         if self.nodes.get(&node).is_some_and(SimNode::is_up) {
             self.node_logs(node, LogLine::StoreEnds, "a sync failed");
@@ -320,7 +320,7 @@ impl World {
         self.strike(SimFault::Crash { node, away });
     }
 
-    /// A node's process ends, and is started again after a while.
+    /// A node's process exits, and is restarted after a while.
     fn end_for(&mut self, node: NodeId, how: ProcessExit, away: Duration) {
         self.end_node(node, how);
         if away >= FOR_EVER {
@@ -511,7 +511,7 @@ impl World {
     fn rot_everywhere(&mut self) {
         let Some(config) = self.control.configs().next().cloned() else { return };
         let block = u32::try_from(self.fault_rng.below(u64::from(config.blocks))).unwrap_or(0);
-        // A replica whose disk is lost is no good copy either.
+        // A replica whose disk is lost is not an intact replica either.
         let has_store = |replica: &&ReplicaId| {
             self.nodes.get(&replica.node).is_some_and(|node| node.has_store_of(**replica))
         };
@@ -528,14 +528,14 @@ impl World {
         if rotten >= there {
             self.tally.note("blocks rotten everywhere");
         }
-        // If one good copy is left, it may be lost before the others are repaired from it.
+        // If one intact replica is left, it may be lost before the others are repaired from it.
         let has = |known: &&mut AttachedClient| known.volume == config.chunk.volume;
         if let Some(known) = self.clients.iter_mut().find(has) {
             known.client.may_not_read(config.chunk, block);
         }
     }
 
-    /// Faults of disks affect the store with this chunk.
+    /// Disk faults affect the store with this chunk.
     fn first_chunk(&self) -> Option<ChunkId> {
         self.control.configs().next().map(|config| config.chunk)
     }

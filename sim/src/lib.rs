@@ -7,7 +7,7 @@
 //! Not simulated: the shells (sockets, gRPC, files). The tests in `tests/` run those for real.
 #![allow(
     clippy::indexing_slicing,
-    reason = "a client or member that is not there is a defect of the simulation: the run stops"
+    reason = "a missing client or member is a bug in the simulation: the run stops"
 )]
 
 mod april;

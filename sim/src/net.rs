@@ -178,7 +178,7 @@ pub(crate) enum DeliveryOutcome {
     Deliver { at: Time, connection: u64 },
     /// Lost, together with the connection. The sender will notice.
     Broken,
-    /// Nothing gets through. The sender's TCP gives up at this time.
+    /// Nothing gets through. The sender's TCP times out at this time.
     Stuck { connection: u64, gives_up: Time },
     /// Dropped: the connection does not exist, or everything on it is lost.
     NoConnection,
@@ -231,7 +231,7 @@ impl SimNet {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.connection)
     }
 
-    /// Packets with beats that were sent over the current connection, and those of them that were sent again.
+    /// Beat packets sent over the current connection, and how many of them were retransmitted.
     pub(crate) fn sent_beats(&self, wire: SimWire) -> Option<(u32, u32)> {
         self.links.get(&wire).filter(|link| link.up).map(|link| link.beats)
     }
@@ -301,7 +301,7 @@ impl SimNet {
         self.impairments.insert(wire, impairment);
     }
 
-    /// Ends all faults of the networks.
+    /// Heals all network faults.
     pub(crate) fn heal(&mut self) {
         self.impairments.clear();
         self.cuts.clear();
@@ -447,7 +447,7 @@ mod tests {
         net.impair(WIRE, impairment);
         let mut arrival = || match net.send(Time::ZERO, WIRE, (1_000, Lane::Data), &mut rng) {
             DeliveryOutcome::Deliver { at, .. } => at,
-            _lost => panic!("the connection does not hold"),
+            _lost => panic!("the connection breaks"),
         };
         (0..100).map(|_| arrival()).collect()
     }

@@ -20,7 +20,7 @@ use ashlar_types::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Least difference of start numbers between two processes of a node: they come from the wall clock.
+/// Minimum difference between the start numbers of two processes of a node: they come from the wall clock.
 const STARTS_PER_LIFE: u64 = 1_000;
 
 /// Inputs between two checks of the whole core, or its number of replicas if higher; beats do not count. The replica
@@ -86,7 +86,7 @@ pub(crate) enum ReadFault {
     Damaged,
 }
 
-/// How a process ends.
+/// How a process terminates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ProcessExit {
     /// It is killed. Part of the unsynced records has reached the disk.
@@ -209,7 +209,7 @@ impl SimNode {
         self.core = Some(NodeCore::new(now, self.identity, self.timing, states, out));
     }
 
-    /// Ends the process. Returns how many unsynced records were lost.
+    /// Terminates the process. Returns how many unsynced records were lost.
     pub(crate) fn end_process(&mut self, how: ProcessExit, rng: &mut SeededRng) -> u64 {
         self.core = None;
         (self.stalled_until, self.backlog) = (Time::ZERO, Vec::new());
@@ -217,7 +217,7 @@ impl SimNode {
         self.stores.iter_mut().map(|store| store.end(how, rng)).sum()
     }
 
-    /// A sync of a store has failed. Part of its unsynced records has reached the disk, and the process goes on
+    /// A sync of a store has failed. Part of its unsynced records has reached the disk, and the process continues
     /// without the store if it has another one. Returns the store's id.
     pub(crate) fn fail_store(&mut self, at: usize, rng: &mut SeededRng) -> Option<StoreId> {
         let others = self.stores.iter().filter(|store| !store.failed).count() > 1;
@@ -244,7 +244,7 @@ impl SimNode {
         }
     }
 
-    /// Replaces a disk by another one, and returns the old one. The process must be down.
+    /// Swaps a disk for another one, and returns the old one. The process must be down.
     pub(crate) fn exchange_disk(&mut self, at: usize, empty: SimStore) -> Option<SimStore> {
         let disk = core::mem::replace(self.stores.get_mut(at)?, empty);
         self.forget_start();
@@ -273,7 +273,7 @@ impl SimNode {
         self.stores.iter_mut().flat_map(SimStore::take_lost_parts).collect()
     }
 
-    /// Ends all faults of the disks. Misplaced content stays.
+    /// Heals all disk faults. Misplaced content stays.
     pub(crate) fn heal_disk(&mut self) {
         self.reads_late_until = Time::ZERO;
         self.stores.iter_mut().for_each(|store| store.disk.heal());
@@ -289,7 +289,7 @@ impl SimNode {
         self.clock = LocalClock { since: (now, self.clock.at(now)), permille };
     }
 
-    /// Stalls the data core until then; the beats go on.
+    /// Stalls the data core until then; the beats continue.
     pub(crate) fn stall(&mut self, until: Time) {
         if let Some(core) = &mut self.core {
             core.stall(true);
@@ -307,7 +307,7 @@ impl SimNode {
         self.core.as_ref().is_some_and(NodeCore::is_stalled)
     }
 
-    /// Lets the data core continue if its stall is over. Returns the inputs that have waited.
+    /// Resumes the data core if its stall is over. Returns the queued inputs.
     pub(crate) fn resume(&mut self, now: Time) -> Vec<NodeInput> {
         if now < self.stalled_until {
             return Vec::new();

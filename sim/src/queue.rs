@@ -11,7 +11,7 @@ use std::collections::BinaryHeap;
 /// Scheduled events.
 #[derive(Debug, Default)]
 pub(crate) struct EventQueue {
-    /// Time, number of the event, its place.
+    /// Time, sequence number and slot of each event.
     order: BinaryHeap<Reverse<(Time, u64, usize)>>,
     places: Vec<Option<SimEvent>>,
     free: Vec<usize>,
@@ -19,7 +19,7 @@ pub(crate) struct EventQueue {
 }
 
 impl EventQueue {
-    /// Adds an event behind all others of the same time.
+    /// Adds an event after all others of the same time.
     pub(crate) fn push(&mut self, at: Time, event: SimEvent) {
         self.scheduled += 1;
         let place = match self.free.pop() {

@@ -42,11 +42,11 @@ use std::time::Duration;
 
 /// Names of the zones, in order.
 const NAMES: [&str; 3] = ["a", "b", "c"];
-/// The zone that faults strike.
+/// The zone that faults are injected into.
 pub(crate) const STRUCK: usize = 1;
-/// Members of each zone as a map of the region names them.
+/// Members of each zone, as listed in the region map.
 const MEMBERS: usize = 3;
-/// How long calls go on after all faults have ended: longer than breakers stay open.
+/// How long calls continue after all faults have ended: longer than breakers stay open.
 const CALLS_AFTER: Duration = Duration::from_secs(12);
 /// How long the last calls may take.
 const LAST_CALLS: Duration = Duration::from_secs(6);
@@ -64,7 +64,7 @@ enum RegionEvent {
     Arrives { to: usize, member: u64, ask: Request, until: Time, asker: CallOrigin },
     /// A follower's forwarded call reaches the leader of its zone.
     Forwarded { local: u64, leader: u64 },
-    /// A call within a zone is repeated: there may be a leader now.
+    /// A call within a zone is retried: there may be a leader now.
     Again { local: u64 },
     /// A call within a zone has reached its deadline.
     LocalEnds { local: u64 },
@@ -388,7 +388,7 @@ fn is_full(zone: usize, faults: bool, options: &SimOptions) -> bool {
 const OF_ONE_ZONE: [FaultKind; 4] =
     [FaultKind::SeveralVolumes, FaultKind::NameAgain, FaultKind::AddNode, FaultKind::ReplaceMember];
 
-/// The options of a zone: a seed of its own, and faults in one zone only.
+/// The options of a zone: its own seed, and faults in one zone only.
 fn zone_options(options: &SimOptions, zone: ZoneId, struck: bool) -> SimOptions {
     let seed = SeededRng::stream(options.seed, &format!("zone {zone}")).next_u64();
     let kinds = OF_ONE_ZONE.into_iter().fold(options.kinds, Kinds::without);

@@ -127,7 +127,9 @@ impl FromStr for Topology {
     fn from_str(text: &str) -> Result<Self, String> {
         let mut all = [Self::Busy, Self::Zone, Self::Region].into_iter();
         let found = all.find(|scene| scene.name() == text);
-        found.ok_or_else(|| format!("there is no scene {text:?}; there are: busy, zone, region"))
+        found.ok_or_else(|| {
+            format!("there is no scene {text:?}; expected one of: busy, zone, region")
+        })
     }
 }
 
@@ -166,7 +168,7 @@ pub struct SimOptions {
     pub pair: Option<(FaultKind, FaultKind)>,
     /// The outage of April 2011 instead of a swarm, in the zone with faults (`replay_april`).
     pub april: Option<April>,
-    /// The seed has a loss beyond the promise, with the rules of `faults/beyond.rs`.
+    /// The seed has a loss beyond the guarantees, with the rules of `faults/beyond.rs`.
     pub beyond: bool,
     /// Nodes know their network capacities: the true values in a scenario, otherwise values so low that data often
     /// queues.
@@ -336,7 +338,7 @@ const REFILL_WITHIN: Duration = Duration::from_secs(300);
 /// Result of a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimOutcome {
-    /// Broken rules; empty is good.
+    /// Violated rules; empty if the run passed.
     pub violations: Vec<Violation>,
     /// Blocks written and acknowledged.
     pub writes: u64,
@@ -404,7 +406,7 @@ fn run_world(mut world: World, options: SimOptions, sink: Option<TraceSink>) -> 
         world.end_healed(&options);
     }
     for violation in &world.checker.violations {
-        world.journal.remark(world.now, &format!("broken: {violation}"));
+        world.journal.remark(world.now, &format!("violation: {violation}"));
     }
     SimOutcome {
         violations: world.checker.violations,
@@ -484,7 +486,8 @@ pub(crate) fn build(options: &SimOptions, zone: ZoneId, lines: Lines) -> World {
 }
 
 impl World {
-    /// Schedules faults: of a scenario, of a pair, or of a swarm; none if they `strike` another zone.
+    /// Schedules the faults of a scenario, a pair or a swarm; none unless `strike` is set, as they then target another
+    /// zone.
     pub(crate) fn begin_faults(&mut self, options: &SimOptions, strike: bool) {
         self.former.expected = options.scenario.is_some()
             || options.pair.is_some()
@@ -545,8 +548,7 @@ impl World {
         };
         let whole = self.now + REFILL_WITHIN;
         self.run_until(whole, is_done);
-        // Replicas are moved only when nothing else is to be done, and neither to nor from a node that was slow
-        // lately.
+        // Replicas are moved only when there is no other work, and neither to nor from a node that was slow lately.
         let balanced = self.now + SLOW_WINDOW + REFILL_WITHIN;
         if is_done(self) {
             self.run_until(balanced, |world| is_done(world) && world.is_balanced());
@@ -572,7 +574,7 @@ impl World {
         self.lines_allowed.extend(lines);
     }
 
-    /// Ends all faults. Everything that is down comes back.
+    /// Heals all faults. Everything that is down comes back.
     pub(crate) fn end_all_faults(&mut self) {
         self.drop_faults();
         self.cut_off_until = Time::ZERO;

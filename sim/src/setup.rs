@@ -15,9 +15,9 @@ use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use ashlar_types::{ChunkConfig, Generation, Geometry, SessionId};
 use std::time::Duration;
 
-/// Most additional volumes, in runs with several.
+/// Maximum number of additional volumes, in runs with several.
 const OTHERS_MAX: u64 = 2;
-/// Most chunks of each of them.
+/// Maximum chunks of each of them.
 const CHUNKS_MAX: u64 = 2;
 /// Name of the volume that every run has.
 pub(crate) const DEMO: &str = "demo";
@@ -75,7 +75,7 @@ impl World {
         options.april.map_or(Ok(()), |april| self.fill_zone(april, options))
     }
 
-    /// Creates a volume with this many chunks and attaches it. Repeats failed calls.
+    /// Creates a volume with this many chunks and attaches it. Retries failed calls.
     pub(crate) fn set_up_volume(
         &mut self,
         name: &str,
@@ -117,7 +117,7 @@ impl World {
         Ok(())
     }
 
-    /// Repeats a call until it succeeds, for at most 30 simulated seconds.
+    /// Retries a call until it succeeds, for at most 30 simulated seconds.
     pub(crate) fn ask_until_done(&mut self, request: &Request) -> Result<Reply, String> {
         let deadline = self.now + Duration::from_secs(30);
         let mut last = String::from("no answer");

@@ -113,9 +113,9 @@ impl World {
 
     fn process_of(&self, host: SimHost, up: bool, off: bool) -> String {
         match (up, off) {
-            (true, _) if self.is_paused(host) => "stands still",
+            (true, _) if self.is_paused(host) => "paused",
             (true, _) => "up",
-            (false, true) => "without power",
+            (false, true) => "powered off",
             (false, false) => "down",
         }
         .into()

@@ -71,7 +71,7 @@ impl Trace {
         }
     }
 
-    /// Logs something that is not an event: a broken rule, a warning, a paused process.
+    /// Logs something that is not an event: a violation, a warning, a paused process.
     pub(crate) fn remark(&mut self, at: Time, text: &str) {
         if let Some(sink) = &mut self.sink {
             sink(at.since(Time::ZERO), &format!("{at} ** {text}"));
@@ -144,34 +144,34 @@ impl fmt::Display for TraceLine<'_> {
             }
             SimEvent::ClientTick { client, .. } => write!(f, "{} ticks", SimHost::Client(*client)),
             SimEvent::Work { client, .. } => write!(f, "{} submits", SimHost::Client(*client)),
-            SimEvent::LimitAgain => f.write_str("the operator asks again for a limit"),
-            SimEvent::Observe => f.write_str("observer asks"),
+            SimEvent::LimitAgain => f.write_str("the operator retries setting a limit"),
+            SimEvent::Observe => f.write_str("observer reads"),
             SimEvent::Observed { node, message, .. } => {
                 write!(f, "observer -> {node}: {}", MessageSummary(message))
             }
             SimEvent::ObserverTold { message } => {
-                write!(f, "observer told: {}", MessageSummary(message))
+                write!(f, "observer receives: {}", MessageSummary(message))
             }
             SimEvent::FormerWrites => f.write_str("former client writes"),
             SimEvent::FormerHeard { node, message, .. } => {
                 write!(f, "former client -> {node}: {}", MessageSummary(message))
             }
             SimEvent::AttachAgain => f.write_str("the volume is attached elsewhere"),
-            SimEvent::SalvageAgain => f.write_str("the operator asks for a salvage again"),
-            SimEvent::PassingAgain { name } => write!(f, "the operator asks again for {name}"),
-            SimEvent::RenewAgain => {
-                f.write_str("the operator asks again for a name to be used again")
+            SimEvent::SalvageAgain => f.write_str("the operator retries the salvage"),
+            SimEvent::PassingAgain { name } => {
+                write!(f, "the operator retries the call for {name}")
             }
-            SimEvent::DrainAgain { node } => write!(f, "the operator asks again to drain {node}"),
+            SimEvent::RenewAgain => f.write_str("the operator retries reusing a name"),
+            SimEvent::DrainAgain { node } => write!(f, "the operator retries draining {node}"),
             SimEvent::GrowAgain => {
-                f.write_str("the operator, or the client, asks again for the size")
+                f.write_str("the operator retries the growth, or the client polls the size")
             }
             SimEvent::GivenUp { wire, connection } => {
-                write!(f, "{wire} #{connection}: given up if nothing got through")
+                write!(f, "{wire} #{connection}: times out if nothing got through")
             }
             SimEvent::Control(event) => control(event, f),
             SimEvent::Fault(fault) => write!(f, "!! {fault:?}"),
-            SimEvent::Resume { host, .. } => write!(f, "!! {host} goes on"),
+            SimEvent::Resume { host, .. } => write!(f, "!! {host} resumes"),
         }
     }
 }

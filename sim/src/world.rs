@@ -127,7 +127,7 @@ pub(crate) struct World {
     pub(crate) short_of_space: BTreeSet<NodeId>,
     /// Nodes and members that never come back.
     pub(crate) lost: LostHosts,
-    /// Keeps a swarm within the promise.
+    /// Keeps a swarm within the guarantees.
     pub(crate) promise: FaultBudget,
     /// The zone is cut off from others until then.
     pub(crate) cut_off_until: Time,
@@ -237,7 +237,7 @@ impl World {
         true
     }
 
-    /// Executes an event, or keeps it if its process is paused.
+    /// Executes an event, or queues it if its process is paused.
     pub(crate) fn execute(&mut self, event: SimEvent) {
         let host = event.host().or_else(|| self.caller_of(&event));
         if let Some(host) = host.filter(|host| self.is_paused(*host)) {
@@ -375,7 +375,7 @@ impl World {
         }
     }
 
-    /// Notes moments of a write that a scenario may wait for, and how much is overwritten and copied.
+    /// Notes the stages of a write that a scenario may wait for, and how much is overwritten and copied.
     fn note_sent(&mut self, message: &DataMessage) {
         match message {
             DataMessage::Mirror { chunk, .. } => self.moment(*chunk, ProtocolTrigger::Mirrored),
@@ -419,7 +419,7 @@ impl World {
             node.handle(now, input, &mut out);
         }
         self.effects(id, &mut out);
-        // Keeps its room.
+        // Reuses its allocation.
         self.outbox = out;
     }
 

@@ -30,7 +30,7 @@ pub(crate) struct AprilZone {
     pub(crate) protections: Protections,
     /// Searches for new replicas.
     pub(crate) searches: u64,
-    /// Bytes sent to make replicas.
+    /// Bytes sent to rebuild replicas.
     pub(crate) copied_bytes: u64,
     /// Nodes that crashed while closing a connection or request.
     pub(crate) crashes: u64,

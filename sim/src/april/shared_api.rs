@@ -23,7 +23,7 @@ impl AprilReport {
             let now = seen.seconds;
             let lately = now.saturating_sub(NEGOTIATES_FOR)..=now;
             let negotiations = lately.map(|then| self.at(then).stuck).min().unwrap_or(0);
-            // With headroom a create is refused at once.
+            // With headroom a create is rejected at once.
             let are_refused = self.protections.headroom
                 || outages.first().is_some_and(|first| now >= first.start + OPERATORS_AFTER);
             let creates = if are_refused { 0 } else { seen.creates_waiting };

@@ -47,7 +47,7 @@ impl World {
         while self.passing.waiting() > 0 {
             if self.now >= patience {
                 let (waiting, members) = (self.passing.waiting(), self.control.describe());
-                return Err(format!("{waiting} volumes are not created: {members}"));
+                return Err(format!("{waiting} volumes were not created: {members}"));
             }
             let look = self.now + CHECK_EVERY;
             while self.step(look) {}

@@ -10,8 +10,8 @@ use ashlar_types::message::data::DataMessage;
 use ashlar_types::{ChunkId, Time};
 use std::time::Duration;
 
-/// Most writes in flight per chunk. Clients' writes stop at `WRITES_IN_FLIGHT_PER_CHUNK_MAX`; the primary's own
-/// writes (repairs, overwriting by a new term) come on top, and a new term needs room for those of three members.
+/// Maximum writes in flight per chunk. Clients' writes stop at `WRITES_IN_FLIGHT_PER_CHUNK_MAX`; the primary's own
+/// writes (repairs, overwriting by a new term) come on top, and a new term needs capacity for those of three members.
 const WRITES_MAX: usize = UNCOMMITTED_RANGES_MAX / 3;
 
 /// After recovery, everything in progress ends within this time: a round trip and a sync, on a new connection if
@@ -29,14 +29,14 @@ const REFUSED_PER_SECOND_MAX: u64 = 5;
 /// A description of what exceeds the limits of a chunk's primary, if anything.
 fn beyond(held: Backlog, uncommitted: usize, timing: &NodeTiming) -> Option<String> {
     let bounds = [
-        ("requests that wait", held.waiting, timing.waiting_max),
-        ("reads under way", held.reads, timing.waiting_max),
+        ("queued requests", held.waiting, timing.waiting_max),
+        ("reads in progress", held.reads, timing.waiting_max),
         ("writes in flight", held.writes, WRITES_MAX),
         ("writes kept for a learner", held.kept, 2 * timing.learner_lag_max),
         ("uncommitted ranges", uncommitted, UNCOMMITTED_RANGES_MAX),
     ];
     let over = bounds.iter().find(|(_, count, most)| count > most);
-    over.map(|(what, count, most)| format!("{count} {what}, {most} at most"))
+    over.map(|(what, count, most)| format!("{count} {what}, at most {most} allowed"))
 }
 
 impl World {
@@ -53,12 +53,13 @@ impl World {
         let seconds = self.now.since(Time::ZERO).as_secs();
         let of_each = REFUSED_MAX + REFUSED_PER_SECOND_MAX * seconds;
         if refused > sent / 10 + of_each * most_open as u64 {
-            let detail = format!("{refused} of {sent} requests were refused for now");
+            let detail =
+                format!("{refused} of {sent} requests were rejected with a retryable error");
             self.checker.violated(self.now, "storm of requests", detail);
         }
     }
 
-    /// Queues are within their bounds.
+    /// Checks that queues are within their bounds.
     pub(crate) fn watch_bounds(&mut self) {
         let timing = NodeTiming::default();
         let (mut most, mut wrong) = (0, None);
@@ -67,7 +68,7 @@ impl World {
                 most = most.max(held.waiting + held.reads + held.writes);
                 let uncommitted = core.durable(chunk).map_or(0, |known| known.uncommitted.len());
                 if let Some(what) = beyond(held, uncommitted, &timing) {
-                    wrong = Some(format!("{id} holds for {chunk} {what}"));
+                    wrong = Some(format!("{id} holds too much for {chunk}: {what}"));
                 }
             }
         }
@@ -111,7 +112,7 @@ mod tests {
         };
         assert_eq!(beyond(full, UNCOMMITTED_RANGES_MAX, &timing), None);
         let named = |held, uncommitted| beyond(held, uncommitted, &timing).unwrap_or_default();
-        assert!(named(Backlog { waiting: full.waiting + 1, ..full }, 0).contains("that wait"));
+        assert!(named(Backlog { waiting: full.waiting + 1, ..full }, 0).contains("queued"));
         assert!(named(Backlog { reads: full.reads + 1, ..full }, 0).contains("reads"));
         assert!(named(Backlog { writes: full.writes + 1, ..full }, 0).contains("writes"));
         assert!(named(Backlog { kept: full.kept + 1, ..full }, 0).contains("learner"));

@@ -38,14 +38,14 @@ pub(crate) struct ReplyCounts {
     pub(crate) zeroings: u64,
     /// Acknowledged writes and zeroings that began or ended within a block.
     pub(crate) unaligned: u64,
-    /// Most requests in progress at a time.
+    /// Peak number of requests in progress.
     pub(crate) most_open: usize,
     /// Requests beyond the initial size of the volume.
     pub(crate) beyond: u64,
 }
 
 impl ReplyCounts {
-    /// Sums up the counts of two clients.
+    /// Adds the counts of two clients.
     fn and(self, other: Self) -> Self {
         Self {
             longest: self.longest.max(other.longest),
@@ -90,7 +90,7 @@ impl World {
         self.tally.measure("most overlapping writes at a strike", overlapping);
     }
 
-    /// Counts writes that a client sends again.
+    /// Counts writes that a client resends.
     pub(crate) fn note_sent_again(&mut self, message: &DataMessage, mark: WriteMark) {
         let DataMessage::Write { stamp, data, .. } = message else { return };
         // Zeroings of the same range cannot be told apart.

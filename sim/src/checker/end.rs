@@ -39,7 +39,7 @@ impl World {
                 let settled = primary
                     .and_then(|core| core.durable(config.chunk))
                     .is_some_and(|durable| durable.committed == durable.last);
-                // A disk that was exchanged a moment ago may still be listed as in sync.
+                // A disk that was swapped a moment ago may still be listed as in sync.
                 let there = config.in_sync.iter().all(|replica| {
                     self.nodes
                         .get(&replica.node)
@@ -151,8 +151,8 @@ impl World {
                 let is_older =
                     |versions: CellVersions| versions.iter().zip(&floor).any(|(v, f)| v < f);
                 if versions.is_none_or(is_older) {
-                    let held = format!("{block} holds {versions:?} in the end");
-                    lost.push(format!("{held}, {floor:?} was settled"));
+                    let held = format!("{block} holds {versions:?} at the end");
+                    lost.push(format!("{held}, but {floor:?} was already acknowledged or read"));
                 }
             }
         }

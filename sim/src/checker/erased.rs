@@ -32,7 +32,7 @@ impl World {
         let Some(replica) = given_up(known, config) else { return };
         self.tally.note("replicas given up");
         let adopted = |owner: &ReplicaId| self.adopted_durably(known.chunk, *owner);
-        // A disk that was exchanged since no longer counts.
+        // A disk that was swapped since no longer counts.
         let late = known.in_sync.iter().find(|r| adopted(r).is_some_and(|e| e < known.epoch));
         let few = known.in_sync.len() < usize::from(known.copies_wanted);
         if few || late.is_some() {

@@ -6,7 +6,7 @@ use ashlar_controlplane::member::Member;
 use ashlar_types::VolumeId;
 use std::time::Duration;
 
-/// Nodes ask about a deleted volume again after 18 s.
+/// A node asks about a deleted volume again after 18 s.
 const FORGOTTEN_WITHIN: Duration = Duration::from_secs(60);
 /// A leader accepts a forward jump of its wall clock at once if it is less than a day.
 const CLOCK_AHEAD_MAX_MILLIS: u64 = 24 * 3_600 * 1_000;
@@ -33,7 +33,7 @@ impl World {
         let of_node = self.nodes.iter().find_map(|(id, node)| {
             let volume =
                 node.core()?.volumes_with_erased_notes().find(|volume| self.has_ended(*volume))?;
-            Some(format!("{id} has notes of {volume}"))
+            Some(format!("{id} has records of {volume}"))
         });
         let mut members = self.control.members().filter_map(|(_, member)| member.process());
         of_node.or_else(|| members.find_map(|member| self.kept_by(member)))
@@ -43,7 +43,9 @@ impl World {
         let (id, entries) = (member.id(), member.log_entries());
         let most = COMPACT_AFTER.max(member.state().entry_count() / 8) + usize::from(KEEP_ENTRIES);
         if entries > most {
-            return Some(format!("member {id} has {entries} entries in its log, {most} at most"));
+            return Some(format!(
+                "member {id} has {entries} entries in its log, at most {most} allowed"
+            ));
         }
         let volume = member.observations()?.volumes().find(|volume| self.has_ended(*volume))?;
         Some(format!("member {id} has observations of {volume}"))

@@ -30,8 +30,7 @@ pub(crate) struct InvariantMonitor {
     configs: BTreeMap<ChunkId, ChunkConfig>,
     /// Number of removals, promotions and elections of each chunk.
     role_changes: BTreeMap<ChunkId, u64>,
-    /// Placement attempts of each chunk by each primary. A primary that is elected or restarted begins to count
-    /// anew.
+    /// Placement attempts of each chunk by each primary. A primary that is elected or restarted restarts the count.
     placements: BTreeMap<(ChunkId, NodeId, Term), Placements>,
 }
 

@@ -1,8 +1,9 @@
 //! The data that the workload writes, and its verification on reads.
 //!
-//! A block has [`CELLS`] cells with unaligned borders, and requests begin and end at any border. A write fills each
-//! cell with a repeated word that identifies the write and the cell. So every byte can be traced to its write, however
-//! many unaligned writes hit the block: lost bytes next to a write show too old a version, and a torn cell shows none.
+//! A block has [`CELLS`] cells with unaligned boundaries, and requests begin and end at any boundary. A write fills
+//! each cell with a repeated word that identifies the write and the cell. So every byte can be traced to its write,
+//! however many unaligned writes hit the block: lost bytes next to a write show too old a version, and a torn cell
+//! shows none.
 
 use crate::checker::{CELL_BORDERS, CELLS, CellVersions};
 use ashlar_types::BLOCK_SIZE;
@@ -112,7 +113,7 @@ impl WrittenContent {
         self.zeroed.entry(block).or_default().push((version, cells));
     }
 
-    /// Blocks that were zeroed as a whole ever.
+    /// Blocks that were ever fully zeroed.
     pub(crate) fn zeroed_blocks(&self) -> impl Iterator<Item = u64> {
         let whole =
             |zeroings: &[(u64, Range<usize>)]| zeroings.iter().any(|(_, c)| c.len() == CELLS);

@@ -15,7 +15,7 @@ use std::time::Duration;
 const CALL_PATIENCE: Duration = Duration::from_secs(2);
 
 impl World {
-    /// Sends a call to the member that is tried at present.
+    /// Sends a call to the member that is currently being tried.
     pub(crate) fn call(&mut self, request: Request) -> CallId {
         let call = CallId(self.control.number());
         let known = &self.control.client_knows;
@@ -44,7 +44,7 @@ impl World {
         }));
     }
 
-    /// Clients learn of the members' addresses.
+    /// Clients learn the members' addresses.
     fn client_learns(&mut self, addresses: &[String]) {
         let ids = self.control.numbers(addresses);
         if !ids.is_empty() && ids != self.control.client_knows {

@@ -42,13 +42,13 @@ pub(crate) enum ControlPlaneEvent {
         session: SessionKey,
         leader: Option<u64>,
     },
-    /// A stream has ended: the member learns of it.
+    /// A stream has closed: the member is notified.
     Gone {
         session: SessionKey,
         member: u64,
         life: u64,
     },
-    /// A stream has ended: the node learns of it.
+    /// A stream has closed: the node is notified.
     Lost {
         node: NodeId,
         life: u64,
@@ -77,7 +77,7 @@ pub(crate) enum ControlPlaneEvent {
     Replace {
         turn: usize,
     },
-    /// An operator rescues the zone with the only member that is left.
+    /// An operator rescues the zone with the only surviving member.
     Rescue {
         left: u64,
     },

@@ -82,11 +82,11 @@ mod tests {
         let lines = Lines::default();
         let answer = lines.catch(|| {
             tracing::warn!(node = 3, "comes with another store");
-            tracing::info!("told to nobody");
+            tracing::info!("not captured");
             tracing::error!("lost {}", 7);
             1
         });
-        tracing::warn!("behind it");
+        tracing::warn!("after the capture");
         assert_eq!(answer, 1);
         assert_eq!(lines.take(), ["WARN comes with another store node=3", "ERROR lost 7"]);
         assert_eq!(lines.take(), Vec::<String>::new());

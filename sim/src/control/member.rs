@@ -148,8 +148,8 @@ impl SimMember {
     /// Corrupts a synced sector of the log; false if there is none. The process must be down.
     pub(crate) fn rot_log(&mut self) -> bool {
         let names = self.log.list().unwrap_or_default();
-        // Within the first records of each file, so that valid records follow: the log must not take it for a torn
-        // end.
+        // Within the first records of each file, so that valid records follow: the log must not mistake it for a torn
+        // tail.
         let bytes = (4_096..4_608).step_by(16);
         let flip = |name: &String| bytes.clone().all(|at| self.log.flip(name, at).is_ok());
         names.iter().filter(|name| flip(name)).count() > 0

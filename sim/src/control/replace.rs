@@ -13,10 +13,10 @@ use ashlar_types::ZoneId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
-/// Address of a member that the zone began with.
+/// Address of one of the zone's initial members.
 pub(crate) fn address(member: u64) -> String {
     format!("127.3.1.{member}:1")
 }
@@ -112,8 +112,8 @@ impl Replacements {
 }
 
 impl World {
-    /// Whether a member's disk may be lost for good. Committed entries are on two of three members, so there must
-    /// be three again before the next loss.
+    /// Whether a member's disk may be permanently lost. Committed entries are on two of three members, so there must be
+    /// three again before the next loss.
     pub(crate) fn may_replace(&self) -> bool {
         !self.lost.is_drawn() && self.control.replacements.are_done()
     }

@@ -30,7 +30,7 @@ impl World {
         let mut hasty = request.clone();
         hasty.lost.pop_last();
         if self.control.member_mut(left).rescue(now, hasty).is_ok() {
-            let detail = "a member was not stated to be lost".to_owned();
+            let detail = "a member was not declared lost".to_owned();
             self.checker.violated(now, "rescue not refused", detail);
         }
         match self.control.member_mut(left).rescue(now, request) {

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 /// One seed in this many draws each kind. Many chunks make a run several times longer.
 const ONE_IN: [u64; 3] = [12, 8, 8];
-/// Least chunks of the large volume. It has up to four times as many.
+/// Minimum chunks of the large volume. It has up to four times as many.
 const CHUNKS_MIN: u64 = 64;
 /// Mean interval between short-lived volumes.
 const CHURN_EVERY: Duration = Duration::from_millis(200);
-/// Most chunks of each of them.
+/// Maximum chunks of each of them.
 const CHURN_CHUNKS_MAX: u64 = 4;
 /// Mean interval between clock jumps.
 const JUMP_EVERY: Duration = Duration::from_secs(3);
@@ -23,13 +23,13 @@ const TEN_YEARS_IN_SECONDS: i64 = 10 * 365 * 24 * 3_600;
 pub(super) fn with_drawn(kinds: Kinds, rng: &mut SeededRng) -> Kinds {
     let all = FaultKind::OF_AGE.into_iter().zip(ONE_IN);
     let drawn = all.filter(|(_, one_in)| rng.chance(1, *one_in)).map(|(kind, _)| kind);
-    // These leave stores just enough room for the usual volumes, or need a moment in which all chunks are quiet.
+    // These leave stores just enough space for the usual volumes, or need a moment in which all chunks are quiet.
     let has_no_room = kinds.contains(FaultKind::AddNode) || kinds.contains(FaultKind::Salvage);
     drawn.filter(|kind| !has_no_room || *kind == FaultKind::YearsWrong).fold(kinds, Kinds::with)
 }
 
 impl World {
-    /// Draws when these kinds strike.
+    /// Draws when these kinds are injected.
     pub(crate) fn schedule_age(&mut self, storm: Duration) {
         if self.swarm.kinds.contains(FaultKind::ManyChunks) {
             let chunks = CHUNKS_MIN + self.fault_rng.below(3 * CHUNKS_MIN);

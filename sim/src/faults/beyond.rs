@@ -31,12 +31,12 @@ const AWAY_MAX: Duration = Duration::from_secs(2);
 const OPERATOR_MAX: Duration = Duration::from_secs(3);
 /// Time after which a dead node is usually out of sync.
 const REMOVED_WITHIN: Duration = Duration::from_millis(1_500);
-/// Most thousandths that a clock gains or loses.
+/// Maximum clock drift, in thousandths.
 const CLOCKS_MAX: u64 = 400;
 /// Blocks that are corrupted together.
 const BLOCKS: u32 = 12;
 
-/// A loss that Ashlar does not promise to survive.
+/// A loss that Ashlar does not guarantee to survive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FatalLoss {
     /// All nodes with an in-sync replica of the first chunk come back with empty disks.
@@ -147,7 +147,7 @@ impl World {
         self.schedule_in(at, SimEvent::Fault(SimFault::Crash { node, away }));
     }
 
-    /// Lets each clock drift at its own rate, by more than is promised.
+    /// Lets each clock drift at its own rate, by more than the supported bound.
     fn inject_clock_drift(&mut self, rng: &mut SeededRng) {
         self.lines_allowed.push("clock drift exceeds the lease tolerance".to_owned());
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -159,7 +159,7 @@ impl World {
         self.tally.note("clocks far apart");
     }
 
-    /// Executes a loss.
+    /// Injects a loss.
     pub(crate) fn lose(&mut self, loss: FatalLoss) {
         let config = self.control.configs().next();
         let holders: Vec<NodeId> = config
@@ -267,7 +267,7 @@ impl World {
             let what = match (served, named) {
                 // Without a control plane, dead replicas are not removed, and writes wait for them.
                 (true, _) if (leads || up(config)) && is_awaited => {
-                    "it is served, and a request waits for it"
+                    "it is served, but a request is blocked on it"
                 }
                 (true, _) => "",
                 (false, Some(_)) => {
@@ -275,8 +275,8 @@ impl World {
                     ""
                 }
                 (false, None) if leads && changes(config) => "",
-                (false, None) if leads => "it is not served, and nothing says why",
-                (false, None) if up(config) => "all its replicas are up, and it is not served",
+                (false, None) if leads => "it is not served, and the status gives no cause",
+                (false, None) if up(config) => "all its replicas are up, but it is not served",
                 (false, None) => "",
             };
             if what.is_empty() {

@@ -20,7 +20,7 @@ const HEARD_AGAIN: Duration = Duration::from_secs(3);
 /// Nodes that the swarm has affected.
 #[derive(Debug, Default)]
 pub(crate) struct FaultBudget {
-    /// Until when each node is away, or may count as away.
+    /// Until when each node is unavailable, or may be considered so.
     away_until: BTreeMap<NodeId, Time>,
     /// The only node whose disk may hold wrong bytes.
     pub(crate) bad_disk: Option<NodeId>,
@@ -60,10 +60,10 @@ impl SimFault {
 }
 
 impl World {
-    /// Whether a node's disk may be lost now. It must be the first such loss, and each of the node's chunks needs
-    /// two other in-sync replicas on running nodes, one of them reachable. A replica that is away may be about to be
-    /// removed, which would leave this node alone. (Running members may not know of that yet, so every
-    /// configuration ever committed counts.)
+    /// Whether a node's disk may be lost now. It must be the first such loss, and each of the node's chunks needs two
+    /// other in-sync replicas on running nodes, one of them reachable. A replica that is unavailable may be about to be
+    /// removed, which would leave this node alone. (Running members may not know of that yet, so every configuration
+    /// ever committed counts.)
     pub(crate) fn may_lose(&self, node: NodeId) -> bool {
         self.tally.of(FaultKind::NewDisk.name()) == 0
             && self.watch.configs().all(|config| {
@@ -109,7 +109,7 @@ impl World {
     fn taken_by(&self, fault: &SimFault) -> (Vec<NodeId>, Duration) {
         match fault {
             SimFault::CrashAll { away_max: length }
-            // Either side may go on without the nodes of the other.
+            // Either side may continue without the nodes of the other.
             | SimFault::Part { length, .. } => (self.nodes.keys().copied().collect(), *length),
             _of_some => fault.takes(),
         }
@@ -124,7 +124,7 @@ impl World {
         self.nodes.get(&node).is_some_and(SimNode::is_up)
     }
 
-    /// Whether a chunk has a complete in-sync replica, awake and reachable, outside of `taken`.
+    /// Whether a chunk has a complete in-sync replica, not paused and reachable, outside of `taken`.
     pub(super) fn leaves_a_replica(&self, config: &ChunkConfig, taken: &[NodeId]) -> bool {
         let is_left = |replica: &&ReplicaId| {
             let away = self.promise.away_until.get(&replica.node);

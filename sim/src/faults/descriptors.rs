@@ -63,7 +63,7 @@ impl World {
         self.is_paused(host) || self.lacks_descriptor(host)
     }
 
-    /// Whether a node cannot start yet for want of descriptors.
+    /// Whether a node cannot start yet for lack of descriptors.
     pub(crate) fn start_waits(&mut self, node: NodeId) -> bool {
         self.lacks_descriptor(SimHost::Node(node))
     }

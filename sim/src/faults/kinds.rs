@@ -7,11 +7,11 @@ use thiserror::Error;
 /// A kind of fault that a swarm may draw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A node's process dies and comes back.
+    /// A node's process crashes and restarts.
     CrashNode,
-    /// A member's process dies and comes back; usually the leader's.
+    /// A member's process crashes and restarts; usually the leader's.
     CrashMember,
-    /// All processes die at once and come back.
+    /// All processes crash at once and restart.
     CrashAll,
     /// Two nodes are cut off from each other on one network, in one direction or both.
     CutNodes,
@@ -33,7 +33,7 @@ pub enum FaultKind {
     PauseClient,
     /// Connections between two hosts deliver nothing for a while, then everything.
     Clog,
-    /// A node is cut off, and its connections break only when TCP gives up.
+    /// A node is cut off, and its connections break only when TCP times out.
     HalfOpen,
     /// A node's machine loses power: unsynced data is lost, and connections are not refused.
     PowerOff,
@@ -47,19 +47,19 @@ pub enum FaultKind {
     ShortOfSpace,
     /// Reads of a node's disk fail for a moment.
     FailReads,
-    /// A sync of a node's journal fails; its process ends, as it must.
+    /// A sync of a node's journal fails; its process exits, as it must.
     FailSync,
     /// A node's disk is replaced by an empty one, once.
     NewDisk,
     /// The volume is attached elsewhere by force, once; the former client keeps writing.
     Reattach,
-    /// The client's process dies and is started again.
+    /// The client's process crashes and is restarted.
     RestartClient,
     /// A member's wall clock jumps.
     JumpClock,
     /// A node's monotonic clock runs up to 10 % fast or slow.
     Drift,
-    /// A node's data core stalls while its beats go on.
+    /// A node's data core stalls while its beats continue.
     StallCore,
     /// An operator drains a node, or cancels a drain.
     Drain,
@@ -69,19 +69,19 @@ pub enum FaultKind {
     ShortLived,
     /// An operator grows the volume.
     Grow,
-    /// A node is isolated and its machine refuses connections: it seems dead at once, and is alive.
+    /// A node is isolated and its machine refuses connections: it appears dead immediately, but is alive.
     TurnAway,
     /// A partition of nodes and members into two sets. The client may be in one of them.
     Partition,
     /// Reads of a node's disks take up to 6 s for a while, and return the content from when they were submitted.
     LateReads,
-    /// Further clients use volumes of their own during the whole run.
+    /// Additional clients use their own volumes during the whole run.
     SeveralVolumes,
     /// A member's disk is lost. The member is removed, and another one added.
     ReplaceMember,
     /// Stores are small, and another node joins: replicas move until all nodes are balanced.
     AddNode,
-    /// Another client's volume is deleted while in use, and its name is used again.
+    /// Another client's volume is deleted while in use, and its name is reused.
     NameAgain,
     /// The first volume has chunks of the real size, and trims that may be as long.
     RealChunks,
@@ -99,7 +99,7 @@ pub enum FaultKind {
     YearsWrong,
 }
 
-/// The node's log line when it goes on without a store.
+/// The node's log line when it continues without a store.
 const LOST: &str = "continuing without a failed store";
 
 /// Warnings caused by a salvage, and by a node whose store it revoked.
@@ -163,7 +163,7 @@ impl FaultKind {
     /// Kinds that give a zone its size and age (`age.rs`).
     pub const OF_AGE: [Self; 3] = [Self::ManyChunks, Self::Churn, Self::YearsWrong];
 
-    /// Kinds that replace the usual load (`loads.rs`). A seed has one at most.
+    /// Kinds that replace the usual load (`loads.rs`). A seed has at most one.
     pub(crate) const LOADS: [Self; 3] = [Self::RealChunks, Self::Bulk, Self::FullStores];
 
     /// Number of kinds when seeds were first recorded. Later kinds are drawn after everything else, so that seeds
@@ -237,12 +237,12 @@ impl FaultKind {
                 "Unreadable",
                 "Repaired",
             ],
-            // A node with several stores goes on with the others, and registers again.
+            // A node with several stores continues with the others, and registers again.
             Self::FailSync => {
                 &["the store has failed", LOST, "the node registered without one of its stores"]
             }
-            // With an exchanged disk it comes back while its former process still counts as up: it retries until
-            // that one has been silent long enough.
+            // With a replaced disk it comes back while its previous process still counts as up: it retries until that
+            // one has been silent long enough.
             Self::NewDisk => &[
                 "the node registered without one of its stores",
                 "node registration rejected",
@@ -328,7 +328,7 @@ impl FromStr for FaultKind {
     }
 }
 
-/// A name that no kind of fault has.
+/// An unknown fault name.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("there is no fault {0:?}; the kinds are: {all}", all = Kinds::ALL)]
 pub struct UnknownKind(String);
@@ -377,13 +377,13 @@ impl Kinds {
         FaultKind::ALL.into_iter().filter(move |kind| self.contains(*kind))
     }
 
-    /// How many.
+    /// The number of kinds.
     #[must_use]
     pub fn len(self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(self) -> bool {
         self.len() == 0
@@ -406,7 +406,7 @@ impl fmt::Debug for Kinds {
 impl FromStr for Kinds {
     type Err = UnknownKind;
 
-    /// Names with commas between them, `all`, or `none`.
+    /// Comma-separated names, `all`, or `none`.
     fn from_str(text: &str) -> Result<Self, UnknownKind> {
         match text {
             "all" => Ok(Self::ALL),

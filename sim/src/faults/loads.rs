@@ -31,7 +31,7 @@ const BULK: ClientLoad = ClientLoad {
     ..ClientLoad::USUAL
 };
 
-/// Hundreds of writes come to wait for space, while those to the hot blocks need none.
+/// Hundreds of writes end up waiting for space, while those to the hot blocks need none.
 const OF_FULL_STORES: ClientLoad = ClientLoad {
     depth: 600,
     hot_blocks: ROOM_BLOCKS as u64,

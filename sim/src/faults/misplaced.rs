@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Restart delay for a process that failed to start or whose disk was taken.
 const RESTART: Duration = Duration::from_secs(1);
 
-/// A disk in a wrong node.
+/// A disk in the wrong node.
 #[derive(Debug)]
 struct MisplacedDisk {
     store: SimStore,
@@ -35,7 +35,7 @@ pub(crate) struct MisplacedDisks {
 }
 
 impl World {
-    /// The fault for a step of a scenario: the disk of its first target goes to a node of the other side.
+    /// The fault for a step of a scenario: the disk of its first target goes to a node of the step's other side.
     pub(crate) fn disk_put(&self, step: &ScenarioStep, targets: &[SimHost]) -> Vec<SimFault> {
         let is_up = |node: NodeId| self.nodes.get(&node).is_some_and(SimNode::is_up);
         let node = |host: &SimHost| match host {
@@ -64,7 +64,7 @@ impl World {
         self.schedule_in(length, SimEvent::Fault(SimFault::TakeDiskOut { node: into }));
     }
 
-    /// Whether a node cannot start because it has the disk of another one. It is started again later.
+    /// Whether a node cannot start because it has another node's disk. It is restarted later.
     pub(crate) fn is_blocked_by_foreign_disk(&mut self, node: NodeId) -> bool {
         let Some(disk) = self.misplaced.disks.iter().find(|disk| disk.into == node) else {
             return false;

@@ -1,9 +1,9 @@
 //! Paused processes (SIGSTOP), which continue as if nothing had happened.
 //!
 //! A paused process handles nothing: frames wait in the kernel, and timers and disk completions come due. When it
-//! continues, it gets all of that at once, in order. Only its tick may come first: a real process's timer fires at
-//! its first wake-up, before the sockets are read. The kernel goes on working: ports accept connections, and
-//! connections stay up.
+//! continues, it gets all of that at once, in order. Only its tick may come first: a real process's timer fires at its
+//! first wake-up, before the sockets are read. The kernel keeps working: ports accept connections, and connections stay
+//! up.
 
 use crate::net::SimHost;
 use crate::node::SimNode;
@@ -19,7 +19,7 @@ pub(crate) const LOOK_AGAIN: Duration = Duration::from_millis(40);
 /// Longest pause of each class: shorter and longer than a beat, a lease, a heartbeat's timeout, and the timeout
 /// of every connection.
 const CLASSES_MAX_MILLIS: [u64; 5] = [100, 500, 1_500, 3_000, 6_000];
-/// No pause is shorter.
+/// The shortest pause.
 const SHORTEST_MILLIS: u64 = 10;
 
 #[derive(Debug)]
@@ -40,7 +40,7 @@ impl Pauses {
         self.hosts.contains_key(&host)
     }
 
-    /// The process has ended: drops what waited for it.
+    /// The process has exited: drops the events queued for it.
     pub(crate) fn forget(&mut self, host: SimHost) {
         self.hosts.remove(&host);
     }
@@ -59,7 +59,7 @@ impl World {
         Duration::from_millis(SHORTEST_MILLIS + self.fault_rng.below(span + 1))
     }
 
-    /// Keeps an event for a paused host. A frame that has arrived waits in the kernel, also if its connection ends
+    /// Queues an event for a paused host. A frame that has arrived waits in the kernel, even if its connection ends
     /// meanwhile.
     pub(crate) fn keep_for(&mut self, host: SimHost, event: SimEvent) {
         let event = match event {
@@ -87,14 +87,14 @@ impl World {
         self.schedule_ping_timeouts(host);
     }
 
-    /// Continues a host, unless a later pause lasts longer.
+    /// Resumes a host, unless a later pause lasts longer.
     pub(crate) fn resume(&mut self, host: SimHost, number: u64) {
         if self.pauses.hosts.get(&host).is_some_and(|paused| paused.number == number) {
             self.wake(host);
         }
     }
 
-    /// Handles all events that have waited.
+    /// Handles all queued events.
     fn wake(&mut self, host: SimHost) {
         let Some(paused) = self.pauses.hosts.remove(&host) else { return };
         let mut waiting = paused.waiting;
@@ -109,12 +109,12 @@ impl World {
         }
     }
 
-    /// Whether a node's data core is stalled, while its beats go on.
+    /// Whether a node's data core is stalled, while its beats continue.
     pub(crate) fn is_core_stalled(&self, node: NodeId) -> bool {
         self.nodes.get(&node).is_some_and(SimNode::is_stalled)
     }
 
-    /// Continues a data core, unless a later stall lasts longer: it handles the inputs that have waited.
+    /// Resumes a data core, unless a later stall lasts longer: it handles the queued inputs.
     pub(crate) fn resume_core(&mut self, id: NodeId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// Continues all data cores.
+    /// Resumes all data cores.
     pub(crate) fn resume_all_cores(&mut self) {
         let all: Vec<NodeId> = self.nodes.keys().copied().collect();
         for id in all {
@@ -135,7 +135,7 @@ impl World {
         }
     }
 
-    /// Continues all hosts.
+    /// Resumes all hosts.
     pub(crate) fn wake_all(&mut self) {
         let hosts: Vec<SimHost> = self.pauses.hosts.keys().copied().collect();
         for host in hosts {

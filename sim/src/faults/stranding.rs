@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// Polling interval while waiting for a suitable moment.
 const LOOK_AGAIN: Duration = Duration::from_millis(200);
-/// How long the first node is away: long enough to leave the in-sync set, too short for a search.
+/// How long the first node is down: long enough to leave the in-sync set, too short for a search.
 const AWAY: Duration = Duration::from_millis(2_500);
 /// Longest time until the operator acts, and until a lost node comes back after that.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ impl World {
         let holders: Vec<NodeId> = first.in_sync.iter().map(|replica| replica.node).collect();
         if self.can_be_salvaged(&holders) {
             self.tally.struck(FaultKind::Salvage.name());
-            self.journal.remark(self.now, &format!("struck: {holders:?} are lost"));
+            self.journal.remark(self.now, &format!("injected: {holders:?} are lost"));
             for node in holders {
                 self.lost.nodes.insert(node);
                 self.salvages.stranded_by.insert(node);
@@ -47,7 +47,7 @@ impl World {
         self.schedule_in(LOOK_AGAIN, SimEvent::Fault(SimFault::Strand));
     }
 
-    /// Whether the first chunk needs a salvage without these nodes, and every chunk has a replica to go on with. The
+    /// Whether the first chunk needs a salvage without these nodes, and every chunk has a replica to continue with. The
     /// operator salvages the first volume only.
     fn can_be_salvaged(&self, lost: &[NodeId]) -> bool {
         // A stale replica whose node is up may be about to be filled, and is of no use then.
@@ -78,7 +78,7 @@ impl World {
         stranded.flat_map(|config| &config.in_sync).map(|replica| replica.node).collect()
     }
 
-    /// The salvage is over: the lost nodes are started again, with new disks as the operator has stated.
+    /// The salvage is over: the lost nodes are restarted with new disks, as the operator has declared.
     pub(crate) fn end_stranding(&mut self) {
         for node in core::mem::take(&mut self.salvages.stranded_by) {
             self.lost.nodes.remove(&node);

@@ -14,11 +14,11 @@ use ashlar_types::NodeId;
 use ashlar_types::message::data::Network;
 use std::time::Duration;
 
-/// Longest absence of a process or connection in a pair of faults.
+/// Longest downtime of a process or connection in a pair of faults.
 const PAIRED_AWAY_MAX: Duration = Duration::from_secs(3);
 /// Wait before a new attempt if no host is available for a fault.
 const DRAW_AGAIN: Duration = Duration::from_millis(50);
-/// Most attempts to draw a target that is allowed.
+/// Maximum attempts to draw an allowed target.
 const DRAWS_MAX: u32 = 30;
 /// One seed in this many has each of the alternative loads.
 const LOAD_ONE_IN: u64 = 16;
@@ -32,7 +32,7 @@ pub(crate) struct Swarm {
     pub(crate) kinds: Kinds,
     /// Longest time between two faults.
     calm_max: Duration,
-    /// Longest absence of a crashed process, or length of a cut.
+    /// Longest downtime of a crashed process, or length of a cut.
     away_max: Duration,
 }
 
@@ -132,7 +132,7 @@ impl World {
     pub(crate) fn inject_random_fault(&mut self, kind: FaultKind) {
         let fault = (0..DRAWS_MAX).find_map(|_| self.fault_of(kind, PAIRED_AWAY_MAX));
         let Some(fault) = fault else {
-            // All nodes are down: tries again later.
+            // All nodes are down: retries later.
             let again = SimEvent::Fault(SimFault::Drawn { kind });
             return self.schedule_in(DRAW_AGAIN, again);
         };
@@ -140,7 +140,7 @@ impl World {
         self.inject_and_log(fault);
     }
 
-    /// Executes a drawn fault and logs it.
+    /// Injects a drawn fault and logs it.
     pub(super) fn inject_and_log(&mut self, fault: SimFault) {
         let text = match &fault {
             // One host and all others: too many wires for a log line.
@@ -152,7 +152,7 @@ impl World {
             }
             few => format!("{few:?}"),
         };
-        self.journal.remark(self.now, &format!("struck: {text}"));
+        self.journal.remark(self.now, &format!("injected: {text}"));
         self.note_taken(&fault);
         self.strike(fault);
     }
@@ -173,7 +173,7 @@ impl World {
         let struck: u64 = [first, second].iter().map(|kind| self.tally.of(kind.name())).sum();
         let struck = if first == second { struck / 2 } else { struck };
         if struck < wanted {
-            let detail = format!("{} and {}: {struck} struck", first.name(), second.name());
+            let detail = format!("{} and {}: {struck} injected", first.name(), second.name());
             self.checker.violated(self.now, "fault did not strike", detail);
         }
     }
@@ -318,7 +318,7 @@ impl World {
         nodes.chain(self.control.ids().into_iter().map(SimHost::Member)).collect()
     }
 
-    /// Draws a fault of a disk. It is the same disk for the whole run.
+    /// Draws a disk fault. It is the same disk for the whole run.
     fn draw_disk_fault(&mut self, node: NodeId, away: Duration) -> Option<SimFault> {
         let how = self.fault_rng.below(4);
         let node = self.promise.bad_disk.unwrap_or(node);

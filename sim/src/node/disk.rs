@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 pub(crate) enum WriteFault {
     /// The disk reports success, and has written nothing.
     Lost,
-    /// The disk writes to the place of another block.
+    /// The disk writes to another block's location.
     Misdirected,
 }
 
@@ -46,7 +46,7 @@ impl DiskFaults {
         self.unreadable_until = self.unreadable_until.max(until);
     }
 
-    /// The next write of content goes wrong.
+    /// The next data write is lost or misdirected.
     pub(crate) fn spoil_next_write(&mut self, how: WriteFault) {
         self.next_write = Some(how);
     }
@@ -67,7 +67,7 @@ impl DiskFaults {
         true
     }
 
-    /// Applies a write's fault, if there is one; true if the write goes wrong. `there` has the old content.
+    /// Applies a write's fault, if there is one; true if the write is lost or misdirected. `there` has the old content.
     pub(crate) fn on_write(
         &mut self,
         chunk: ChunkId,
@@ -130,7 +130,7 @@ impl DiskFaults {
         })
     }
 
-    /// Whether reads or writes of a chunk may go wrong.
+    /// Whether reads or writes of a chunk may be corrupted.
     pub(crate) fn may_corrupt_io(&self, now: Time, chunk: ChunkId) -> bool {
         let (from, to) = ((chunk, 0), (chunk, u32::MAX));
         self.next_write.is_some()
@@ -148,7 +148,7 @@ impl DiskFaults {
         self.wrong.retain(|(of, _), _| *of != chunk);
     }
 
-    /// Ends all faults. Wrong content stays on disk.
+    /// Heals all faults. Wrong content stays on disk.
     pub(crate) fn heal(&mut self) {
         self.stalled_until = Time::ZERO;
         self.unreadable_until = Time::ZERO;

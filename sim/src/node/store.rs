@@ -41,7 +41,7 @@ pub(crate) struct SimStore {
     /// The content as the process sees it, with records that are not durable.
     pub(crate) live: Blocks,
     pub(crate) disk: DiskFaults,
-    /// It has failed. The process goes on without it.
+    /// It has failed. The process continues without it.
     pub(crate) failed: bool,
 }
 
@@ -87,7 +87,7 @@ impl SimStore {
         on_its_way.or_else(|| self.media.state.get(chunk).map(|durable| durable.replica))
     }
 
-    /// The process ends, or goes on without this store. Returns how many unsynced records were lost.
+    /// The process exits, or continues without this store. Returns how many unsynced records were lost.
     pub(crate) fn end(&mut self, how: ProcessExit, rng: &mut SeededRng) -> u64 {
         self.waiting.clear();
         let waiting = self.tail.len() as u64;
@@ -167,7 +167,7 @@ impl SimStore {
         true
     }
 
-    /// Loses synced records. The store finds the gap at its next start, and cannot know which replicas it affects.
+    /// Drops synced records. The store finds the gap at its next start, and cannot know which replicas it affects.
     pub(crate) fn lose_records(&mut self) {
         self.media.state.note_gaps();
         let held: Vec<ChunkId> = self.media.state.iter().map(|(chunk, _)| *chunk).collect();

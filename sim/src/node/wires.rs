@@ -83,7 +83,7 @@ impl World {
         self.nodes.get(&node).is_some_and(|node| node.off)
     }
 
-    /// Ends a node's process, also if it is paused.
+    /// Terminates a node's process, even if it is paused.
     pub(crate) fn end_node(&mut self, id: NodeId, how: ProcessExit) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else { return };
         let lost = node.end_process(how, &mut self.rng);
@@ -94,7 +94,7 @@ impl World {
         let host = SimHost::Node(id);
         self.pauses.forget(host);
         if self.is_off(id) {
-            // The connections are not closed: the peers notice when TCP gives up.
+            // The connections are not closed: the peers notice when TCP times out.
             for wire in self.net.wires_of(host).into_iter().filter(|wire| wire.to == host) {
                 if let Some(connection) = self.net.connection(wire) {
                     let gives_up = self.now + PATIENCE;
@@ -155,7 +155,7 @@ impl World {
             }
             None => {
                 self.input(from, node::NodeInput::LinkDown { node: to, network, refused });
-                // A dialler without an answer retries later than one that is refused.
+                // A dialler that times out retries later than one whose connection is refused.
                 let wait = if refused { REDIAL_MAX } else { 2 * REDIAL_MAX };
                 let wait = Duration::from_millis(20) + self.draw(wait);
                 self.schedule_in(wait, SimEvent::Dial { from, to, network, life });
@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    /// A host's TCP gives up a connection.
+    /// A host's TCP connection times out.
     pub(crate) fn given_up(&mut self, wire: SimWire, connection: u64) {
         if self.net.connection(wire) == Some(connection) {
             self.net.disconnect(wire, false);
@@ -218,7 +218,7 @@ impl World {
                 }
                 self.note_late_config(to, &message);
                 let from = Endpoint::Peer(from, wire.network);
-                // Beats are handled by a thread of their own, also while the core is stalled.
+                // Beats are handled by a separate thread, even while the core is stalled.
                 let is_data = lane_of(&message) == Lane::Data;
                 self.input(to, node::NodeInput::Frame { from, message });
                 if is_data {

@@ -1,4 +1,4 @@
-//! Nodes that join later, and whether replicas and primaries are balanced in the end.
+//! Nodes that join later, and whether replicas and primaries are balanced at the end.
 
 use crate::world::World;
 use ashlar_controlplane_core::balance::SPREAD_MAX;
@@ -42,8 +42,7 @@ impl World {
         }
     }
 
-    /// Whether the nodes' promised space differs by at most a tenth of their capacity. Always true with large
-    /// stores.
+    /// Whether the nodes' allocated space differs by at most a tenth of their capacity. Always true with large stores.
     pub(crate) fn is_balanced(&self) -> bool {
         let Some(state) = self.control.state().filter(|_| self.room_bytes < ROOM_USUAL) else {
             return true;

@@ -1,4 +1,4 @@
-//! Node drains, and removal of permanently offline nodes. In the end a drained node must hold nothing, not even
+//! Node drains, and removal of permanently offline nodes. At the end a drained node must hold nothing, not even
 //! replicas awaiting erasure. A removed node that comes back counts as a new node.
 
 use crate::node::SimNode;
@@ -10,7 +10,7 @@ use ashlar_types::{NodeId, ReplicaId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// Drains that an operator has requested.
@@ -26,7 +26,7 @@ pub(crate) struct Drains {
 }
 
 impl Drains {
-    /// Nodes that must hold nothing in the end.
+    /// Nodes that must hold nothing at the end.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.agreed.iter().copied()
     }
@@ -44,7 +44,7 @@ impl World {
         self.retry_drain(node);
     }
 
-    /// Requests to remove a node: the zone refuses that while it holds anything or is not declared dead.
+    /// Requests to remove a node: the zone rejects that while it holds anything or is not declared dead.
     pub(crate) fn begin_removal(&mut self, node: NodeId) {
         self.drains.removing.insert(node);
         self.retry_removal(node);
@@ -121,7 +121,7 @@ impl World {
         true
     }
 
-    /// Gives up drains that were not confirmed.
+    /// Abandons drains that were not confirmed.
     pub(crate) fn give_up_drains(&mut self) {
         self.drains.asking.clear();
         self.drains.removing.clear();
@@ -162,7 +162,7 @@ impl World {
         )
     }
 
-    /// Counts the nodes that are drained in the end.
+    /// Counts the nodes that are drained at the end.
     pub(crate) fn note_drained(&mut self) {
         let drained: Vec<NodeId> =
             self.drains.nodes().filter(|node| self.holds_nothing(*node)).collect();

@@ -29,7 +29,7 @@ const CONNECTIONS_END: u64 = 1 << 48;
 const WRITE_MAX: Duration = Duration::from_millis(30);
 /// Number of its last writes, which it repeats.
 const WRITES_KEPT: usize = 16;
-/// A new process of a client begins with a session number this far above the last one.
+/// A new process of a client starts with a session number this far above the last one.
 const SESSIONS_APART: u64 = 1_000;
 
 /// The former client of the first volume.
@@ -57,7 +57,7 @@ impl FormerClient {
         self.length.is_some()
     }
 
-    /// Ends its writes.
+    /// Stops its writes.
     pub(crate) fn rest(&mut self) {
         self.writes.clear();
     }

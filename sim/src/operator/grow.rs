@@ -1,5 +1,5 @@
 //! Growth of the volume. The client must not learn of a size before all chunks for it serve, and must learn of the
-//! confirmed size in the end.
+//! confirmed size at the end.
 
 use crate::client::SimClient;
 use crate::client::attached::FIRST;
@@ -13,7 +13,7 @@ use ashlar_types::{ChunkConfig, ChunkId, Geometry};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Wait between two calls of the operator, or of the client that polls for the new size.
+/// Delay between two calls of the operator, or of the client that polls for the new size.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// Most growths in a swarm.

@@ -7,7 +7,7 @@ use ashlar_proto::v1;
 use ashlar_types::ChunkConfig;
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// A limit that an operator requests.
@@ -30,7 +30,7 @@ pub(crate) struct LimitRequests {
 }
 
 impl World {
-    /// Requests a limit, in the place of the one before.
+    /// Requests a limit that replaces the previous one.
     pub(crate) fn begin_limit(&mut self, wanted: LimitRequest) {
         let mut limit = v1::RemirrorLimit::default();
         match wanted {

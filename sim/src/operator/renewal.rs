@@ -1,9 +1,9 @@
 //! Reuse of a name: an operator deletes a volume while its client uses it, creates another one with the same name,
 //! and attaches that for another client.
 //!
-//! The former client does not know of it, and always has requests in progress. It may get any error, but no
-//! content of others, and the new volume must not contain any of its writes: no two clients write the same bytes
-//! (`client/content.rs`). In the end nothing of the deleted volume may be left (`volume_churn.rs`).
+//! The former client does not know of it, and always has requests in progress. It may get any error, but no content of
+//! others, and the new volume must not contain any of its writes: no two clients write the same bytes
+//! (`client/content.rs`). At the end nothing of the deleted volume may be left (`volume_churn.rs`).
 
 use crate::setup::settings_of;
 use crate::world::{SimEvent, World};
@@ -14,7 +14,7 @@ use ashlar_proto::v1;
 use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// The current step.

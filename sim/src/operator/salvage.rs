@@ -16,7 +16,7 @@ use ashlar_types::{ChunkConfig, ChunkId, NodeId, ReplicaId, StoreId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 /// How long the former client keeps writing.
 pub(crate) const FORMER_WRITES_FOR: Duration = Duration::from_secs(1);
@@ -27,7 +27,7 @@ const DISK_EXCHANGED: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct Salvages {
     asking: bool,
-    /// How many have left a chunk for the next one.
+    /// Number of salvages that left a chunk for the next one.
     turn: usize,
     /// Nodes that a swarm has lost until the volume is salvaged (`faults/stranding.rs`).
     pub(crate) stranded_by: BTreeSet<NodeId>,
@@ -150,7 +150,7 @@ impl World {
         self.control.state().is_some_and(of)
     }
 
-    /// A node learns that one of its stores was revoked. Its process ends and does not open this store again. An
+    /// A node learns that one of its stores was revoked. Its process exits and does not open this store again. An
     /// operator replaces the disk by an empty one.
     pub(crate) fn node_is_revoked(&mut self, id: NodeId, store: Option<StoreId>) {
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.is_up()) else { return };

@@ -1,6 +1,5 @@
-//! Other volumes that are created and deleted while the zone runs. Their chunks are placed, filled, moved and
-//! erased like all others. In the end nothing of a deleted volume may be left, neither in the zone's state nor on
-//! a node.
+//! Other volumes that are created and deleted while the zone runs. Their chunks are placed, filled, moved and erased
+//! like all others. At the end nothing of a deleted volume may be left, neither in the zone's state nor on a node.
 
 use crate::node::SimNode;
 use crate::world::{SimEvent, World};
@@ -12,7 +11,7 @@ use ashlar_types::limit::CHUNK_BYTES_FLOOR;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Wait between two calls.
+/// Delay between two calls.
 const NEXT_CALL: Duration = Duration::from_millis(300);
 
 /// A requested change.
@@ -31,7 +30,7 @@ pub(crate) struct VolumeChurn {
     /// Requested changes by name.
     wanted: BTreeMap<String, WantedCall>,
     deleted: BTreeSet<VolumeId>,
-    /// Wait before a refused call is made again, if not the usual one.
+    /// Delay before a rejected call is retried, if not the default.
     pub(crate) pause: Option<Duration>,
 }
 
@@ -122,7 +121,7 @@ impl World {
         true
     }
 
-    /// Gives up creations that were not confirmed, and deletes what was created.
+    /// Abandons creations that were not confirmed, and deletes what was created.
     pub(crate) fn abandon_churn_volumes(&mut self) {
         self.passing.wanted.retain(|_, wanted| *wanted == WantedCall::Gone);
     }

@@ -1,4 +1,4 @@
-//! Runs a replay of April 2011 in one of three zones, while callers of the others go on using the API.
+//! Runs a replay of April 2011 in one of three zones, while callers of the others keep using the API.
 
 use super::checker::p99;
 use super::{RegionEvent, STRUCK, SimRegion};
@@ -41,7 +41,7 @@ pub(crate) fn replay(
         zone.world.act_in_april(april, second);
         let seen = zone.world.sample(second);
         if zone.world.april.failed_members > 0 {
-            broken.push(format!("{second} s: a member of the control plane has ended by itself"));
+            broken.push(format!("{second} s: a control-plane member exited unexpectedly"));
         }
         progress(&seen);
         timeline.push(seen);
@@ -84,7 +84,7 @@ impl SimRegion {
         let begun = self.zones.iter().map(|zone| zone.world.now).max().unwrap_or_default();
         self.now = begun;
         self.asks_until = begun + Duration::from_secs(april.ends_at());
-        // What the zone has to create is the same with and without protections.
+        // The requested creations are the same with and without protections.
         self.zones.iter_mut().for_each(|zone| zone.caller.stop_creating_volumes());
         for zone in 0..self.zones.len() {
             self.schedule(begun, RegionEvent::Ask { zone });

@@ -54,7 +54,7 @@ pub(super) struct FinishedCall {
 pub(super) struct NextCall {
     pub(super) kind: SimCallKind,
     pub(super) to: Option<usize>,
-    /// The member that it asks.
+    /// The member that it calls.
     pub(super) member: u64,
     pub(super) request: Request,
 }

@@ -25,7 +25,7 @@ const SLACK: Duration = Duration::from_millis(250);
 const REACHED_WITHIN: Duration = Duration::from_secs(4);
 /// Tolerance for different random delays: messages within a zone take up to 8 ms.
 const NOISE: Duration = Duration::from_millis(10);
-/// Least number of calls for comparing the slowest ones.
+/// Minimum number of calls for comparing the slowest ones.
 const SAMPLES_MIN: usize = 200;
 
 /// Observations of the zones without faults.
@@ -115,7 +115,7 @@ impl SimRegion {
             self.tally.note("lists that name a zone without an answer");
         }
         if let Some(other) = missing.iter().find(|missing| missing.zone != struck) {
-            let detail = format!("{}: zone {} is said not to answer", words(done), other.zone);
+            let detail = format!("{}: zone {} is reported as unreachable", words(done), other.zone);
             self.violated("fault in another zone", detail);
         } else if done.took > EACH_ZONE_WITHIN + SLACK {
             let detail = format!("{}: took {:?}", words(done), done.took);
@@ -190,7 +190,7 @@ fn slower(with: &[Duration], without: &[Duration], noise: Duration) -> Option<St
     let calm = if noise.is_zero() { p99(without) } else { p99_at_most(without) };
     let (with, without) = (p99(with), calm);
     let much = with.as_nanos() * 10 > without.as_nanos() * 12 && with > without + noise;
-    much.then(|| format!("the slowest hundredth takes {with:?}, and {without:?} without the fault"))
+    much.then(|| format!("p99 is {with:?}, and {without:?} without the fault"))
 }
 
 /// The p99 latency; zero if there are no samples.
@@ -239,7 +239,11 @@ mod tests {
             slow[0].starts_with("calls") && slow[1].starts_with("reads and writes"),
             "{slow:?}"
         );
-        assert_eq!(found(&seen(10, 1), &seen(10, 2)).len(), 1, "another draw: something happened");
+        assert_eq!(
+            found(&seen(10, 1), &seen(10, 2)).len(),
+            1,
+            "a different random number: something happened"
+        );
         let asked = |millis| HealthyZoneStats { asked_from_there: true, ..seen(millis, 1) };
         assert_eq!(found(&asked(19), &seen(10, 2)), Vec::<String>::new());
         assert_eq!(found(&asked(22), &seen(10, 2)).len(), 2);

@@ -108,7 +108,7 @@ impl SimRegion {
         let wish = Call { zone, member, kind, to, asked, until, asking: None, parts: Vec::new() };
         self.calls.insert(call, wish);
         if !self.is_serving(zone, member) {
-            let gone = Status::unavailable("the member that was asked is down, or stands still");
+            let gone = Status::unavailable("the called member is down or paused");
             return self.call_ends(call, Err(gone));
         }
         let ids: Vec<ZoneId> = self.zones.iter().map(|zone| zone.id).collect();
@@ -254,7 +254,8 @@ impl SimRegion {
                         RefusalCause::Full | RefusalCause::Late => "calls shed",
                         RefusalCause::Open { .. } => "calls refused at once",
                     });
-                    let error = ApiError::new(reason, "the gateway makes no call to the zone now");
+                    let error =
+                        ApiError::new(reason, "the gateway currently rejects calls to the zone");
                     self.part_ends(part, Err(error.to_status()));
                 }
                 BulkheadEffect::ProbeAt(at) => {
@@ -324,7 +325,7 @@ impl SimRegion {
     ) {
         let silence = RegionEvent::Heard {
             asker: asker.clone(),
-            answer: Err(Status::deadline_exceeded("no answer in time")),
+            answer: Err(Status::deadline_exceeded("timed out")),
         };
         self.schedule(until, silence);
         let wait = self.delay(from, to);
@@ -351,7 +352,7 @@ impl SimRegion {
         match route(&ask, zone.id, true, |_| false) {
             Ok(CallRoute::Here) => self.begin_local(to, member, ask, until, asker),
             other => {
-                let text = format!("a forwarded call would go on: {other:?}");
+                let text = format!("a forwarded call would be forwarded again: {other:?}");
                 self.violated("a call forwarded twice", text);
             }
         }
@@ -429,7 +430,7 @@ impl SimRegion {
             gate.waiting = gate.waiting.saturating_sub(1);
         }
         self.feed_bulkhead(key, BulkheadInput::Gone { call: id });
-        let error = ApiError::new(Reason::ZoneShedding, "its turn did not come in time");
+        let error = ApiError::new(Reason::ZoneShedding, "timed out in the queue");
         self.part_ends(part, Err(error.to_status()));
     }
 
@@ -487,7 +488,7 @@ impl SimRegion {
                 self.continue_call(call, step);
             }
             None => {
-                let none = || Err(Status::unavailable("nobody was asked"));
+                let none = || Err(Status::unavailable("no zone was called"));
                 let answer = parts.pop().map_or_else(none, |(_, answer)| answer);
                 self.call_ends(call, answer);
             }
@@ -514,7 +515,7 @@ impl SimRegion {
         }
     }
 
-    /// Checks the bounds of a bulkhead, with counts of its own.
+    /// Checks the bounds of a bulkhead, with independent counts.
     fn watch_gate(&mut self, key: GateKey) {
         let limits = key.api.limits();
         let Some(gate) = self.gate(key) else { return };
@@ -522,7 +523,7 @@ impl SimRegion {
         self.tally.measure("most calls of a gateway to one zone", running as u64);
         self.tally.measure("most calls that wait for a zone", waiting as u64);
         if running > limits.running_max || waiting > limits.waiting_max {
-            let detail = format!("{key:?}: {running} run, {waiting} wait");
+            let detail = format!("{key:?}: {running} running, {waiting} waiting");
             self.violated("more calls than may be", detail);
         }
         // A tenth of the calls may be retried, on top of the initial budget.

@@ -86,7 +86,7 @@ impl SimRegion {
         self.failed(id, status);
     }
 
-    /// Handles an error, and repeats the call if that is safe.
+    /// Handles an error, and retries the call if that is safe.
     fn failed(&mut self, id: u64, status: Status) {
         let Some(local) = self.locals.get(&id) else { return };
         let again = check_safe_to_retry(&status, &local.ask);
@@ -141,7 +141,7 @@ impl SimRegion {
 
     /// The call has reached its deadline.
     pub(super) fn local_ends(&mut self, id: u64) {
-        let late = Status::deadline_exceeded("no answer in time");
+        let late = Status::deadline_exceeded("timed out");
         self.local_done(id, Err(late));
     }
 

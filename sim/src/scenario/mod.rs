@@ -1,9 +1,9 @@
 //! Scenarios: faults with their targets and times, written as `sim/scenarios/*.toml` and named after the faults of
 //! the requirements (`n33-paused-primary`).
 //!
-//! A step occurs at a time or at a moment of the protocol, and by default only while its target is in use
-//! (`busy`). A scenario fails if a step never occurs, because it would have tested nothing. `script.rs` carries
-//! out the steps, `target.rs` finds their targets.
+//! A step occurs at a time or at a protocol event, and by default only while its target is in use (`busy`). A scenario
+//! fails if a step never occurs, because it would have tested nothing. `script.rs` carries out the steps, `target.rs`
+//! finds their targets.
 
 mod networks;
 mod script;
@@ -141,7 +141,7 @@ impl ClientLoad {
 pub(crate) struct ScenarioStep {
     /// Not before this time from the beginning of the load.
     pub(crate) at: Duration,
-    /// Only at this moment of the protocol.
+    /// Only at this protocol event.
     pub(crate) on: Option<ProtocolTrigger>,
     /// Only while writes to the first chunk are in progress.
     pub(crate) busy: bool,
@@ -153,9 +153,9 @@ pub(crate) struct ScenarioStep {
     pub(crate) networks: AffectedNetworks,
     pub(crate) way: CutDirection,
     pub(crate) amount: u64,
-    /// How much longer messages take on a wire.
+    /// Additional delay of messages on a wire.
     pub(crate) delay: Duration,
-    /// What gets through a wire, if that matters.
+    /// Bandwidth of a wire, if it is limited.
     pub(crate) bytes_per_second: Option<u64>,
     pub(crate) times: u32,
     pub(crate) every: Duration,
@@ -182,9 +182,9 @@ pub(crate) enum CutDirection {
 pub(crate) struct Expect {
     /// Allowed warnings and errors: a part of their text.
     pub(crate) lines: Vec<String>,
-    /// Least values of counts: below them the faults had no effect.
+    /// Minimum counts: below them the faults had no effect.
     pub(crate) at_least: BTreeMap<String, u64>,
-    /// Highest values of counts.
+    /// Maximum counts.
     pub(crate) at_most: BTreeMap<String, u64>,
 }
 
@@ -221,7 +221,7 @@ pub fn scenario(name: &str) -> Result<&'static SimScenario, String> {
     let all = all.iter().chain(states).chain(cells).chain(others);
     all.clone().find(|scenario| scenario.name == name).ok_or_else(|| {
         let names: Vec<&str> = all.clone().map(|scenario| scenario.name).collect();
-        format!("there is no scenario {name:?}; there are: {}", names.join(", "))
+        format!("there is no scenario {name:?}; expected one of: {}", names.join(", "))
     })
 }
 
@@ -235,5 +235,5 @@ fn scenario_of_file(path: &str) -> Result<&'static SimScenario, String> {
 
 /// A time in a scenario.
 fn span(text: &str) -> Result<Duration, String> {
-    parse_span(text).ok_or_else(|| format!("{text:?} is not a time, as 2s or 150ms are"))
+    parse_span(text).ok_or_else(|| format!("{text:?} is not a time such as 2s or 150ms"))
 }

@@ -10,7 +10,7 @@
 use super::{SimScenario, SimScenarioError, text};
 use std::sync::OnceLock;
 
-/// States, and the fault that makes each.
+/// States, and the fault that causes each.
 const STATES: [(&str, &str); 5] = [
     ("up", ""),
     // Up to 82 ms one way.
@@ -37,7 +37,7 @@ enum CellOutcome {
     Warns,
     /// Other nodes become primaries, and it follows them.
     HandsOver,
-    /// Others go on without it until it returns.
+    /// Others continue without it until it returns.
     CutOff,
 }
 

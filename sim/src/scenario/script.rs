@@ -48,7 +48,7 @@ pub(crate) struct Script {
     steps: Vec<ScenarioStep>,
     waiting: Vec<WaitingStep>,
     moments: Vec<ProtocolTrigger>,
-    /// Ends the scenario: no step occurs any more.
+    /// The scenario has ended: no more steps occur.
     over: bool,
 }
 
@@ -72,14 +72,14 @@ impl Script {
         let text = |waiting: &WaitingStep| {
             let step = self.steps.get(waiting.step);
             let verb = step.map(|step| (step.verb, step.of, step.times));
-            format!("step {} {verb:?} struck {} times", waiting.step + 1, waiting.struck)
+            format!("step {} {verb:?} was injected {} times", waiting.step + 1, waiting.struck)
         };
         self.waiting.iter().map(text).collect()
     }
 }
 
 impl World {
-    /// Notes a moment of the protocol that a step may wait for.
+    /// Notes a protocol event that a step may wait for.
     pub(crate) fn moment(&mut self, chunk: ChunkId, moment: ProtocolTrigger) {
         if let Some(script) = &mut self.script
             && chunk.index == ChunkIndex(0)
@@ -116,7 +116,7 @@ impl World {
         self.script = Some(script);
         let struck = !faults.is_empty();
         for fault in faults {
-            self.journal.remark(now, &format!("strikes: {fault:?}"));
+            self.journal.remark(now, &format!("injecting: {fault:?}"));
             self.tally.struck(fault.name());
             self.note_strike();
             if self.bug != InjectedBug::IdleFaults {
@@ -142,7 +142,7 @@ impl World {
         waits && self.nodes.values().any(uncommitted)
     }
 
-    /// The faults of a step at present; none if it has no target.
+    /// The current faults of a step; none if it has no target.
     fn faults_of(&self, step: &ScenarioStep, turn: u32) -> Vec<SimFault> {
         let targets = self.aim(step.of, turn);
         let length = step.length;
@@ -342,7 +342,7 @@ fn impairment_of(step: &ScenarioStep) -> Impairment {
     }
 }
 
-/// Time that the steps need at most, so that faults are allowed for at least as long.
+/// The maximum time that the steps need, so that faults are allowed for at least as long.
 pub(crate) fn longest(steps: &[ScenarioStep]) -> Duration {
     let end =
         |step: &ScenarioStep| step.at + step.every.saturating_mul(step.times.saturating_sub(1));

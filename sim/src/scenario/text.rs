@@ -16,9 +16,9 @@ const STORM: Duration = Duration::from_secs(6);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum StepVerb {
-    /// The process dies (SIGKILL) and comes back after `for`.
+    /// The process is killed (SIGKILL) and restarts after `for`.
     Kill,
-    /// The process shuts down cleanly and comes back after `for`.
+    /// The process shuts down cleanly and restarts after `for`.
     Stop,
     /// The machine loses power: unsynced data is lost, and connections are not refused.
     PowerOff,
@@ -31,9 +31,9 @@ pub(crate) enum StepVerb {
     Cut,
     /// Messages are held back, and all arrive afterwards.
     Clog,
-    /// Messages are lost, and connections break only when TCP gives up.
+    /// Messages are lost, and connections break only when TCP times out.
     HalfOpen,
-    /// The node is cut off from all others, and its machine refuses connections: it seems dead at once, and is
+    /// The node is cut off from all others, and its machine refuses connections: it appears dead immediately, but is
     /// alive.
     TurnAway,
     /// Messages of the host take `amount` times as long.
@@ -43,19 +43,19 @@ pub(crate) enum StepVerb {
     SlowWires,
     /// One message in `amount` between `of` and `from` is lost, and its connection with it.
     LoseOnWires,
-    /// One message in `amount` between `of` and `from` is lost and sent again: it and all behind it come late.
+    /// One message in `amount` between `of` and `from` is lost and retransmitted: it and all later ones are delayed.
     LosePackets,
     /// One message in `amount` is lost anywhere.
     Lose,
     /// The disk stalls: syncs of the journal and reads wait.
     StallDisk,
-    /// The data core of a node stalls; its beats go on.
+    /// The data core of a node stalls; its beats continue.
     StallCore,
     /// Reads take long, and return the content from when they were submitted.
     LateReads,
     /// Reads of the disk fail.
     FailReads,
-    /// A sync fails: the process ends, as it must, and comes back after `for`.
+    /// A sync fails: the process exits, as it must, and restarts after `for`.
     FailSync,
     /// A written block of the first chunk is corrupted: its checksum does not match.
     Rot,
@@ -63,7 +63,7 @@ pub(crate) enum StepVerb {
     RotEverywhere,
     /// The disk loses the next write, and reports success.
     LoseWrite,
-    /// The disk writes the next content to another place.
+    /// The disk misdirects the next write to another location.
     MisdirectWrite,
     /// Reads return the current content for `for`, whatever is written.
     ShowOld,
@@ -73,20 +73,20 @@ pub(crate) enum StepVerb {
     FillDisk,
     /// The disk is nearly full: writes that need space wait.
     ShortOfSpace,
-    /// The process dies and comes back after `for`, without some synced records.
+    /// The process crashes and restarts after `for`, without some synced records.
     LoseRecords,
-    /// A member's process dies and comes back after `for`. A byte of its log is corrupted.
+    /// A member's process crashes and restarts after `for`. A byte of its log is corrupted.
     RotLog,
-    /// The disk is replaced by an empty one; the process comes back after `for`.
+    /// The disk is replaced by an empty one; the process restarts after `for`.
     NewDisk,
     /// The disk of `of` is put into the node of `from` for `for`, and `of` gets an empty one.
     PutDisk,
-    /// The process runs out of file descriptors for `for`: it can neither accept nor open connections or files.
-    /// Open ones go on working.
+    /// The process runs out of file descriptors for `for`: it can neither accept nor open connections or files. Open
+    /// ones keep working.
     NoDescriptors,
     /// The volume is attached elsewhere by force; the former client keeps writing for `for`.
     Reattach,
-    /// The client's process dies and comes back under its own attachment.
+    /// The client's process crashes and restarts under its own attachment.
     RestartClient,
     /// An operator requests a salvage, and confirms that the down nodes that block chunks are fenced.
     Salvage,
@@ -96,13 +96,13 @@ pub(crate) enum StepVerb {
     LimitSearches,
     /// The same, but the nodes that have joined get no new replicas.
     CloseNodes,
-    /// An operator drains a node: repeats the call until the zone agrees.
+    /// An operator drains a node: retries the call until the zone agrees.
     Drain,
-    /// An operator removes all nodes that are drained: repeats the call until the zone agrees, as they must be dead.
+    /// An operator removes all nodes that are drained: retries the call until the zone agrees, as they must be dead.
     RemoveNode,
     /// An operator cancels all drains.
     CancelDrain,
-    /// An operator grows the volume by `amount` chunks: repeats the call until the zone agrees.
+    /// An operator grows the volume by `amount` chunks: retries the call until the zone agrees.
     Grow,
     /// Another volume, of `amount` chunks or one, is created, and deleted after `for`.
     ShortLived,
@@ -249,34 +249,39 @@ pub(super) fn read(name: &'static str, text: &str) -> Result<SimScenario, SimSce
 fn scenario_of(name: &'static str, text: &str) -> Result<SimScenario, String> {
     let file: File = toml::from_str(text).map_err(|error| error.to_string())?;
     if !(1..=8).contains(&file.stores) {
-        return Err(format!("stores = {}: 1 to 8 are possible", file.stores));
+        return Err(format!("stores = {}: must be 1 to 8", file.stores));
     }
     if !(3..=16).contains(&file.nodes) {
-        return Err(format!("nodes = {}: 3 to 16 are possible", file.nodes));
+        return Err(format!("nodes = {}: must be 3 to 16", file.nodes));
     }
     if file.racks > file.nodes {
-        return Err(format!("racks = {}: there are {} nodes", file.racks, file.nodes));
+        return Err(format!("racks = {}: there are only {} nodes", file.racks, file.nodes));
     }
     if file.late + 3 > file.nodes {
-        return Err(format!("late = {}: 3 of the {} nodes must be there", file.late, file.nodes));
+        return Err(format!(
+            "late = {}: 3 of the {} nodes must be present from the start",
+            file.late, file.nodes
+        ));
     }
     let whole = file.chunk_kib.is_power_of_two() && file.chunk_kib >= usual_chunk_kib();
     if !whole || !(1..=1_024).contains(&file.chunks) {
-        return Err("chunks: 1 to 1024, of a power of two of KiB, 64 at least".into());
+        return Err(
+            "chunks: must be 1 to 1024, and their size in KiB a power of two, at least 64".into()
+        );
     }
     if ![1, 3].contains(&file.zones) {
-        return Err(format!("zones = {}: 1 or 3 are possible", file.zones));
+        return Err(format!("zones = {}: must be 1 or 3", file.zones));
     }
     let calls = file.calls.map(|calls| CallLoad {
         per_second: calls.per_second.clamp(1, 10_000),
         creates: calls.creates.min(90),
     });
     if calls.is_some() && file.zones == 1 {
-        return Err("calls: a zone alone has no callers; say zones = 3".into());
+        return Err("calls: a single zone has no callers; set zones = 3".into());
     }
     let steps = file.step.into_iter().map(step_of).collect::<Result<Vec<_>, _>>()?;
     if steps.is_empty() {
-        return Err("a scenario has at least one step".into());
+        return Err("a scenario needs at least one step".into());
     }
     let load = load_of(file.load)?;
     let ExpectText { lines, at_least, at_most } = file.expect;
@@ -322,7 +327,11 @@ fn load_of(text: LoadText) -> Result<ClientLoad, String> {
     let no_pace = load.per_second.is_some_and(|pace| pace == 0);
     let no_blocks = [load.hot_blocks, load.used_blocks, load.blocks_max].contains(&0);
     if load.reads + load.zeroes > 100 || no_blocks || no_pace {
-        return Err("load: reads and zeroes are at most 100 together, all else at least 1".into());
+        return Err(
+            "load: reads and zeroes must add up to at most 100, and all other values must be at \
+             least 1"
+                .into(),
+        );
     }
     Ok(load)
 }
