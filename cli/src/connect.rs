@@ -517,7 +517,7 @@ mod tests {
     fn nobody_at_any_address_is_unavailable() {
         let zone = ZoneClient::of(vec!["http://127.0.0.1:1".to_owned()]);
         let outcome: Result<(), Failure> = runtime().unwrap().block_on(zone.call(
-            "ask nobody",
+            "call an unreachable zone",
             Duration::from_secs(1),
             |channel| async {
                 let mut region = RegionServiceClient::new(channel);

@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(
             request,
             Request::GetVolume(v1::GetVolumeRequest::default()),
-            "nobody else applies it"
+            "no other handler applies it"
         );
         let named = |id: &str| {
             let volume = v1::Volume { id: id.into(), name: "v".into(), ..Default::default() };

@@ -62,7 +62,7 @@ fn f02_nodes_that_are_isolated_are_struck_and_no_other_zone_notices() {
 fn f03_what_space_is_left_is_kept_for_replicas_and_healing_starts_no_search() {
     let (cut, healed, later) = (ON.at(ON.cut_at), ON.at(ON.healed_at - 1), ON.at(u64::MAX));
     assert_eq!(healed.volumes, cut.volumes, "volumes that were created meanwhile");
-    assert!(healed.creates_waiting > 0, "nobody asked for any");
+    assert!(healed.creates_waiting > 0, "no creation was requested");
     let searches = later.searches - healed.searches;
     assert!(searches <= healed.degraded, "{searches} searches for {healed:?}");
     let without = OFF.at(u64::MAX).searches - OFF.at(OFF.healed_at).searches;

@@ -41,13 +41,13 @@ fn what_is_lost_for_ever_is_refused_with_its_cause_and_nothing_wrong_is_shown() 
 /// Seeds that once failed, with the bug that each found.
 const SEEDS: &[(u64, &str)] = &[
     (19, "service demanded of a chunk with fewer replicas than writes need"),
-    (42, "service demanded of a chunk whose lost replica nobody can remove"),
+    (42, "service demanded of a chunk whose lost replica cannot be removed"),
     (41, "a salvage taken for a replica that is given up early"),
     (54, "an answer to another call taken for the status"),
     (61, "a chunk that had one replica, and no node for another, did not say whom it waits for"),
     (80, "a client without a map, as it started while no member answered"),
     (81, "a client without a map, as it started while no member answered"),
-    (113, "service demanded of a primary that nobody had told of its election"),
+    (113, "service demanded of a primary that had not been told of its election"),
     (118, "a client without a map, as it started while no member answered"),
     (427, "a request taken for one to the same chunk of another volume"),
     (674, "blocks rotten in all replicas, of which one was on a disk that had just been exchanged"),

@@ -43,7 +43,7 @@ const SEEDS: &[(u64, &str, u64, &str)] = &[
         "crash-node,crash-all,cut-nodes,isolate,cut-member,cut-members,pause-member,half-open,\
          power-off,stall-disk,short-of-space,fail-reads,fail-sync,new-disk,reattach",
         10_000,
-        "an opening that read its own disk once only, with nobody else in sync",
+        "an opening that read its own disk once only, with no other replica in sync",
     ),
     (
         51804,

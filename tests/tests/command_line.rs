@@ -242,7 +242,7 @@ fn a_shell_completes_what_there_is_and_conflicts_and_no_room_have_codes() {
         assert_eq!(nodes, ["node-1", "node-2", "node-3"]);
         assert_eq!(bash_offers(&cluster, &["ashlar", "dev", "kill", "member"]), ["member-1"]);
         let elsewhere = ["ashlar", "--endpoint", "127.9.9.9:1", "volume", "show", "d"];
-        assert!(bash_offers(&cluster, &elsewhere).is_empty(), "nobody is there");
+        assert!(bash_offers(&cluster, &elsewhere).is_empty(), "nothing listens there");
     }
     cluster.stop();
 }

@@ -358,7 +358,7 @@ fn an_attachment_that_is_over_has_no_further_daemon() {
     });
     assert_eq!(scene.daemon(), None);
     let shown = scene.cluster.must(&["volume", "show", "ext4", "-o", "json"]);
-    assert!(shown.contains("available"), "nobody has taken it again: {shown}");
+    assert!(shown.contains("available"), "it was not attached again: {shown}");
     judge_over(&scene, writer);
     scene.cluster.stop();
 }

@@ -228,7 +228,7 @@ fn shut_down(cluster: &Cluster, volume: &str) {
     send(status.pid, Signal::SIGCONT);
     wait_ended(status.pid);
     // A surviving holder would start another daemon.
-    wait::until("nobody to keep the file", WITHIN, || {
+    wait::until("the holder to exit", WITHIN, || {
         matches!(ashlar_client::holder::status(&folder), Ok(None)).then_some(())
     });
 }

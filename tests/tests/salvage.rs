@@ -120,7 +120,7 @@ fn a_stale_copy_serves_again_on_an_operators_word_and_nobody_fenced_comes_back()
     let fenced: Vec<&str> = in_sync.iter().flat_map(|node| ["--fenced", node.as_str()]).collect();
     let before = cluster.chunks("vital")[0].clone();
     // Its peers may not have found the returned node yet.
-    let plan = wait::until("somebody who can take over", WITHIN, || {
+    let plan = wait::until("a replica that can take over", WITHIN, || {
         let plan = salvage(&cluster, &[&fenced[..], &["--dry-run"]].concat());
         (plan["chunks"][0]["step"] == "takes-over").then_some(plan)
     });

@@ -417,7 +417,7 @@ fn a_volume_that_is_written_is_exported_as_it_was_at_one_moment() {
             let at = usize::try_from(place).unwrap();
             rest[at..at + 8].copy_from_slice(&content[at..at + 8]);
         }
-        assert!(rest == content, "what nobody wrote is another one");
+        assert!(rest == content, "unwritten bytes differ");
     };
     let raw = scene.path("raw");
     let before = writer.next();

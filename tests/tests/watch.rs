@@ -95,7 +95,7 @@ fn tell_of_a_node(cluster: &Cluster, events: &mut Watch) {
         cluster.must(&["dev", "start", "node-3"]);
         events.line_within(PRINTED_WITHIN / 2, &["node-up", "node-3"]).is_some()
     });
-    assert!(is_told, "nobody says that node-3 is up again");
+    assert!(is_told, "no event says that node-3 is up again");
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! `cargo xtask mutants`: takes out one safety rule after another and wants a test, the simulation or the verdict of
 //! `ashlar chaos` to notice.
 //!
-//! The tables hold the invariants of the protocol and of the stores; `--generated` (`generated.rs`) tries
-//! what nobody has thought of. All mutants are compiled at once into a copy of the sources below the
-//! target folder, each behind a switch (`switched.rs`), so that a row costs no more than its tests. A
-//! mutant that nothing notices, and one whose text is not found any more, is a failure.
+//! The tables hold the invariants of the protocol and of the stores; `--generated` (`generated.rs`) tries what the
+//! tables miss. All mutants are compiled at once into a copy of the sources below the target folder, each behind a
+//! switch (`switched.rs`), so that a row costs no more than its tests. A mutant that nothing notices, and one whose
+//! text is not found any more, is a failure.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -190,7 +190,7 @@ mod tests {
     async fn a_folder_that_no_run_has_made_is_not_deleted() {
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("photos");
-        fs::write(&file, "of somebody").unwrap();
+        fs::write(&file, "someone else's data").unwrap();
         let stop = std::future::pending();
         let started = OwnRegion::start(folder.path().to_owned(), "", stop).await;
         assert_eq!(started.unwrap_err().kind(), FailureKind::Conflict);

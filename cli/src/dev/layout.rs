@@ -632,8 +632,8 @@ mod tests {
         looking.lock_shared().unwrap();
         assert!(!layout.is_held());
         let (file, mut looking) = (File::open(root.join("lock")).unwrap(), Some(looking));
-        assert!(take_lock(&file, || drop(looking.take())).is_ok(), "somebody looks");
-        assert!(looking.is_none(), "taken while somebody looked");
+        assert!(take_lock(&file, || drop(looking.take())).is_ok(), "a status check holds the lock");
+        assert!(looking.is_none(), "taken during a status check");
         fs::remove_dir_all(root).unwrap();
     }
 

@@ -246,7 +246,7 @@ mod tests {
             DoctorCheck::ok("A", "host", "fine"),
             DoctorCheck::warning("B", "host", "odd", "straighten it"),
             DoctorCheck::failure("C", "zone a", "gone", "bring it back"),
-            DoctorCheck::skipped("D", "zone a", "nobody to ask"),
+            DoctorCheck::skipped("D", "zone a", "no member to ask"),
         ];
         let mut report = DoctorReport::of(checks, false);
         let counts = [report.ok, report.warnings, report.failures, report.skipped];

@@ -346,9 +346,9 @@ mod tests {
         let report = MemberReport { answer, ..Default::default() };
         let members = BTreeMap::from([("one".to_owned(), Ok(report))]);
         let failure =
-            crate::failure::Failure::new(FailureKind::Timeout, "ask").because("nobody answered");
+            crate::failure::Failure::new(FailureKind::Timeout, "ask").because("no member answered");
         let why = |zone| why_unanswered(zone, &failure, &members);
         assert_eq!(why("a"), "no leader answers, although 1 member does");
-        assert_eq!(why("b"), "nobody answered");
+        assert_eq!(why("b"), "no member answered");
     }
 }

@@ -196,7 +196,7 @@ mod tests {
         std::thread::scope(|threads| {
             let asks = threads.spawn(|| status_when_unused(folder.path()));
             let (mut busy, _) = daemon.accept().unwrap();
-            assert!(status(folder.path()).is_err(), "nobody answers");
+            assert!(status(folder.path()).is_err(), "the daemon does not answer");
             let answer = ControlReply::Status(Box::default());
             writeln!(busy, "{}", serde_json::to_string(&answer).unwrap()).unwrap();
             asks.join().unwrap().unwrap();

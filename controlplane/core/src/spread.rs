@@ -427,7 +427,7 @@ mod tests {
                 }
                 self.second();
             }
-            panic!("nobody is asked: {:?}", self.leads());
+            panic!("no node is asked: {:?}", self.leads());
         }
 
         fn agree(&mut self, asks: &[(NodeId, ChunkId, Epoch)]) {

@@ -122,6 +122,6 @@ async fn however_much_nodes_say_calls_have_their_turn() {
         assert!(matches!(batch[..], [MemberEvent::Raft, ..]), "nothing else waits behind the rest");
         drop((calls, nodes));
         batch.clear();
-        assert!(!inbox.next(Duration::ZERO, &mut batch).await, "there is nobody left");
+        assert!(!inbox.next(Duration::ZERO, &mut batch).await, "no sender is left");
     }
 }

@@ -131,7 +131,7 @@ fn a_removal_that_a_client_waits_for_has_no_backoff() {
     for request in [write(1, 1, block(0, 1)), read] {
         let mut hands = serving(config(1));
         let idle = pass(&mut hands, 30_000, &[2]);
-        assert!((5..=40).contains(&idle.len()), "nobody waits: {idle:?}");
+        assert!((5..=40).contains(&idle.len()), "no request is waiting: {idle:?}");
         hands.client_says(request);
         let proposed = pass(&mut hands, 10_000, &[2]);
         assert!(proposed.len() >= WITHOUT_BACKOFF, "{proposed:?}");
@@ -249,8 +249,8 @@ fn a_removal_that_is_refused_keeps_no_replica_back_that_returns() {
         proposed.iter().filter(|(at, change)| *at > 2_000 && wanted(change)).count()
     };
     let (removals, returns) = (late(&removes), late(&|change: &Change| *change == taken_back(3)));
-    assert!((9..=60).contains(&removals), "nobody waits: {proposed:?}");
-    assert!((9..=60).contains(&returns), "nobody waits: {proposed:?}");
+    assert!((9..=60).contains(&removals), "no request is waiting: {proposed:?}");
+    assert!((9..=60).contains(&returns), "no request is waiting: {proposed:?}");
 }
 
 /// After the loss of two nodes there are tens of thousands of such chunks.

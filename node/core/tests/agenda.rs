@@ -81,7 +81,7 @@ fn a_client_that_comes_and_goes_costs_no_look_at_other_volumes() {
         hands.client_says(DataMessage::Read { id, stamp, range });
         let volume = stamp.chunk.volume;
         hands.feed(NodeInput::ClientGone { connection: ConnectionId(1), volume });
-        assert!(hands.answer_reads(1).is_empty(), "nobody waits for the answer");
+        assert!(hands.answer_reads(1).is_empty(), "no client waits for the answer");
     }
     assert_eq!(hands.core.looks() - before, 20, "one as it comes, and one as it goes");
 }

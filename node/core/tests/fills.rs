@@ -337,7 +337,7 @@ fn what_is_kept_for_a_learner_is_bounded_in_number_and_a_lagging_fill_starts_ove
     trims_without_an_answer(&mut primary, 0..most as u64 + 1);
     assert_eq!(kept(&primary), most + 1);
     let at_the_tick = primary.tick_after(Duration::from_millis(50));
-    assert_eq!(kept(&primary), 0, "nobody needs them: the fill has ended");
+    assert_eq!(kept(&primary), 0, "they are not needed: the fill has ended");
     let after = primary.tick_after(Duration::from_millis(50));
     assert!(opens_a_fill(&at_the_tick) || opens_a_fill(&after), "another fill begins");
     // The bound also holds between two ticks; requests beyond it wait and continue afterwards.

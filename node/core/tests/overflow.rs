@@ -110,7 +110,7 @@ fn a_pair_leaves_a_primary_network_that_is_too_slow_for_long_and_returns_once_th
     assert_eq!(pair.over(), Some(Network::Replication), "it was not well for a minute");
     pair.seconds(60, 0);
     assert_eq!((pair.over(), pair.moves), (Some(Network::Primary), 2));
-    assert_eq!(pair.hands.proposed, [], "nobody is replaced for it");
+    assert_eq!(pair.hands.proposed, [], "no replica is replaced for it");
 }
 
 #[test]

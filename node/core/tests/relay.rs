@@ -73,12 +73,12 @@ fn without_a_stream_a_peer_that_has_one_and_answers_is_asked() {
     pass(&mut hands, 4, &[(2, false), (3, false)]);
     hands.feed(NodeInput::ControlLost);
     let sent = pass(&mut hands, 40, &[(2, false), (3, false)]);
-    assert!(relayed(&sent).is_empty(), "nobody could hand it on");
+    assert!(relayed(&sent).is_empty(), "no peer could relay it");
     let ups = relayed(&pass(&mut hands, 40, &[(2, false), (3, true)]));
     assert!(ups.iter().all(|(to, _)| *to == 3), "{ups:?}");
     let beats = ups.iter().filter(|(_, up)| matches!(up, ControlUp::Heartbeat(_))).count();
     assert!((6..=8).contains(&beats), "every 300 ms of 2 s: {beats}");
-    assert_eq!(tells_all(&ups), 1, "whoever is new is told everything, once");
+    assert_eq!(tells_all(&ups), 1, "a new receiver gets the full state, once");
     // Another peer takes over when the relay loses its stream too, or does not answer.
     let ups = relayed(&pass(&mut hands, 20, &[(2, true), (3, false)]));
     assert_eq!(ups.last().map(|(to, _)| *to), Some(2));

@@ -320,7 +320,7 @@ fn who_left_last_is_taken_back_first_and_makes_way_if_its_disk_says_nothing() {
     adopts(&mut hands, alone(4, vec![replica(2)]));
     let without = Change::RemoveLearner { replica: replica(2) };
     assert!(!seconds_of(&mut hands, 4, &[2, 3]).contains(&without), "disks may be slow");
-    assert!(!seconds_of(&mut hands, 10, &[2]).contains(&without), "nobody else is there");
+    assert!(!seconds_of(&mut hands, 10, &[2]).contains(&without), "no other replica is available");
     assert!(seconds_of(&mut hands, 2, &[2, 3]).contains(&without));
     adopts(&mut hands, alone(5, vec![]));
     assert_eq!(seconds_of(&mut hands, 1, &[2, 3]).first(), Some(&taken_back(3)));
@@ -368,7 +368,10 @@ fn copies_go_on(hands: &mut Hands, seconds: u64, peers: &[u32]) -> Vec<Change> {
 fn a_learner_with_much_to_get_makes_way_for_one_that_lacks_next_to_nothing() {
     let mut hands = much_to_copy();
     let without = Change::RemoveLearner { replica: replica(3) };
-    assert!(!copies_go_on(&mut hands, 10, &[3]).contains(&without), "nobody else is there");
+    assert!(
+        !copies_go_on(&mut hands, 10, &[3]).contains(&without),
+        "no other replica is available"
+    );
     assert!(copies_go_on(&mut hands, 1, &[2, 3]).contains(&without));
 }
 

@@ -164,7 +164,11 @@ fn chunks_that_nobody_writes_to_propose_a_removal_in_their_turn_and_others_at_on
     hands.client_says(DataMessage::Read { id: RequestId(2), stamp, range });
     assert_eq!(proposed(&mut hands, Duration::ZERO), 1, "a read waits as well");
     hands.feed(order(ControlDown::AskToFollow(vec![(another(CHUNKS - 3), Epoch(1))])));
-    assert_eq!(proposed(&mut hands, Duration::ZERO), 1, "it can follow nobody before");
+    assert_eq!(
+        proposed(&mut hands, Duration::ZERO),
+        1,
+        "it cannot follow another primary before that"
+    );
     let within_a_second: usize = (0..20).map(|_| proposed(&mut hands, TICK)).sum();
     assert!((450..=560).contains(&within_a_second), "{within_a_second}");
 }

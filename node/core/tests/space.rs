@@ -321,7 +321,7 @@ fn stays_full(hands: &mut Hands, seconds: u32) -> Vec<Change> {
 #[test]
 fn a_learner_whose_store_stays_full_makes_way_for_another_home() {
     let (mut hands, _) = filling_3();
-    assert_eq!(stays_full(&mut hands, 590), [], "somebody may make room");
+    assert_eq!(stays_full(&mut hands, 590), [], "space may still be freed");
     let without = Change::RemoveLearner { replica: replica(3) };
     assert!(stays_full(&mut hands, 20).contains(&without));
     let stale = vec![(replica(3), StaleInfo { last_in_sync: Epoch(1), suspect: true })];

@@ -243,7 +243,7 @@ mod tests {
         while let Ok(wire) = stream.try_recv() {
             match NodeMessage::try_from(&wire).unwrap() {
                 NodeMessage::Up(up) => read.push(up),
-                NodeMessage::Registration(_) => unreachable!("nobody registers"),
+                NodeMessage::Registration(_) => unreachable!("no registration is sent"),
             }
             control.flush();
         }

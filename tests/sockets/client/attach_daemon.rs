@@ -145,7 +145,7 @@ async fn a_reader_s_daemon_starts_without_a_control_plane_and_has_nothing_to_giv
         let dir = dir.to_owned();
         blocking(move || daemon::stop(&dir, detach))
     };
-    // Nobody is there who could be told.
+    // No member is up to be notified.
     detach(&other, true).await.unwrap();
     task.await.unwrap().unwrap();
     // Who keeps an attachment goes on with it, and refuses writes.
@@ -465,7 +465,7 @@ async fn a_copy_shows_the_moment_of_its_beginning_and_writes_go_on() {
     assert_eq!((content.len() as u64, &content[..6]), (SIZE, &b"before"[..]));
     assert_eq!(read_by_nbd(&socket, 6).await, b"later!");
 
-    // A command that dies keeps nobody waiting.
+    // A command that dies blocks no other.
     drop(begin().await.unwrap());
     write_by_nbd(&socket, b"after!").await;
     let deadline = Instant::now() + Duration::from_secs(20);

@@ -136,7 +136,7 @@ fn hand_over_a_write(when: ClosedWhen) {
         close();
     }
     let early = outcome.recv_timeout(Duration::from_millis(50));
-    assert_eq!(early, Err(RecvTimeoutError::Timeout), "nobody serves");
+    assert_eq!(early, Err(RecvTimeoutError::Timeout), "no daemon is serving");
 
     let mounted = fuse::take_over(server.device.clone(), &dir, connection).unwrap();
     assert_eq!(outcome.recv_timeout(Duration::from_secs(30)).unwrap(), Ok(()));

@@ -205,7 +205,7 @@ async fn of_one_batch_of_many_large_trims_each_waits_for_its_turn() {
     while ended < depth {
         let batch = tokio::time::timeout(Duration::from_secs(30), done.recv()).await;
         for completion in batch.expect("a trim waits for ever").unwrap() {
-            // Nobody answers, so that room comes from the time limit.
+            // No node answers, so only the timeout frees queue slots.
             assert_eq!(completion.result, Err(IoError::TimedOut), "trim {}", completion.tag);
             ended += 1;
         }

@@ -123,7 +123,7 @@ fn a_node_sends_no_more_than_its_network_is_said_to_carry() {
     ids.into_iter().for_each(|id| client.must_finish(id));
     let took = began.elapsed();
     assert!(took >= Duration::from_millis(1_500), "it took {took:?}");
-    assert_eq!(zone.control().proposals(), [], "nobody is replaced for it");
+    assert_eq!(zone.control().proposals(), [], "no replica is replaced for it");
     until("a heartbeat that says so", || {
         let heartbeat = zone.control().heartbeat(NodeId(1))?;
         let used = heartbeat.primary_use.filter(|used| used.bytes_per_second > 0)?;

@@ -54,7 +54,7 @@ fn damage(check: &Value) -> Option<String> {
     let text = |name: &str| check.get(name).and_then(Value::as_str);
     let (name, found) = (text("name")?, text("found")?);
     let has_failed = check.get("passed") == Some(&Value::Bool(false));
-    // Replicas that nobody could compare are no damage.
+    // Replicas that could not be compared do not count as damage.
     let is_damage = OF_CONTENT.contains(&name) && !found.starts_with("not compared");
     (has_failed && is_damage).then(|| format!("{name}: {found}"))
 }

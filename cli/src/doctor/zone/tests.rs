@@ -182,7 +182,7 @@ fn what_ends_by_itself_is_no_warning() {
 
 #[test]
 fn a_node_that_is_up_and_cut_off_is_found_and_a_retired_one_is_not() {
-    let cut = |s: &mut v1::GetStatusResponse| s.nodes[0].cause = "nobody reaches it".to_owned();
+    let cut = |s: &mut v1::GetStatusResponse| s.nodes[0].cause = "no peer reaches it".to_owned();
     assert_eq!(after("ZONE_NODES_UP", cut), Warning);
     let retired = |s: &mut v1::GetStatusResponse| {
         s.nodes[0].state = v1::NodeState::Dead.into();

@@ -258,7 +258,10 @@ fn a_chunk_is_asked_about_again_after_one_that_nobody_waited_for_any_more() {
         zone.now = zone.now + TICK;
         zone.core.handle(zone.now, ClientInput::Tick, &mut out);
     }
-    assert!(out.iter().any(|effect| matches!(effect, ClientEffect::RefreshMap)), "nobody is asked");
+    assert!(
+        out.iter().any(|effect| matches!(effect, ClientEffect::RefreshMap)),
+        "the map is not refreshed"
+    );
 }
 
 #[test]
@@ -377,7 +380,7 @@ fn a_node_that_was_asked_in_vain_is_down_until_it_answers() {
         if let Some(asked) = asked {
             break asked;
         }
-        assert!(zone.now < end, "nobody else is asked who the primary is");
+        assert!(zone.now < end, "no other node is asked who the primary is");
         zone.now = zone.now + TICK;
         zone.core.handle(zone.now, ClientInput::Tick, &mut out);
     };

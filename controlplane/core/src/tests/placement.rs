@@ -333,7 +333,7 @@ fn a_copy_leaves_a_rack_that_has_another_once_one_elsewhere_has_room_and_only_th
     let action = creation(&zone, 1, 3);
     zone.apply(action).answer.unwrap();
     assert_eq!(zone.state.crowded().len(), 1);
-    assert!(zone.plan().changes.is_empty(), "nobody of another rack is there");
+    assert!(zone.plan().changes.is_empty(), "no node of another rack is available");
     let before = zone.config(0);
     zone.apply(ZoneAction::RegisterNode { node: in_rack(5, "z") }).answer.unwrap();
     zone.seen.on_connected(zone.now, NodeId(5));

@@ -73,7 +73,7 @@ fn what_a_removed_node_still_has_never_counts_again() {
     assert_eq!(on_it(&zone), 3);
     dies(&mut zone, 1);
     remove(&mut zone, 1, 1).unwrap();
-    assert_eq!(on_it(&zone), 0, "nobody is left to erase it");
+    assert_eq!(on_it(&zone), 0, "no node is left to erase it");
     for (by, store) in [(1, 1), (1, 77), (9, 1), (9, 77)] {
         let refused = CommandRefusal::NodeRemoved { node: NodeId(by), store: StoreId(store) };
         assert_eq!(register(&mut zone, by, store), Err(refused));
@@ -82,7 +82,7 @@ fn what_a_removed_node_still_has_never_counts_again() {
     register(&mut zone, 1, 78).unwrap();
     let refused = CommandRefusal::NodeRemoved { node: NodeId(1), store: StoreId(1) };
     assert_eq!(register(&mut zone, 1, 1), Err(refused));
-    assert_eq!(zone.state.fenced_nodes(), 0, "nobody said that the new node is fenced");
+    assert_eq!(zone.state.fenced_nodes(), 0, "the new node was not declared fenced");
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn a_revoked_store_is_never_admitted_again_and_counts_as_gone_everywhere() {
     let kind = ChangeKind::AddLearnerInstead { proposer, place, away: held };
     lost.zone.change(other, kind).unwrap();
     assert!(lost.zone.config(other).replicas().all(|replica| replica != held));
-    assert_eq!(lost.zone.state.erasures().count(), 0, "nobody is left to erase it");
+    assert_eq!(lost.zone.state.erasures().count(), 0, "no node is left to erase it");
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn an_attachment_waits_for_nodes_and_a_repeated_call_goes_on_waiting() {
     assert!(error.metadata["blocked_on"].contains("node-1"), "{error:?}");
     let again = world.call(leader, attach("v", "t"), 5_000);
     world.tick();
-    assert!(!world.answers.contains_key(&again), "nobody adopted it yet");
+    assert!(!world.answers.contains_key(&again), "no replica has adopted it yet");
     for node in world.nodes.values_mut() {
         node.silent = false;
     }
@@ -129,7 +129,7 @@ fn a_client_that_calls_no_more_is_seen_to_be_silent() {
     };
     let unheard = show(&mut world, 0);
     assert!(unheard.heard_millis_ago.is_none() && unheard.unheard_millis > 0, "{unheard:?}");
-    assert_eq!(show(&mut world, 7).heard_millis_ago, None, "somebody else has called");
+    assert_eq!(show(&mut world, 7).heard_millis_ago, None, "the caller was another client");
     assert_eq!(show(&mut world, 1).heard_millis_ago, Some(0));
 
     // Watchers are not told of each second of silence.

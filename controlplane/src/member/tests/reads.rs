@@ -115,5 +115,5 @@ fn states_are_published_only_while_somebody_watches_and_mark_what_has_changed() 
     let (id, one) = first.volumes.first_key_value().unwrap();
     assert_eq!(last.volumes[id].since, one.since, "nothing of it has changed");
     assert!(last.volumes.values().any(|shown| shown.since > one.since));
-    world.until("nobody is told any more", |world| world.published_zones.last() == Some(&None));
+    world.until("publishing stops", |world| world.published_zones.last() == Some(&None));
 }

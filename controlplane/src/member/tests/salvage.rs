@@ -205,7 +205,7 @@ fn a_node_that_comes_while_its_store_is_being_revoked_is_cut_off() {
     world.answers.remove(&call).unwrap().unwrap();
     assert!(!is_open(&world), "a node with a revoked store keeps its stream");
     let told = |line: &String| line.contains("SessionKey(9999)") && line.contains("StoreRevoked");
-    assert!(world.trace.iter().any(told), "nobody told it why");
+    assert!(world.trace.iter().any(told), "the node was not told why");
     // Nor is it heard through a peer.
     let (by, session) = {
         let lives = |(_, node): &(&u32, &Node)| !node.dead && node.session.is_some();

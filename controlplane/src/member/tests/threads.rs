@@ -72,7 +72,7 @@ fn a_leader_leads_on_while_its_member_is_busy_and_not_for_ever() {
     for _ in 0..300 {
         world.tick_without(leader);
     }
-    assert!(!world.status(leader).is_leader, "nobody would decide anything");
+    assert!(!world.status(leader).is_leader, "it would lead without making decisions");
     world.create("x").unwrap();
 }
 
@@ -207,5 +207,8 @@ fn a_leader_that_is_told_to_end_hands_the_lead_over_before_it_writes_a_large_sta
     for _ in 0..5 {
         world.tick_without(leader);
     }
-    assert!((1..=3).any(|id| id != leader && world.status(id).is_leader), "nobody was told");
+    assert!(
+        (1..=3).any(|id| id != leader && world.status(id).is_leader),
+        "no other member took over"
+    );
 }

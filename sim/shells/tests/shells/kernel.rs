@@ -59,7 +59,7 @@ fn note_question(world: World) {
     if world.asked == QUESTIONS_MAX {
         WORLD.set(None);
         log::print();
-        println!("somebody asks for the time without a pause, and never waits");
+        println!("a task polls the clock in a busy loop, and never waits");
         std::process::abort();
     }
     WORLD.set(Some(World { asked: world.asked + 1, ..world }));

@@ -93,7 +93,7 @@ where
         ended = sim.step().unwrap_or_else(|error| panic!("a host has ended: {error}"));
     }
     let unexpected = log::unexpected(&stage.expected());
-    assert!(unexpected.is_empty(), "nobody expected {unexpected:#?}");
+    assert!(unexpected.is_empty(), "unexpected log lines: {unexpected:#?}");
     log::print();
     println!("seed {seed}: {TOLD} {:?}", sim.elapsed());
 }
