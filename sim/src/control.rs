@@ -491,7 +491,7 @@ impl World {
             }
             Err(error) => {
                 // The process exits, and its supervisor restarts it.
-                let line = format!("ERROR this member cannot go on: {error}");
+                let line = format!("ERROR fatal error; this member is stopping: {error}");
                 self.logged(SimHost::Member(id), &line);
                 self.note_member_failed(id);
                 self.crash_member(id);
