@@ -33,7 +33,10 @@ fn is_checked(path: &str) -> bool {
 
 /// The type that a line defines. Indented definitions are local to a function or an inline module.
 fn type_name(line: &str) -> Option<&str> {
-    let item = if line.starts_with("pub") { line.split_once(' ')?.1 } else { line };
+    let item = match line.strip_prefix("pub(") {
+        Some(restricted) => restricted.split_once(") ")?.1,
+        None => line.strip_prefix("pub ").unwrap_or(line),
+    };
     let rest = ["struct ", "enum ", "trait ", "type "].iter().find_map(|k| item.strip_prefix(k))?;
     rest.split(|c: char| !c.is_alphanumeric()).next()
 }
@@ -54,6 +57,12 @@ mod tests {
         assert_eq!(problems("cli/src/b.rs", "pub(crate) enum Step<T> {\n"), 1);
         assert_eq!(problems("cli/src/b.rs", "type Step = u8;\n"), 1);
         assert_eq!(problems("cli/src/b.rs", "struct StepView;\n"), 0);
+    }
+
+    #[test]
+    fn a_type_that_is_visible_in_a_path_counts() {
+        assert_eq!(problems("cli/src/b.rs", "pub(in crate::node) struct Step(u8);\n"), 1);
+        assert_eq!(problems("cli/src/b.rs", "pub(in crate::node) struct StepView;\n"), 0);
     }
 
     #[test]
