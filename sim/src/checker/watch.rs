@@ -16,6 +16,8 @@ use std::time::Duration;
 pub(crate) const CHECK_EVERY: u64 = 16;
 /// Events between two checks of queue lengths: queues grow and shrink over hundreds of events.
 const COUNT_EVERY: u64 = 64;
+/// From this many chunks on, scans get rarer as the zone grows. Otherwise a flood of creates takes quadratic time.
+const MANY_CHUNKS: u64 = 128;
 /// Placement attempts of a chunk that are allowed in [`PLACEMENTS_WITHIN`] (I6).
 const PLACEMENTS_MAX: usize = 12;
 /// A minute of a clock that runs 10 % fast.
@@ -84,6 +86,10 @@ impl World {
             }
             self.watch_unsettled();
             self.forget_deleted();
+            let chunks = self.watch.configs.len() as u64;
+            if chunks >= MANY_CHUNKS {
+                self.watch.reduce_scan_frequency(chunks / 8);
+            }
         }
         if self.events.is_multiple_of(CHECK_EVERY << self.watch.rarer) {
             self.watch_primaries();
