@@ -2,14 +2,16 @@
 
 use super::support::{MemoryServer, have, noise, run, unmount};
 use crate::apart::in_turn_to_mount;
+use crate::wait::PATIENCE;
 use ashlar_client::device::{BlockDevice, Command, Completion, DeviceInfo, IoError, Submission};
 use ashlar_client::export::fuse;
 use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
 use std::process;
 use std::sync::Arc;
-use std::sync::mpsc::RecvTimeoutError;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
@@ -84,6 +86,22 @@ fn silent(size_bytes: u64) -> (BlockDevice, mpsc::Receiver<Submission>) {
     (BlockDevice { info: Arc::new(info), size, queue }, submissions)
 }
 
+/// Writes at offset 4096 on another thread, and returns the receiver of the outcome.
+fn write_in_background(path: &Path, content: Vec<u8>) -> Receiver<Result<(), String>> {
+    let (told, outcome) = std::sync::mpsc::channel();
+    let file = OpenOptions::new().write(true).open(path).unwrap();
+    std::thread::spawn(move || {
+        told.send(file.write_all_at(&content, 4096).map_err(|error| error.to_string())).unwrap();
+    });
+    outcome
+}
+
+/// Fails a batch, as a volume does when it is closed with requests in progress.
+fn fail_as_closed(batch: &Submission) {
+    let closed = |command: &Command| Completion { tag: command.tag, result: Err(IoError::Closed) };
+    batch.sink.complete(&mut batch.commands.iter().map(closed).collect());
+}
+
 #[test]
 fn what_one_server_of_a_file_did_not_answer_the_next_is_asked() {
     hand_over_a_write(ClosedWhen::AfterTheServerStops);
@@ -113,27 +131,16 @@ fn hand_over_a_write(when: ClosedWhen) {
         return println!("SKIP: this kernel does not ask again");
     }
     let path = dir.join(fuse::FILE_NAME);
-    let (told, outcome) = std::sync::mpsc::channel();
     let content = noise(3, 8192);
-    std::thread::spawn({
-        let (path, content) = (path.clone(), content.clone());
-        move || {
-            let file = OpenOptions::new().write(true).open(&path).unwrap();
-            told.send(file.write_all_at(&content, 4096).map_err(|error| error.to_string()))
-                .unwrap();
-        }
-    });
+    let outcome = write_in_background(&path, content.clone());
     let lost = submissions.blocking_recv().unwrap();
     let connection = mounted.connection().unwrap();
-    // Fail it, as a volume does when it is closed with requests in progress.
-    let closed = |command: &Command| Completion { tag: command.tag, result: Err(IoError::Closed) };
-    let close = || lost.sink.complete(&mut lost.commands.iter().map(closed).collect());
     if when == ClosedWhen::BeforeTheServerStops {
-        close();
+        fail_as_closed(&lost);
     }
     assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
     if when == ClosedWhen::AfterTheServerStops {
-        close();
+        fail_as_closed(&lost);
     }
     let early = outcome.recv_timeout(Duration::from_millis(50));
     assert_eq!(early, Err(RecvTimeoutError::Timeout), "no daemon is serving");
@@ -142,6 +149,29 @@ fn hand_over_a_write(when: ClosedWhen) {
     assert_eq!(outcome.recv_timeout(Duration::from_secs(30)).unwrap(), Ok(()));
     assert_eq!(std::fs::read(&path).unwrap()[4096..][..8192], content);
     unmount(mounted);
+}
+
+#[test]
+fn an_unmount_returns_while_a_write_is_left_to_the_next_server() {
+    if !(have(&["root", "/dev/fuse"]) && in_turn_to_mount()) {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (device, mut submissions) = silent(1 << 20);
+    let mounted = fuse::mount(device, dir.path()).unwrap();
+    let _connection = mounted.connection().unwrap();
+    let path = dir.path().join(fuse::FILE_NAME);
+    let written = write_in_background(&path, noise(3, 8192));
+    fail_as_closed(&submissions.blocking_recv().unwrap());
+    let (told, outcome) = std::sync::mpsc::channel();
+    std::thread::spawn(move || told.send(mounted.unmount()).unwrap());
+    let unmounted = outcome.recv_timeout(PATIENCE);
+    // Before any assertion: a process with an unanswered request cannot exit.
+    drop(ashlar_client::mount::abandon(&path));
+    let (mounted, error) = unmounted.expect("the unmount hangs").unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::ResourceBusy);
+    assert!(written.recv_timeout(PATIENCE).unwrap().is_err());
+    mounted.end_abandoned();
 }
 
 #[test]

@@ -21,7 +21,7 @@ const LARGE_BYTES: usize = 64 << 10;
 pub(super) struct FuseSession {
     pub(super) kernel: Kernel,
     table: Mutex<PendingTable>,
-    /// Notified when the thread ends, when no request is pending, and when replies stop.
+    /// Notified when the thread ends, when no request is pending, when one is left unanswered, and when replies stop.
     changed: Condvar,
     /// No more replies are sent.
     silent: AtomicBool,
@@ -35,6 +35,8 @@ struct PendingTable {
     free: Vec<usize>,
     /// The thread that takes requests has ended.
     is_closed: bool,
+    /// A request was left unanswered, for the next server.
+    has_unanswered: bool,
 }
 
 impl PendingTable {
@@ -79,6 +81,12 @@ impl FuseSession {
         self.changed.notify_all();
     }
 
+    /// Records that a request gets no reply. Others still do: an unmount opens the file, and would wait for ever.
+    fn leave_unanswered(&self) {
+        self.lock().has_unanswered = true;
+        self.changed.notify_all();
+    }
+
     /// The serving thread has ended.
     fn close(&self) {
         self.lock().is_closed = true;
@@ -119,14 +127,15 @@ impl FuseSession {
         }
     }
 
-    /// Waits until the serving thread has ended and no request is pending, or until replies are stopped; returns
-    /// whether all requests are answered.
+    /// Waits until the serving thread has ended and no request is pending, or until it is certain that one gets no
+    /// reply; returns whether all requests are answered.
     pub(super) fn wait_answered(&self, within: Duration) -> bool {
-        let is_silent = || self.silent.load(Ordering::Acquire);
-        let some_wait = |table: &mut PendingTable| !table.is_all_answered() && !is_silent();
+        let has_failed =
+            |table: &PendingTable| table.has_unanswered || self.silent.load(Ordering::Acquire);
+        let some_wait = |table: &mut PendingTable| !table.is_all_answered() && !has_failed(table);
         let waited = self.changed.wait_timeout_while(self.lock(), within, some_wait);
         let (table, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        table.is_all_answered() && !is_silent()
+        table.is_all_answered() && !has_failed(&table)
     }
 
     fn answer(&self, waiting: PendingFuseRequest, result: Result<Content, IoError>) {
@@ -167,9 +176,10 @@ impl Sink for FuseSession {
             if matches!(completion.result, Err(IoError::Closed))
                 && self.is_shared.load(Ordering::Acquire)
             {
-                self.stop_replying();
+                self.leave_unanswered();
+            } else {
+                self.answer(waiting, completion.result);
             }
-            self.answer(waiting, completion.result);
             self.remove(completion.tag);
         }
     }
