@@ -457,6 +457,10 @@ impl Daemon {
         let (id, generation) = (volume.id().to_string(), volume.generation());
         let members = volume.cached_map().borrow().members.clone();
         let given_up = volume.status().await.requests;
+        // Otherwise requests that arrive from now on would wait for the next daemon instead of failing with EIO.
+        if let Some(session) = &self.fuse {
+            session.stop_sharing();
+        }
         if tokio::time::timeout(GIVE_UP_WITHIN, volume.give_up()).await.is_err() {
             tracing::warn!("the volume's task did not stop in time");
         }

@@ -180,6 +180,11 @@ impl FuseFile {
         Ok(Connection { kernel, resends: self.terms.resends, is_all_answered: false })
     }
 
+    /// No server will follow this one: from now on, requests fail if the device is closed.
+    pub(crate) fn stop_sharing(&self) {
+        self.open.mark_unshared();
+    }
+
     /// Unmounts the file and waits for the end of the session. Blocks: not for an async task. While the file is in
     /// use, in any mount namespace, it is returned with the reason, and is still served.
     ///

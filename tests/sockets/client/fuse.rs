@@ -112,8 +112,14 @@ fn a_write_is_left_to_the_next_server_when_the_volume_is_dropped_first() {
     hand_over_a_write(ClosedWhen::BeforeTheServerStops);
 }
 
+#[test]
+fn a_write_is_left_to_the_next_server_when_the_volume_was_dropped_while_idle() {
+    hand_over_a_write(ClosedWhen::BeforeTheWrite);
+}
+
 #[derive(PartialEq)]
 enum ClosedWhen {
+    BeforeTheWrite,
     BeforeTheServerStops,
     AfterTheServerStops,
 }
@@ -132,15 +138,25 @@ fn hand_over_a_write(when: ClosedWhen) {
     }
     let path = dir.join(fuse::FILE_NAME);
     let content = noise(3, 8192);
-    let outcome = write_in_background(&path, content.clone());
-    let lost = submissions.blocking_recv().unwrap();
     let connection = mounted.connection().unwrap();
-    if when == ClosedWhen::BeforeTheServerStops {
-        fail_as_closed(&lost);
+    if when == ClosedWhen::BeforeTheWrite {
+        submissions.close();
     }
-    assert!(!mounted.rest(Duration::from_millis(50)), "a request has no answer");
+    let outcome = write_in_background(&path, content.clone());
+    let lost = submissions.blocking_recv();
+    match when {
+        ClosedWhen::BeforeTheWrite => {
+            let early = outcome.recv_timeout(Duration::from_millis(500));
+            assert_eq!(early, Err(RecvTimeoutError::Timeout), "the next server can do it");
+        }
+        ClosedWhen::BeforeTheServerStops => fail_as_closed(lost.as_ref().unwrap()),
+        ClosedWhen::AfterTheServerStops => {}
+    }
+    let is_all_answered = mounted.rest(Duration::from_millis(50));
+    // On a busy host, a write that the device never saw may not have been read from the kernel yet.
+    assert!(!is_all_answered || lost.is_none(), "a request has no answer");
     if when == ClosedWhen::AfterTheServerStops {
-        fail_as_closed(&lost);
+        fail_as_closed(lost.as_ref().unwrap());
     }
     let early = outcome.recv_timeout(Duration::from_millis(50));
     assert_eq!(early, Err(RecvTimeoutError::Timeout), "no daemon is serving");

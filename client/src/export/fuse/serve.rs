@@ -74,6 +74,10 @@ impl FuseSession {
         self.is_shared.store(true, Ordering::Release);
     }
 
+    pub(super) fn mark_unshared(&self) {
+        self.is_shared.store(false, Ordering::Release);
+    }
+
     /// Stops all replies: the kernel will send the pending requests to another process.
     pub(super) fn stop_replying(&self) {
         let _table = self.lock();
@@ -136,6 +140,15 @@ impl FuseSession {
         let waited = self.changed.wait_timeout_while(self.lock(), within, some_wait);
         let (table, _) = waited.unwrap_or_else(PoisonError::into_inner);
         table.is_all_answered() && !has_failed(&table)
+    }
+
+    /// Completes requests that the device did not accept, because it is gone. They are left to the next server if
+    /// there may be one, and fail with EIO otherwise.
+    fn complete_refused(&self, commands: Vec<Command>) {
+        let is_shared = self.is_shared.load(Ordering::Acquire);
+        let error = if is_shared { IoError::Closed } else { IoError::GivenUp };
+        let fail = |command: Command| Completion { tag: command.tag, result: Err(error) };
+        self.complete(&mut commands.into_iter().map(fail).collect());
     }
 
     fn answer(&self, waiting: PendingFuseRequest, result: Result<Content, IoError>) {
@@ -284,10 +297,32 @@ impl Server {
         let submission = Submission { commands, sink: self.open.clone() };
         // Blocks while the volume's queue is full, which makes the kernel wait too.
         if let Err(refused) = self.device.queue.blocking_send(submission) {
-            // Exports end before the volume, except in a forced stop.
-            let gone =
-                |command: Command| Completion { tag: command.tag, result: Err(IoError::GivenUp) };
-            self.open.complete(&mut refused.0.commands.into_iter().map(gone).collect());
+            self.open.complete_refused(refused.0.commands);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::net::UnixDatagram;
+
+    #[test]
+    fn a_refused_request_fails_with_eio_only_if_no_server_follows() {
+        let (ours, kernel) = UnixDatagram::pair().unwrap();
+        kernel.set_nonblocking(true).unwrap();
+        let session = FuseSession::new(Kernel(ours.into()));
+        let reply_to = |unique| {
+            let tag = session.insert(PendingFuseRequest { unique, kind: PendingKind::Other });
+            session.complete_refused(vec![Command { tag, io: Io::Flush }]);
+            let mut reply = [0; 64];
+            kernel.recv(&mut reply).ok().map(|len| reply[..len].to_vec())
+        };
+        session.mark_shared();
+        assert_eq!(reply_to(1), None);
+        session.mark_unshared();
+        assert_eq!(reply_to(2).unwrap(), fuse_wire::refusal(2, libc::EIO));
+        session.close();
+        assert!(!session.wait_answered(Duration::ZERO), "the first one has no reply");
     }
 }
