@@ -30,6 +30,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 /// Capacity of the task's queue of message batches.
@@ -195,15 +196,31 @@ impl VolumeTask {
                 break;
             }
         }
-        running.close_queue().await;
     }
 
-    /// Closes the queue, and fails the requests in it.
+    /// Closes the queue, and fails the requests in it. Does not wait.
     fn fail_queued(&mut self, error: IoError) {
-        self.queue.close();
-        while let Ok(Submission { commands, sink }) = self.queue.try_recv() {
+        let fail_batch = move |Submission { commands, sink }| {
             let fail = |command: Command| Completion { tag: command.tag, result: Err(error) };
             sink.complete(&mut commands.into_iter().map(fail).collect());
+        };
+        let mut queue = std::mem::replace(&mut self.queue, mpsc::channel(1).1);
+        queue.close();
+        loop {
+            match queue.try_recv() {
+                Ok(submission) => fail_batch(submission),
+                Err(TryRecvError::Disconnected) => return,
+                Err(TryRecvError::Empty) => break,
+            }
+        }
+        // A submitter may have reserved a place without filling it yet. Its requests must fail too, but it may keep the
+        // place for any time, so another task waits for it.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            spawn_named("client-drain", async move {
+                while let Some(submission) = queue.recv().await {
+                    fail_batch(submission);
+                }
+            });
         }
     }
 }
@@ -216,14 +233,6 @@ impl Drop for VolumeTask {
 }
 
 impl Running {
-    /// A submitter may have reserved a place in the queue without filling it yet. Its requests must fail too.
-    async fn close_queue(&mut self) {
-        self.task.queue.close();
-        while let Some(submission) = self.task.queue.recv().await {
-            self.requests.accept(submission);
-        }
-    }
-
     /// Breaks if the task is to end at once.
     fn on_ask(&mut self, ask: Option<TaskRequest>) -> ControlFlow<()> {
         match ask {

@@ -225,14 +225,18 @@ fn two_writes() -> (Submission, mpsc::Receiver<Vec<Completion>>) {
     (Submission { commands: vec![write(0), write(1)], sink }, done)
 }
 
-async fn assert_both_fail_as_closed(mut done: mpsc::Receiver<Vec<Completion>>) {
+async fn assert_both_fail_as_closed(done: mpsc::Receiver<Vec<Completion>>) {
+    assert_both_fail(done, IoError::Closed).await;
+}
+
+async fn assert_both_fail(mut done: mpsc::Receiver<Vec<Completion>>, error: IoError) {
     let mut results = Vec::new();
     // Ends when the volume has dropped the sink.
     while let Some(batch) = done.recv().await {
         results.extend(batch.into_iter().map(|completion| (completion.tag, completion.result)));
     }
     results.sort_by_key(|(tag, _)| *tag);
-    assert_eq!(results, [(0, Err(IoError::Closed)), (1, Err(IoError::Closed))]);
+    assert_eq!(results, [(0, Err(error)), (1, Err(error))]);
 }
 
 #[tokio::test]
@@ -267,4 +271,32 @@ async fn requests_that_race_with_a_close_fail() {
     };
     assert!(tokio::join!(volume.close(PATIENCE), submit_late).0);
     tokio::time::timeout(PATIENCE, assert_both_fail_as_closed(done)).await.unwrap();
+}
+
+/// Ends a volume while a place in its queue is reserved, then fills the place.
+async fn submit_after(end: impl AsyncFnOnce(Volume), error: IoError) {
+    let zone = Demo::start(SIZE).await;
+    let volume = attach(&zone).await;
+    let (queue, (submission, done)) = (volume.device().queue, two_writes());
+    let place = queue.reserve().await.unwrap();
+    tokio::time::timeout(PATIENCE, end(volume)).await.expect("it waits for the reserved place");
+    queue.closed().await;
+    place.send(submission);
+    let failed = tokio::time::timeout(PATIENCE, assert_both_fail(done, error)).await;
+    failed.expect("the late requests get no completion");
+}
+
+#[tokio::test]
+async fn giving_up_does_not_wait_for_a_reserved_place() {
+    submit_after(Volume::give_up, IoError::GivenUp).await;
+}
+
+#[tokio::test]
+async fn a_close_does_not_wait_for_a_reserved_place() {
+    submit_after(async |volume| assert!(volume.close(PATIENCE).await), IoError::Closed).await;
+}
+
+#[tokio::test]
+async fn a_place_that_is_filled_after_the_volume_was_dropped_gets_its_completions() {
+    submit_after(async |volume| drop(volume), IoError::Closed).await;
 }
