@@ -35,8 +35,8 @@ pub(crate) struct MountArgs {
     volume: String,
     /// Mount point; created if it does not exist.
     folder: PathBuf,
-    /// Create this file system first, unless the volume already has it. Formats only volumes that are unwritten or all
-    /// zeros. Stages the file system in a local file, which takes up to 2 GiB for a large xfs. An interrupted format
+    /// Create this file system first. Refused unless the volume is unwritten or all zeros, so omit it for later
+    /// mounts. Stages the file system in a local file, which takes up to 2 GiB for a large xfs. An interrupted format
     /// can be resumed while the volume stays attached to this host and keeps its size. Resuming needs --overwrite if
     /// the volume exceeds this host's maximum file size (16 TiB on ext4).
     #[arg(long, value_enum)]
@@ -212,7 +212,12 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 
 /// Adds the next step to the error of a failed mount.
 fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
+    let mountable = [FileSystem::Ext4, FileSystem::Xfs].map(FileSystem::name);
     let next = match error {
+        MountError::HasContent { what, .. } if mountable.contains(what) => {
+            "omit --mkfs to mount the existing file system, or add --overwrite to erase it"
+                .to_owned()
+        }
         MountError::HasContent { .. } => {
             "rerun with --overwrite, if the volume's content may be erased".to_owned()
         }

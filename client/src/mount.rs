@@ -80,7 +80,8 @@ pub fn possible() -> Result<(), MountError> {
     Ok(())
 }
 
-/// Mounts a volume's file at `dir`. With `mkfs`, that file system is created first, unless it exists.
+/// Mounts a volume's file at `dir`. With `mkfs`, that file system is created first. A volume that has content is
+/// then refused, even if it has that very file system, so pass `mkfs` for the first mount only.
 ///
 /// If the volume is mounted in another mount namespace, both share one file system: a volume has one loop device on
 /// a host, and the kernel has one file system for a device.

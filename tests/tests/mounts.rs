@@ -140,7 +140,9 @@ fn only_a_volume_without_any_content_is_formatted() {
     cluster.must(&make);
     fs::write(Path::new(place).join("kept"), "kept").unwrap();
     cluster.must(&["umount", place]);
-    cluster.must(&make);
+    let (code, _, error) = cluster.answer(&make);
+    assert!(code == 4 && error.contains("omit --mkfs"), "{code}: {error}");
+    cluster.must(&["mount", "v", place]);
     assert_eq!(fs::read_to_string(Path::new(place).join("kept")).unwrap(), "kept");
     cluster.must(&["umount", place]);
     cluster.must(&[&make[..], &["--overwrite"]].concat());

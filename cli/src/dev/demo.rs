@@ -191,7 +191,13 @@ async fn mount_volume(layout: &Layout, cluster: &ClusterSpec) -> Result<(), Fail
     if formatted.exists() {
         return run(layout, cluster, &plain).await;
     }
-    run(layout, cluster, &[&plain[..], &["--mkfs", FILE_SYSTEM]].concat()).await?;
+    match run(layout, cluster, &[&plain[..], &["--mkfs", FILE_SYSTEM]].concat()).await {
+        // An earlier run may have been interrupted before it recorded its first mount.
+        Err(refusal) if refusal.kind() == FailureKind::Conflict => {
+            run(layout, cluster, &plain).await.or(Err(refusal))?;
+        }
+        made => made?,
+    }
     fs::write(&formatted, "")
         .map_err(|error| Failure::new(FailureKind::Error, "record the first mount").because(error))
 }

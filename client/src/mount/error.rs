@@ -71,7 +71,7 @@ pub enum MountError {
     /// It is unknown whether the volume has content.
     #[error("cannot determine whether the volume is empty: {0}")]
     NotSeen(String),
-    /// `--mkfs` on a volume that has other content.
+    /// `--mkfs` on a volume that has content.
     #[error("the volume is not empty: {what} at byte {at}; it was not formatted")]
     HasContent {
         /// The content, as far as it is known.

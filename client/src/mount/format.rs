@@ -33,9 +33,6 @@ pub(super) fn decide(
         (_, Some(make @ Make { overwrite: true, .. })) | (DeviceContent::Nothing, Some(make)) => {
             Ok((make.file_system, Some(make)))
         }
-        (DeviceContent::Mountable(kind), Some(make)) if kind == make.file_system => {
-            Ok((kind, None))
-        }
         (DeviceContent::Mountable(kind), None) => Ok((kind, None)),
         (DeviceContent::Mountable(kind), Some(_)) => {
             Err(MountError::HasContent { what: kind.name(), at: kind.mark().0 as u64 })

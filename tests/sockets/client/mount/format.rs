@@ -24,6 +24,24 @@ fn content_that_nobody_knows_is_not_formatted() {
 }
 
 #[test]
+fn a_format_is_refused_if_the_volume_has_a_file_system_of_any_kind() {
+    if !(may_mount() && have(&["mkfs.ext4"])) {
+        return;
+    }
+    let fixture = MountFixture::new(16 << 20);
+    let (file, dir) = (fixture.file(), fixture.path("mnt"));
+    mount::mount(&file, &dir, Some(FileSystem::Ext4), false).unwrap();
+    std::fs::write(dir.join("kept"), "kept").unwrap();
+    mount::umount(&dir).unwrap();
+    for kind in [FileSystem::Ext4, FileSystem::Xfs] {
+        let refused = mount::mount(&file, &dir, Some(kind), false);
+        assert!(matches!(refused, Err(mount::MountError::NotEmpty("ext4"))), "{kind}: {refused:?}");
+    }
+    mount::mount(&file, &dir, None, false).unwrap();
+    assert_eq!(std::fs::read_to_string(dir.join("kept")).unwrap(), "kept");
+}
+
+#[test]
 fn content_that_a_device_has_in_memory_alone_is_not_formatted() {
     if !(may_mount() && have(&["mkfs.ext4", "losetup"])) {
         return;

@@ -84,13 +84,9 @@ fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     drop(busy);
     assert_eq!(mount::unmount(&dir).unwrap().file, file);
     assert!(matches!(mount::unmount(&dir), Err(MountError::NotMounted(_))));
-    let other = if kind == FileSystem::Ext4 { FileSystem::Xfs } else { FileSystem::Ext4 };
-    let other = mount::mount(&file, &dir, Some(other), false);
-    assert!(matches!(other, Err(MountError::NotEmpty(_))));
 
     run(Command::new(check[0]).args(&check[1..]).arg(&file));
-    // The file system exists, so it is not formatted again.
-    mount_volume(&file, &dir, Some(kind.into()), false).unwrap();
+    mount_volume(&file, &dir, None, false).unwrap();
     compare(&dir);
     std::fs::remove_dir_all(dir.join("d1")).unwrap();
     let trimmed = output(Command::new("fstrim").arg("-v").arg(&dir));
