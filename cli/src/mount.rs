@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use ashlar_client::daemon::DaemonStatus;
-use ashlar_client::mount::{self, FileSystem, Make, MountError, Unmounted};
+use ashlar_client::mount::{self, FileSystem, Make, MountFailure, Unmounted};
 use ashlar_client::{daemon, holder};
 use serde::{Deserialize, Serialize};
 
@@ -92,7 +92,7 @@ pub(crate) fn mount(
     logging::start("warn");
     let what = || format!("mount volume {} on {}", arguments.volume, arguments.folder.display());
     // Check before attaching, so that a host that cannot mount is left unchanged.
-    mount::possible().map_err(|error| from_mount(&what(), &error))?;
+    mount::possible().map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let mut made = CreatedByMount::before(arguments, global);
     made.make_folder(&arguments.folder)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
@@ -126,10 +126,10 @@ pub(crate) fn mount(
     })?;
     output.show(&MountedView {
         volume: arguments.volume.clone(),
+        journal_skipped: mounted.skips_journal(),
         folder: mounted.dir,
         device: mounted.device,
         file_system: mounted.file_system.name(),
-        journal_skipped: mounted.skips_journal,
     })
 }
 
@@ -170,11 +170,11 @@ impl CreatedByMount {
         arguments: &MountArgs,
         global: &GlobalArgs,
         failure: Failure,
-        error: Option<&MountError>,
+        error: Option<&MountFailure>,
     ) -> Failure {
         self.remove_folder(&arguments.folder);
         let has_begun = arguments.mkfs.is_some()
-            && error.is_some_and(|error| !matches!(error, MountError::HasContent { .. }));
+            && error.is_some_and(|error| !matches!(error, MountFailure::HasContent { .. }));
         if !self.attachment || has_begun {
             return failure;
         }
@@ -197,7 +197,7 @@ fn dead_mount(folder: &Path) -> Option<PathBuf> {
 fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
     let Some(place) = dead_mount(folder) else { return Ok(()) };
     match mount::unmount(&place) {
-        Ok(_) | Err(MountError::LastWrites { .. }) => {
+        Ok(_) | Err(MountFailure::LastWrites { .. }) => {
             crate::failure::warn(&format!(
                 "{} had lost its attach daemon and was remounted; unsynced writes are lost",
                 place.display()
@@ -211,22 +211,22 @@ fn clear_dead(what: &str, folder: &Path) -> Result<(), Failure> {
 }
 
 /// Adds the next step to the error of a failed mount.
-fn advise(failure: Failure, error: &MountError, arguments: &MountArgs) -> Failure {
+fn advise(failure: Failure, error: &MountFailure, arguments: &MountArgs) -> Failure {
     let mountable = [FileSystem::Ext4, FileSystem::Xfs].map(FileSystem::name);
     let next = match error {
-        MountError::HasContent { what, .. } if mountable.contains(what) => {
+        MountFailure::HasContent { what, .. } if mountable.contains(what) => {
             "omit --mkfs to mount the existing file system, or add --overwrite to erase it"
                 .to_owned()
         }
-        MountError::HasContent { .. } => {
+        MountFailure::HasContent { .. } => {
             "rerun with --overwrite, if the volume's content may be erased".to_owned()
         }
-        MountError::Foreign(_) | MountError::ForeignPartition { .. } => format!(
+        MountFailure::Foreign(_) | MountFailure::ForeignPartition { .. } => format!(
             "`ashlar attach {}` exposes the volume as a file, for `losetup` and other tools",
             arguments.volume
         ),
         // Otherwise the folder itself is occupied, by a device or another mount.
-        MountError::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
+        MountFailure::Mounted(source, place) if source.ends_with("fuse/volume") => format!(
             "ashlar umount {} first: a volume can be mounted only once, and only one partition at a time",
             quoted(&place.to_string_lossy())
         ),
@@ -265,7 +265,7 @@ pub(crate) fn unmount(
         .folder
         .canonicalize()
         .map_err(|error| advised(Failure::new(FailureKind::NotFound, what()).because(error)))?;
-    let mounted = mount::find(&folder).ok_or(MountError::NotMounted(folder.clone()));
+    let mounted = mount::find(&folder).ok_or(MountFailure::NotMounted(folder.clone()));
     let mounted = mounted.map_err(|error| advised(from_mount(&what(), &error)))?;
     if arguments.here {
         process::die_with_parent();
@@ -287,9 +287,9 @@ pub(crate) fn unmount(
 }
 
 /// Adds the users of the folder or the volume's file to a mount or unmount error.
-fn name_users(failure: Failure, error: &MountError) -> Failure {
+fn name_users(failure: Failure, error: &MountFailure) -> Failure {
     match error {
-        MountError::InUse(place) | MountError::UsedAsFile(place) => used_by(failure, place),
+        MountFailure::InUse(place) | MountFailure::UsedAsFile(place) => used_by(failure, place),
         _ => failure,
     }
 }
@@ -378,41 +378,40 @@ fn ended(what: &str, output: &std::process::Output) -> Result<UnmountedView, Fai
 }
 
 /// Kind and exit code for an error of a mount or unmount.
-fn from_mount(what: &str, error: &MountError) -> Failure {
+fn from_mount(what: &str, error: &MountFailure) -> Failure {
     let kind = match error {
-        MountError::NotMounted(_) => FailureKind::NotFound,
-        MountError::NoTurn(_) => FailureKind::Timeout,
-        MountError::HasContent { .. }
-        | MountError::NotEmpty(_)
-        | MountError::NotShared { .. }
-        | MountError::MountedElsewhere(_)
-        | MountError::UsedByNbd { .. }
-        | MountError::UsedAsFile(_)
-        | MountError::ReadOnlyFormat(_)
-        | MountError::Empty
-        | MountError::Foreign(_)
-        | MountError::ForeignPartition { .. }
-        | MountError::Partitions(_)
-        | MountError::NoPartition { .. }
-        | MountError::Mounted(..)
-        | MountError::InUse(_) => FailureKind::Conflict,
-        MountError::NotRoot
-        | MountError::File { .. }
-        | MountError::NotSeen(_)
-        | MountError::UsersNotSeen(_)
-        | MountError::NoLoop(_)
-        | MountError::NoDirectIo(_)
-        | MountError::Detach { .. }
-        | MountError::WriteOut { .. }
-        | MountError::Sync { .. }
-        | MountError::LastWrites { .. }
-        | MountError::Wiped { .. }
-        | MountError::NoRoom { .. }
-        | MountError::NoProgram { .. }
-        | MountError::Program { .. }
-        | MountError::Mount { .. }
-        | MountError::Unmount { .. }
-        | MountError::Folder { .. } => FailureKind::Error,
+        MountFailure::NotMounted(_) => FailureKind::NotFound,
+        MountFailure::NoTurn(_) => FailureKind::Timeout,
+        MountFailure::HasContent { .. }
+        | MountFailure::NotShared { .. }
+        | MountFailure::MountedElsewhere(_)
+        | MountFailure::UsedByNbd { .. }
+        | MountFailure::UsedAsFile(_)
+        | MountFailure::ReadOnlyFormat(_)
+        | MountFailure::Empty
+        | MountFailure::Foreign(_)
+        | MountFailure::ForeignPartition { .. }
+        | MountFailure::Partitions(_)
+        | MountFailure::NoPartition { .. }
+        | MountFailure::Mounted(..)
+        | MountFailure::InUse(_) => FailureKind::Conflict,
+        MountFailure::NotRoot
+        | MountFailure::File { .. }
+        | MountFailure::NotSeen(_)
+        | MountFailure::UsersNotSeen(_)
+        | MountFailure::NoLoop(_)
+        | MountFailure::NoDirectIo(_)
+        | MountFailure::Detach { .. }
+        | MountFailure::WriteOut { .. }
+        | MountFailure::Sync { .. }
+        | MountFailure::LastWrites { .. }
+        | MountFailure::Wiped { .. }
+        | MountFailure::NoRoom { .. }
+        | MountFailure::NoProgram { .. }
+        | MountFailure::Program { .. }
+        | MountFailure::Mount { .. }
+        | MountFailure::Unmount { .. }
+        | MountFailure::Folder { .. } => FailureKind::Error,
     };
     Failure::new(kind, what.to_owned()).because(error)
 }

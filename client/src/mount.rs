@@ -7,6 +7,7 @@ mod clients;
 mod content;
 mod elsewhere;
 mod error;
+mod failure;
 mod filesystem;
 mod format;
 mod image;
@@ -28,6 +29,7 @@ use std::time::{Duration, Instant};
 
 pub use elsewhere::Elsewhere;
 pub use error::MountError;
+pub use failure::MountFailure;
 pub use filesystem::FileSystem;
 pub use format::Make;
 pub(crate) use image::FILES as FORMAT_FILES;
@@ -57,9 +59,15 @@ pub struct Mounted {
     pub file: PathBuf,
     /// Its type.
     pub file_system: FileSystem,
-    /// Its journal was not replayed, so the last writes may be missing: the device is read-only, or another client
-    /// writes the volume.
-    pub skips_journal: bool,
+}
+
+impl Mounted {
+    /// Whether its journal was not replayed, so the last writes may be missing: the device is read-only, or another
+    /// client writes the volume. Reads the mount table, so it is false after the unmount.
+    #[must_use]
+    pub fn skips_journal(&self) -> bool {
+        filesystem::skips_journal(&self.dir)
+    }
 }
 
 /// Checks whether this host can mount volumes. If not, `ashlar dev` offers only the NBD socket.
@@ -94,15 +102,15 @@ pub fn mount(
     mkfs: Option<FileSystem>,
     read_only: bool,
 ) -> Result<Mounted, MountError> {
-    mount_within(TURN_WITHIN, file, dir, mkfs.map(Make::from), read_only).map_err(|error| {
-        match error {
-            MountError::HasContent { what, .. } => MountError::NotEmpty(what),
-            error => error,
-        }
-    })
+    let kind = mkfs.map_or("ext4 or xfs", FileSystem::name);
+    let other =
+        |cause| MountError::Mount { kind, device: file.to_owned(), dir: dir.to_owned(), cause };
+    mount_within(TURN_WITHIN, file, dir, mkfs.map(Make::from), read_only)
+        .map_err(|failure| MountError::from_failure(failure, other))
 }
 
-/// [`mount`] with options for formatting, and a limit on the wait for another mount of the same volume.
+/// [`mount`] with options for formatting, a limit on the wait for another mount of the same volume, and a more
+/// detailed error.
 ///
 /// # Errors
 /// What failed; nothing is left behind.
@@ -112,7 +120,7 @@ pub fn mount_within(
     dir: &Path,
     make: Option<Make>,
     read_only: bool,
-) -> Result<Mounted, MountError> {
+) -> Result<Mounted, MountFailure> {
     mount_part(turn_within, file, dir, None, make, read_only)
 }
 
@@ -127,7 +135,7 @@ pub fn mount_partition(
     dir: &Path,
     number: u32,
     read_only: bool,
-) -> Result<Mounted, MountError> {
+) -> Result<Mounted, MountFailure> {
     mount_part(turn_within, file, dir, Some(number), None, read_only)
 }
 
@@ -138,21 +146,21 @@ fn mount_part(
     partition: Option<u32>,
     make: Option<Make>,
     read_only: bool,
-) -> Result<Mounted, MountError> {
+) -> Result<Mounted, MountFailure> {
     if !nix::unistd::geteuid().is_root() {
-        return Err(MountError::NotRoot);
+        return Err(MountFailure::NotRoot);
     }
-    let opened = |cause| MountError::File { path: file.to_owned(), cause };
+    let opened = |cause| MountFailure::File { path: file.to_owned(), cause };
     let file = file.canonicalize().map_err(opened)?;
     let dir =
-        dir.canonicalize().map_err(|cause| MountError::Folder { dir: dir.to_owned(), cause })?;
+        dir.canonicalize().map_err(|cause| MountFailure::Folder { dir: dir.to_owned(), cause })?;
     // One mount at a time across all namespaces: otherwise two could both find no loop device, and each create one.
     let turn = acquire_mount_lock(&file, turn_within)?;
     if let Some((source, _)) = filesystem::mounted_at(&dir) {
-        return Err(MountError::Mounted(source, dir));
+        return Err(MountFailure::Mounted(source, dir));
     }
     if let Some(place) = mounts_of(&file).into_iter().next() {
-        return Err(MountError::Mounted(file, place));
+        return Err(MountFailure::Mounted(file, place));
     }
     let part = find_part(&file, partition)?;
     // Held open until it is mounted: the kernel frees the device when its last user, the mount, ends.
@@ -160,7 +168,7 @@ fn mount_part(
     // A read-only mount replays the journal, which writes, unless its device is read-only.
     if !device.is_read_only()? {
         clients::wait_none(&file).or_else(|error| match error {
-            MountError::UsedByNbd { .. } if read_only => device
+            MountFailure::UsedByNbd { .. } if read_only => device
                 .refuse("is writable, as the volume is for NBD clients; disconnect them first"),
             error => Err(error),
         })?;
@@ -173,7 +181,7 @@ fn mount_part(
         Err(error) => return Err(refused(&file, partition, device, error)),
     };
     match make {
-        Some(_) if read_only => return Err(MountError::ReadOnlyFormat(file_system)),
+        Some(_) if read_only => return Err(MountFailure::ReadOnlyFormat(file_system)),
         Some(make) => format::format(&file, &turn, &device, make)?,
         None => {}
     }
@@ -183,25 +191,24 @@ fn mount_part(
     }
     filesystem::mount(file_system, device.as_ref(), &dir, read_only).map_err(|error| {
         // EBUSY: it is mounted in another namespace with the other mode, and all mounts of a device share one.
-        let is_busy = matches!(&error, MountError::Mount { cause, .. }
+        let is_busy = matches!(&error, MountFailure::Mount { cause, .. }
             if cause.kind() == io::ErrorKind::ResourceBusy);
         let elsewhere = elsewhere::mounts_of(device.as_ref()).into_iter().filter(|_| is_busy);
-        elsewhere.map(MountError::MountedElsewhere).next().unwrap_or(error)
+        elsewhere.map(MountFailure::MountedElsewhere).next().unwrap_or(error)
     })?;
-    let (device, skips_journal) = (device.as_ref().to_owned(), filesystem::skips_journal(&dir));
-    Ok(Mounted { dir, device, file, file_system, skips_journal })
+    Ok(Mounted { dir, device: device.as_ref().to_owned(), file, file_system })
 }
 
 /// The range of a partition or of the whole volume, and the sector size that its file system needs.
-fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::LoopRange, MountError> {
-    let opened = |cause| MountError::File { path: file.to_owned(), cause };
+fn find_part(file: &Path, partition: Option<u32>) -> Result<loopdev::LoopRange, MountFailure> {
+    let opened = |cause| MountFailure::File { path: file.to_owned(), cause };
     let (offset, size_limit) = match partition {
         None => (0, 0),
         Some(number) => {
             let found = partition::read(file).map_err(opened)?;
             let chosen = found.iter().find(|partition| partition.number == number);
             let place = chosen.map(|partition| (partition.start_bytes, partition.size_bytes));
-            place.ok_or(MountError::NoPartition { number, found })?
+            place.ok_or(MountFailure::NoPartition { number, found })?
         }
     };
     let sector_bytes = superblock::sector_bytes(file, offset).map_err(opened)?;
@@ -213,10 +220,10 @@ fn refused(
     file: &Path,
     partition: Option<u32>,
     device: HeldLoopDevice,
-    error: MountError,
-) -> MountError {
+    error: MountFailure,
+) -> MountFailure {
     let table = match (partition, &error) {
-        (None, MountError::Foreign(_)) => partition::read(file).unwrap_or_default(),
+        (None, MountFailure::Foreign(_)) => partition::read(file).unwrap_or_default(),
         _ => Vec::new(),
     };
     if partition.is_some() || !table.is_empty() {
@@ -224,25 +231,27 @@ fn refused(
         drop(device.free());
     }
     match (partition, error) {
-        (Some(number), MountError::Foreign(what)) => MountError::ForeignPartition { number, what },
-        (Some(number), MountError::Empty) => {
-            MountError::ForeignPartition { number, what: "no known file system" }
+        (Some(number), MountFailure::Foreign(what)) => {
+            MountFailure::ForeignPartition { number, what }
+        }
+        (Some(number), MountFailure::Empty) => {
+            MountFailure::ForeignPartition { number, what: "no known file system" }
         }
         (_, error) if table.is_empty() => error,
-        (_, _) => MountError::Partitions(table),
+        (_, _) => MountFailure::Partitions(table),
     }
 }
 
 /// Waits until no other command mounts the volume. flock(2) has no timeout, so this polls.
-fn acquire_mount_lock(file: &Path, within: Duration) -> Result<Flock<File>, MountError> {
-    let failed = |cause| MountError::File { path: file.to_owned(), cause };
+fn acquire_mount_lock(file: &Path, within: Duration) -> Result<Flock<File>, MountFailure> {
+    let failed = |cause| MountFailure::File { path: file.to_owned(), cause };
     let mut turn = File::open(file).map_err(failed)?;
     let began = Instant::now();
     loop {
         turn = match Flock::lock(turn, FlockArg::LockExclusiveNonblock) {
             Ok(turn) => return Ok(turn),
             Err((_, Errno::EWOULDBLOCK)) if began.elapsed() >= within => {
-                return Err(MountError::NoTurn(within));
+                return Err(MountFailure::NoTurn(within));
             }
             Err((turn, Errno::EWOULDBLOCK)) => turn,
             Err((_, errno)) => return Err(failed(errno.into())),
@@ -273,8 +282,7 @@ pub fn find(dir: &Path) -> Option<Mounted> {
     // For a FUSE mount that is gone the kernel gives the path within it, `/volume`. That may be another file here.
     let is_dead = || !loopdev::is_on_file_system_of(&device, &file);
     let ours = file.file_name()? == fuse::FILE_NAME && (over_fuse || is_dead());
-    let skips_journal = filesystem::skips_journal(dir);
-    ours.then(|| Mounted { dir: dir.to_owned(), device, file, file_system, skips_journal })
+    ours.then(|| Mounted { dir: dir.to_owned(), device, file, file_system })
 }
 
 /// Whether the volume that is mounted at `dir` has lost its FUSE file, because its attach daemon and the holder died:

@@ -2,7 +2,7 @@
 //!
 //! Only its attach daemon knows them: they may be virtual machines, or on other hosts.
 
-use super::{MountError, attachment_of};
+use super::{MountFailure, attachment_of};
 use crate::daemon::{self, DaemonError};
 use std::io;
 use std::path::Path;
@@ -19,16 +19,16 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 ///
 /// # Errors
 /// There is one, or the daemon does not answer.
-pub(super) fn wait_none(file: &Path) -> Result<(), MountError> {
+pub(super) fn wait_none(file: &Path) -> Result<(), MountFailure> {
     match ask(|| daemon::status_when_unused(attachment_of(file))) {
         Ok(status) if status.writing_clients() == 0 => Ok(()),
-        Ok(status) => Err(MountError::UsedByNbd {
+        Ok(status) => Err(MountFailure::UsedByNbd {
             count: status.writing_clients(),
             clients: status.nbd_clients,
         }),
         // Without a daemon there are no clients.
         Err(DaemonError::Ask { cause, .. }) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(MountError::UsersNotSeen(error.to_string())),
+        Err(error) => Err(MountFailure::UsersNotSeen(error.to_string())),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Finds out whether a volume has any content, known or not: only an empty one is formatted.
 
-use super::{MountError, attachment_of, clients};
+use super::{MountFailure, attachment_of, clients};
 use crate::daemon::{self, DaemonError};
 use std::fs::File;
 use std::io;
@@ -11,15 +11,15 @@ use std::path::Path;
 const READ_BYTES: usize = 1 << 20;
 
 /// The first non-zero byte at or after `from`.
-pub(super) fn first_byte(file: &Path, from: u64) -> Result<Option<u64>, MountError> {
+pub(super) fn first_byte(file: &Path, from: u64) -> Result<Option<u64>, MountFailure> {
     // The daemon knows which blocks were never written, and skips them.
     match clients::ask(|| daemon::first_content(attachment_of(file), from)) {
         Ok(first) => Ok(first),
         // No daemon, or one of an earlier release that does not know the request.
         Err(error) if is_no_answer(&error) => {
-            read(file, from).map_err(|error| MountError::NotSeen(error.to_string()))
+            read(file, from).map_err(|error| MountFailure::NotSeen(error.to_string()))
         }
-        Err(error) => Err(MountError::NotSeen(error.to_string())),
+        Err(error) => Err(MountFailure::NotSeen(error.to_string())),
     }
 }
 

@@ -1,13 +1,12 @@
-//! Why a volume cannot be mounted or unmounted.
+//! The error of the released mount functions. Programs match it exhaustively, so it never gains a variant or a field:
+//! those go to [`MountFailure`].
 
-use super::{Elsewhere, FileSystem, Partition, partition};
-use crate::daemon::connections;
+use super::MountFailure;
 use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
 use thiserror::Error;
 
-/// Why a volume cannot be mounted or unmounted.
+/// Why [`super::possible`], [`super::mount`], [`super::umount`] or [`super::release`] failed.
 #[derive(Debug, Error)]
 pub enum MountError {
     /// Mounting needs root.
@@ -36,91 +35,9 @@ pub enum MountError {
         /// The OS error.
         cause: io::Error,
     },
-    /// The cache of a loop device cannot be written to the volume.
-    #[error("cannot flush loop device {}: {cause}", device.display())]
-    WriteOut {
-        /// The device.
-        device: PathBuf,
-        /// The OS error.
-        cause: io::Error,
-    },
-    /// syncfs(2) failed: data that the file system has in memory is not on the volume.
-    #[error("cannot sync {}: {cause}", dir.display())]
-    Sync {
-        /// Where it is mounted.
-        dir: PathBuf,
-        /// The OS error.
-        cause: io::Error,
-    },
-    /// The folder is unmounted, and data that was written there last is not on the volume.
-    #[error("{} is unmounted, but its last writes failed: {cause}", dir.display())]
-    LastWrites {
-        /// Where it was mounted.
-        dir: PathBuf,
-        /// The OS error.
-        cause: io::Error,
-    },
-    /// Another use of the volume's loop device does not allow this one.
-    #[error("loop device {} already uses the volume, and {why}", device.display())]
-    NotShared {
-        /// The device.
-        device: PathBuf,
-        /// The conflict.
-        why: &'static str,
-    },
-    /// It is unknown whether the volume has content.
-    #[error("cannot determine whether the volume is empty: {0}")]
-    NotSeen(String),
-    /// `--mkfs` on a volume that has content.
-    #[error("the volume is not empty: {what} at byte {at}; it was not formatted")]
-    HasContent {
-        /// The content, as far as it is known.
-        what: &'static str,
-        /// Its first byte, or the place of its magic number.
-        at: u64,
-    },
-    /// [`Self::HasContent`] as [`super::mount`] reports it.
+    /// A file system was to be created on a volume that has this content.
     #[error("the volume is not empty: {0}; it was not formatted")]
     NotEmpty(&'static str),
-    /// With `--overwrite`: another program wrote to the volume after it was wiped.
-    #[error(
-        "another program wrote to the volume (byte {at}) while it was being formatted: its former content is \
-         erased, and it has no file system"
-    )]
-    Wiped {
-        /// The first byte that was found.
-        at: u64,
-    },
-    /// A read-only mount cannot create a file system.
-    #[error(
-        "a read-only mount cannot create a file system ({0}); mount the volume once without --read-only"
-    )]
-    ReadOnlyFormat(FileSystem),
-    /// The volume is mounted in another mount namespace, with other options or while it is to be formatted.
-    #[error("the volume is mounted on {0}")]
-    MountedElsewhere(Elsewhere),
-    /// NBD clients may write to the volume.
-    #[error(
-        "NBD clients have the volume open for writing ({}), and two writers would corrupt its file system; disconnect \
-         them first, or mount it with --read-only",
-        connections(*count, clients)
-    )]
-    UsedByNbd {
-        /// Connections that may write.
-        count: usize,
-        /// Their peers, if the daemon reports them.
-        clients: Vec<String>,
-    },
-    /// A program has the volume's FUSE file open for writing, a virtual machine for example.
-    #[error(
-        "a program has {} open for writing, and two writers would corrupt its file system; close it first, or \
-         mount the volume with --read-only",
-        .0.display()
-    )]
-    UsedAsFile(PathBuf),
-    /// The attach daemon does not report its number of NBD clients.
-    #[error("cannot determine whether NBD clients use the volume: {0}")]
-    UsersNotSeen(String),
     /// The volume is empty or has content of an unknown kind, and `--mkfs` was not given.
     #[error(
         "the volume has no file system that this command recognises; if it is new, pass --mkfs ext4 or \
@@ -130,41 +47,6 @@ pub enum MountError {
     /// The volume has content that cannot be mounted here.
     #[error("the volume contains {0}, and this command mounts ext4 and XFS only")]
     Foreign(&'static str),
-    /// A partition has content that cannot be mounted here.
-    #[error("partition {number} contains {what}, and this command mounts ext4 and XFS only")]
-    ForeignPartition {
-        /// The partition.
-        number: u32,
-        /// Its content, as far as it is known.
-        what: &'static str,
-    },
-    /// The volume has the content of a whole disk: these partitions.
-    #[error("the volume has partitions; mount one of them with --partition NUMBER ({})", partition::list(.0))]
-    Partitions(Vec<Partition>),
-    /// The volume lacks this partition, or has only part of it, as with a truncated image.
-    #[error(
-        "the volume has no partition {number}, or that partition is truncated; its complete partitions: {}",
-        partition::list(found)
-    )]
-    NoPartition {
-        /// The partition that was to be mounted.
-        number: u32,
-        /// The partitions that the volume has.
-        found: Vec<Partition>,
-    },
-    /// The host has too little disk space for the image of a new file system.
-    #[error(
-        "the new file system is prepared in {}, which needs {needed_mib} MiB of free space and has {free_mib} MiB",
-        folder.display()
-    )]
-    NoRoom {
-        /// The attachment's folder.
-        folder: PathBuf,
-        /// MiB that are needed.
-        needed_mib: u64,
-        /// MiB that are free.
-        free_mib: u64,
-    },
     /// `mkfs` cannot be run.
     #[error("cannot run {program}: {cause}")]
     NoProgram {
@@ -174,12 +56,10 @@ pub enum MountError {
         cause: io::Error,
     },
     /// `mkfs` failed.
-    #[error("{program} on {} failed ({status}): {said}", place.display())]
+    #[error("{program} failed ({status}): {said}")]
     Program {
         /// The program.
         program: &'static str,
-        /// The folder of its file, or its device.
-        place: PathBuf,
         /// Exit status.
         status: String,
         /// Its error output.
@@ -200,9 +80,6 @@ pub enum MountError {
     /// The folder is a mount point already, or the volume is mounted in another folder.
     #[error("{} is already mounted at {}", .0.display(), .1.display())]
     Mounted(PathBuf, PathBuf),
-    /// Another command has the lock for mounting this volume.
-    #[error("another `ashlar mount` of this volume is still running after {0:?}")]
-    NoTurn(Duration),
     /// Programs use the mounted file system.
     #[error("{} is in use; close what uses it and try again", .0.display())]
     InUse(PathBuf),
@@ -225,4 +102,64 @@ pub enum MountError {
         /// The OS error.
         cause: io::Error,
     },
+}
+
+impl MountError {
+    /// Converts a failure. One that has no variant here becomes the cause of the error that `other` builds.
+    pub(super) fn from_failure(
+        failure: MountFailure,
+        other: impl FnOnce(io::Error) -> Self,
+    ) -> Self {
+        match failure {
+            MountFailure::NotRoot => Self::NotRoot,
+            MountFailure::File { path, cause } => Self::File { path, cause },
+            MountFailure::NoLoop(cause) => Self::NoLoop(cause),
+            MountFailure::NoDirectIo(device) => Self::NoDirectIo(device),
+            MountFailure::Detach { device, cause } => Self::Detach { device, cause },
+            MountFailure::HasContent { what, .. } => Self::NotEmpty(what),
+            MountFailure::Empty => Self::Empty,
+            MountFailure::Foreign(what) | MountFailure::ForeignPartition { what, .. } => {
+                Self::Foreign(what)
+            }
+            MountFailure::Partitions(_) => Self::Foreign("a partition table"),
+            MountFailure::NoProgram { program, cause } => Self::NoProgram { program, cause },
+            MountFailure::Program { program, status, said, .. } => {
+                Self::Program { program, status, said }
+            }
+            MountFailure::Mount { kind, device, dir, cause } => {
+                Self::Mount { kind, device, dir, cause }
+            }
+            MountFailure::Mounted(source, dir) => Self::Mounted(source, dir),
+            MountFailure::InUse(path) | MountFailure::UsedAsFile(path) => Self::InUse(path),
+            MountFailure::Unmount { dir, cause } => Self::Unmount { dir, cause },
+            MountFailure::NotMounted(dir) => Self::NotMounted(dir),
+            MountFailure::Folder { dir, cause } => Self::Folder { dir, cause },
+            MountFailure::WriteOut { .. }
+            | MountFailure::Sync { .. }
+            | MountFailure::LastWrites { .. }
+            | MountFailure::NotShared { .. }
+            | MountFailure::NotSeen(_)
+            | MountFailure::Wiped { .. }
+            | MountFailure::ReadOnlyFormat(_)
+            | MountFailure::MountedElsewhere(_)
+            | MountFailure::UsedByNbd { .. }
+            | MountFailure::UsersNotSeen(_)
+            | MountFailure::NoPartition { .. }
+            | MountFailure::NoRoom { .. }
+            | MountFailure::NoTurn(_) => other(io::Error::other(failure)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_without_a_released_variant_is_kept_as_the_cause() {
+        let failure = MountFailure::UsedByNbd { count: 1, clients: Vec::new() };
+        let error = MountError::from_failure(failure, MountError::NoLoop);
+        let MountError::NoLoop(cause) = error else { panic!("{error:?}") };
+        assert!(matches!(cause.downcast(), Ok(MountFailure::UsedByNbd { count: 1, .. })));
+    }
 }

@@ -1,6 +1,6 @@
 //! File systems on a device: creates and mounts them.
 
-use super::MountError;
+use super::MountFailure;
 use super::loopdev::HeldLoopDevice;
 use ashlar_env::syscall::retry_on_eintr;
 use nix::errno::Errno;
@@ -109,7 +109,7 @@ pub(super) fn make(
     kind: FileSystem,
     place: FormatTarget<'_>,
     turn: &File,
-) -> Result<(), MountError> {
+) -> Result<(), MountFailure> {
     // Forced, because mkfs rejects a file that is not a device. The check for existing content was done earlier.
     let (program, arguments): (_, &[&str]) = match (kind, place) {
         // The file reads as zero, so the journal need not be written, which would take space.
@@ -130,7 +130,7 @@ pub(super) fn make(
         // Its own process group, which Ctrl-C in a terminal does not reach.
         command.args(arguments).arg(place.path()).process_group(0).stderr(Stdio::piped()).output()
     };
-    let output = run().map_err(|cause| MountError::NoProgram { program, cause })?;
+    let output = run().map_err(|cause| MountFailure::NoProgram { program, cause })?;
     if output.status.success() {
         return Ok(());
     }
@@ -139,7 +139,7 @@ pub(super) fn make(
         FormatTarget::File(_, folder) => folder.to_owned(),
         FormatTarget::Device(device) => device.as_ref().to_owned(),
     };
-    Err(MountError::Program { program, place, status: output.status.to_string(), said })
+    Err(MountFailure::Program { program, place, status: output.status.to_string(), said })
 }
 
 /// Whether the file system at a folder is mounted without journal replay.
@@ -175,7 +175,7 @@ pub(super) fn mount(
     device: &Path,
     dir: &Path,
     read_only: bool,
-) -> Result<(), MountError> {
+) -> Result<(), MountFailure> {
     let mut flags = MsFlags::MS_NOATIME;
     if read_only {
         flags |= MsFlags::MS_RDONLY;
@@ -192,16 +192,16 @@ pub(super) fn mount(
     }
     mounted.map_err(|errno| {
         let (device, dir) = (device.to_owned(), dir.to_owned());
-        MountError::Mount { kind: kind.name(), device, dir, cause: errno.into() }
+        MountFailure::Mount { kind: kind.name(), device, dir, cause: errno.into() }
     })
 }
 
 /// Unmounts a folder. It is no error if nothing is mounted there.
-pub(super) fn unmount(dir: &Path) -> Result<(), MountError> {
+pub(super) fn unmount(dir: &Path) -> Result<(), MountFailure> {
     match nix::mount::umount2(dir, MntFlags::empty()) {
         Ok(()) | Err(Errno::EINVAL | Errno::ENOENT) => Ok(()),
-        Err(Errno::EBUSY) => Err(MountError::InUse(dir.to_owned())),
-        Err(errno) => Err(MountError::Unmount { dir: dir.to_owned(), cause: errno.into() }),
+        Err(Errno::EBUSY) => Err(MountFailure::InUse(dir.to_owned())),
+        Err(errno) => Err(MountFailure::Unmount { dir: dir.to_owned(), cause: errno.into() }),
     }
 }
 

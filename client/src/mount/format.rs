@@ -4,7 +4,7 @@ use super::filesystem::{self, FileSystem, FormatTarget};
 use super::image::Image;
 use super::loopdev::HeldLoopDevice;
 use super::superblock::DeviceContent;
-use super::{MountError, attachment_of, clients, content, elsewhere};
+use super::{MountFailure, attachment_of, clients, content, elsewhere};
 use std::fs::File;
 use std::path::Path;
 
@@ -28,18 +28,18 @@ impl From<FileSystem> for Make {
 pub(super) fn decide(
     found: DeviceContent,
     make: Option<Make>,
-) -> Result<(FileSystem, Option<Make>), MountError> {
+) -> Result<(FileSystem, Option<Make>), MountFailure> {
     match (found, make) {
         (_, Some(make @ Make { overwrite: true, .. })) | (DeviceContent::Nothing, Some(make)) => {
             Ok((make.file_system, Some(make)))
         }
         (DeviceContent::Mountable(kind), None) => Ok((kind, None)),
         (DeviceContent::Mountable(kind), Some(_)) => {
-            Err(MountError::HasContent { what: kind.name(), at: kind.mark().0 as u64 })
+            Err(MountFailure::HasContent { what: kind.name(), at: kind.mark().0 as u64 })
         }
-        (DeviceContent::Other { what, at }, Some(_)) => Err(MountError::HasContent { what, at }),
-        (DeviceContent::Other { what, .. }, None) => Err(MountError::Foreign(what)),
-        (DeviceContent::Nothing, None) => Err(MountError::Empty),
+        (DeviceContent::Other { what, at }, Some(_)) => Err(MountFailure::HasContent { what, at }),
+        (DeviceContent::Other { what, .. }, None) => Err(MountFailure::Foreign(what)),
+        (DeviceContent::Nothing, None) => Err(MountFailure::Empty),
     }
 }
 
@@ -49,13 +49,13 @@ pub(super) fn format(
     turn: &File,
     device: &HeldLoopDevice,
     make: Make,
-) -> Result<(), MountError> {
+) -> Result<(), MountFailure> {
     let Make { file_system: kind, overwrite } = make;
     if let Some(place) = elsewhere::mounts_of(device.as_ref()).into_iter().next() {
-        return Err(MountError::MountedElsewhere(place));
+        return Err(MountFailure::MountedElsewhere(place));
     }
     let size = std::fs::metadata(file).map(|metadata| metadata.len());
-    let size = size.map_err(|cause| MountError::File { path: file.to_owned(), cause })?;
+    let size = size.map_err(|cause| MountFailure::File { path: file.to_owned(), cause })?;
     let folder = attachment_of(file);
     let image = match Image::left(folder, kind, size) {
         Some(left) => Some(left),
@@ -73,7 +73,7 @@ pub(super) fn format(
     clients::wait_none(file)?;
     filesystem::wipe(device.as_ref()).map_err(|cause| device.not_written(cause))?;
     write(file, turn, device, kind, image.as_ref()).map_err(|error| match error {
-        MountError::HasContent { at, .. } => MountError::Wiped { at },
+        MountFailure::HasContent { at, .. } => MountFailure::Wiped { at },
         error => error,
     })
 }
@@ -85,7 +85,7 @@ fn write(
     device: &HeldLoopDevice,
     kind: FileSystem,
     image: Option<&Image>,
-) -> Result<(), MountError> {
+) -> Result<(), MountFailure> {
     // Other clients may have connected, written, and left again.
     let look_again = || {
         clients::wait_none(file)?;
@@ -103,14 +103,14 @@ fn write(
 
 /// Refuses a volume with any content that is not from the image `ours`. Content need not have a known magic number:
 /// every byte that is not zero counts.
-fn refuse_content(file: &Path, ours: Option<&Image>) -> Result<(), MountError> {
+fn refuse_content(file: &Path, ours: Option<&Image>) -> Result<(), MountFailure> {
     let foreign = match ours {
         Some(image) => image.first_foreign(file)?,
         None => content::first_byte(file, 0)?,
     };
     match foreign {
         None => Ok(()),
-        Some(at) => Err(MountError::HasContent {
+        Some(at) => Err(MountFailure::HasContent {
             what: "data of an unknown kind, or of an interrupted format",
             at,
         }),

@@ -8,7 +8,7 @@
 
 use super::filesystem::{self, FileSystem, FormatTarget};
 use super::superblock::{self, DeviceContent};
-use super::{MountError, content};
+use super::{MountFailure, content};
 use nix::errno::Errno;
 use nix::fcntl::{AT_FDCWD, AtFlags};
 use std::fs::File;
@@ -48,10 +48,10 @@ impl Image {
         kind: FileSystem,
         size_bytes: u64,
         turn: &File,
-    ) -> Result<Option<Self>, MountError> {
+    ) -> Result<Option<Self>, MountFailure> {
         remove(folder)?;
         let path = folder.join(WHOLE);
-        let failed = |cause| MountError::File { path: path.clone(), cause };
+        let failed = |cause| MountFailure::File { path: path.clone(), cause };
         let (file, can_have_name) = nameless(folder).map_err(failed)?;
         match file.set_len(size_bytes) {
             Err(error) if error.kind() == io::ErrorKind::FileTooLarge => return Ok(None),
@@ -69,7 +69,7 @@ impl Image {
     }
 
     /// The first byte of a volume that is neither zero nor from this image.
-    pub(super) fn first_foreign(&self, volume: &Path) -> Result<Option<u64>, MountError> {
+    pub(super) fn first_foreign(&self, volume: &Path) -> Result<Option<u64>, MountFailure> {
         let opened = File::open(volume).map_err(not_seen)?;
         let mut from = 0;
         while let Some(found) = content::first_byte(volume, from)? {
@@ -91,9 +91,9 @@ impl Image {
         &self,
         volume: &Path,
         device: &Path,
-        look_again: impl FnOnce() -> Result<(), MountError>,
-    ) -> Result<(), MountError> {
-        let write_out = |cause| MountError::WriteOut { device: device.to_owned(), cause };
+        look_again: impl FnOnce() -> Result<(), MountFailure>,
+    ) -> Result<(), MountFailure> {
+        let write_out = |cause| MountFailure::WriteOut { device: device.to_owned(), cause };
         let to = File::options().write(true).custom_flags(libc::O_EXCL).open(device);
         let to = to.map_err(write_out)?;
         let there = File::open(volume).map_err(not_seen)?;
@@ -103,7 +103,7 @@ impl Image {
             let found = read_up_to(&there, data, ours.len()).map_err(not_seen)?;
             if let Some(foreign) = first_other(&found, &ours) {
                 let what = "data that another program has just written";
-                return Err(MountError::HasContent { what, at: data + foreign });
+                return Err(MountFailure::HasContent { what, at: data + foreign });
             }
             for (index, block) in ours.chunks(BLOCK_BYTES).enumerate() {
                 let place = data + (index * BLOCK_BYTES) as u64;
@@ -138,8 +138,8 @@ impl Image {
 }
 
 /// Refuses a folder without enough free space for the image, before `mkfs` fills its file system.
-fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), MountError> {
-    let failed = |errno: Errno| MountError::File { path: folder.to_owned(), cause: errno.into() };
+fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), MountFailure> {
+    let failed = |errno: Errno| MountFailure::File { path: folder.to_owned(), cause: errno.into() };
     let room = nix::sys::statvfs::statvfs(folder).map_err(failed)?;
     let free = room.blocks_available().saturating_mul(room.fragment_size());
     let needed = kind.image_bytes_max(size_bytes);
@@ -147,7 +147,7 @@ fn check_room(folder: &Path, kind: FileSystem, size_bytes: u64) -> Result<(), Mo
         return Ok(());
     }
     let (folder, in_mib) = (folder.to_owned(), |bytes: u64| bytes.div_ceil(1 << 20));
-    Err(MountError::NoRoom { folder, needed_mib: in_mib(needed), free_mib: in_mib(free) })
+    Err(MountFailure::NoRoom { folder, needed_mib: in_mib(needed), free_mib: in_mib(free) })
 }
 
 /// Creates an anonymous file; returns whether it can be linked later.
@@ -174,12 +174,12 @@ fn name(file: &File, path: &Path) -> io::Result<()> {
 }
 
 /// Removes images from an attachment's folder.
-pub(super) fn remove(folder: &Path) -> Result<(), MountError> {
+pub(super) fn remove(folder: &Path) -> Result<(), MountFailure> {
     for name in FILES {
         let path = folder.join(name);
         match std::fs::remove_file(&path) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
-                return Err(MountError::File { path, cause });
+                return Err(MountFailure::File { path, cause });
             }
             Ok(()) | Err(_) => {}
         }
@@ -187,8 +187,8 @@ pub(super) fn remove(folder: &Path) -> Result<(), MountError> {
     Ok(())
 }
 
-fn not_seen(error: io::Error) -> MountError {
-    MountError::NotSeen(error.to_string())
+fn not_seen(error: io::Error) -> MountFailure {
+    MountFailure::NotSeen(error.to_string())
 }
 
 fn is_zero(bytes: &[u8]) -> bool {

@@ -8,7 +8,7 @@
 
 mod over;
 
-use super::MountError;
+use super::MountFailure;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -113,7 +113,7 @@ pub(super) fn attach(
     turn: &File,
     part: LoopRange,
     read_only: bool,
-) -> Result<HeldLoopDevice, MountError> {
+) -> Result<HeldLoopDevice, MountFailure> {
     if let Some(held) = over::open_sole_loop_device(file, turn)? {
         held.share(part, read_only)?;
         return Ok(held);
@@ -126,7 +126,7 @@ pub(super) fn attach(
         .write(!read_only)
         .custom_flags(libc::O_DIRECT)
         .open(file)
-        .map_err(|cause| MountError::File { path: file.to_owned(), cause })?;
+        .map_err(|cause| MountFailure::File { path: file.to_owned(), cause })?;
     let control = OpenOptions::new()
         .read(true)
         .write(true)
@@ -134,7 +134,7 @@ pub(super) fn attach(
         .map_err(|error| no_device(Path::new(CONTROL), &error))?;
     let mut last = io::Error::from(io::ErrorKind::ResourceBusy);
     for _ in 0..TRIES_MAX {
-        let number = ioctl(&control, LOOP_CTL_GET_FREE, 0).map_err(MountError::NoLoop)?;
+        let number = ioctl(&control, LOOP_CTL_GET_FREE, 0).map_err(MountFailure::NoLoop)?;
         let device = PathBuf::from(format!("/dev/loop{number}"));
         let opened = OpenOptions::new().read(true).write(!read_only).open(&device);
         // The kernel has allocated it, but the /dev of a container may lack it.
@@ -144,19 +144,19 @@ pub(super) fn attach(
                 limit_trim_size(&device);
                 return Ok(HeldLoopDevice { device, opened });
             }
-            Ok(()) => return Err(MountError::NoDirectIo(device)),
+            Ok(()) => return Err(MountFailure::NoDirectIo(device)),
             // Another process took the free device first.
             Err(error) if error.raw_os_error() == Some(libc::EBUSY) => last = error,
             Err(error) => return Err(no_device(&device, &error)),
         }
     }
-    Err(MountError::NoLoop(last))
+    Err(MountFailure::NoLoop(last))
 }
 
 /// An error that names its device.
-fn no_device(device: &Path, error: &io::Error) -> MountError {
+fn no_device(device: &Path, error: &io::Error) -> MountFailure {
     let why = format!("{}: {error}", device.display());
-    MountError::NoLoop(io::Error::new(error.kind(), why))
+    MountFailure::NoLoop(io::Error::new(error.kind(), why))
 }
 
 fn configure(
@@ -283,10 +283,10 @@ pub(super) struct HeldLoopDevice {
 ///
 /// # Errors
 /// It cannot be opened.
-pub(super) fn hold(device: PathBuf) -> Result<HeldLoopDevice, MountError> {
+pub(super) fn hold(device: PathBuf) -> Result<HeldLoopDevice, MountFailure> {
     match File::open(&device) {
         Ok(opened) => Ok(HeldLoopDevice { device, opened }),
-        Err(cause) => Err(MountError::Detach { device, cause }),
+        Err(cause) => Err(MountFailure::Detach { device, cause }),
     }
 }
 
@@ -305,12 +305,12 @@ impl AsRef<Path> for HeldLoopDevice {
 }
 
 impl HeldLoopDevice {
-    pub(super) fn refuse<T>(&self, why: &'static str) -> Result<T, MountError> {
-        Err(MountError::NotShared { device: self.device.clone(), why })
+    pub(super) fn refuse<T>(&self, why: &'static str) -> Result<T, MountFailure> {
+        Err(MountFailure::NotShared { device: self.device.clone(), why })
     }
 
     /// Checks that a device created by another process (`losetup`, a mount in another namespace) also suits this mount.
-    fn share(&self, part: LoopRange, read_only: bool) -> Result<(), MountError> {
+    fn share(&self, part: LoopRange, read_only: bool) -> Result<(), MountFailure> {
         let info = self.info()?;
         if (info.offset, info.size_limit) != (part.offset, part.size_limit) {
             return self.refuse("maps another part of it; unmount that first");
@@ -325,25 +325,25 @@ impl HeldLoopDevice {
             return self.refuse("does not use direct I/O");
         }
         if info.flags & LO_FLAGS_AUTOCLEAR == 0 {
-            let failed = |cause| MountError::Detach { device: self.device.clone(), cause };
+            let failed = |cause| MountFailure::Detach { device: self.device.clone(), cause };
             set_autoclear(&self.opened, info).map_err(failed)?;
         }
         Ok(())
     }
 
     /// Whether the device itself refuses writes, not only the mount.
-    pub(super) fn is_read_only(&self) -> Result<bool, MountError> {
+    pub(super) fn is_read_only(&self) -> Result<bool, MountFailure> {
         Ok(self.info()?.flags & LO_FLAGS_READ_ONLY != 0)
     }
 
-    fn info(&self) -> Result<LoopInfo, MountError> {
+    fn info(&self) -> Result<LoopInfo, MountFailure> {
         status(&self.opened)
-            .map_err(|cause| MountError::Detach { device: self.device.clone(), cause })
+            .map_err(|cause| MountFailure::Detach { device: self.device.clone(), cause })
     }
 
     /// Flushes and drops the device's page cache: the volume may have been written by another path since it was
     /// read.
-    pub(super) fn write_out(&self) -> Result<(), MountError> {
+    pub(super) fn write_out(&self) -> Result<(), MountFailure> {
         // BLKFLSBUF flushes too, but reports no errors.
         let forget = || ioctl(&self.opened, BLKFLSBUF, 0).map(drop);
         self.sync().and_then(|()| forget()).map_err(|cause| self.not_written(cause))
@@ -354,8 +354,8 @@ impl HeldLoopDevice {
         self.opened.sync_all()
     }
 
-    pub(super) fn not_written(&self, cause: io::Error) -> MountError {
-        MountError::WriteOut { device: self.device.clone(), cause }
+    pub(super) fn not_written(&self, cause: io::Error) -> MountFailure {
+        MountFailure::WriteOut { device: self.device.clone(), cause }
     }
 
     /// Another descriptor, for a program that may outlive this process.
@@ -364,11 +364,11 @@ impl HeldLoopDevice {
     }
 
     /// Detaches the device from its file: at once, or when its last user closes it.
-    pub(super) fn give_back(self) -> Result<ReleasedLoopDevice, MountError> {
+    pub(super) fn give_back(self) -> Result<ReleasedLoopDevice, MountFailure> {
         let Self { device, opened } = self;
         match ioctl(&opened, LOOP_CLR_FD, 0) {
             Err(cause) if cause.raw_os_error() != Some(libc::ENXIO) => {
-                Err(MountError::Detach { device, cause })
+                Err(MountFailure::Detach { device, cause })
             }
             Ok(_) | Err(_) => Ok(ReleasedLoopDevice { file: backing_file(&device), device }),
         }
@@ -390,10 +390,10 @@ impl HeldLoopDevice {
     ///
     /// # Errors
     /// It is still in use after some seconds.
-    pub(super) fn detach(self) -> Result<(), MountError> {
+    pub(super) fn detach(self) -> Result<(), MountFailure> {
         let in_use = wait_free(vec![self.give_back()?], DETACH_WITHIN);
         in_use.into_iter().next().map_or(Ok(()), |device| {
-            Err(MountError::Detach { device, cause: io::ErrorKind::ResourceBusy.into() })
+            Err(MountFailure::Detach { device, cause: io::ErrorKind::ResourceBusy.into() })
         })
     }
 }

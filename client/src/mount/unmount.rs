@@ -2,7 +2,7 @@
 
 use super::elsewhere::{self, Elsewhere};
 use super::loopdev::{self, HeldLoopDevice};
-use super::{MountError, Mounted, filesystem, find, mounts_elsewhere, mounts_of};
+use super::{MountError, MountFailure, Mounted, filesystem, find, mounts_elsewhere, mounts_of};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -31,9 +31,9 @@ pub struct Unmounted {
 /// Unmounts `dir`, and waits until its loop device is free, unless it is also mounted elsewhere.
 ///
 /// # Errors
-/// No Ashlar volume is mounted there, or it is in use. Or its last writes failed ([`MountError::LastWrites`]), in which
-/// case it is still unmounted.
-pub fn unmount(dir: &Path) -> Result<Unmounted, MountError> {
+/// No Ashlar volume is mounted there, or it is in use. Or its last writes failed ([`MountFailure::LastWrites`]), in
+/// which case it is still unmounted.
+pub fn unmount(dir: &Path) -> Result<Unmounted, MountFailure> {
     let (mounted, device) = held(dir)?;
     // Before the unmount, because umount(2) does not report failed writes, and because if this hangs, nothing has
     // changed yet.
@@ -44,7 +44,7 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountError> {
     }
     if let Err(cause) = synced.and_then(|()| device.sync()) {
         if !is_cut_off(&mounted.file) {
-            return Err(MountError::LastWrites { dir: dir.to_owned(), cause });
+            return Err(MountFailure::LastWrites { dir: dir.to_owned(), cause });
         }
         tracing::warn!(dir = %dir.display(), "the attach daemon had crashed: unsynced writes are lost");
     }
@@ -54,18 +54,19 @@ pub fn unmount(dir: &Path) -> Result<Unmounted, MountError> {
 /// As [`unmount`], but returns the volume's file alone.
 ///
 /// # Errors
-/// See [`unmount`].
+/// See [`unmount`]. Failed last writes are the cause of a [`MountError::Unmount`].
 pub fn umount(dir: &Path) -> Result<PathBuf, MountError> {
-    unmount(dir).map(|unmounted| unmounted.file)
+    let other = |cause| MountError::Unmount { dir: dir.to_owned(), cause };
+    Ok(unmount(dir).map_err(|failure| MountError::from_failure(failure, other))?.file)
 }
 
 /// Unmounts a folder whose attach daemon is permanently gone, even if programs use it. Unwritten data is lost.
 ///
 /// # Errors
 /// No Ashlar volume is mounted there, or the unmount fails.
-pub fn unmount_by_force(dir: &Path) -> Result<Unmounted, MountError> {
+pub fn unmount_by_force(dir: &Path) -> Result<Unmounted, MountFailure> {
     let (mounted, device) = held(dir)?;
-    let failed = |cause| MountError::Unmount { dir: dir.to_owned(), cause };
+    let failed = |cause| MountFailure::Unmount { dir: dir.to_owned(), cause };
     filesystem::unmount_by_force(dir).map_err(failed)?;
     Ok(Unmounted::of(mounted, device))
 }
@@ -76,12 +77,12 @@ fn is_cut_off(file: &Path) -> bool {
 }
 
 /// The Ashlar volume that is mounted at `dir`, and its open loop device.
-fn held(dir: &Path) -> Result<(Mounted, HeldLoopDevice), MountError> {
-    let mounted = find(dir).ok_or_else(|| MountError::NotMounted(dir.to_owned()))?;
+fn held(dir: &Path) -> Result<(Mounted, HeldLoopDevice), MountFailure> {
+    let mounted = find(dir).ok_or_else(|| MountFailure::NotMounted(dir.to_owned()))?;
     let device = loopdev::hold(mounted.device.clone())?;
     // The device is open and still mounted here, so the kernel cannot reuse it for another file from now on.
     if find(dir).as_ref() != Some(&mounted) {
-        return Err(MountError::NotMounted(dir.to_owned()));
+        return Err(MountFailure::NotMounted(dir.to_owned()));
     }
     Ok((mounted, device))
 }
@@ -102,7 +103,7 @@ impl Unmounted {
 ///
 /// # Errors
 /// The first write that failed.
-pub fn try_flush(file: &Path) -> Result<(), MountError> {
+pub fn try_flush(file: &Path) -> Result<(), MountFailure> {
     flush_by(file, filesystem::sync)
 }
 
@@ -114,7 +115,7 @@ pub fn flush(file: &Path) {
 }
 
 /// [`try_flush`] for a process that must be able to end even if the volume is stuck.
-pub(crate) fn flush_in_subprocess(file: &Path) -> Result<(), MountError> {
+pub(crate) fn flush_in_subprocess(file: &Path) -> Result<(), MountFailure> {
     flush_by(file, filesystem::syncfs_in_subprocess)
 }
 
@@ -123,7 +124,7 @@ fn is_gone((_, outcome): &(PathBuf, io::Result<()>)) -> bool {
     outcome.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
 }
 
-fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), MountError> {
+fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), MountFailure> {
     let mut searches = 1;
     loop {
         let mut dirs = mounts_of(file);
@@ -139,7 +140,7 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
         }
         let one_is_there = !synced.iter().all(is_gone);
         let failed = |(dir, outcome): (PathBuf, io::Result<()>)| {
-            outcome.err().map(|cause| MountError::Sync { dir, cause })
+            outcome.err().map(|cause| MountFailure::Sync { dir, cause })
         };
         let told = synced.into_iter().filter(|outcome| !(one_is_there && is_gone(outcome)));
         return told.filter_map(failed).next().map_or(Ok(()), Err);
@@ -151,7 +152,7 @@ fn flush_by(file: &Path, sync: impl Fn(&Path) -> io::Result<()>) -> Result<(), M
 /// when it is closed.
 #[must_use]
 pub fn abandon(file: &Path) -> Vec<PathBuf> {
-    let warn = |error: &MountError| tracing::warn!(%error, "cannot free a loop device");
+    let warn = |error: &MountFailure| tracing::warn!(%error, "cannot free a loop device");
     // Before the file is unmounted: the kernel has another path for it then.
     let held = loopdev::open_loop_devices(file, FREE_WITHIN).into_iter();
     let devices: Vec<_> = held.filter_map(|held| held.inspect_err(warn).ok()).collect();
@@ -173,6 +174,11 @@ pub fn abandon(file: &Path) -> Vec<PathBuf> {
 /// # Errors
 /// Something is in use.
 pub fn release(file: &Path) -> Result<(), MountError> {
+    let other = |cause| MountError::Unmount { dir: file.to_owned(), cause };
+    unmount_all(file).map_err(|failure| MountError::from_failure(failure, other))
+}
+
+fn unmount_all(file: &Path) -> Result<(), MountFailure> {
     let devices = loopdev::open_loop_devices(file, OPEN_WITHIN);
     let devices = devices.into_iter().collect::<Result<Vec<_>, _>>()?;
     for dir in filesystem::mounted_from(&devices) {

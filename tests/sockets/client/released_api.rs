@@ -140,3 +140,36 @@ fn mounts(file: &Path, dir: &Path) -> Ran {
     let _: PathBuf = mount::umount(dir)?;
     Ok(mount::release(file)?)
 }
+
+fn mount_types(mounted: Mounted, path: &Path) -> Result<(), MountError> {
+    let Mounted { dir, device, file, file_system } = mounted;
+    match file_system {
+        FileSystem::Ext4 | FileSystem::Xfs => {}
+    }
+    let _ = Mounted { dir, device, file, file_system };
+    let _: [Result<(), MountError>; 2] = [mount::possible(), mount::release(path)];
+    let _: Result<PathBuf, MountError> = mount::umount(path);
+    let _: Result<Mounted, MountError> = mount::mount(path, path, None, true);
+    Err(MountError::Program { program: "mkfs", status: String::new(), said: String::new() })
+}
+
+fn mount_error(error: MountError) {
+    match error {
+        MountError::NotRoot
+        | MountError::File { path: _, cause: _ }
+        | MountError::NoLoop(_)
+        | MountError::NoDirectIo(_)
+        | MountError::Detach { device: _, cause: _ }
+        | MountError::NotEmpty(_)
+        | MountError::Empty
+        | MountError::Foreign(_)
+        | MountError::NoProgram { program: _, cause: _ }
+        | MountError::Program { program: _, status: _, said: _ }
+        | MountError::Mount { kind: _, device: _, dir: _, cause: _ }
+        | MountError::Mounted(_, _)
+        | MountError::InUse(_)
+        | MountError::Unmount { dir: _, cause: _ }
+        | MountError::NotMounted(_)
+        | MountError::Folder { dir: _, cause: _ } => {}
+    }
+}

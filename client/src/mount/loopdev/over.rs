@@ -4,7 +4,7 @@
 //! namespaces; paths are not. A loop device is held open while it is queried, because otherwise it may be reused for
 //! another file at any time.
 
-use super::super::{MountError, filesystem};
+use super::super::{MountFailure, filesystem};
 use super::{CHECK_EVERY, DETACH_WITHIN, HeldLoopDevice, backing_file, status, wait_free};
 use crate::export::fuse::{is_open_by_others, is_open_for_writing};
 use ashlar_env::task::spawn_thread;
@@ -97,7 +97,7 @@ fn ask(device: &Path) -> io::Result<DeviceQuery> {
 
 /// A loop device whose backing file has the same name as ours, as those of all volumes do.
 struct SameNameDevice {
-    held: Result<HeldLoopDevice, MountError>,
+    held: Result<HeldLoopDevice, MountFailure>,
     /// Path of its backing file.
     behind: PathBuf,
     /// Whether that is our file; an error if the query failed.
@@ -106,7 +106,7 @@ struct SameNameDevice {
 
 impl SameNameDevice {
     /// The device, if it is backed by this file. If the query failed, the path decides.
-    fn guess(self, file: &Path) -> Option<Result<HeldLoopDevice, MountError>> {
+    fn guess(self, file: &Path) -> Option<Result<HeldLoopDevice, MountFailure>> {
         self.is_over.unwrap_or(self.behind == file).then_some(self.held)
     }
 }
@@ -143,7 +143,7 @@ fn same_name_devices(file: &Path, within: Duration) -> impl Iterator<Item = Same
         };
         let held = match opened {
             Ok(opened) => Ok(HeldLoopDevice { device, opened }),
-            Err(cause) => Err(MountError::Detach { device, cause }),
+            Err(cause) => Err(MountFailure::Detach { device, cause }),
         };
         Some(SameNameDevice { held, behind, is_over })
     })
@@ -154,9 +154,9 @@ fn same_name_devices(file: &Path, within: Duration) -> impl Iterator<Item = Same
 pub(in super::super) fn open_loop_devices(
     file: &Path,
     within: Duration,
-) -> Vec<Result<HeldLoopDevice, MountError>> {
-    let is_late = |held: &Result<HeldLoopDevice, MountError>| {
-        matches!(held, Err(MountError::Detach { cause, .. })
+) -> Vec<Result<HeldLoopDevice, MountFailure>> {
+    let is_late = |held: &Result<HeldLoopDevice, MountFailure>| {
+        matches!(held, Err(MountFailure::Detach { cause, .. })
             if cause.kind() == io::ErrorKind::TimedOut)
     };
     let until = Instant::now() + within;
@@ -175,23 +175,25 @@ pub(in super::super) fn devices_over(file: &Path) -> Vec<PathBuf> {
 }
 
 /// The name of a device, even if it could not be opened: a busy host may take longer than callers can wait.
-fn name(held: Result<HeldLoopDevice, MountError>) -> Option<PathBuf> {
+fn name(held: Result<HeldLoopDevice, MountFailure>) -> Option<PathBuf> {
     match held {
-        Ok(HeldLoopDevice { device, .. }) | Err(MountError::Detach { device, .. }) => Some(device),
+        Ok(HeldLoopDevice { device, .. }) | Err(MountFailure::Detach { device, .. }) => {
+            Some(device)
+        }
         Err(_) => None,
     }
 }
 
 /// Like [`open_loop_devices`], but without guesses, for a file whose daemon is known to answer. A device of another volume
 /// may not answer until the next daemon of that volume has started.
-fn open_verified_loop_devices(file: &Path) -> Result<Vec<HeldLoopDevice>, MountError> {
+fn open_verified_loop_devices(file: &Path) -> Result<Vec<HeldLoopDevice>, MountFailure> {
     let is_ours = |found: SameNameDevice| match (found.is_over, found.held) {
         (Ok(is_over), held) => is_over.then_some(held),
         (Err(error), held) if error.kind() == io::ErrorKind::TimedOut => {
             let device = held
                 .map_or_else(|_| "a device".to_owned(), |held| held.device.display().to_string());
             let why = format!("timed out checking whether {device} belongs to this volume");
-            Some(Err(MountError::NoLoop(io::Error::new(error.kind(), why))))
+            Some(Err(MountFailure::NoLoop(io::Error::new(error.kind(), why))))
         }
         (Err(_), Err(error)) => (found.behind == file).then_some(Err(error)),
         // The FUSE server of its backing file is gone, so it is not ours.
@@ -204,7 +206,7 @@ fn open_verified_loop_devices(file: &Path) -> Result<Vec<HeldLoopDevice>, MountE
 pub(super) fn open_sole_loop_device(
     file: &Path,
     opened: &File,
-) -> Result<Option<HeldLoopDevice>, MountError> {
+) -> Result<Option<HeldLoopDevice>, MountFailure> {
     // If nothing else has the file open, it has no loop device, so skip the queries: devices of other volumes may hang.
     if matches!(is_open_by_others(opened), Ok(false)) {
         return Ok(None);
@@ -224,20 +226,20 @@ pub(super) fn open_sole_loop_device(
 
 /// Refuses a file without a loop device that a program has open for writing: a virtual machine, for example.
 /// `opened` is the caller's descriptor of the file.
-pub(super) fn refuse_writers(file: &Path, opened: &File) -> Result<(), MountError> {
+pub(super) fn refuse_writers(file: &Path, opened: &File) -> Result<(), MountFailure> {
     let until = Instant::now() + CLOSED_WITHIN;
     loop {
         match is_open_for_writing(opened) {
             Ok(false) => return Ok(()),
             // The kernel has no notification for "a lease is possible again".
             Ok(true) if Instant::now() < until => std::thread::sleep(CHECK_EVERY),
-            Ok(true) => return Err(MountError::UsedAsFile(file.to_owned())),
+            Ok(true) => return Err(MountFailure::UsedAsFile(file.to_owned())),
             // Leases are switched off (fs.leases-enable).
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 tracing::warn!(%error, "cannot determine whether the volume's file is open for writing");
                 return Ok(());
             }
-            Err(cause) => return Err(MountError::File { path: file.to_owned(), cause }),
+            Err(cause) => return Err(MountFailure::File { path: file.to_owned(), cause }),
         }
     }
 }
@@ -264,7 +266,7 @@ mod tests {
     #[test]
     fn a_device_that_a_busy_host_does_not_open_in_time_is_known_by_the_path_of_its_file() {
         let devices = |file: &str| {
-            let held = Err(MountError::Detach { device: "/dev/loop7".into(), cause: silent() });
+            let held = Err(MountFailure::Detach { device: "/dev/loop7".into(), cause: silent() });
             let late = SameNameDevice { held, behind: "/a/volume".into(), is_over: Err(silent()) };
             late.guess(Path::new(file)).and_then(name)
         };

@@ -148,7 +148,7 @@ fn two_devices_over_a_volume_are_no_choice() {
     let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let users = [device_over(&file), device_over(&file)];
     let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
-    assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::NotShared { .. })), "{refused:?}");
     drop(users);
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
 }

@@ -57,7 +57,7 @@ fn a_partition_is_mounted_and_a_whole_disk_refused_with_a_list() {
     assert!(refused.to_string().contains("(1: 32 MiB, Linux)"), "{refused}");
     let within = std::time::Duration::from_secs(10);
     let refused = mount::mount_partition(within, &file, &dir, 2, false).unwrap_err();
-    assert!(matches!(refused, MountError::NoPartition { number: 2, .. }), "{refused}");
+    assert!(matches!(refused, MountFailure::NoPartition { number: 2, .. }), "{refused}");
     put_table(33 << 11, 2048);
     let refused = mount::mount_partition(within, &file, &dir, 1, false).unwrap_err().to_string();
     assert!(refused.starts_with("partition 1 contains no known file system"), "{refused}");

@@ -15,7 +15,7 @@ fn content_that_nobody_knows_is_not_formatted() {
     };
     write(b"x");
     let refused = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
-    assert!(matches!(refused, Err(MountError::HasContent { at: found, .. }) if found == at));
+    assert!(matches!(refused, Err(MountFailure::HasContent { at: found, .. }) if found == at));
     let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
     mount_volume(&file, &dir, Some(overwrite), false).unwrap();
     mount::unmount(&dir).unwrap();
@@ -35,7 +35,7 @@ fn a_format_is_refused_if_the_volume_has_a_file_system_of_any_kind() {
     mount::umount(&dir).unwrap();
     for kind in [FileSystem::Ext4, FileSystem::Xfs] {
         let refused = mount::mount(&file, &dir, Some(kind), false);
-        assert!(matches!(refused, Err(mount::MountError::NotEmpty("ext4"))), "{kind}: {refused:?}");
+        assert!(matches!(refused, Err(MountError::NotEmpty("ext4"))), "{kind}: {refused:?}");
     }
     mount::mount(&file, &dir, None, false).unwrap();
     assert_eq!(std::fs::read_to_string(dir.join("kept")).unwrap(), "kept");
@@ -51,7 +51,7 @@ fn content_that_a_device_has_in_memory_alone_is_not_formatted() {
     std::os::unix::fs::FileExt::write_all_at(&used, b"x", at).unwrap();
     let make = Some(FileSystem::Ext4.into());
     let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
-    assert!(matches!(refused, Err(MountError::HasContent { at: found, .. }) if found == at));
+    assert!(matches!(refused, Err(MountFailure::HasContent { at: found, .. }) if found == at));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_read_only_mount_prepares_no_file_system() {
     let fixture = MountFixture::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
     let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, true);
-    assert!(matches!(refused, Err(MountError::ReadOnlyFormat(_))), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::ReadOnlyFormat(_))), "{refused:?}");
     assert!(!fixture.path("format").exists());
 }
 
@@ -91,11 +91,11 @@ fn daemon_that_overlooks(folder: &Path, mut times: usize, write: impl Fn() + Sen
 
 /// Formats a volume that is written to during the search for content, which misses the write `times` times. Returns the
 /// error. The written data must survive.
-fn format_beside_a_writer(at: u64, times: usize) -> MountError {
+fn format_beside_a_writer(at: u64, times: usize) -> MountFailure {
     make_beside_a_writer(FileSystem::Ext4.into(), at, times)
 }
 
-fn make_beside_a_writer(make: Make, at: u64, times: usize) -> MountError {
+fn make_beside_a_writer(make: Make, at: u64, times: usize) -> MountFailure {
     let fixture = MountFixture::new(16 << 20);
     let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let written = file.clone();
@@ -117,7 +117,7 @@ fn where_no_program_formats_nothing_is_wiped() {
         return;
     }
     let failed = format_beside_a_writer(5 << 20, 1);
-    assert!(matches!(failed, MountError::NoProgram { .. }), "{failed:?}");
+    assert!(matches!(failed, MountFailure::NoProgram { .. }), "{failed:?}");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_format_that_fails_wipes_nothing() {
         return;
     }
     let failed = format_beside_a_writer(5 << 20, 1);
-    assert!(matches!(failed, MountError::Program { .. }), "{failed:?}");
+    assert!(matches!(failed, MountFailure::Program { .. }), "{failed:?}");
 }
 
 #[test]
@@ -137,17 +137,17 @@ fn what_was_written_after_the_search_for_content_is_not_overwritten() {
     }
     // The location of the group descriptors.
     let failed = format_beside_a_writer(4096, usize::MAX);
-    assert!(matches!(failed, MountError::HasContent { at: 4096, .. }), "{failed:?}");
+    assert!(matches!(failed, MountFailure::HasContent { at: 4096, .. }), "{failed:?}");
     // A location that a new file system leaves unused.
     let free = 13 << 20;
     let failed = format_beside_a_writer(free, 1);
-    assert!(matches!(failed, MountError::HasContent { at, .. } if at == free), "{failed:?}");
+    assert!(matches!(failed, MountFailure::HasContent { at, .. } if at == free), "{failed:?}");
     // The write happens while the image is being copied.
     let failed = format_beside_a_writer(free, 2);
-    assert!(matches!(failed, MountError::HasContent { at, .. } if at == free), "{failed:?}");
+    assert!(matches!(failed, MountFailure::HasContent { at, .. } if at == free), "{failed:?}");
     let overwrite = Make { file_system: FileSystem::Ext4, overwrite: true };
     let failed = make_beside_a_writer(overwrite, free, 1);
-    assert!(matches!(failed, MountError::Wiped { at } if at == free), "{failed:?}");
+    assert!(matches!(failed, MountFailure::Wiped { at } if at == free), "{failed:?}");
 }
 
 #[test]
@@ -172,14 +172,14 @@ fn a_format_that_was_cut_short_goes_on_unless_there_is_something_else() {
     write_at(&file, b"somebody's", foreign);
     let refused = make();
     assert!(
-        matches!(refused, Err(MountError::HasContent { at, .. }) if at == foreign),
+        matches!(refused, Err(MountFailure::HasContent { at, .. }) if at == foreign),
         "{refused:?}"
     );
     write_at(&file, &[0; 10], foreign);
-    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountError::Empty)));
+    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountFailure::Empty)));
     let set_len = |len| std::fs::File::options().write(true).open(&image).unwrap().set_len(len);
     set_len(65 << 20).unwrap();
-    assert!(matches!(make(), Err(MountError::HasContent { .. })), "it is for another size");
+    assert!(matches!(make(), Err(MountFailure::HasContent { .. })), "it is for another size");
     set_len(64 << 20).unwrap();
     make().unwrap();
     assert!(!image.exists(), "it is of no use any more");
@@ -201,7 +201,7 @@ fn a_volume_that_is_longer_than_any_file_of_the_host_is_formatted() {
     mount::unmount(&dir).unwrap();
     drop(fixture);
     let failed = format_beside_a_writer(2 << 20, 1);
-    assert!(matches!(failed, MountError::HasContent { .. }), "{failed:?}");
+    assert!(matches!(failed, MountFailure::HasContent { .. }), "{failed:?}");
 }
 
 #[test]
@@ -216,5 +216,5 @@ fn a_host_without_room_for_a_new_file_system_is_refused_at_once() {
     let fixture = MountFixture::new(16 << 20);
     let make = Some(FileSystem::Ext4.into());
     let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
-    assert!(matches!(refused, Err(MountError::NoRoom { free_mib: 0..=4, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::NoRoom { free_mib: 0..=4, .. })), "{refused:?}");
 }

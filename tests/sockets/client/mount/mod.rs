@@ -10,7 +10,7 @@ use crate::apart::{has_passed, in_turn_to_mount, test_name};
 use crate::wait::PATIENCE;
 use ashlar_client::device::{self, BlockDevice, Completion, Io, IoError, Submission};
 use ashlar_client::export::fuse;
-use ashlar_client::mount::{self, FileSystem, Make, MountError, Mounted};
+use ashlar_client::mount::{self, FileSystem, Make, MountError, MountFailure, Mounted};
 use std::io::{BufRead, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -22,7 +22,7 @@ fn mount_volume(
     dir: &Path,
     make: Option<Make>,
     read_only: bool,
-) -> Result<Mounted, MountError> {
+) -> Result<Mounted, MountFailure> {
     mount::mount_within(PATIENCE, file, dir, make, read_only)
 }
 
@@ -65,7 +65,7 @@ impl Drop for MountFixture {
 fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     let fixture = MountFixture::new(size);
     let (file, dir) = (fixture.file(), fixture.path("mnt"));
-    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountError::Empty)));
+    assert!(matches!(mount_volume(&file, &dir, None, false), Err(MountFailure::Empty)));
     let mounted = mount_volume(&file, &dir, Some(kind.into()), false).unwrap();
     assert_eq!((mounted.file_system, mount::find(&dir)), (kind, Some(mounted.clone())));
     let loop_name = mounted.device.file_name().unwrap().to_string_lossy().into_owned();
@@ -75,15 +75,15 @@ fn filled_and_found_again(kind: FileSystem, size: u64, check: &[&str]) {
     assert_eq!((sys("loop/dio"), sys("queue/logical_block_size")), ("1".into(), "4096".into()));
     assert_eq!(sys("queue/discard_max_bytes"), "67108864", "trims are short");
     let again = mount_volume(&file, &dir, None, false);
-    assert!(matches!(again, Err(MountError::Mounted(..))));
+    assert!(matches!(again, Err(MountFailure::Mounted(..))));
 
     fill(&dir);
     let busy = std::fs::File::open(dir.join("d0/f0")).unwrap();
-    assert!(matches!(mount::unmount(&dir), Err(MountError::InUse(_))));
+    assert!(matches!(mount::unmount(&dir), Err(MountFailure::InUse(_))));
     assert_eq!(mount::users_of(&dir), Vec::<String>::new(), "this process is not named");
     drop(busy);
     assert_eq!(mount::unmount(&dir).unwrap().file, file);
-    assert!(matches!(mount::unmount(&dir), Err(MountError::NotMounted(_))));
+    assert!(matches!(mount::unmount(&dir), Err(MountFailure::NotMounted(_))));
 
     run(Command::new(check[0]).args(&check[1..]).arg(&file));
     mount_volume(&file, &dir, None, false).unwrap();
@@ -210,19 +210,19 @@ fn a_read_only_mount_says_that_a_journal_waits() {
     let (fixture, other) = (MountFixture::new(16 << 20), MountFixture::new(16 << 20));
     let (file, dir) = (fixture.file(), fixture.path("mnt"));
     let mounted = mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
-    assert!(!mounted.skips_journal);
+    assert!(!mounted.skips_journal());
     std::fs::write(dir.join("f"), b"x").unwrap();
     std::fs::File::open(dir.join("f")).unwrap().sync_all().unwrap();
     // The state after a power failure.
     write_at(&other.file(), &std::fs::read(&file).unwrap(), 0);
     let (file, dir) = (other.file(), other.path("mnt"));
-    assert!(mount_volume(&file, &dir, None, true).unwrap().skips_journal);
-    assert!(mount::find(&dir).unwrap().skips_journal);
+    assert!(mount_volume(&file, &dir, None, true).unwrap().skips_journal());
+    assert!(mount::find(&dir).unwrap().skips_journal());
     mount::unmount(&dir).unwrap();
-    assert!(!mount_volume(&file, &dir, None, false).unwrap().skips_journal);
+    assert!(!mount_volume(&file, &dir, None, false).unwrap().skips_journal());
     assert_eq!(std::fs::read(dir.join("f")).unwrap(), b"x");
     mount::unmount(&dir).unwrap();
-    assert!(!mount_volume(&file, &dir, None, true).unwrap().skips_journal);
+    assert!(!mount_volume(&file, &dir, None, true).unwrap().skips_journal());
 }
 
 #[test]
@@ -235,7 +235,7 @@ fn another_mount_of_the_volume_is_not_waited_for_without_limit() {
     turn.lock().unwrap();
     let within = std::time::Duration::from_millis(100);
     let refused = mount::mount_within(within, &fixture.file(), &fixture.path("mnt"), None, false);
-    assert!(matches!(refused, Err(MountError::NoTurn(_))), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::NoTurn(_))), "{refused:?}");
 }
 
 #[test]
@@ -249,7 +249,7 @@ fn a_volume_is_mounted_once_at_a_time() {
     mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false).unwrap();
     for read_only in [false, true] {
         let second = mount_volume(&file, &other, None, read_only);
-        let Err(MountError::Mounted(_, place)) = second else { panic!("{second:?}") };
+        let Err(MountFailure::Mounted(_, place)) = second else { panic!("{second:?}") };
         assert_eq!(place, dir);
     }
     mount::unmount(&dir).unwrap();
@@ -298,11 +298,11 @@ fn what_is_missing_is_named() {
     if have(&["root"]) {
         let absent = dir.path().join("absent");
         let refused = mount_volume(&absent, dir.path(), None, false);
-        assert!(matches!(refused, Err(MountError::File { .. })));
+        assert!(matches!(refused, Err(MountFailure::File { .. })));
         let file = dir.path().join("file");
         std::fs::write(&file, b"").unwrap();
         let refused = mount_volume(&file, &absent, None, false);
-        assert!(matches!(refused, Err(MountError::Folder { .. })));
+        assert!(matches!(refused, Err(MountFailure::Folder { .. })));
     }
-    assert!(matches!(mount::unmount(dir.path()), Err(MountError::NotMounted(_))));
+    assert!(matches!(mount::unmount(dir.path()), Err(MountFailure::NotMounted(_))));
 }

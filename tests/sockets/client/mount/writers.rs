@@ -12,7 +12,7 @@ fn a_volume_that_a_program_writes_as_a_file_is_not_mounted() {
     let mount = || mount_volume(&file, &dir, Some(FileSystem::Ext4.into()), false);
     let writer = std::fs::File::options().write(true).open(&file).unwrap();
     let refused = mount();
-    assert!(matches!(refused, Err(MountError::UsedAsFile(_))), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::UsedAsFile(_))), "{refused:?}");
     drop(writer);
     let reader = std::fs::File::open(&file).unwrap();
     mount().unwrap();
@@ -52,7 +52,7 @@ fn a_daemon_that_has_ended_is_no_sign_that_no_nbd_client_writes() {
     let make = Some(FileSystem::Ext4.into());
     let refused = mount_volume(&fixture.file(), &fixture.path("mnt"), make, false);
     next.join().unwrap();
-    assert!(matches!(refused, Err(MountError::UsedByNbd { count: 1, .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::UsedByNbd { count: 1, .. })), "{refused:?}");
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn a_read_only_mount_on_a_device_that_takes_writes_is_refused_beside_nbd_clients
     // It would replay a pending journal, which writes.
     let used = device_over(&fixture.file());
     let refused = mount();
-    assert!(matches!(refused, Err(MountError::NotShared { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(MountFailure::NotShared { .. })), "{refused:?}");
     drop(used);
     mount().unwrap();
 }
@@ -111,7 +111,7 @@ fn an_unmount_whose_last_writes_fail_says_so() {
     std::fs::write(dir.join("f"), vec![7; 1 << 20]).unwrap();
     fails.store(true, Ordering::Relaxed);
     let said = mount::unmount(&dir);
-    assert!(matches!(said, Err(MountError::LastWrites { .. })), "{said:?}");
+    assert!(matches!(said, Err(MountFailure::LastWrites { .. })), "{said:?}");
     assert_eq!(mount::find(&dir), None);
 }
 
