@@ -15,7 +15,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ashlar_client::WaitPolicy;
-use ashlar_client::daemon::{self, DaemonConfig, DaemonError, DaemonStatus, Shutdown, StateError};
+use ashlar_client::daemon::{
+    self, DaemonConfig, DaemonError, DaemonReport, DaemonStatus, Shutdown, StateError,
+};
 use ashlar_client::holder::{self, HolderCommand, HolderStatus};
 use ashlar_proto::GRPC_MESSAGE_BYTES_MAX;
 use ashlar_proto::v1;
@@ -272,10 +274,10 @@ fn dry_run_attach(arguments: &AttachArgs, global: &GlobalArgs) -> Result<WouldAt
 ///
 /// # Errors
 /// Any error from the control plane or the host.
-pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonStatus, Failure> {
+pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<DaemonReport, Failure> {
     let folder = arguments.place.folder(global, &arguments.volume)?;
-    if let Ok(status) = daemon::status(&folder) {
-        return Ok(status);
+    if let Ok(report) = daemon::report(&folder) {
+        return Ok(report);
     }
     match holder::status(&folder) {
         Ok(Some(holder)) if holder.starts_again => follow(&folder),
@@ -286,7 +288,7 @@ pub(crate) fn ensure(arguments: &AttachArgs, global: &GlobalArgs) -> Result<Daem
 
 /// Waits for a daemon that another process is starting, and that has locked the folder but does not respond yet. `None`
 /// if there is no such daemon, or it fails.
-fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
+fn started_by_others(folder: &Path) -> Option<DaemonReport> {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     // The new daemon is not listening yet, or the previous one is exiting.
     let answers_later = |kind| {
@@ -294,8 +296,8 @@ fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
     };
     let until = Instant::now() + SERVES_WITHIN;
     while daemon::is_locked(folder) {
-        match daemon::status(folder) {
-            Ok(status) => return Some(status),
+        match daemon::report(folder) {
+            Ok(report) => return Some(report),
             Err(DaemonError::Ask { cause, .. })
                 if answers_later(cause.kind()) && Instant::now() < until =>
             {
@@ -311,13 +313,13 @@ fn started_by_others(folder: &Path) -> Option<DaemonStatus> {
 ///
 /// # Errors
 /// If no holder restarts it, or it does not serve in time.
-pub(crate) fn follow(folder: &Path) -> Result<DaemonStatus, Failure> {
+pub(crate) fn follow(folder: &Path) -> Result<DaemonReport, Failure> {
     let name = volume_of(folder);
     let failed = |kind| Failure::new(kind, format!("restart the attach daemon of volume {name}"));
     let until = Instant::now() + SERVES_WITHIN;
     loop {
-        if let Ok(status) = daemon::status(folder) {
-            return Ok(status);
+        if let Ok(report) = daemon::report(folder) {
+            return Ok(report);
         }
         let holder =
             holder::status(folder).map_err(|error| failed(FailureKind::Error).because(error))?;
@@ -366,14 +368,14 @@ pub(crate) struct SilentDaemon {
 }
 
 /// The status of each attachment on this host, and the attachments whose daemons do not respond.
-pub(crate) fn here(global: &GlobalArgs) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
+pub(crate) fn here(global: &GlobalArgs) -> (Vec<DaemonReport>, Vec<SilentDaemon>) {
     below(&AttachFolder::of_host().root(global))
 }
 
 /// Like `here`, for the attachments under `root`.
-fn below(root: &Path) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
+fn below(root: &Path) -> (Vec<DaemonReport>, Vec<SilentDaemon>) {
     let ask = |(folder, volume, name): &(PathBuf, String, String)| {
-        daemon::status(folder).map_err(|error| {
+        daemon::report(folder).map_err(|error| {
             let name = if name.is_empty() { volume } else { name };
             SilentDaemon { name: name.clone(), cause: unserved(folder, &error) }
         })
@@ -384,7 +386,7 @@ fn below(root: &Path) -> (Vec<DaemonStatus>, Vec<SilentDaemon>) {
             let asked: Vec<_> = some.iter().map(|kept| threads.spawn(move || ask(kept))).collect();
             for one in asked {
                 match one.join().unwrap_or_else(|panic| resume_unwind(panic)) {
-                    Ok(status) => answers.push(status),
+                    Ok(report) => answers.push(report),
                     Err(one) => silent.push(one),
                 }
             }
@@ -500,7 +502,7 @@ fn in_background(
     arguments: &AttachArgs,
     global: &GlobalArgs,
     folder: &Path,
-) -> Result<DaemonStatus, Failure> {
+) -> Result<DaemonReport, Failure> {
     let what = || format!("attach volume {}", arguments.volume);
     let failed = |error: std::io::Error| Failure::new(FailureKind::Error, what()).because(error);
     if daemon::find(&arguments.place.root(global), &arguments.volume).is_none() {
@@ -542,13 +544,13 @@ fn check_volume(arguments: &AttachArgs, global: &GlobalArgs) -> Result<(), Failu
 }
 
 /// Waits for the daemon's status; `None` if it exits or times out.
-fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonStatus> {
+fn wait_served(child: &mut Child, folder: &Path) -> Option<DaemonReport> {
     let deadline = Instant::now() + SERVES_WITHIN;
     while Instant::now() < deadline {
-        if let Ok(status) = daemon::status(folder)
-            && status.pid == child.id()
+        if let Ok(report) = daemon::report(folder)
+            && report.status.pid == child.id()
         {
-            return Some(status);
+            return Some(report);
         }
         if !matches!(child.try_wait(), Ok(None)) {
             return None;
@@ -637,11 +639,11 @@ pub(crate) fn right(status: &DaemonStatus) -> String {
 /// Output of `ashlar attach`.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
-struct AttachView(DaemonStatus);
+struct AttachView(DaemonReport);
 
 impl Show for AttachView {
     fn table(&self) -> String {
-        let status = &self.0;
+        let status = &self.0.status;
         let row = |name: &str, value: String| [name.to_owned(), value];
         let file = status.fuse_file.as_ref();
         let listen = status.nbd_listen.map(|address| format!("nbd://{address}/{}", status.name));
@@ -679,7 +681,7 @@ mod tests {
             let status = DaemonStatus { pid: 7, ..Default::default() };
             writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
         });
-        assert_eq!(started_by_others(folder.path()).map(|status| status.pid), Some(7));
+        assert_eq!(started_by_others(folder.path()).map(|report| report.status.pid), Some(7));
     }
 
     #[test]

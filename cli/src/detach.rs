@@ -98,17 +98,17 @@ fn advise(failure: Failure, volume: &str) -> Failure {
 
 /// For `--dry-run`: whether a detach would be refused now.
 fn dry_run_detach(what: &str, folder: &Path, force: bool) -> Result<(), Failure> {
-    match daemon::status(folder) {
-        Ok(status) if !force && !status.mounts.is_empty() => {
+    match daemon::report(folder) {
+        Ok(report) if !force && !report.status.mounts.is_empty() => {
             let places: Vec<_> =
-                status.mounts.iter().map(|dir| dir.display().to_string()).collect();
+                report.status.mounts.iter().map(|dir| dir.display().to_string()).collect();
             Err(Failure::new(FailureKind::Conflict, what)
                 .because(format!("it is mounted on {}", places.join(", ")))
                 .try_next(format!("ashlar umount {}", places.join(" "))))
         }
-        Ok(status) if !force && status.writing_clients() > 0 && status.fenced.is_none() => {
+        Ok(report) if !force && report.writing_clients() > 0 && report.status.fenced.is_none() => {
             Err(Failure::new(FailureKind::Conflict, what)
-                .because(daemon::used_by_nbd(status.writing_clients(), &status.nbd_clients)))
+                .because(daemon::used_by_nbd(report.writing_clients(), &report.nbd_clients)))
         }
         Ok(_) | Err(DaemonError::Ask { .. }) => Ok(()),
         Err(error) => Err(from_daemon(what, &error)),

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use ashlar_client::daemon::DaemonStatus;
+use ashlar_client::daemon::{DaemonReport, DaemonStatus};
 use ashlar_client::mount::{self, FileSystem, Make, MountFailure, Unmounted};
 use ashlar_client::{daemon, holder};
 use serde::{Deserialize, Serialize};
@@ -97,9 +97,9 @@ pub(crate) fn mount(
     made.make_folder(&arguments.folder)
         .map_err(|error| Failure::new(FailureKind::Error, what()).because(error))?;
     let attach = AttachArgs::plain(&arguments.volume, &arguments.place, arguments.read_only);
-    let status =
+    let report =
         attach::ensure(&attach, global).inspect_err(|_| made.remove_folder(&arguments.folder))?;
-    let Some(file) = status.fuse_file else {
+    let Some(file) = report.status.fuse_file else {
         let failure = Failure::new(FailureKind::Conflict, what())
             .because("it is attached without a FUSE file (--no-fuse), which a mount needs")
             .try_next(format!("ashlar detach {}, then mount it", arguments.volume));
@@ -236,10 +236,15 @@ fn advise(failure: Failure, error: &MountFailure, arguments: &MountArgs) -> Fail
 }
 
 /// Adds the next step for a path that is not a volume's mount point: it may be a volume name.
-fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonStatus]) -> Failure {
+fn advise_folder(failure: Failure, given: &Path, attached: &[DaemonReport]) -> Failure {
     let is_meant =
         |one: &&DaemonStatus| given == Path::new(&one.name) || given == Path::new(&one.volume);
-    match attached.iter().filter(is_meant).find_map(|one| one.mounts.first()) {
+    match attached
+        .iter()
+        .map(|report| &report.status)
+        .filter(is_meant)
+        .find_map(|one| one.mounts.first())
+    {
         Some(place) => {
             failure.try_next(format!("ashlar umount {}", quoted(&place.to_string_lossy())))
         }
@@ -345,7 +350,7 @@ fn unmount_within(
         .map_err(failed)?;
     let within = Duration::from_secs(global.timeout);
     let attachment = detach::folder_of(file);
-    let ask = || daemon::status(attachment.as_deref()?).ok();
+    let ask = || daemon::report(attachment.as_deref()?).ok();
     let mut still = StallTimer::new(Instant::now());
     loop {
         if child.try_wait().map_err(failed)?.is_some() {
@@ -488,7 +493,8 @@ mod tests {
     #[test]
     fn who_unmounts_a_volume_by_its_name_is_told_its_folder() {
         let mounts = vec![PathBuf::from("/srv/my photos")];
-        let attached = [DaemonStatus { name: "photos".to_owned(), mounts, ..Default::default() }];
+        let status = DaemonStatus { name: "photos".to_owned(), mounts, ..Default::default() };
+        let attached = [DaemonReport { status, ..Default::default() }];
         let said = |given: &str| {
             let failure = Failure::new(FailureKind::NotFound, "unmount");
             advise_folder(failure, Path::new(given), &attached).to_string()

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ashlar_client::daemon::DaemonStatus;
+use ashlar_client::daemon::{DaemonReport, DaemonStatus};
 use ashlar_proto::reason::Reason;
 use ashlar_proto::v1;
 use serde::Serialize;
@@ -125,7 +125,7 @@ struct RegionView {
     zones: Vec<StatusView>,
     unreachable_zones: Vec<MissingZone>,
     /// Volumes attached to this host, as reported by their daemons.
-    attached_here: Vec<DaemonStatus>,
+    attached_here: Vec<DaemonReport>,
     /// Volumes attached to this host whose daemon does not answer.
     silent_here: Vec<attach::SilentDaemon>,
 }
@@ -134,7 +134,7 @@ impl Show for RegionView {
     fn table(&self) -> String {
         let mut parts: Vec<String> =
             self.zones.iter().map(|zone| format!("{}\n", zone.table())).collect();
-        parts.extend(self.attached_here.iter().map(local_attachment_text));
+        parts.extend(self.attached_here.iter().map(|report| local_attachment_text(&report.status)));
         parts.extend(self.silent_here.iter().map(|silent| {
             let attach::SilentDaemon { name, cause } = silent;
             format!(

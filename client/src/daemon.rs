@@ -19,6 +19,7 @@ mod file_use;
 mod held;
 mod host;
 mod reader;
+mod report;
 mod state;
 
 use crate::control::{ControlError, ControlPlane, VolumeMap};
@@ -46,9 +47,9 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use commands::status_when_unused;
+pub(crate) use commands::report_when_unused;
 pub use commands::{
-    detach_kept, detach_kept_by_force, find, is_locked, list, status, stop, stop_by_force,
+    detach_kept, detach_kept_by_force, find, is_locked, list, report, status, stop, stop_by_force,
 };
 pub(crate) use content::first_content;
 pub(crate) use control_socket::{IS_ENDING, NOT_A_QUESTION, has_ended};
@@ -57,6 +58,7 @@ pub(crate) use end::connections;
 pub use end::{Ended, FORCED_WITHIN, Waits, kill_silent, used_by_nbd};
 pub use exports::offers;
 pub use host::{may_lock_memory, prepare_for_writeback};
+pub use report::DaemonReport;
 pub use state::StateError;
 
 /// File name of the control socket in the daemon's folder.
@@ -158,7 +160,7 @@ pub enum DaemonError {
     Refused(String),
 }
 
-/// What `ashlar status` shows of an attachment.
+/// The status of an attachment. [`DaemonReport`] has more.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DaemonStatus {
     /// Id of the volume.
@@ -176,15 +178,6 @@ pub struct DaemonStatus {
     /// Where NBD clients on other hosts connect, if enabled.
     #[serde(default)]
     pub nbd_listen: Option<SocketAddr>,
-    /// NBD connections.
-    #[serde(default)]
-    pub nbd_connections: usize,
-    /// Number of NBD connections that may write; not reported by daemons of earlier releases.
-    #[serde(default)]
-    pub nbd_writers: Option<usize>,
-    /// Their peers: local processes, or addresses.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub nbd_clients: Vec<String>,
     /// The FUSE file, if there is one.
     pub fuse_file: Option<PathBuf>,
     /// The holder of that file's FUSE connection.
@@ -199,10 +192,6 @@ pub struct DaemonStatus {
     /// Age of the oldest pending request, in milliseconds.
     #[serde(default)]
     pub waiting_millis: u64,
-    /// Id of the oldest pending request: a different id means that it has completed. Not reported by daemons of earlier
-    /// releases.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_request: Option<u64>,
     /// Nodes with a connection.
     pub nodes_up: Vec<u32>,
     /// Nodes that are needed and have no connection.
@@ -211,14 +200,6 @@ pub struct DaemonStatus {
     pub stuck_chunks: Vec<u32>,
     /// Why the attachment was fenced, if it was.
     pub fenced: Option<String>,
-}
-
-impl DaemonStatus {
-    /// NBD connections that may write. They prevent a writable mount and a detach.
-    #[must_use]
-    pub fn writing_clients(&self) -> usize {
-        self.nbd_writers.unwrap_or(self.nbd_connections)
-    }
 }
 
 /// The holder of a FUSE connection.
@@ -426,7 +407,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         // The volume may have grown since the last daemon served this file.
         self.size.mark_changed();
-        ready(&self.status().await);
+        ready(&self.report().await.status);
         loop {
             let next_holder = self.next_holder();
             tokio::select! {
@@ -453,8 +434,8 @@ impl Daemon {
             ControlRequest::Status { unused_within_millis } => {
                 let within = Duration::from_millis(unused_within_millis);
                 self.nbd_clients.wait_no_writer(within.min(end::CLIENTS_LEAVE_WITHIN)).await;
-                let status = self.status().await;
-                request.reply(ControlReply::Status(Box::new(status)));
+                let report = self.report().await;
+                request.reply(ControlReply::Status(Box::new(report)));
             }
             ControlRequest::Content { from } => self.spawn_content_search(from, request),
             ControlRequest::Stop { detach, force } => {
@@ -510,7 +491,7 @@ impl Daemon {
         });
     }
 
-    async fn status(&self) -> DaemonStatus {
+    async fn report(&self) -> DaemonReport {
         let volume = match &self.volume {
             Some(volume) => volume.status().await,
             None => crate::VolumeStatus::default(),
@@ -522,7 +503,7 @@ impl Daemon {
         let mounts = tokio::task::spawn_blocking(move || outside(mounts)).await;
         let numbers = |nodes: Vec<ashlar_types::NodeId>| nodes.iter().map(|n| n.0).collect();
         let oldest = self.volume.as_ref().and_then(|volume| volume.progress().borrow().oldest);
-        DaemonStatus {
+        let status = DaemonStatus {
             volume: self.map.volume.to_string(),
             name: self.map.name.clone(),
             size_bytes: *self.size.borrow(),
@@ -530,20 +511,23 @@ impl Daemon {
             pid: std::process::id(),
             nbd_socket: self.nbd_socket.clone(),
             nbd_listen: self.config.nbd_listen,
-            nbd_connections: self.nbd_clients.count(),
-            nbd_writers: Some(self.nbd_clients.writers()),
-            nbd_clients: self.nbd_clients.names_of_writers(),
             mounts: mounts.unwrap_or_default(),
             fuse_file,
             held_by: self.held_by(),
             read_only: self.config.read_only,
             requests: volume.requests,
             waiting_millis: end::waiting_millis(&volume),
-            oldest_request: oldest.map(|(request, _)| request.0),
             nodes_up: numbers(volume.nodes_up),
             nodes_down: numbers(volume.nodes_down),
             stuck_chunks: volume.doubtful_chunks.iter().map(|(chunk, _)| chunk.0).collect(),
             fenced: volume.fenced.map(|fence| fence.to_string()),
+        };
+        DaemonReport {
+            status,
+            nbd_connections: self.nbd_clients.count(),
+            nbd_writers: Some(self.nbd_clients.writers()),
+            nbd_clients: self.nbd_clients.names_of_writers(),
+            oldest_request: oldest.map(|(request, _)| request.0),
         }
     }
 

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use ashlar_client::daemon::DaemonStatus;
+use ashlar_client::daemon::DaemonReport;
 
 /// Polling interval for the attach daemon's status.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -27,11 +27,11 @@ impl StallTimer {
     pub(super) fn lasts(
         &mut self,
         now: Instant,
-        ask: impl FnOnce() -> Option<DaemonStatus>,
+        ask: impl FnOnce() -> Option<DaemonReport>,
     ) -> Duration {
         if now.duration_since(self.asked) >= POLL_EVERY {
             self.asked = now;
-            if let Some(DaemonStatus { oldest_request, .. }) = ask() {
+            if let Some(DaemonReport { oldest_request, .. }) = ask() {
                 if self.oldest.is_some() && self.oldest != oldest_request {
                     self.since = now;
                 }
@@ -51,8 +51,8 @@ mod tests {
         let began = Instant::now();
         let mut still = StallTimer::new(began);
         let mut after = |seconds, oldest_request| {
-            let status = DaemonStatus { oldest_request, ..DaemonStatus::default() };
-            still.lasts(began + Duration::from_secs(seconds), || Some(status)).as_secs()
+            let report = DaemonReport { oldest_request, ..DaemonReport::default() };
+            still.lasts(began + Duration::from_secs(seconds), || Some(report)).as_secs()
         };
         assert_eq!(after(3, Some(7)), 3, "it may be stuck");
         assert_eq!(after(6, Some(8)), 0, "a request was answered");

@@ -2,7 +2,7 @@
 
 use super::control_socket::{self, ControlReply, ControlRequest, IS_ENDING};
 use super::state::{self, SavedAttach, StateDir, StateError};
-use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonStatus, end};
+use super::{ANSWER_WITHIN, CONTROL_SOCKET, DaemonError, DaemonReport, DaemonStatus, end};
 use super::{Ended, FORCED_WITHIN};
 use crate::control::{ControlError, ControlPlane};
 use crate::volume::client_token;
@@ -31,24 +31,32 @@ pub fn is_locked(state_dir: &Path) -> bool {
 /// # Errors
 /// There is none, or it does not answer.
 pub fn status(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
-    request_status(state_dir, 0, STATUS_WITHIN)
+    report(state_dir).map(|report| report.status)
+}
+
+/// [`status`] with the daemon's NBD clients and its progress.
+///
+/// # Errors
+/// Those of [`status`].
+pub fn report(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
+    request_report(state_dir, 0, STATUS_WITHIN)
 }
 
 /// The same, after waiting briefly for NBD clients with write access to disconnect. Waits for a busy daemon, because
 /// the command cannot continue without the answer.
-pub(crate) fn status_when_unused(state_dir: &Path) -> Result<DaemonStatus, DaemonError> {
+pub(crate) fn report_when_unused(state_dir: &Path) -> Result<DaemonReport, DaemonError> {
     let unused_within = end::CLIENTS_LEAVE_WITHIN.as_millis();
-    request_status(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
+    request_report(state_dir, u64::try_from(unused_within).unwrap_or(u64::MAX), ANSWER_WITHIN)
 }
 
-fn request_status(
+fn request_report(
     state_dir: &Path,
     unused_within_millis: u64,
     within: Duration,
-) -> Result<DaemonStatus, DaemonError> {
+) -> Result<DaemonReport, DaemonError> {
     let question = ControlRequest::Status { unused_within_millis };
     match control_socket::ask(&state_dir.join(CONTROL_SOCKET), question, within)? {
-        ControlReply::Status(status) => Ok(*status),
+        ControlReply::Status(report) => Ok(*report),
         ControlReply::Failed(reason) => Err(DaemonError::Refused(reason)),
         ControlReply::Content(_)
         | ControlReply::Ended(_)
@@ -194,7 +202,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let daemon = UnixListener::bind(folder.path().join(CONTROL_SOCKET)).unwrap();
         std::thread::scope(|threads| {
-            let asks = threads.spawn(|| status_when_unused(folder.path()));
+            let asks = threads.spawn(|| report_when_unused(folder.path()));
             let (mut busy, _) = daemon.accept().unwrap();
             assert!(status(folder.path()).is_err(), "the daemon does not answer");
             let answer = ControlReply::Status(Box::default());

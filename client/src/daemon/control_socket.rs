@@ -7,7 +7,7 @@
 //! gets an error at once, whatever the daemon is doing, so an empty line serves as a liveness probe ([`runs`]).
 
 use super::content::SearchResult;
-use super::{DaemonError, DaemonStatus, Ended, Waits, copy};
+use super::{DaemonError, DaemonReport, Ended, Waits, copy};
 use crate::task::CopyStarter;
 use ashlar_env::task::spawn_named;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ pub(super) enum ControlRequest {
 #[serde(rename_all = "lowercase")]
 pub(super) enum ControlReply {
     /// The status.
-    Status(Box<DaemonStatus>),
+    Status(Box<DaemonReport>),
     /// Progress of the search for content.
     Content(SearchResult),
     /// The daemon has stopped and exits.

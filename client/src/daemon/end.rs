@@ -295,7 +295,7 @@ impl Daemon {
         let Some(volume) = &self.volume else { return Ok(()) };
         match unless_stuck(volume.progress(), quiesce(volume)).await {
             Some(()) => Ok(()),
-            None => Err(Waits::of(&self.status().await)),
+            None => Err(Waits::of(&self.report().await.status)),
         }
     }
 
@@ -360,7 +360,7 @@ impl Daemon {
             let reply = match request.question {
                 ControlRequest::Stop { force: true, .. } => return Err(request),
                 ControlRequest::Status { .. } => {
-                    ControlReply::Status(Box::new(self.status().await))
+                    ControlReply::Status(Box::new(self.report().await))
                 }
                 ControlRequest::Stop { .. } | ControlRequest::Content { .. } => {
                     ControlReply::Failed(IS_ENDING.to_owned())

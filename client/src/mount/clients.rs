@@ -20,11 +20,11 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// # Errors
 /// There is one, or the daemon does not answer.
 pub(super) fn wait_none(file: &Path) -> Result<(), MountFailure> {
-    match ask(|| daemon::status_when_unused(attachment_of(file))) {
-        Ok(status) if status.writing_clients() == 0 => Ok(()),
-        Ok(status) => Err(MountFailure::UsedByNbd {
-            count: status.writing_clients(),
-            clients: status.nbd_clients,
+    match ask(|| daemon::report_when_unused(attachment_of(file))) {
+        Ok(report) if report.writing_clients() == 0 => Ok(()),
+        Ok(report) => Err(MountFailure::UsedByNbd {
+            count: report.writing_clients(),
+            clients: report.nbd_clients,
         }),
         // Without a daemon there are no clients.
         Err(DaemonError::Ask { cause, .. }) if cause.kind() == io::ErrorKind::NotFound => Ok(()),

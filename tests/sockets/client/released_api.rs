@@ -173,3 +173,77 @@ fn mount_error(error: MountError) {
         | MountError::Folder { dir: _, cause: _ } => {}
     }
 }
+
+/// Destructures a struct without `..` and builds it again: both fail if it has gained a field.
+macro_rules! has_exactly {
+    ($name:ident: $($field:ident),+) => {
+        let _ = |$name { $($field),+ }: $name| $name { $($field),+ };
+    };
+}
+
+fn structs() {
+    has_exactly!(DaemonStatus: volume, name, size_bytes, generation, pid, nbd_socket, nbd_listen, fuse_file, held_by,
+        mounts, read_only, requests, waiting_millis, nodes_up, nodes_down, stuck_chunks, fenced);
+    has_exactly!(DaemonConfig: endpoints, volume, state_dir, nbd_socket, nbd_listen, insecure, fuse_dir, read_only,
+        force, resume, holder, old_client_fenced_by, policy, client_name);
+    has_exactly!(HeldBy: pid, after_crash);
+    has_exactly!(Waits: requests, millis, chunks, nodes_down);
+    has_exactly!(Ended: given_up, held);
+    has_exactly!(HolderStatus: pid, is_served, waiting_millis, starts_again, tries);
+    has_exactly!(HolderCommand: program, arguments, again);
+    has_exactly!(VolumeMap: volume, name, geometry, policy, generation, configs, addresses, members);
+    has_exactly!(VolumeStatus: requests, parts, in_flight, doubtful_chunks, nodes_up, nodes_down, waiting_since,
+        fenced);
+    has_exactly!(DeviceInfo: name, id, read_only);
+    has_exactly!(Content: pieces);
+    has_exactly!(Piece: len, data);
+    has_exactly!(Connection: kernel, resends, is_all_answered);
+    has_exactly!(Export: name, id, size_bytes, read_only);
+    has_exactly!(Offer: export, daemon);
+    let _: fn(&DaemonStatus) -> Waits = Waits::of;
+}
+
+fn daemon_errors(daemon: DaemonError, state: StateError) {
+    match daemon {
+        DaemonError::State(_)
+        | DaemonError::Control(_)
+        | DaemonError::OtherVolume { dir: _, kept: _ }
+        | DaemonError::Over(_)
+        | DaemonError::Export { what: _, path: _, cause: _ }
+        | DaemonError::Ask { socket: _, cause: _ }
+        | DaemonError::Stuck(_)
+        | DaemonError::NotFenced(_)
+        | DaemonError::Refused(_) => {}
+    }
+    match state {
+        StateError::Locked(_)
+        | StateError::Io { what: _, path: _, cause: _ }
+        | StateError::Damaged { path: _, problem: _ }
+        | StateError::Version { path: _, found: _ } => {}
+    }
+}
+
+fn volume_enums(control: ControlError, io: IoError, policy: WaitPolicy) {
+    match control {
+        ControlError::Endpoint(_)
+        | ControlError::Unreachable { within: _, endpoints: _, last: _ }
+        | ControlError::Refused(_)
+        | ControlError::Status { code: _, message: _ }
+        | ControlError::NoReaders
+        | ControlError::Answer(_)
+        | ControlError::Id(_) => {}
+    }
+    match io {
+        IoError::Fenced(_)
+        | IoError::OutOfRange
+        | IoError::ReadOnly
+        | IoError::Damaged
+        | IoError::TimedOut
+        | IoError::Closed
+        | IoError::GivenUp
+        | IoError::Internal => {}
+    }
+    match policy {
+        WaitPolicy::Wait | WaitPolicy::EioAfter(_) => {}
+    }
+}

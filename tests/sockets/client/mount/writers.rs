@@ -29,7 +29,7 @@ fn daemon_with_a_writer(folder: &Path) {
             let mut caller = std::io::BufReader::new(caller.unwrap());
             caller.read_line(&mut String::new()).unwrap();
             let status =
-                ashlar_client::daemon::DaemonStatus { nbd_writers: Some(1), ..Default::default() };
+                ashlar_client::daemon::DaemonReport { nbd_writers: Some(1), ..Default::default() };
             writeln!(caller.get_mut(), "{}", serde_json::json!({ "status": status })).unwrap();
         }
     });
